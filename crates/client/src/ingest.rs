@@ -134,6 +134,7 @@ impl Ingest {
             connection: None,
             backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
             may_have_run: false,
+            last_error: None,
         };
         Box::pin(stream::try_unfold(run, async |mut run| Ok(run.next().await?.map(|outcomes| (outcomes, run)))))
     }
@@ -198,6 +199,8 @@ struct Run<S: Stream> {
     progress_at: Instant,
     backoff: Backoff,
     may_have_run: bool,
+    /// Why the last connection ended, if no write has got its outcome since.
+    last_error: Option<Error>,
 }
 
 /// The next event of a stream of writes.
@@ -247,7 +250,10 @@ impl<S: Stream<Item: Into<Write>> + Unpin> Run<S> {
                 }
                 Event::Sent(sent) => self.sent = sent,
                 Event::Writes(writes) => self.add_writes(writes),
-                Event::IdleTimeout => return Err(self.final_error(&Error::new(ErrorKind::Unknown, "no response"))),
+                Event::IdleTimeout => {
+                    let silent = || Error::new(ErrorKind::Unknown, "no response");
+                    return Err(self.final_error(&self.last_error.clone().unwrap_or_else(silent)));
+                }
             }
         }
     }
@@ -271,6 +277,7 @@ impl<S: Stream<Item: Into<Write>> + Unpin> Run<S> {
     fn complete(&mut self, outcomes: Outcomes) -> Outcomes {
         self.progress_at = self.ingest.runtime.instant();
         self.backoff.reset();
+        self.last_error = None;
         let refused = outcomes.refused.iter().map(|(number, _)| *number);
         let removed = self.open.complete(outcomes.written.iter().cloned().flatten().chain(refused));
         self.sent = self.sent.saturating_sub(removed);
@@ -289,6 +296,7 @@ impl<S: Stream<Item: Into<Write>> + Unpin> Run<S> {
             return Err(self.final_error(&error));
         }
         tracing::debug!(%error, open = self.open.len(), "reconnecting a stream of writes");
+        self.last_error = Some(error);
         self.ingest.runtime.sleep(pause).await;
         Ok(())
     }
