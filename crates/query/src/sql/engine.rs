@@ -33,6 +33,13 @@ use crate::{Error, Settings};
 const AWS_CATALOG: &str = "AwsDataCatalog";
 /// The URL of the warehouse's object store in query plans.
 pub(crate) const WAREHOUSE_URL: &str = "warehouse://granary/";
+/// As many batches of wide rows must fit into a partition's part of the memory.
+const BATCHES_PER_PARTITION: usize = 64;
+/// How many spilled files a sort merges at a time. Each needs four batches, so this takes a quarter of a partition's part.
+/// Without a limit, the partition that merges first takes all memory, and the others fail.
+const SPILL_MERGE_FAN_IN: usize = 4;
+/// The size of a row with 500 features, or with a few embeddings.
+const WIDE_ROW_BYTES: usize = 4 << 10;
 /// How many memory consumers are listed in an error about exhausted memory.
 const CONSUMERS_LISTED: NonZeroUsize = NonZeroUsize::new(5).expect("not zero");
 
@@ -125,7 +132,10 @@ fn environment(settings: &Settings, reserved: IntGauge) -> Result<Arc<RuntimeEnv
         Some(directory) => DiskManagerMode::Directories(vec![directory.clone()]),
         None => DiskManagerMode::OsTmpDirectory,
     };
-    let disk = DiskManagerBuilder::default().with_mode(spill).with_max_temp_directory_size(settings.spill_bytes_max);
+    let disk = DiskManagerBuilder::default()
+        .with_mode(spill)
+        .with_max_temp_directory_size(settings.spill_bytes_max)
+        .with_max_spill_merge_fan_in(SPILL_MERGE_FAN_IN);
     let memory = TrackConsumersPool::new(FairSpillPool::new(settings.memory_bytes_max), CONSUMERS_LISTED);
     let environment = RuntimeEnvBuilder::new()
         .with_memory_pool(Arc::new(MeasuredPool::new(Arc::new(memory), settings.memory.clone(), reserved)))
@@ -166,9 +176,17 @@ fn restore_function_names(state: &mut SessionState, template: &SessionState) {
     }
 }
 
+/// The rows of a batch. Operators need several batches at a time to merge what they spilled, and fail if these do not fit
+/// into their part of the memory. With less memory, batches are therefore smaller than DataFusion's 8,192 rows.
+fn batch_rows(settings: &Settings) -> usize {
+    let batch_bytes = settings.memory_bytes_max / settings.partitions.max(1) / BATCHES_PER_PARTITION;
+    (batch_bytes / WIDE_ROW_BYTES).clamp(256, 8_192)
+}
+
 fn config(settings: &Settings) -> SessionConfig {
     let mut config = SessionConfig::new()
         .with_target_partitions(settings.partitions.max(1))
+        .with_batch_size(batch_rows(settings))
         .with_default_catalog_and_schema(CATALOG, SCHEMA)
         .with_create_default_catalog_and_schema(false);
     let options = config.options_mut();

@@ -120,6 +120,16 @@ async fn memory_of_queries_must_be_limited() {
 }
 
 #[tokio::test]
+async fn sorts_of_wide_rows_must_spill() {
+    let settings = Settings { memory_bytes_max: 128 << 20, partitions: 2, ..Settings::default() };
+    let mut fixture = Fixture::with(settings, Default::default()).await;
+    // 240 MB, and DataFusion's usual batches would have 32 MB.
+    let sql = "SELECT count(*), max(place) FROM (SELECT text, row_number() OVER (ORDER BY text) AS place FROM \
+               (SELECT repeat(md5(value::text), 128) AS text FROM generate_series(1, 60000)))";
+    assert_eq!(fixture.sql(sql).await.expect("the rows fit on the disk"), [["60000", "60000"]]);
+}
+
+#[tokio::test]
 async fn query_must_end_at_the_time_limit() {
     let settings = Settings { query_time_max: Duration::from_millis(300), ..Settings::default() };
     let mut fixture = Fixture::with(settings, Default::default()).await;
