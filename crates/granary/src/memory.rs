@@ -24,15 +24,14 @@ mod limit;
 use std::time::Duration;
 
 use granary_runtime::{MemoryUse, Runtime, TaskKind};
-use prometheus::core::{Collector, Desc};
-use prometheus::proto::MetricFamily;
-use prometheus::{IntGauge, Registry};
+use prometheus::Registry;
 
 use crate::config::Config;
+use crate::telemetry;
 use limit::{Limit, used_memory};
 
-/// How often the memory of the process is measured. At 200 MB/s it grows by 50 MB in between.
-const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+/// How often the memory of the process is measured. At 500 MB/s it grows by 50 MB in between.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Without a limit, the caches of a process are as large as with this one, in bytes.
 const CACHES_WITHOUT_LIMIT: u64 = 1 << 30;
@@ -89,7 +88,7 @@ pub(crate) fn start_measuring(
     registry: &Registry,
 ) -> anyhow::Result<()> {
     tracing::info!(limit_mib = memory.limit_bytes() >> 20, budget_mib = budget.bytes >> 20, "memory of the process");
-    registry.register(Box::new(MemoryMetrics::new(memory.clone())?))?;
+    telemetry::register_memory(registry, memory.clone())?;
     let (memory, stopping) = (memory.clone(), runtime.clone());
     let measure = move || {
         if let Some(bytes) = used_memory() {
@@ -103,37 +102,6 @@ pub(crate) fn start_measuring(
         }
     });
     Ok(())
-}
-
-struct MemoryMetrics {
-    memory: MemoryUse,
-    used: IntGauge,
-    limit: IntGauge,
-}
-
-impl MemoryMetrics {
-    fn new(memory: MemoryUse) -> Result<Self, prometheus::Error> {
-        let used = "Memory of the process, without files that the kernel caches";
-        let limit = "Memory that the process may use: that of its container, of `memory.limit`, or of the machine";
-        Ok(Self {
-            memory,
-            used: IntGauge::new("granary_process_memory_bytes", used)?,
-            limit: IntGauge::new("granary_process_memory_limit_bytes", limit)?,
-        })
-    }
-}
-
-impl Collector for MemoryMetrics {
-    fn desc(&self) -> Vec<&Desc> {
-        [self.used.desc(), self.limit.desc()].concat()
-    }
-
-    fn collect(&self) -> Vec<MetricFamily> {
-        let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-        self.used.set(bytes(self.memory.used_bytes()));
-        self.limit.set(bytes(self.memory.limit_bytes()));
-        [self.used.collect(), self.limit.collect()].concat()
-    }
 }
 
 #[cfg(test)]

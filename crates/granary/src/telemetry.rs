@@ -11,7 +11,7 @@ use std::panic;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
-use granary_runtime::Runtime;
+use granary_runtime::{MemoryUse, Runtime};
 use granary_types::invariants;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
@@ -23,8 +23,12 @@ use disk_space::disk_space;
 use repeated_warnings::RepeatedWarnings;
 
 /// Hides information that libraries log about their internals. The user's directives override this.
-const LIBRARY_FILTER: &str = "openraft=warn,chunked_wal=warn,raft_log=warn,h2=warn,hyper_util=warn,buoyant_kernel=warn,\
-                              deltalake_core=warn,object_store=warn";
+///
+/// openraft warns of every message that does not arrive, a hundred lines for each restart of a node, and logs as errors
+/// that a group was stopped. Metrics and `granary status` show unreachable nodes, and the supervisor logs failures.
+const LIBRARY_FILTER: &str = "openraft=error,openraft::raft=off,openraft::core::heartbeat=off,chunked_wal=warn,\
+                              raft_log=warn,h2=warn,hyper_util=warn,buoyant_kernel=warn,deltalake_core=warn,\
+                              object_store=warn";
 
 /// Starts logging to standard error, panics included. Can be called once for each process.
 ///
@@ -105,6 +109,37 @@ impl Collector for DiskSpace {
         self.size.set(size);
         self.free.set(free);
         [self.size.collect(), self.free.collect()].concat()
+    }
+}
+
+/// Adds the memory that the process uses, and its limit.
+///
+/// # Errors
+/// When the names are taken, which does not happen.
+pub(crate) fn register_memory(registry: &Registry, memory: MemoryUse) -> anyhow::Result<()> {
+    let used = "Memory of the process, without files that the kernel caches";
+    let limit = "Memory that the process may use: that of its container, of memory.limit, or of the machine";
+    let used = IntGauge::new("granary_process_memory_bytes", used)?;
+    let limit = IntGauge::new("granary_process_memory_limit_bytes", limit)?;
+    Ok(registry.register(Box::new(MemoryMetrics { memory, used, limit }))?)
+}
+
+struct MemoryMetrics {
+    memory: MemoryUse,
+    used: IntGauge,
+    limit: IntGauge,
+}
+
+impl Collector for MemoryMetrics {
+    fn desc(&self) -> Vec<&Desc> {
+        [self.used.desc(), self.limit.desc()].concat()
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+        self.used.set(bytes(self.memory.used_bytes()));
+        self.limit.set(bytes(self.memory.limit_bytes()));
+        [self.used.collect(), self.limit.collect()].concat()
     }
 }
 

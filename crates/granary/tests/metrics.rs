@@ -205,10 +205,12 @@ fn parse(text: &str) -> BTreeMap<String, Family> {
     families
 }
 
-/// The names of all metrics, which are string literals in files called `metrics.rs` and in `telemetry.rs`.
+/// The names of all metrics, which are string literals in modules called `metrics` and in `telemetry.rs`.
 fn defined_names() -> BTreeSet<String> {
     let sources = files(&root().join("crates")).into_iter();
-    let sources = sources.filter(|file| file.ends_with("src/metrics.rs") || file.ends_with("src/telemetry.rs"));
+    let is_metrics =
+        |file: &Path| file.ends_with("src/metrics.rs") || file.parent().is_some_and(|it| it.ends_with("src/metrics"));
+    let sources = sources.filter(|file| is_metrics(file) || file.ends_with("src/telemetry.rs"));
     let mut names = BTreeSet::new();
     for source in sources {
         let text = fs::read_to_string(&source).expect("a source file");
