@@ -1,0 +1,78 @@
+"""The Kubernetes cluster of this machine, which the scripts `up` and `down` start and end."""
+
+import os
+import pathlib
+import shutil
+import subprocess
+import threading
+import time
+
+HERE = pathlib.Path(__file__).parent
+
+
+class Cluster:
+    """The cluster whose files are in `directory`."""
+
+    def __init__(self, directory):
+        self.directory = pathlib.Path(directory)
+        self.environment = {**os.environ, "KUBECONFIG": str(self.directory / "admin.conf"),
+                            "PATH": f"{self.directory}/pkgs/bin:{os.environ['PATH']}"}
+
+    def script(self, name, *arguments):
+        subprocess.run([HERE / name, self.directory, *arguments], check=True)
+
+    def is_up(self):
+        return (self.directory / "admin.conf").exists() and self.run("get", "--raw", "/readyz").returncode == 0
+
+    def kubectl(self, *arguments, **options):
+        """The output of a command, which must succeed."""
+        done = self.run(*arguments, **options)
+        assert done.returncode == 0, f"kubectl {' '.join(arguments)}: {done.stderr}"
+        return done.stdout
+
+    def run(self, *arguments, stdin=None, timeout=300):
+        return subprocess.run(["kubectl", *arguments], input=stdin, timeout=timeout, env=self.environment,
+                              capture_output=True, text=True)
+
+
+class PodLogs:
+    """Keeps the logs of all containers of a namespace, also of pods that are gone: a hard link for each file."""
+
+    def __init__(self, cluster, namespace):
+        self.cluster, self.namespace = cluster, namespace
+        self.directory = cluster.directory / "tests" / namespace
+        shutil.rmtree(self.directory, ignore_errors=True)
+        self.directory.mkdir(parents=True)
+        self.stopping = threading.Event()
+        self.thread = threading.Thread(target=self.run, name="logs", daemon=True)
+        self.thread.start()
+
+    def of(self, pod):
+        """What all containers of a pod have logged so far."""
+        return "".join(log.read_text() for log in sorted(self.directory.glob(f"{pod}_*.log")))
+
+    def stop(self):
+        self.stopping.set()
+        self.thread.join()
+        self.link()
+
+    def run(self):
+        while not self.stopping.wait(0.5):
+            self.link()
+
+    def link(self):
+        for log in self.cluster.directory.glob(f"n*/var/log/pods/{self.namespace}_*/*/*.log"):
+            pod = log.parent.parent.name.split("_")
+            copy = self.directory / f"{pod[1]}_{pod[2][:8]}_{log.name}"
+            if not copy.exists():
+                try:
+                    os.link(log, copy)
+                except FileNotFoundError:
+                    pass  # the pod was removed just now
+
+
+def wait_until(condition, seconds, what):
+    deadline = time.monotonic() + seconds
+    while not condition():
+        assert time.monotonic() < deadline, f"gave up after {seconds} s: {what}"
+        time.sleep(1)  # the poll interval of a bounded wait; kubectl needs much processor time

@@ -1,0 +1,97 @@
+"""Containers with little memory, and more work than fits."""
+
+import json
+import time
+
+import pytest
+
+from cluster import wait_until
+from wide_rows import FEATURES, GROUP, TEXTS
+
+# The SageMaker API's status for requests that can be tried again.
+RETRYABLE = "status 503: "
+FULL = "the change log is full"
+# The queries read so many records, and return every ten thousandth row of their result.
+RECORDS = 10_000
+ROWS_PER_PLACE = 10_000
+
+
+def change_logs_are_full(load, ingest):
+    assert ingest.process.poll() is None, "granary ingest has ended"
+    return any(FULL in reason for _, _, _, reason in load.failures)
+
+
+def serves_without_failure(load):
+    before = len(load.failures)
+    load.serve_more()
+    return len(load.failures) == before
+
+
+@pytest.mark.parametrize("memory", ["384Mi", "800Mi"])
+def test_ingest_without_object_store(deploy, memory):
+    granary = deploy(node_memory=memory)
+    granary.create_group()
+    granary.create_group(GROUP, FEATURES)
+    with granary.load(pause=0.5) as load:
+        load.serve_more()
+        granary.stop_object_store()
+        with granary.ingest() as ingest:
+            wait_until(lambda: change_logs_are_full(load, ingest), 600, "the change logs are full")
+            print(f"{ingest.written} rows filled the change logs\n{granary.memory('node')}")
+            with granary.load(pause=0.5, target_stores=["OnlineStore"]) as online:
+                online.serve_more()
+            print(f"online only: {online}")
+            granary.start_object_store()
+            rows = ingest.finish(seconds=600)
+        wait_until(lambda: serves_without_failure(load), 300, "writes are accepted again")
+        granary.finish(load)
+    counts = granary.sql(f"SELECT count(*) AS rows, count(DISTINCT id) AS records FROM {GROUP}", "--wait", seconds=300)
+    assert counts == [{"rows": rows, "records": rows}]
+    assert not online.failures, "writes to the online store alone, and reads, need no change log"
+    assert all(operation != "get" for _, operation, _, _ in load.failures), "reads failed"
+    assert all(reason.startswith(RETRYABLE) for _, _, _, reason in load.failures), "writes failed with another error"
+
+
+def copies(columns, count):
+    """SQL for `count` different copies of each record, with some of its long texts."""
+    texts = ", ".join(f"{name} || copy AS {name}" for name in columns)
+    numbers = ", ".join(f"({number})" for number in range(count))
+    return f"(SELECT id || '-' || copy AS key, {texts} FROM {GROUP} CROSS JOIN (VALUES {numbers}) AS numbers(copy))"
+
+
+def sort(rows):
+    """Sorts the rows, and returns every ten thousandth."""
+    return f"""SELECT * FROM (SELECT *, row_number() OVER (ORDER BY text_0, key) AS place FROM {rows})
+        WHERE place % {ROWS_PER_PLACE} = 0 ORDER BY place"""
+
+
+def test_queries_that_need_more_memory(granary):
+    """The service may use 512 MB for queries. Each of these has 600 MB or more to sort or to remember."""
+    granary.create_group(GROUP, FEATURES)
+    with granary.ingest(rows=RECORDS) as ingest:
+        ingest.finish(seconds=300)
+    assert granary.sql(f"SELECT count(*) AS rows FROM {GROUP}", "--wait") == [{"rows": RECORDS}]
+    many, wide = copies(TEXTS[:1], 120), copies(TEXTS, 20)
+    queries = {
+        "sort of many rows": sort(many),
+        "sort of wide rows": sort(wide),
+        "distinct rows": f"SELECT count(*) AS rows FROM (SELECT DISTINCT * FROM {wide})",
+        "join": f"SELECT count(*) AS rows FROM {wide} AS one JOIN {wide} AS other USING (key, {', '.join(TEXTS)})",
+    }
+    results = {}
+    for name, sql in queries.items():
+        began = time.monotonic()
+        results[name] = done = granary.try_granary("sql", sql, service="granary-query", seconds=300)
+        print(f"{name}: status {done.returncode} after {time.monotonic() - began:.0f} s, {len(done.stdout)} bytes, "
+              f"{done.stderr}")
+        assert not granary.restarts(), f"the query service did not survive: {name}"
+        print(granary.memory("query"))
+        assert granary.sql(f"SELECT count(*) AS rows FROM {GROUP}") == [{"rows": RECORDS}], "the service continues"
+        # The next query gets a new process, because this one may keep memory for a while.
+        granary.restart("query")
+    for name, done in results.items():
+        assert done.returncode == 0 or json.loads(done.stderr)["error"]["kind"] == "overloaded", name
+    assert results["sort of many rows"].returncode == 0, "a sort spills to disk"
+    rows = list(map(json.loads, results["sort of many rows"].stdout.splitlines()))
+    assert [row["place"] for row in rows] == list(range(ROWS_PER_PLACE, RECORDS * 120 + 1, ROWS_PER_PLACE))
+    assert rows == sorted(rows, key=lambda row: (row["text_0"], row["key"]))
