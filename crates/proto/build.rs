@@ -23,6 +23,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/internal/v1/shard.proto",
         "granary/internal/v1/consensus.proto",
         "granary/internal/v1/catalog.proto",
+        "granary/internal/v1/admin.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={}", root.join(file).display());

@@ -1,5 +1,6 @@
 //! The catalog's entries for nodes, shards and replicas.
 
+use granary_proto::internal::ReplicaInfo;
 use granary_types::{NodeId, ReplicaId, ShardId, StreamId};
 
 /// A node that has registered.
@@ -20,7 +21,8 @@ pub struct ShardEntry {
     pub id: ShardId,
     /// The stream id of its change log.
     pub stream: StreamId,
-    /// Its replicas. The first is on the preferred leader.
+    /// Its replicas. The first is the preferred leader. While a move switches the voters, both the old and the new
+    /// replica are listed.
     pub replicas: Vec<ReplicaEntry>,
 }
 
@@ -31,4 +33,16 @@ pub struct ReplicaEntry {
     pub replica: ReplicaId,
     /// The node that hosts it.
     pub node: NodeId,
+}
+
+impl From<&ReplicaInfo> for ReplicaEntry {
+    fn from(info: &ReplicaInfo) -> Self {
+        Self { replica: ReplicaId(info.replica), node: NodeId(info.node) }
+    }
+}
+
+impl From<&ReplicaEntry> for ReplicaInfo {
+    fn from(entry: &ReplicaEntry) -> Self {
+        Self { replica: entry.replica.0, node: entry.node.0 }
+    }
 }

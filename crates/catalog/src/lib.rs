@@ -13,6 +13,7 @@
 //! stale view therefore costs a redirect but never a write, and reads and writes go on while the meta group is down.
 
 mod entries;
+mod membership;
 pub mod offline;
 pub mod search;
 mod services;
@@ -24,6 +25,7 @@ pub mod watch;
 use granary_types::ErrorKind;
 
 pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
+pub use membership::{CLUSTER_VERSION, Membership, RaftGroup, ReplicaMove};
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use services::{FeatureService, ServiceSelection, ServiceVersion};
 pub use state::{
@@ -46,6 +48,9 @@ pub enum Error {
     /// The parts of the catalog contradict each other.
     #[error("catalog is inconsistent: {0}")]
     Inconsistent(String),
+    /// The cluster uses formats that this build does not know.
+    #[error("the cluster needs a newer build: cluster_version={0} supported={CLUSTER_VERSION}")]
+    NewerVersion(u32),
 }
 
 impl From<granary_types::Error> for Error {
@@ -65,7 +70,7 @@ impl From<Error> for granary_types::Error {
         let message = match &error {
             Error::Malformed(source) => format!("{error}: {source}"),
             Error::SlotTable(source) => format!("{error}: {source}"),
-            Error::Inconsistent(_) => error.to_string(),
+            Error::Inconsistent(_) | Error::NewerVersion(_) => error.to_string(),
         };
         Self::new(ErrorKind::Corrupt, message)
     }

@@ -8,6 +8,7 @@
 //! results for the same entry, so a changed rule needs a command of its own.
 
 mod feature_groups;
+mod moves;
 mod nodes;
 mod services;
 mod shards;
@@ -25,7 +26,7 @@ use granary_proto::internal::meta_reply::Result as Outcome;
 use granary_proto::internal::{MetaCommand, MetaError, MetaReply};
 use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, ShardId, Subject};
 
-use crate::{CatalogView, FeatureService, NodeEntry, ShardEntry};
+use crate::{CatalogView, FeatureService, Membership, NodeEntry, ShardEntry};
 
 use feature_groups::without_months;
 pub use feature_groups::{CATALOG_BYTES_MAX, check_new, to_proposal};
@@ -48,6 +49,7 @@ pub struct CatalogState {
     cluster: ClusterId,
     nodes: BTreeMap<NodeId, NodeEntry>,
     shards: BTreeMap<ShardId, ShardEntry>,
+    membership: Membership,
     /// `None` until shards are created.
     table: Option<Arc<SlotTable>>,
     /// All groups, including deleted ones, whose events may still be on their way to the offline store.
@@ -73,6 +75,7 @@ impl CatalogState {
             cluster,
             nodes: BTreeMap::new(),
             shards: BTreeMap::new(),
+            membership: Membership::default(),
             table: None,
             groups: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -115,6 +118,10 @@ impl CatalogState {
             Command::CreateFeatureService(create) => self.create_service(create).map(Outcome::FeatureService),
             Command::UpdateFeatureService(update) => self.update_service(update).map(Outcome::FeatureService),
             Command::DeleteFeatureService(delete) => self.delete_service(delete).map(|()| Outcome::Done(true)),
+            Command::Membership(command) => {
+                let change = command.change.as_ref().filter(|change| moves::is_supported(change));
+                self.change_membership(change.ok_or(UnknownCommand { index })?).map(|()| Outcome::Done(true))
+            }
         };
         self.version = index;
         Ok(MetaReply { version: index, result: Some(outcome.unwrap_or_else(refusal)) })
@@ -132,6 +139,7 @@ impl CatalogState {
             self.groups.values().cloned().collect(),
             self.services.values().cloned().collect(),
         )
+        .with_membership(self.membership.clone(), self.next_replica)
     }
 }
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use granary_placement::SlotTable;
 use granary_proto::v1;
 use granary_types::{
-    ClusterId, Epoch, Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, NodeId, ShardId, Slot,
-    Subject, suggest,
+    ClusterId, Epoch, Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, NodeId, ReplicaId, ShardId,
+    Slot, Subject, suggest,
 };
 
 use crate::services::unknown_service;
-use crate::{FeatureService, NodeEntry, ShardEntry};
+use crate::{FeatureService, Membership, NodeEntry, RaftGroup, ShardEntry};
 
 /// One version of the catalog. It is immutable and shared by reference count. It may be stale: the owner of a slot is a
 /// hint, which the shard confirms when an entry is applied.
@@ -25,6 +25,9 @@ pub struct CatalogView {
     nodes: Vec<NodeEntry>,
     /// Sorted by id.
     shards: Vec<ShardEntry>,
+    membership: Membership,
+    /// The lowest replica id that is not assigned yet.
+    next_replica: u64,
     table: Option<Arc<SlotTable>>,
     /// Sorted by name, without deleted groups.
     listed: Vec<Arc<FeatureGroup>>,
@@ -61,7 +64,12 @@ impl CatalogView {
         listed.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let by_name = listed.iter().map(|group| (group.name.clone(), group.clone())).collect();
         let by_id = groups.into_iter().map(|group| (group.id, group)).collect();
-        Self { version, cluster, nodes, shards, table, listed, by_name, by_id, services }
+        let (membership, next_replica) = (Membership::default(), 0);
+        Self { version, cluster, nodes, shards, membership, next_replica, table, listed, by_name, by_id, services }
+    }
+
+    pub(crate) fn with_membership(self, membership: Membership, next_replica: u64) -> Self {
+        Self { membership, next_replica, ..self }
     }
 
     /// The feature group called `name`, unless it is deleted.
@@ -138,6 +146,34 @@ impl CatalogView {
     /// The shard with this id.
     pub fn shard(&self, id: ShardId) -> Option<&ShardEntry> {
         self.shards.binary_search_by_key(&id, |shard| shard.id).ok().map(|index| &self.shards[index])
+    }
+
+    /// The cluster version, draining nodes and moves of replicas.
+    pub fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    /// The replicas of a shard, or from cluster version 1 on those of the meta group.
+    pub fn raft_group(&self, id: ShardId) -> Option<RaftGroup<'_>> {
+        let replicas = if id == ShardId::META { &self.membership.meta_replicas } else { &self.shard(id)?.replicas };
+        (!replicas.is_empty()).then(|| self.membership.group(id, replicas))
+    }
+
+    /// The meta group and the shards, sorted by id.
+    pub fn raft_groups(&self) -> impl Iterator<Item = RaftGroup<'_>> {
+        let shards = self.shards.iter().map(|shard| self.membership.group(shard.id, &shard.replicas));
+        self.raft_group(ShardId::META).into_iter().chain(shards)
+    }
+
+    /// The replicas that a node should run, sorted by group.
+    pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = (RaftGroup<'_>, ReplicaId)> {
+        self.raft_groups().filter_map(move |group| Some((group, group.replica_on(node)?)))
+    }
+
+    /// Whether a replica was removed from its group. That is final, so a stale view never says it wrongly.
+    pub fn is_retired(&self, shard: ShardId, replica: ReplicaId) -> bool {
+        let is_missing = |group: RaftGroup<'_>| group.members().all(|member| member.replica != replica);
+        replica.0 < self.next_replica && self.raft_group(shard).is_some_and(is_missing)
     }
 
     /// The nodes, sorted by id.

@@ -17,7 +17,13 @@ const UNKNOWN: u64 = 0;
 pub(crate) struct Capacities {
     own: AtomicU64,
     /// By replica.
-    followers: Mutex<BTreeMap<u64, u64>>,
+    followers: Mutex<BTreeMap<u64, Reported>>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Reported {
+    last: u64,
+    largest: u64,
 }
 
 impl Default for Capacities {
@@ -38,14 +44,24 @@ impl Capacities {
     /// Records what a follower reported. Members of an older version report nothing.
     pub(crate) fn record(&self, follower: u64, bytes: u64) {
         if bytes != UNKNOWN {
-            self.followers.lock().insert(follower, bytes);
+            let mut followers = self.followers.lock();
+            let reported = followers.entry(follower).or_default();
+            *reported = Reported { last: bytes, largest: reported.largest.max(bytes) };
         }
     }
 
+    pub(crate) fn forget(&self, is_retired: impl Fn(u64) -> bool) {
+        self.followers.lock().retain(|follower, _| !is_retired(*follower));
+    }
+
     /// The smallest capacity of this replica and those of `members` that have reported theirs. `None` if none is known.
-    pub(crate) fn smallest(&self, members: impl Iterator<Item = u64>) -> Option<u64> {
+    ///
+    /// A member that no longer responds counts with the largest capacity that it has reported. Its last report may say
+    /// that it was out of memory, and would stop all writes until it is back.
+    pub(crate) fn smallest(&self, members: impl Iterator<Item = u64>, responds: impl Fn(u64) -> bool) -> Option<u64> {
         let followers = self.followers.lock();
-        let reported = members.filter_map(|member| followers.get(&member).copied());
+        let reported = members
+            .filter_map(|member| followers.get(&member).map(|it| if responds(member) { it.last } else { it.largest }));
         reported.chain([self.own()].into_iter().filter(|own| *own != UNKNOWN)).min()
     }
 }
@@ -57,13 +73,23 @@ mod tests {
     #[test]
     fn only_known_capacities_of_members_count() {
         let capacities = Capacities::default();
-        assert_eq!(capacities.smallest([1, 2].into_iter()), None);
+        assert_eq!(capacities.smallest([1, 2].into_iter(), |_| true), None);
         capacities.set_own(500);
         capacities.record(2, 400);
         capacities.record(3, UNKNOWN);
         capacities.record(4, 100);
-        assert_eq!(capacities.smallest([1, 2, 3].into_iter()), Some(400), "4 is no longer a member");
+        assert_eq!(capacities.smallest([1, 2, 3].into_iter(), |_| true), Some(400), "4 is no longer a member");
         capacities.record(2, 900);
-        assert_eq!(capacities.smallest([1, 2, 3].into_iter()), Some(500));
+        assert_eq!(capacities.smallest([1, 2, 3].into_iter(), |_| true), Some(500));
+    }
+
+    #[test]
+    fn a_member_that_ended_without_memory_does_not_stop_writes() {
+        let capacities = Capacities::default();
+        capacities.set_own(500);
+        capacities.record(2, 400);
+        capacities.record(2, 1);
+        assert_eq!(capacities.smallest(1..=2, |_| true), Some(1));
+        assert_eq!(capacities.smallest(1..=2, |_| false), Some(400));
     }
 }

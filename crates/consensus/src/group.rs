@@ -3,6 +3,8 @@
 //! A proposal is answered after a majority has it on disk and this replica has applied it (WR-1). A read index is
 //! confirmed by a majority after the read arrived (LIN-1); the read itself then waits until that index is applied here.
 
+mod membership;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,6 +39,7 @@ use crate::state_machine::adapter::StateMachineAdapter;
 use crate::stats::{Stats, StatsSnapshot};
 use crate::type_config::{Peer, Vote};
 use crate::{Error, ProposeError, ReadError, Settings, StateMachine, WaitError};
+pub use membership::{GroupMembership, MembershipChange};
 
 /// How long a stopping group waits for the entry that is being applied, before it closes the log anyway.
 const APPLY_STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -483,7 +486,10 @@ impl Group {
         // What it knows from an earlier term as the leader may be old.
         let leads = metrics.state == ServerState::Leader;
         let members = metrics.membership_config.nodes().map(|(member, _)| *member);
-        self.inner.capacities.smallest(members.filter(|_| leads))
+        let last_response = |member| *metrics.heartbeat.as_ref()?.get(&member)?;
+        let timeout = Duration::from_millis(self.inner.settings.election_max_ms);
+        let responds = |member| last_response(member).is_some_and(|at| at.elapsed() < timeout);
+        self.inner.capacities.smallest(members.filter(|_| leads), responds)
     }
 
     pub(crate) fn capacities(&self) -> &Capacities {
@@ -599,7 +605,8 @@ impl Group {
         &self.inner.snapshots
     }
 
-    pub(crate) fn runtime(&self) -> &Runtime {
+    /// A runtime whose shutdown begins when this replica stops.
+    pub fn runtime(&self) -> &Runtime {
         &self.inner.runtime
     }
 

@@ -30,7 +30,7 @@ pub mod type_config;
 pub use election::leadership::Leadership;
 pub use error::{Error, ProposeError, ReadError, WaitError};
 pub use fsync::create_synced;
-pub use group::{Group, GroupStatus, Role};
+pub use group::{Group, GroupMembership, GroupStatus, MembershipChange, Role};
 pub use log::{LogBackend, MemoryDisk, SyncTimes, exists as log_exists};
 pub use network::peers::PeerPool;
 pub use network::server::ConsensusService;

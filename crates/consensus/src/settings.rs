@@ -31,6 +31,8 @@ pub struct Settings {
     pub log_bytes_max: u64,
     /// The timeout for transferring and installing a snapshot, in milliseconds.
     pub snapshot_timeout_ms: u64,
+    /// The highest rate at which a leader sends one snapshot.
+    pub snapshot_bytes_per_second: u64,
     /// The timeout for a follower to append and sync entries, in milliseconds.
     pub append_timeout_ms: u64,
     /// The maximum size of the entries in one request to a follower, in bytes. A larger entry is sent alone.
@@ -67,6 +69,7 @@ impl Default for Settings {
             log_entries_kept: 20_000,
             log_bytes_max: 256 << 20,
             snapshot_timeout_ms: 600_000,
+            snapshot_bytes_per_second: 64 << 20,
             append_timeout_ms: 5_000,
             append_bytes_max: 4 << 20,
             log_chunk_bytes: 8 << 20,

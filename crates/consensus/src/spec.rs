@@ -24,7 +24,7 @@ pub struct GroupSpec {
     pub dir: PathBuf,
 }
 
-/// A member of a group that is being initialised.
+/// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     /// The replica.

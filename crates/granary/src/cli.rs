@@ -4,6 +4,7 @@ mod args;
 mod assignment;
 mod batch_get;
 mod bench;
+mod cluster;
 mod consistency;
 mod delete;
 mod feature;
@@ -129,6 +130,7 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Config(args) => settings::show(&args, &config, Output::new(global.output)),
         Command::Offline(command) => Box::pin(offline::run(command, &config, &runtime, &global)).await,
         Command::Status(args) => status::run(&args, &config, &global).await,
+        Command::Cluster(args) => Box::pin(cluster::run(args, &config, &runtime, &global)).await,
         Command::Ingest(args) => Box::pin(ingest::run(args, &global)).await,
         command => {
             let context =

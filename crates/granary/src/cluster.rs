@@ -6,7 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
-use granary_proto::internal::{Catalog, HelloRequest, ReplicaStatus, StatusRequest, WatchCatalogRequest};
+use granary_proto::internal::{
+    Catalog, ClusterMembership, HelloRequest, ReplicaStatus, StatusRequest, WatchCatalogRequest,
+};
 use granary_types::{Error, ErrorKind};
 
 use crate::{client, errors};
@@ -16,7 +18,7 @@ use crate::{client, errors};
 pub(crate) struct ClusterState {
     pub(crate) catalog: Catalog,
     pub(crate) nodes: Vec<NodeStatus>,
-    /// The nodes with a replica of the meta group; empty if no node knows them.
+    /// The nodes with a replica of the meta group before cluster version 1, from which on the catalog lists them.
     meta_members: Vec<u64>,
 }
 
@@ -56,10 +58,15 @@ impl ClusterState {
         // The meta group may have no majority, which may be the reason for this call.
         let catalog = first_catalog(seeds, timeout, true).await?;
         let nodes = join_all(catalog.nodes.iter().map(|node| node_status(node.id, &node.address, timeout)));
-        let members = join_all(catalog.nodes.iter().map(|node| meta_members(&node.address, timeout)));
+        let unlisted = catalog.nodes.iter().filter(|_| catalog.membership.is_none());
+        let members = join_all(unlisted.map(|node| meta_members(&node.address, timeout)));
         let (nodes, members) = tokio::join!(nodes, members);
         let meta_members = members.into_iter().flatten().find(|members| !members.is_empty()).unwrap_or_default();
         Ok(Self { catalog, nodes, meta_members })
+    }
+
+    pub(crate) fn membership(&self) -> ClusterMembership {
+        self.catalog.membership.clone().unwrap_or_default()
     }
 
     /// Tables that the compactors cannot write, as they report them to the nodes.

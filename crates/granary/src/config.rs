@@ -44,6 +44,8 @@ pub(crate) struct Cluster {
     pub(crate) seeds: Vec<String>,
     pub(crate) shards: u32,
     pub(crate) replicas: u32,
+    pub(crate) node_lost_after: Duration,
+    pub(crate) max_moves: u32,
 }
 
 /// The node, which hosts replicas.
@@ -52,6 +54,8 @@ pub(crate) struct Node {
     pub(crate) data_dir: PathBuf,
     pub(crate) listen: String,
     pub(crate) advertise: Option<String>,
+    pub(crate) zone: Option<String>,
+    pub(crate) snapshot_bytes_per_second: ByteCount,
     pub(crate) storage_engine: Engine,
     pub(crate) memtable_bytes: Option<ByteCount>,
     pub(crate) sled_cache_bytes: Option<ByteCount>,
@@ -161,7 +165,13 @@ pub(crate) struct Metrics {
 
 impl Default for Cluster {
     fn default() -> Self {
-        Self { seeds: vec!["127.0.0.1:7461".to_owned()], shards: 3, replicas: 3 }
+        Self {
+            seeds: vec!["127.0.0.1:7461".to_owned()],
+            shards: 3,
+            replicas: 3,
+            node_lost_after: Duration::from_secs(300),
+            max_moves: 4,
+        }
     }
 }
 
@@ -171,6 +181,8 @@ impl Default for Node {
             data_dir: PathBuf::from("granary-data"),
             listen: "127.0.0.1:7461".to_owned(),
             advertise: None,
+            zone: None,
+            snapshot_bytes_per_second: ByteCount::mib(64),
             storage_engine: Engine::Sled,
             memtable_bytes: None,
             sled_cache_bytes: None,

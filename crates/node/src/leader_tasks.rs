@@ -4,16 +4,17 @@
 pub(crate) mod balancer;
 pub(crate) mod consistency_checker;
 pub(crate) mod expiry;
-pub(crate) mod node_monitor;
+pub(crate) mod membership_changer;
 pub(crate) mod segment_sealer;
 pub(crate) mod stall_detector;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use granary_consensus::{Member, PeerPool};
+use granary_consensus::PeerPool;
 use granary_runtime::TaskKind;
 
+use crate::local_catalog::LocalCatalog;
 use crate::replica::Replica;
 use crate::{Metrics, Settings};
 use balancer::LeaderBalancer;
@@ -22,11 +23,11 @@ use segment_sealer::SegmentSealer;
 use stall_detector::StallMonitor;
 
 /// Starts the tasks of one replica, which end when the replica stops. `slots` are those that the catalog assigns to the
-/// shard. The first of `members` is the preferred leader.
+/// shard.
 pub(crate) fn start(
     replica: &Arc<Replica>,
     slots: Vec<u32>,
-    members: Vec<Member>,
+    catalog: &Arc<LocalCatalog>,
     settings: &Settings,
     peers: Arc<PeerPool>,
     metrics: Arc<Metrics>,
@@ -36,16 +37,14 @@ pub(crate) fn start(
     runtime.spawn(TaskKind::Request, "segment-sealer", sealer.run());
     let monitor = StallMonitor::new(Arc::clone(replica), settings.stall_timeout, Arc::clone(&metrics));
     runtime.spawn(TaskKind::Request, "stall-monitor", monitor.run());
-    let preferred = members.first().map(|member| member.replica);
-    if let Some(preferred) = preferred.filter(|preferred| *preferred != replica.group().spec().replica) {
-        let (wait, metrics) = (settings.preferred_leader_wait, Arc::clone(&metrics));
-        let balancer = LeaderBalancer::new(Arc::clone(replica), preferred, wait, metrics);
-        runtime.spawn(TaskKind::Request, "leader-balancer", balancer.run());
-    }
+    let wait = settings.preferred_leader_wait;
+    let balancer = LeaderBalancer::new(Arc::clone(replica), Arc::clone(catalog), wait, Arc::clone(&metrics));
+    runtime.spawn(TaskKind::Request, "leader-balancer", balancer.run());
+    membership_changer::start(replica.group(), catalog.watch());
     let checker = ConsistencyChecker {
         replica: Arc::clone(replica),
         peers,
-        members,
+        catalog: Arc::clone(catalog),
         interval: settings.compare_interval,
         metrics,
         diverged: BTreeSet::new(),

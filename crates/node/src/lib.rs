@@ -7,6 +7,8 @@
 //! | [`replica`] | the replica of one shard: store, Raft group, write queue, merged updates, reads |
 //! | `leader_tasks` | background tasks of a shard's leader: sealing, expiry, consistency checks, leadership transfers |
 //! | [`supervisor`] | starts the replicas that the catalog assigns to this node, and rebuilds failed ones |
+//! | `orchestrator` | on the leader of the meta group: watches the nodes and moves replicas between them |
+//! | `local_catalog` | the node's copy of the catalog, and the addresses of the other nodes |
 //! | [`services`] | the gRPC services of the peer port |
 //! | `readiness` | whether the node's replicas run, have caught up and have leaders |
 //! | `engine` | opens the storage engine, and replaces it when the settings name another one |
@@ -20,11 +22,13 @@
 
 mod engine;
 mod leader_tasks;
+mod local_catalog;
 pub mod membership;
 mod memory;
 pub mod meta;
 mod metrics;
 mod node;
+mod orchestrator;
 pub mod replica;
 pub mod services;
 mod settings;

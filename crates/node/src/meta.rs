@@ -15,30 +15,26 @@ use granary_proto::internal;
 use granary_types::ClusterId;
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::watch;
+
+use crate::local_catalog::LocalCatalog;
 
 /// The catalog as a replicated state machine.
 #[derive(Debug)]
 pub struct MetaMachine {
     state: Mutex<CatalogState>,
-    published: watch::Sender<Arc<internal::Catalog>>,
+    published: Arc<LocalCatalog>,
 }
 
 impl MetaMachine {
     /// Creates an empty catalog for `cluster`.
-    pub fn new(cluster: ClusterId) -> Self {
-        let state = CatalogState::new(cluster);
-        let (published, _) = watch::channel(Arc::new(state.to_wire()));
-        Self { state: Mutex::new(state), published }
-    }
-
-    /// Returns a receiver of the newest catalog.
-    pub fn watch(&self) -> watch::Receiver<Arc<internal::Catalog>> {
-        self.published.subscribe()
+    pub(crate) fn new(cluster: ClusterId, published: Arc<LocalCatalog>) -> Self {
+        Self { state: Mutex::new(CatalogState::new(cluster)), published }
     }
 
     fn publish(&self, state: &CatalogState) {
-        self.published.send_replace(Arc::new(state.to_wire()));
+        if state.version() > self.published.view().version {
+            self.published.offer(state.cluster(), Arc::new(state.to_wire()));
+        }
     }
 }
 

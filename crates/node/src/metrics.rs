@@ -1,10 +1,12 @@
 //! The node's metrics, `granary_node_*`. Labels are shards and reasons, never identifiers of records.
 
+mod cluster;
 mod memory;
 mod replicas;
 
 use std::sync::Arc;
 
+use cluster::ClusterMetrics;
 use granary_consensus::GroupStatus;
 use granary_online_store::StateDigest;
 use granary_types::{ReplicaId, ShardId};
@@ -12,7 +14,7 @@ use memory::MemoryParts;
 use parking_lot::Mutex;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{Histogram, HistogramOpts, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
+use prometheus::{Histogram, HistogramOpts, IntCounterVec, IntGaugeVec, Opts, Registry};
 
 /// Counters and gauges of one node.
 #[derive(Debug)]
@@ -36,7 +38,7 @@ pub struct Metrics {
     pub(crate) throttled_entries: IntCounterVec,
     pub(crate) expired: IntCounterVec,
     pub(crate) diverged_replicas: IntGaugeVec,
-    pub(crate) unreachable_nodes: IntGauge,
+    pub(crate) cluster: ClusterMetrics,
     pub(crate) memory: MemoryParts,
     missing_replicas: IntGaugeVec,
     catching_up: IntGaugeVec,
@@ -80,7 +82,7 @@ impl Metrics {
             )?,
             stopped: counter(
                 "granary_node_stopped_replicas_total",
-                "Replicas that stopped until an operator acts",
+                "Replicas that stopped until they are replaced or an operator acts",
                 &["shard", "reason"],
             )?,
             leadership_transfers: counter(
@@ -131,12 +133,7 @@ impl Metrics {
                 "granary_node_diverged_replicas",
                 "Replicas whose state differs from the leader's at the same index (RG-2); must be 0",
             )?,
-            unreachable_nodes: {
-                let help = "Nodes that do not respond to the leader of the meta group; 0 on the others";
-                let gauge = IntGauge::new("granary_node_unreachable_nodes", help)?;
-                registry.register(Box::new(gauge.clone()))?;
-                gauge
-            },
+            cluster: ClusterMetrics::register(registry)?,
             memory: MemoryParts::register(registry)?,
             missing_replicas: by_shard(
                 "granary_node_missing_replicas",

@@ -4,24 +4,21 @@ mod readiness;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use granary_catalog::CatalogView;
-use granary_consensus::{ConsensusService, Group, GroupSpec, Member as RaftMember, PeerPool, Role};
-use granary_proto::convert::u128_to_wire;
-use granary_proto::internal::{self, meta_client::MetaClient, meta_command::Command, meta_reply};
+use granary_consensus::{ConsensusService, Group, PeerPool, Role};
 use granary_proto::internal::{
-    change_log_server::ChangeLogServer, meta_server::MetaServer, replica_server::ReplicaServer,
-    shard_server::ShardServer,
+    admin_server::AdminServer, change_log_server::ChangeLogServer, meta_server::MetaServer,
+    node_health_server::NodeHealthServer, replica_server::ReplicaServer, shard_server::ShardServer,
 };
 use granary_proto::{DESCRIPTORS, MESSAGE_LEN_MAX};
 use granary_runtime::{Runtime, TaskKind};
 use granary_transport::Services;
-use granary_types::{ClusterId, NodeId, ReplicaId, ShardId};
+use granary_types::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
-use prost::Message;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
@@ -29,20 +26,20 @@ use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
 
 use crate::leader_tasks::expiry::ExpirySweeper;
-use crate::leader_tasks::node_monitor::NodeMonitor;
+use crate::local_catalog::LocalCatalog;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::identity::Identity;
-use crate::meta::MetaMachine;
+use crate::membership::registration::Registration;
 use crate::node::readiness::CatchUpCheck;
+use crate::orchestrator::Orchestrator;
 use crate::replica::registry::Replicas;
 use crate::services::change_log::ChangeLogService;
-use crate::services::meta::{ClusterContext, MetaReplica, MetaService, MinimumVersion};
+use crate::services::meta::{ClusterContext, MetaService, MinimumVersion};
 use crate::services::replica::ReplicaService;
 use crate::services::shard::ShardService;
 use crate::supervisor::Supervisor;
 use crate::{Metrics, Settings, engine};
 
-const RETRY: Duration = Duration::from_millis(300);
 /// How long after its start a node that cannot reach a majority of the meta group withholds its catalog. After that it
 /// serves the catalog that it has, which is at most slightly out of date.
 const CATALOG_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -62,9 +59,6 @@ pub enum Error {
     /// The storage engine cannot be opened.
     #[error("open engine")]
     Engine(#[from] granary_store::disk::Error),
-    /// The replica of the meta group cannot start.
-    #[error("start the meta group")]
-    Consensus(#[from] granary_consensus::Error),
     /// The metrics cannot be registered.
     #[error("register metrics")]
     Metrics(#[from] prometheus::Error),
@@ -104,7 +98,6 @@ pub struct Node {
     pub(crate) replicas: Arc<Replicas>,
     meta_service: MetaService,
     pub(crate) node: NodeId,
-    pub(crate) meta: Option<Group>,
     /// The tasks of the supervisor and the peer port, until [`Self::stop`] waits for them.
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -144,73 +137,38 @@ impl Node {
             let opened = open(&settings, &runtime).await?;
             let peers = Arc::new(PeerPool::new(&runtime));
             let replicas = Arc::new(Replicas::default());
-            let context = Arc::new(OnceLock::new());
             let consensus = ConsensusService::new();
-            let (publish, catalog) = watch::channel(Arc::new(CatalogView::empty()));
-            let meta_service = MetaService {
-                identity: Arc::clone(&opened.identity),
-                seeds: Arc::new(settings.seeds.clone()),
-                context: Arc::clone(&context),
+            let catalog = Arc::new(LocalCatalog::new(&runtime, &peers, settings.seeds.clone()));
+            let shards = ShardService {
                 replicas: Arc::clone(&replicas),
                 peers: Arc::clone(&peers),
-            };
-            let shard_service = ShardService {
-                replicas: Arc::clone(&replicas),
-                peers: Arc::clone(&peers),
-                catalog: catalog.clone(),
+                catalog: catalog.watch(),
                 metrics: Arc::clone(&metrics),
             };
-            let catch_up_check = CatchUpCheck { runtime: runtime.clone(), shards: shard_service.clone() };
-            let routes = routes(&runtime, meta_service.clone(), shard_service, consensus.clone()).await;
-            let server = serve(&runtime, port, routes);
-
-            let bootstrap = Bootstrap {
-                settings: settings.clone(),
-                runtime: runtime.clone(),
+            let meta = MetaService {
                 identity: Arc::clone(&opened.identity),
+                settings: Arc::new(settings.clone()),
+                runtime: runtime.clone(),
+                catalog,
+                context: Arc::default(),
+                replicas,
                 peers: Arc::clone(&peers),
             };
+            let server = serve(&runtime, port, routes(&runtime, meta.clone(), shards.clone(), consensus.clone()).await);
+
+            let bootstrap = Bootstrap { settings, runtime: runtime.clone(), identity: opened.identity, peers };
             let (cluster, node) = bootstrap.run().await.ok_or(Error::Stopped)?;
-            let start = Start { settings, runtime: runtime.clone(), cluster, node, peers, consensus };
-            let meta = start.meta_replica(&opened.identity).await.unwrap_or_else(|error| {
-                // The node serves data without a replica of the meta group; the catalog comes from the other seeds.
-                let why = granary_types::with_causes(&error);
-                tracing::error!(why, "the replica of the meta group could not start");
-                replicas.set_note(ShardId::META, why);
-                None
-            });
-            let meta_group = meta.as_ref().map(|meta| meta.group.clone());
-            start.follow_catalog(meta.as_ref(), publish);
-            let engine = opened.engine.engine.name();
-            let (registered, registered_at) = watch::channel(0);
-            let minimum_version = MinimumVersion { registered_at, wait_until: runtime.instant() + CATALOG_WAIT_MAX };
-            let cluster_context = ClusterContext { node, meta, catalog: catalog.clone(), engine, minimum_version };
-            context.set(cluster_context).expect("set once, here");
-            runtime.spawn(TaskKind::Request, "assign-identities", async move { bootstrap.assign_others().await });
-            start.register(opened.identity.lock().uuid(), registered);
-            if let Some(group) = &meta_group {
-                start.create_shards(group.clone(), catalog.clone());
-                start.monitor_nodes(group.clone(), catalog.clone(), Arc::clone(&metrics));
-            }
-            runtime.spawn(TaskKind::Request, "catch-up-check", catch_up_check.run());
-            ExpirySweeper::start(
-                &start.settings,
-                &runtime,
-                Arc::clone(&replicas),
-                catalog.clone(),
-                Arc::clone(&metrics),
-            );
-            let supervisor =
-                start.supervise(opened, catalog.clone(), Arc::clone(&replicas), meta_group.clone(), metrics);
-            Ok(Self {
-                runtime,
-                catalog,
-                replicas,
-                meta_service,
-                node,
-                meta: meta_group,
-                tasks: Mutex::new(vec![supervisor, server]),
-            })
+            let start = Start { cluster, node, meta, metrics };
+            start.assign_identities(bootstrap);
+            let supervisor = start.supervisor(opened.engine, consensus);
+            let meta_replica = Box::pin(supervisor.start_recorded_meta()).await;
+            start.join(&supervisor);
+            runtime.spawn(TaskKind::Request, "catch-up-check", CatchUpCheck { runtime: runtime.clone(), shards }.run());
+            let supervisor = runtime.spawn(TaskKind::Service, "supervisor", supervisor.run(meta_replica));
+            let (catalog, replicas) = (start.meta.catalog.watch(), Arc::clone(&start.meta.replicas));
+            ExpirySweeper::start(&start.meta.settings, &runtime, Arc::clone(&replicas), catalog.clone(), start.metrics);
+            let tasks = Mutex::new(vec![supervisor, server]);
+            Ok(Self { runtime, catalog, replicas, meta_service: start.meta, node, tasks })
         })
     }
 
@@ -236,7 +194,7 @@ impl Node {
 
     /// Whether this node has a replica of the meta group.
     pub fn has_meta(&self) -> bool {
-        self.meta.is_some()
+        self.replicas.meta().is_some()
     }
 
     /// Whether this node leads the shard and has opened its slots, so that it can serve requests.
@@ -247,8 +205,8 @@ impl Node {
     /// Transfers leadership of its groups to other nodes, as far as that succeeds within an election timeout. Called
     /// before [`Self::stop`], it shortens the pause for writers. It has no effect when the whole cluster stops.
     pub async fn transfer_leadership(&self) {
-        let replicas = self.replicas.all();
-        let groups = replicas.iter().map(|replica| replica.group()).chain(&self.meta);
+        let (replicas, meta) = (self.replicas.all(), self.replicas.meta());
+        let groups = replicas.iter().map(|replica| replica.group()).chain(&meta);
         let led = groups.filter(|group| group.status().role == Role::Leader);
         futures::future::join_all(led.map(Group::transfer_leadership)).await;
     }
@@ -256,40 +214,11 @@ impl Node {
     /// Stops the replicas, then the engine, then the port.
     pub async fn stop(&self) {
         self.runtime.begin_shutdown();
-        if let Some(meta) = &self.meta {
-            meta.shutdown().await;
-        }
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             if let Err(error) = task.await {
                 tracing::error!(%error, "a task panicked while the node stopped");
             }
-        }
-    }
-}
-
-/// Logs that the meta group refused to create the shards, for example because there are fewer nodes than replicas. An
-/// operator must change the settings.
-fn log_refusal(reply: &[u8]) {
-    let reply = internal::MetaReply::decode(reply).ok().and_then(|reply| reply.result);
-    if let Some(meta_reply::Result::Error(refused)) = reply {
-        tracing::error!(message = refused.message, "the meta group refuses to create the shards");
-    }
-}
-
-/// Publishes the catalog of this node's own replica of the meta group, until the replica stops.
-async fn follow_own_replica(
-    mut published: watch::Receiver<Arc<internal::Catalog>>,
-    publish: &watch::Sender<Arc<CatalogView>>,
-) {
-    loop {
-        let catalog = Arc::clone(&published.borrow_and_update());
-        match CatalogView::from_wire(&catalog) {
-            Ok(view) => drop(publish.send_replace(Arc::new(view))),
-            Err(error) => tracing::error!(%error, "the catalog cannot be read"),
-        }
-        if published.changed().await.is_err() {
-            return;
         }
     }
 }
@@ -316,6 +245,8 @@ async fn routes(runtime: &Runtime, meta: MetaService, shard: ShardService, conse
     let change_log = ChangeLogService { replicas: Arc::clone(&shard.replicas) };
     let replica = ReplicaService { replicas: Arc::clone(&shard.replicas) };
     Services::default()
+        .with(AdminServer::new(meta.clone()))
+        .with(NodeHealthServer::new(meta.clone()).max_decoding_message_size(MESSAGE_LEN_MAX))
         .with(MetaServer::new(meta).max_decoding_message_size(MESSAGE_LEN_MAX))
         .with(
             ShardServer::new(shard)
@@ -357,166 +288,64 @@ fn serve(runtime: &Runtime, port: Port, routes: Routes) -> JoinHandle<()> {
 
 /// Starts the node's parts once it belongs to a cluster.
 struct Start {
-    settings: Settings,
-    runtime: Runtime,
     cluster: ClusterId,
     node: NodeId,
-    peers: Arc<PeerPool>,
-    consensus: ConsensusService,
+    meta: MetaService,
+    metrics: Arc<Metrics>,
 }
 
 impl Start {
-    async fn meta_replica(&self, identity: &Arc<Mutex<Identity>>) -> Result<Option<MetaReplica>, Error> {
-        let Some(meta) = identity.lock().meta_membership().cloned() else { return Ok(None) };
-        let machine = Arc::new(MetaMachine::new(self.cluster));
-        let published = machine.watch();
-        let spec = GroupSpec {
-            cluster: self.cluster,
-            group: ShardId::META,
-            replica: ReplicaId(meta.replica),
-            dir: self.settings.data_dir.join("meta"),
-        };
-        let identity_error = |error| Error::Identity { path: self.settings.data_dir.clone(), source: error };
-        identity.lock().register_replica(spec.group, spec.replica, &spec.dir.join("log")).map_err(identity_error)?;
-        let replica = spec.replica;
-        let peers = Arc::clone(&self.peers);
-        let group = Group::start_with_log(
-            self.settings.logs(),
-            spec,
-            self.settings.consensus.clone(),
-            machine,
-            peers,
-            self.runtime.clone(),
-        )
-        .await?;
-        identity.lock().mark_started(ShardId::META, replica).map_err(identity_error)?;
-        self.consensus.register(group.clone());
-        let member = |member: &crate::membership::identity::MetaMember| RaftMember {
-            replica: ReplicaId(member.node),
-            node: NodeId(member.node),
-            address: member.address.clone(),
-        };
-        group.initialize(meta.members.iter().map(member).collect()).await?;
-        Ok(Some(MetaReplica { group, published }))
-    }
-
-    /// Keeps the node's view of the catalog up to date: from its own replica of the meta group while that runs,
-    /// otherwise from the seeds.
-    fn follow_catalog(&self, meta: Option<&MetaReplica>, publish: watch::Sender<Arc<CatalogView>>) {
-        let (runtime, seeds) = (self.runtime.clone(), self.settings.seeds.clone());
-        let own = meta.map(|meta| meta.published.clone());
-        self.runtime.spawn(TaskKind::Request, "follow-catalog", async move {
-            if let Some(published) = own {
-                tokio::select! {
-                    () = follow_own_replica(published, &publish) => {}
-                    () = runtime.shutdown_begun() => return,
-                }
-            }
-            let mut views = granary_catalog::watch::follow(&runtime, seeds);
-            while views.changed().await.is_ok() {
-                let view = Arc::clone(&views.borrow_and_update());
-                publish.send_if_modified(|current| {
-                    let is_newer = view.version > current.version;
-                    if is_newer {
-                        *current = view;
-                    }
-                    is_newer
-                });
+    /// Assigns the other seeds their identities, until the catalog shows that the cluster was created.
+    fn assign_identities(&self, bootstrap: Bootstrap) {
+        let mut catalog = self.meta.catalog.watch();
+        self.meta.runtime.spawn_until_shutdown("assign-identities", async move {
+            tokio::select! {
+                () = bootstrap.assign_others() => {}
+                _ = catalog.wait_for(|view| view.membership().cluster_version > 0) => {}
             }
         });
     }
 
-    /// Registers the node's current address with the meta group, and sends the version of the catalog that results from
-    /// it to `registered`.
-    fn register(&self, uuid: u128, registered: watch::Sender<u64>) {
-        let command = internal::MetaCommand {
-            command: Some(Command::RegisterNode(internal::RegisterNode {
-                node: self.node.0,
-                uuid: u128_to_wire(uuid),
-                address: self.settings.advertise.clone(),
-            })),
-        };
-        let (runtime, peers) = (self.runtime.clone(), Arc::clone(&self.peers));
-        let own = self.settings.advertise.clone();
-        self.runtime.spawn(TaskKind::Request, "register-node", async move {
-            while !runtime.is_shutting_down() {
-                let request = internal::ProposeRequest { command: Some(command.clone()) };
-                if let Ok(channel) = peers.channel(&own)
-                    && let Ok(response) = MetaClient::new(channel).propose(request).await
-                {
-                    let reply = response.into_inner().reply.unwrap_or_default();
-                    registered.send_replace(reply.version);
-                    match reply.result {
-                        Some(meta_reply::Result::Error(refused)) => {
-                            tracing::error!(message = refused.message, "the meta group refuses this node");
-                        }
-                        _ => return,
-                    }
-                }
-                runtime.sleep(RETRY).await;
-            }
-        });
-    }
-
-    /// On the leader of the meta group: creates the first shards once every seed has registered.
-    fn create_shards(&self, group: Group, mut catalog: watch::Receiver<Arc<CatalogView>>) {
-        let (runtime, settings) = (self.runtime.clone(), self.settings.clone());
-        self.runtime.spawn(TaskKind::Request, "create-shards", async move {
-            loop {
-                let view = Arc::clone(&catalog.borrow_and_update());
-                if !view.shards().is_empty() {
-                    return;
-                }
-                if view.nodes().len() >= settings.seeds.len() {
-                    let command = Command::CreateShards(internal::CreateShards {
-                        shards: settings.shards,
-                        replicas: settings.replicas,
-                    });
-                    let command = internal::MetaCommand { command: Some(command) };
-                    // Idempotent, and only the leader's proposal goes through.
-                    if let Ok(proposed) = group.propose(command.encode_to_vec().into()).await {
-                        log_refusal(&proposed.reply);
-                    }
-                }
-                tokio::select! {
-                    changed = catalog.changed() => if changed.is_err() { return },
-                    () = runtime.sleep(RETRY) => {}
-                    () = runtime.shutdown_begun() => return,
-                }
-            }
-        });
-    }
-
-    fn monitor_nodes(&self, meta: Group, catalog: watch::Receiver<Arc<CatalogView>>, metrics: Arc<Metrics>) {
-        let (runtime, peers) = (self.runtime.clone(), Arc::clone(&self.peers));
-        let monitor = NodeMonitor { runtime, peers, meta, catalog, interval: self.settings.compare_interval, metrics };
-        self.runtime.spawn(TaskKind::Request, "node-monitor", monitor.run());
-    }
-
-    fn supervise(
-        self,
-        opened: Opened,
-        catalog: watch::Receiver<Arc<CatalogView>>,
-        replicas: Arc<Replicas>,
-        meta: Option<Group>,
-        metrics: Arc<Metrics>,
-    ) -> JoinHandle<()> {
-        let supervisor = Supervisor {
-            queued_bytes: Arc::new(Semaphore::new(self.settings.queued_bytes_max)),
-            settings: self.settings,
-            runtime: self.runtime.clone(),
+    fn supervisor(&self, engine: engine::Opened, consensus: ConsensusService) -> Supervisor {
+        let MetaService { identity, settings, runtime, catalog, replicas, peers, .. } = self.meta.clone();
+        Supervisor {
+            orchestrator: Arc::new(Orchestrator::new(self.node, &settings, &runtime, &catalog, &peers, &self.metrics)),
+            queued_bytes: Arc::new(Semaphore::new(settings.queued_bytes_max)),
+            settings: Settings::clone(&settings),
             cluster: self.cluster,
             node: self.node,
-            identity: opened.identity,
-            engine: opened.engine.engine,
-            recovery: opened.engine.recovery,
-            rebuilt_because: opened.engine.rebuilt_because,
-            peers: self.peers,
-            consensus: self.consensus,
+            engine: engine.engine,
+            recovery: engine.recovery,
+            rebuilt_because: engine.rebuilt_because,
+            metrics: Arc::clone(&self.metrics),
+            runtime,
+            identity,
+            peers,
+            consensus,
             replicas,
-            meta,
-            metrics,
+            catalog,
+        }
+    }
+
+    /// Begins to answer as a node of the cluster, registers, and follows the catalog.
+    fn join(&self, supervisor: &Supervisor) {
+        let MetaService { identity, settings, runtime, catalog, context, peers, .. } = self.meta.clone();
+        let (cluster, node, registered_at) = (self.cluster, self.node, watch::Sender::new(0));
+        let wait_until = runtime.instant() + CATALOG_WAIT_MAX;
+        let minimum_version = MinimumVersion { registered_at: registered_at.subscribe(), wait_until };
+        let (orchestrator, engine) = (Arc::clone(&supervisor.orchestrator), supervisor.engine.name());
+        context.set(ClusterContext { node, cluster, orchestrator, engine, minimum_version }).expect("set once, here");
+        let registration = Registration {
+            settings: Settings::clone(&settings),
+            runtime: runtime.clone(),
+            catalog: Arc::clone(&catalog),
+            uuid: identity.lock().uuid(),
+            peers,
+            cluster,
+            node,
+            registered_at,
         };
-        self.runtime.spawn(TaskKind::Service, "supervisor", supervisor.run(catalog))
+        runtime.spawn_until_shutdown("registration", registration.run());
+        runtime.spawn_until_shutdown("fetch-catalog", async move { catalog.fetch_without_heartbeats(cluster).await });
     }
 }

@@ -92,7 +92,8 @@ impl SnapshotSource for ShardSnapshot {
 pub(crate) struct ReplicaContext {
     pub(crate) spec: GroupSpec,
     pub(crate) stream: StreamId,
-    pub(crate) members: Vec<Member>,
+    /// The members with which to initialize the group; `None` for a group that is known to exist.
+    pub(crate) first_members: Option<Vec<Member>>,
     pub(crate) store: Arc<ShardStore>,
     pub(crate) consensus: granary_consensus::Settings,
     /// The budget for writes that are queued at the leaders of this node.
@@ -119,6 +120,7 @@ pub struct Replica {
     failing_tables: Mutex<Option<(Instant, Vec<String>)>>,
     /// Whether it has applied, since its start, what its leader had committed by then.
     caught_up: AtomicBool,
+    is_stopped: AtomicBool,
 }
 
 impl Replica {
@@ -155,10 +157,11 @@ impl Replica {
             current_in_term: AtomicU64::new(0),
             failing_tables: Mutex::default(),
             caught_up: AtomicBool::new(false),
+            is_stopped: AtomicBool::new(false),
         });
-        // Every replica initializes the group, with the same members: if only one did and died early, the group would
+        // Every first replica initializes the group, with the same members: if only one did and died early, the group would
         // have no leader.
-        let (group, members) = (replica.group.clone(), context.members);
+        let (group, Some(members)) = (replica.group.clone(), context.first_members) else { return Ok(replica) };
         runtime.spawn(TaskKind::Request, "initialize-shard", async move {
             if let Err(error) = group.initialize(members).await {
                 tracing::error!(%shard, %error, "shard could not be initialized");
@@ -220,9 +223,7 @@ impl Replica {
     /// # Errors
     /// As [`WriteQueue::submit`].
     pub async fn write(&self, writes: Vec<internal::Write>) -> Result<AppliedWrites, ReplicaError> {
-        if let Some(failure) = self.store.failure() {
-            return Err(ReplicaError::Failed(Error::new(ErrorKind::Unavailable, format!("replica failed: {failure}"))));
-        }
+        self.check_running()?;
         if !writes.iter().any(merge_updates::is_update) {
             return self.queue.submit(writes).await;
         }
@@ -292,9 +293,7 @@ impl Replica {
             let failed = |error| ReplicaError::Failed(Error::new(ErrorKind::Internal, format!("read rows: {error}")));
             rows = rest.await.map_err(failed)?;
         }
-        if let Some(failure) = self.store.failure() {
-            return Err(ReplicaError::Failed(Error::new(ErrorKind::Unavailable, format!("replica failed: {failure}"))));
-        }
+        self.check_running()?;
         // Taken after the rows were read, so that a later read at this index on another replica returns nothing older.
         Ok(internal::ShardRows { applied_index: self.store.seen_index(), rows, ..internal::ShardRows::default() })
     }
@@ -325,7 +324,18 @@ impl Replica {
         &self,
         request: &internal::ShardListRequest,
     ) -> Result<internal::shard_list_response::Result, ReplicaError> {
-        self.store.list(request).map_err(store_error)
+        let listed = self.store.list(request).map_err(store_error)?;
+        self.check_running().map(|()| listed)
+    }
+
+    /// Reads call this after they have read, because the rows of a replica that has stopped may have been deleted.
+    fn check_running(&self) -> Result<(), ReplicaError> {
+        let why = match self.store.failure() {
+            Some(failure) => format!("replica failed: {failure}"),
+            None if self.is_stopped.load(Ordering::SeqCst) => "the replica has stopped".to_owned(),
+            None => return Ok(()),
+        };
+        Err(ReplicaError::Failed(Error::new(ErrorKind::Unavailable, why)))
     }
 
     /// Proposes to trim the change log up to an offset that was read back from table commits (CL-3).
@@ -378,6 +388,7 @@ impl Replica {
 
     /// Stops the replica. Returns whether its store was closed cleanly: only then may its tree be opened as clean.
     pub async fn stop(&self) -> bool {
+        self.is_stopped.store(true, Ordering::SeqCst);
         self.runtime.begin_shutdown();
         self.group.shutdown().await;
         let store = Arc::clone(&self.store);

@@ -1,7 +1,9 @@
 //! The gRPC services of the peer port, which routers, nodes and compactors of the cluster call.
 
+mod admin;
 pub mod change_log;
 pub mod meta;
+mod node_health;
 pub mod replica;
 pub mod shard;
 

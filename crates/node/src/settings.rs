@@ -45,6 +45,12 @@ pub struct Settings {
     pub shards: u32,
     /// How many replicas each shard has; at most the number of seeds.
     pub replicas: u32,
+    /// The failure domain of this node, or empty. The replicas of a group are spread over as many as possible.
+    pub zone: String,
+    /// How long a node may be down before its replicas are replaced.
+    pub node_lost_after: Duration,
+    /// The most moves of replicas in progress in the whole cluster. Repairs do not wait for other moves.
+    pub moves_max: usize,
     /// The storage engine.
     pub engine: EngineKind,
     /// Only set for a node in a simulation.
@@ -99,6 +105,9 @@ impl Settings {
             seeds,
             shards: 3,
             replicas,
+            zone: String::new(),
+            node_lost_after: Duration::from_secs(300),
+            moves_max: 4,
             engine: EngineKind::default(),
             simulated: None,
             sled_cache_bytes: 256 << 20,

@@ -1,33 +1,39 @@
-//! The supervisor starts the replicas that the catalog assigns to this node, and rebuilds those whose state failed
-//! (ST-1).
+//! The supervisor starts the replicas that the catalog assigns to this node, rebuilds those whose state failed
+//! (ST-1), and deletes those that were moved away.
 //!
-//! A replica runs, waits for the next attempt to start, or stays stopped because its disk needs an operator. A failure
+//! A replica runs, waits for the next attempt to start, or stays stopped until it is replaced. A failure
 //! of the engine as a whole (damage found while running, a full disk) ends the process: the next start quarantines the
 //! engine's directory and rebuilds every replica from its snapshot and Raft log.
 
-use std::collections::HashMap;
+mod meta_replica;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_catalog::{CatalogView, ReplicaEntry, ShardEntry};
-use granary_consensus::{ConsensusService, Group, GroupSpec, Member, PeerPool};
+use granary_catalog::{CatalogView, FOUNDING_NODE_MAX, RaftGroup};
+use granary_consensus::{ConsensusService, GroupSpec, Member, PeerPool};
 use granary_online_store::{Progress, Recovery, ShardStore};
 use granary_runtime::{Runtime, TaskKind};
 use granary_store::{Engine, Tree};
+use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId, with_causes};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 
+use crate::local_catalog::{LocalCatalog, raft_member};
 use crate::membership::identity::{self, Identity};
 use crate::memory::{self, ReplicaMemory};
+use crate::orchestrator::Orchestrator;
 use crate::replica::registry::{ReplicaState, Replicas};
 use crate::replica::{Replica, ReplicaContext};
 use crate::{Metrics, Settings, leader_tasks};
 
 /// How often the health of the replicas is checked.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
-/// A replica that fails more often than this while the process runs stays stopped: its disk needs an operator.
+/// A replica that fails more often than this while the process runs stays stopped, and is replaced.
 const REBUILDS_MAX: u32 = 3;
 /// The pause before the next attempt to start a replica.
 const RETRY: Duration = Duration::from_secs(3);
@@ -104,96 +110,183 @@ pub(crate) struct Supervisor {
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) consensus: ConsensusService,
     pub(crate) replicas: Arc<Replicas>,
-    /// The node's replica of the meta group, whose health is checked too.
-    pub(crate) meta: Option<Group>,
+    pub(crate) catalog: Arc<LocalCatalog>,
+    pub(crate) orchestrator: Arc<Orchestrator>,
     pub(crate) metrics: Arc<Metrics>,
     /// The budget for writes that are queued at the leaders of this node.
     pub(crate) queued_bytes: Arc<Semaphore>,
 }
 
+/// What this process has done with the replicas of shards.
+#[derive(Default)]
+struct History {
+    /// The replica of each shard that it has tried to start.
+    hosted: BTreeMap<ShardId, ReplicaId>,
+    /// The replicas whose trees are as the previous process left them.
+    unopened: Vec<(ShardId, ReplicaId)>,
+    rebuilds: HashMap<ShardId, u32>,
+}
+
 impl Supervisor {
-    /// Follows the catalog until shutdown, then stops every replica and closes the engine.
-    pub(crate) async fn run(self, mut catalog: watch::Receiver<Arc<CatalogView>>) {
-        let mut rebuilds: HashMap<ShardId, u32> = HashMap::new();
-        // How often each tree was opened by this process: only the first time is it as the previous process left it.
-        let mut openings: HashMap<ShardId, u32> = HashMap::new();
-        let mut memory = ReplicaMemory::new(self.settings.shard, self.settings.memory.clone());
-        loop {
-            let view = Arc::clone(&catalog.borrow_and_update());
-            self.start_missing(&view, &mut openings).await;
-            tokio::select! {
-                changed = catalog.changed() => if changed.is_err() { break },
-                () = self.runtime.sleep(HEALTH_INTERVAL) => {}
-                () = self.runtime.shutdown_begun() => break,
+    /// Follows the catalog until shutdown, then stops every replica and closes the engine. `meta` is the replica of the
+    /// meta group that the node has started with.
+    pub(crate) async fn run(self, meta: Option<ReplicaId>) {
+        // Separate loops, because a large replica takes minutes to start.
+        tokio::join!(Box::pin(self.supervise_shards()), Box::pin(self.supervise_meta(meta)), self.account());
+    }
+
+    async fn supervise_shards(&self) {
+        let mut history = History { unopened: self.identity.lock().replicas(), ..History::default() };
+        while !self.runtime.is_shutting_down() {
+            let view = self.catalog.view();
+            if !is_planted(Mutant::KeepsRetiredReplica) {
+                self.stop_unassigned(&view, &mut history).await;
+                self.delete_retired(&view, |shard| shard != ShardId::META).await;
             }
-            self.rebuild_failed(&view, &mut rebuilds).await;
-            self.stop_if_meta_failed().await;
+            self.rebuild_failed(&view, &mut history.rebuilds).await;
+            self.start_missing(&view, &mut history).await;
+            self.pause(&view).await;
+        }
+        self.stop_all().await;
+    }
+
+    /// Divides the memory among the replicas and updates the metrics, until shutdown.
+    async fn account(&self) {
+        let mut memory = ReplicaMemory::new(self.settings.shard, self.settings.memory.clone());
+        while !self.runtime.sleep_or_shutdown(HEALTH_INTERVAL).await {
+            let (view, replicas) = (self.catalog.view(), self.replicas.all());
             memory.adjust_caches();
             let share = memory.share(self.assigned(&view).count());
-            for replica in self.replicas.all() {
+            for replica in &replicas {
                 replica.set_memory(share, self.settings.memory.pressure());
             }
-            self.metrics.export(&self.replicas.all());
-            self.metrics.memory.export(&self.settings, &self.replicas.all(), &self.queued_bytes);
-            if let Some(meta) = &self.meta {
+            self.metrics.export(&replicas);
+            self.metrics.memory.export(&self.settings, &replicas, &self.queued_bytes);
+            self.metrics.cluster.export(&view);
+            if let Some(meta) = self.replicas.meta() {
                 self.metrics.export_group(ShardId::META, &meta.status());
             }
         }
-        let view = Arc::clone(&catalog.borrow());
-        self.stop_all(&view).await;
     }
 
-    async fn start_missing(&self, view: &CatalogView, openings: &mut HashMap<ShardId, u32>) {
-        for (shard, entry) in self.assigned(view) {
-            if !self.replicas.is_start_due(shard.id, self.runtime.instant()) {
+    /// Waits for the next check of the replicas' health, a newer catalog than `view`, or shutdown.
+    async fn pause(&self, view: &CatalogView) {
+        let mut catalog = self.catalog.watch();
+        tokio::select! {
+            _ = catalog.wait_for(|newer| newer.version > view.version) => {}
+            _ = self.runtime.sleep_or_shutdown(HEALTH_INTERVAL) => {}
+        }
+    }
+
+    async fn stop_unassigned(&self, view: &CatalogView, history: &mut History) {
+        let assigned = |shard| view.raft_group(shard)?.replica_on(self.node);
+        let unassigned: Vec<_> =
+            history.hosted.extract_if(.., |shard, replica| assigned(*shard) != Some(*replica)).collect();
+        for (shard, _) in unassigned {
+            if let Some(replica) = self.replicas.get(shard) {
+                self.remove(&replica).await;
+            }
+            self.replicas.forget(shard);
+            history.rebuilds.remove(&shard);
+        }
+    }
+
+    /// Deletes the data of replicas that the catalog has retired, in the selected groups. They must not run.
+    async fn delete_retired(&self, view: &CatalogView, is_selected: fn(ShardId) -> bool) {
+        let mut retired = self.identity.lock().replicas();
+        retired.retain(|(shard, replica)| is_selected(*shard) && view.is_retired(*shard, *replica));
+        for (shard, replica) in retired {
+            let (engine, identity) = (Arc::clone(&self.engine), Arc::clone(&self.identity));
+            let (dir, version, background) =
+                (self.replica_dir(shard, replica), view.version, self.runtime.background());
+            // The identity comes last, so that a crash leaves the rest of the work to the next start.
+            let deleted = background.blocking(move || {
+                if dir.try_exists()? {
+                    std::fs::remove_dir_all(dir)?;
+                }
+                engine.drop_tree(&tree_name(shard, replica)).map_err(io::Error::other)?;
+                identity.lock().forget_replica(shard, replica, version).map_err(io::Error::other)
+            });
+            match deleted.await.flatten() {
+                Ok(()) => tracing::info!(%shard, %replica, "deleted a replica that was moved away"),
+                Err(error) => tracing::warn!(%shard, %replica, %error, "could not delete a replica, will retry"),
+            }
+        }
+    }
+
+    async fn start_missing(&self, view: &CatalogView, history: &mut History) {
+        for (group, replica) in self.assigned(view).collect::<Vec<_>>() {
+            if !self.replicas.is_start_due(group.id, self.runtime.instant()) || self.runtime.is_shutting_down() {
                 continue;
             }
-            let count = openings.entry(shard.id).or_default();
-            let recovery = if *count == 0 { self.recovery } else { after_attempt(self.recovery) };
-            *count += 1;
-            match self.start(view, shard, entry.replica, recovery).await {
-                Ok(()) if *count == 1 => self.record_rebuild(shard.id),
+            history.hosted.insert(group.id, replica);
+            let is_unopened = history.unopened.extract_if(.., |it| *it == (group.id, replica)).count() > 0;
+            let recovery = match self.identity.lock().has_replica(group.id, replica) {
+                true if is_unopened => self.recovery,
+                true => after_attempt(self.recovery),
+                false => Recovery::Rebuild,
+            };
+            match self.start(view, group, replica, recovery).await {
+                Ok(()) if is_unopened => self.record_rebuild(group.id),
                 Ok(()) => {}
-                Err(error) => self.handle_start_error(shard.id, &error),
+                Err(error) => self.handle_start_error(group.id, replica, &error),
             }
         }
     }
 
     /// The shards that the catalog assigns to this node, each with its replica here.
-    fn assigned<'v>(&self, view: &'v CatalogView) -> impl Iterator<Item = (&'v ShardEntry, &'v ReplicaEntry)> {
-        let node = self.node;
-        let mine = move |shard: &'v ShardEntry| shard.replicas.iter().find(|entry| entry.node == node);
-        view.shards().iter().filter_map(move |shard| Some((shard, mine(shard)?)))
+    fn assigned<'v>(&self, view: &'v CatalogView) -> impl Iterator<Item = (RaftGroup<'v>, ReplicaId)> + use<'v> {
+        view.replicas_on(self.node).filter(|(group, _)| group.id != ShardId::META)
     }
 
+    /// Starts the replica of a shard, unless the catalog is too old for that.
     async fn start(
         &self,
         view: &CatalogView,
-        shard: &ShardEntry,
+        group: RaftGroup<'_>,
         replica: ReplicaId,
         recovery: Recovery,
     ) -> Result<(), Error> {
-        let dir = self.replica_dir(shard.id, replica);
-        self.identity.lock().register_replica(shard.id, replica, &dir.join("log"))?;
+        if !self.identity.lock().may_start(view.version, group, replica)? {
+            return Ok(());
+        }
+        let (shard, spec) = (group.id, self.register(group.id, replica)?);
         let replicas = self.assigned(view).count();
-        let store = self.open_store(shard.id, replica, recovery, memory::share(self.settings.shard, replicas)).await?;
-        let members = members(view, shard).ok_or(Error::MemberUnknown)?;
+        let store = self.open_store(shard, replica, recovery, memory::share(self.settings.shard, replicas)).await?;
+        let members: Option<Vec<_>> = group.replicas.iter().map(|entry| raft_member(view, *entry)).collect();
+        let members = members.ok_or(Error::MemberUnknown)?;
+        let first_members = match group.learner().filter(|learner| learner.replica == replica) {
+            Some(own) if is_planted(Mutant::NewReplicaInitializes) => raft_member(view, own).map(|own| vec![own]),
+            None if group.has_first_voters => Some(members.clone()),
+            _ => None,
+        };
         let context = ReplicaContext {
-            spec: GroupSpec { cluster: self.cluster, group: shard.id, replica, dir },
-            stream: shard.stream,
-            members: members.clone(),
+            spec,
+            stream: view.shard(shard).expect("the group is a shard of this view").stream,
+            first_members,
             store,
             consensus: self.consensus_settings(replicas),
             queued_bytes: Arc::clone(&self.queued_bytes),
         };
-        let started = self.start_or_fetch(context).await?;
-        let (slots, peers, metrics) = (slots_of(view, shard.id), Arc::clone(&self.peers), Arc::clone(&self.metrics));
-        leader_tasks::start(&started, slots, members, &self.settings, peers, metrics);
-        self.identity.lock().mark_started(shard.id, replica)?;
+        let started = self.start_or_fetch(context, &members).await?;
+        let marked = self.identity.lock().mark_started(shard, replica);
+        if let Err(error) = marked {
+            started.stop().await;
+            return Err(error.into());
+        }
+        let (slots, peers, metrics) = (slots_of(view, shard), Arc::clone(&self.peers), Arc::clone(&self.metrics));
+        leader_tasks::start(&started, slots, &self.catalog, &self.settings, peers, metrics);
         self.consensus.register(started.group().clone());
-        self.replicas.set(shard.id, ReplicaState::Running(started));
-        tracing::info!(shard = %shard.id, %replica, "replica started");
+        self.replicas.set(shard, ReplicaState::Running(started));
+        tracing::info!(%shard, %replica, "replica started");
         Ok(())
+    }
+
+    /// Records a replica in the node's identity, before it starts.
+    fn register(&self, shard: ShardId, replica: ReplicaId) -> Result<GroupSpec, Error> {
+        let dir = self.replica_dir(shard, replica);
+        self.identity.lock().register_replica(shard, replica, &dir.join("log"))?;
+        Ok(GroupSpec { cluster: self.cluster, group: shard, replica, dir })
     }
 
     /// The settings of each Raft group if the node has this many replicas.
@@ -216,7 +309,7 @@ impl Supervisor {
         // This also starts the checkpointer's thread.
         let background = self.runtime.background();
         let opened = background.blocking(move || {
-            let tree: Arc<dyn Tree> = engine.tree(&format!("shard-{shard}-replica-{replica}"))?;
+            let tree: Arc<dyn Tree> = engine.tree(&tree_name(shard, replica))?;
             match open(Arc::clone(&tree), recovery, settings) {
                 Err(error @ granary_online_store::Error::Corrupt { .. }) => {
                     tree.clear()?;
@@ -249,7 +342,7 @@ impl Supervisor {
     }
 
     /// Starts the replica. If it has its Raft log but lost its snapshots, it fetches one from a peer.
-    async fn start_or_fetch(&self, context: ReplicaContext) -> Result<Arc<Replica>, Error> {
+    async fn start_or_fetch(&self, context: ReplicaContext, members: &[Member]) -> Result<Arc<Replica>, Error> {
         let start = |context: ReplicaContext| {
             let (peers, metrics) = (Arc::clone(&self.peers), Arc::clone(&self.metrics));
             Box::pin(Replica::start(context, &self.settings, peers, &self.runtime, metrics))
@@ -261,7 +354,7 @@ impl Supervisor {
         let shard = context.spec.group;
         tracing::warn!(%shard, %missing, "no usable snapshot, fetching one from a peer");
         self.metrics.rebuilds.with_label_values(&[&shard.to_string(), "snapshot_missing"]).inc();
-        for peer in context.members.iter().filter(|member| member.replica != context.spec.replica) {
+        for peer in members.iter().filter(|member| member.replica != context.spec.replica) {
             let fetched = granary_consensus::fetch_snapshot(&context.spec, &self.peers, peer, &self.runtime);
             match tokio::time::timeout(FETCH_TIMEOUT, fetched).await {
                 Ok(Ok(())) => {}
@@ -300,20 +393,20 @@ impl Supervisor {
             }
             // Another version wrote the entry, and this one would not understand it after a rebuild either.
             if matches!(failure, granary_online_store::Error::Entry { .. }) {
-                self.mark_failed(shard, "unsupported_entry", &failure.to_string());
+                self.mark_stopped(shard, "unsupported_entry", &failure.to_string());
                 continue;
             }
             let count = rebuilds.entry(shard).or_default();
             *count += 1;
             let Some((entry, own)) = self.assigned(view).find(|(entry, _)| entry.id == shard) else { continue };
             if *count > REBUILDS_MAX {
-                self.mark_failed(shard, "repeated_failures", &failure.to_string());
+                self.mark_damaged(shard, own, "repeated_failures", &failure.to_string());
                 continue;
             }
             self.metrics.rebuilds.with_label_values(&[&shard.to_string(), "store_failed"]).inc();
-            match self.start(view, entry, own.replica, Recovery::Rebuild).await {
+            match self.start(view, entry, own, Recovery::Rebuild).await {
                 Ok(()) => self.replicas.set_note(shard, failure.to_string()),
-                Err(error) => self.handle_start_error(shard, &error),
+                Err(error) => self.handle_start_error(shard, own, &error),
             }
         }
     }
@@ -325,34 +418,11 @@ impl Supervisor {
         let status = replica.group().status();
         if let Some(why) = status.refusal {
             self.remove(replica).await;
-            self.mark_failed(
-                replica.shard(),
-                "stale_or_duplicate_copy",
-                &format!("{why}; the replica must be replaced"),
-            );
+            self.mark_refused(replica.group().spec(), &why);
         } else if let Some(failure) = status.failure {
             self.remove(replica).await;
             self.replicas.set(replica.shard(), ReplicaState::Stopped);
             self.runtime.fail(format!("the raft log failed under shard {}: {failure}", replica.shard()));
-        }
-    }
-
-    /// Handles a failure of the meta group's replica as of any other. Data is served without it.
-    async fn stop_if_meta_failed(&self) {
-        let Some(meta) = &self.meta else { return };
-        let status = meta.status();
-        if let Some(why) = status.refusal {
-            if self.replicas.note(ShardId::META).is_none() {
-                self.consensus.unregister(ShardId::META);
-                meta.shutdown().await;
-                self.record_stopped(
-                    ShardId::META,
-                    "stale_or_duplicate_copy",
-                    &format!("{why}; the replica must be replaced"),
-                );
-            }
-        } else if let Some(failure) = status.failure {
-            self.runtime.fail(format!("the raft log failed under the meta group: {failure}"));
         }
     }
 
@@ -370,12 +440,12 @@ impl Supervisor {
         }
     }
 
-    fn handle_start_error(&self, shard: ShardId, error: &Error) {
+    fn handle_start_error(&self, shard: ShardId, replica: ReplicaId, error: &Error) {
         if error.is_storage_error() {
             self.replicas.set(shard, ReplicaState::Stopped);
             self.runtime.fail(format!("the engine failed under shard {shard}: {}", with_causes(error)));
         } else if error.is_final() {
-            self.mark_failed(shard, error.reason(), &error.to_string());
+            self.mark_damaged(shard, replica, error.reason(), &error.to_string());
         } else {
             let why = with_causes(error);
             tracing::warn!(%shard, why, "replica could not start, will retry");
@@ -384,12 +454,19 @@ impl Supervisor {
         }
     }
 
-    fn mark_failed(&self, shard: ShardId, reason: &str, why: &str) {
-        self.record_stopped(shard, reason, why);
-        self.replicas.set(shard, ReplicaState::Stopped);
+    /// Keeps a replica stopped, and asks the orchestrator for its replacement.
+    fn mark_damaged(&self, shard: ShardId, replica: ReplicaId, reason: &str, why: &str) {
+        self.mark_stopped(shard, reason, why);
+        self.replicas.set_damaged(shard, replica);
     }
 
-    fn record_stopped(&self, shard: ShardId, reason: &str, why: &str) {
+    fn mark_refused(&self, spec: &GroupSpec, why: &str) {
+        let why = format!("{why}; the replica must be replaced");
+        self.mark_damaged(spec.group, spec.replica, "stale_or_duplicate_copy", &why);
+    }
+
+    fn mark_stopped(&self, shard: ShardId, reason: &str, why: &str) {
+        self.replicas.set(shard, ReplicaState::Stopped);
         tracing::error!(%shard, reason, why, "replica stays stopped");
         self.metrics.stopped.with_label_values(&[&shard.to_string(), reason]).inc();
         self.replicas.set_note(shard, format!("stopped: {why}"));
@@ -397,11 +474,11 @@ impl Supervisor {
 
     /// Stops every replica, and closes the engine if every tree of this node is known to be complete. A tree that a
     /// crash left and that was never opened, or whose store failed, must not count as clean at the next start.
-    async fn stop_all(&self, view: &CatalogView) {
-        let mut clean = !(self.recovery == Recovery::Unclean && view.shards().is_empty());
-        for (shard, _) in self.assigned(view) {
-            clean &= self.replicas.get(shard.id).is_some();
-        }
+    async fn stop_all(&self) {
+        let runs = |(shard, replica): (ShardId, ReplicaId)| {
+            shard == ShardId::META || self.replicas.get(shard).is_some_and(|it| it.group().spec().replica == replica)
+        };
+        let mut clean = self.identity.lock().replicas().into_iter().all(runs);
         for replica in self.replicas.all() {
             clean &= replica.stop().await;
         }
@@ -419,6 +496,9 @@ impl Supervisor {
     }
 
     fn replica_dir(&self, shard: ShardId, replica: ReplicaId) -> PathBuf {
+        if shard == ShardId::META && replica.0 <= FOUNDING_NODE_MAX {
+            return self.settings.data_dir.join("meta");
+        }
         self.settings.data_dir.join("shards").join(format!("{shard}-{replica}"))
     }
 }
@@ -435,10 +515,6 @@ fn slots_of(view: &CatalogView, shard: ShardId) -> Vec<u32> {
     view.slot_table().map(|table| table.slots_of(shard).map(|slot| u32::from(slot.0)).collect()).unwrap_or_default()
 }
 
-fn members(view: &CatalogView, shard: &ShardEntry) -> Option<Vec<Member>> {
-    let member = |entry: &ReplicaEntry| {
-        let address = view.node_address(entry.node)?.to_owned();
-        Some(Member { replica: entry.replica, node: entry.node, address })
-    };
-    shard.replicas.iter().map(member).collect()
+fn tree_name(shard: ShardId, replica: ReplicaId) -> String {
+    format!("shard-{shard}-replica-{replica}")
 }

@@ -5,11 +5,13 @@
 //! * [`planner`] proposes slot tables. Only the planner uses a hash ring. Ownership is never computed from the ring, so
 //!   two versions of Granary, or two lists of members, cannot disagree about an owner.
 //! * [`replicas`] spreads the replicas of shards over nodes.
+//! * [`rebalancer`] proposes moves of replicas when nodes are lost, join or leave.
 //!
 //! Everything here is a pure function that proposes a placement. Ownership itself is decided by the shard's own log
 //! when an entry is applied (RG-1), and the data is moved elsewhere.
 
 pub mod planner;
+pub mod rebalancer;
 pub mod replicas;
 mod ring;
 mod slot;

@@ -144,6 +144,12 @@ impl Runtime {
         matches!(self.threads, Threads::Simulated(_))
     }
 
+    /// Spawns a task that may end by itself, and is cancelled when shutdown begins.
+    pub fn spawn_until_shutdown(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        let until_shutdown = self.shutdown.clone().run_until_cancelled_owned(Box::pin(future));
+        self.spawn(TaskKind::Request, name, until_shutdown.map(drop));
+    }
+
     /// Adds threads for [`Self::background`] to the current tokio runtime, on which it must be called.
     #[must_use]
     pub fn with_background(self, background: &Background) -> Self {

@@ -150,7 +150,7 @@ impl ReplicaClient {
             self.note_failure(shard, policy, node, &error, time);
             is_paid = matches!(error, ReplicaCallError::Unreachable(_));
             if let ReplicaCallError::NotLeader(Some(leader)) = error
-                && replicas.prefer(leader)
+                && replicas.prefer(&view, leader)
             {
                 self.leaders.set_hint(shard, leader);
                 is_paid = true;

@@ -21,6 +21,9 @@ pub enum ReplicaPolicy {
 #[derive(Debug)]
 pub(crate) struct ReplicaSelector {
     untried: VecDeque<NodeId>,
+    /// A leader that the catalog does not list as a replica yet.
+    unlisted: Option<NodeId>,
+    shard: ShardId,
 }
 
 impl ReplicaSelector {
@@ -31,7 +34,7 @@ impl ReplicaSelector {
         policy: ReplicaPolicy,
         now: Instant,
     ) -> Self {
-        let entry = view.shards().iter().find(|entry| entry.id == shard);
+        let entry = view.shard(shard);
         let mut untried: VecDeque<NodeId> =
             entry.into_iter().flat_map(|entry| &entry.replicas).map(|replica| replica.node).collect();
         if !untried.is_empty() {
@@ -39,9 +42,9 @@ impl ReplicaSelector {
             untried.rotate_left(start);
             untried.make_contiguous().sort_by_key(|node| leaders.is_unhealthy(*node, now));
         }
-        let mut selector = Self { untried };
+        let mut selector = Self { untried, unlisted: None, shard };
         if let (ReplicaPolicy::Leader, Some(leader)) = (policy, leaders.get(shard)) {
-            selector.prefer(leader);
+            selector.prefer(view, leader);
         }
         selector
     }
@@ -56,10 +59,15 @@ impl ReplicaSelector {
         }
     }
 
-    /// Makes `node` the next one. Returns false if it has no replica or was called already.
-    pub(crate) fn prefer(&mut self, node: NodeId) -> bool {
-        let Some(index) = self.untried.iter().position(|other| *other == node) else { return false };
-        self.untried.remove(index);
+    /// Makes `node` the next one. Returns false if it was called already. The catalog may be older than the last move
+    /// of a replica, so one node that it does not list for the shard is accepted too.
+    pub(crate) fn prefer(&mut self, view: &CatalogView, node: NodeId) -> bool {
+        let is_listed = || view.shard(self.shard).is_some_and(|shard| shard.replicas.iter().any(|it| it.node == node));
+        match self.untried.iter().position(|other| *other == node) {
+            Some(index) => _ = self.untried.remove(index),
+            None if self.unlisted.is_none() && !is_listed() && view.node(node).is_some() => self.unlisted = Some(node),
+            None => return false,
+        }
         self.untried.push_front(node);
         true
     }

@@ -29,11 +29,23 @@ pub enum Mutant {
     CommitsBlindly,
     /// An update is applied even if its record was written to after the merge.
     UpdatesBlindly,
+    /// A replica that joins a group initializes a group of its own.
+    NewReplicaInitializes,
+    /// A node answers the heartbeats for the lost node whose address it has.
+    AnswersForLostNode,
+    /// A node keeps running a replica that was moved away.
+    KeepsRetiredReplica,
+    /// A move is finished before its group has committed the new voters.
+    FinishesMoveEarly,
+    /// A move can be cancelled while its group changes the voters.
+    CancelsPromotedMove,
+    /// A second move of a group replaces the one in progress.
+    StartsSecondMove,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 17] = [
         Self::AcknowledgesBeforeSync,
         Self::ApplyReadsClock,
         Self::ForgetsEventTime,
@@ -45,6 +57,12 @@ impl Mutant {
         Self::AcknowledgesUncommitted,
         Self::CommitsBlindly,
         Self::UpdatesBlindly,
+        Self::NewReplicaInitializes,
+        Self::AnswersForLostNode,
+        Self::KeepsRetiredReplica,
+        Self::FinishesMoveEarly,
+        Self::CancelsPromotedMove,
+        Self::StartsSecondMove,
     ];
 }
 

@@ -1,9 +1,10 @@
 //! A cluster of real processes that a test can start, kill, pause and restart.
 
+mod admin;
 pub mod directories;
 pub mod disks;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,9 @@ use crate::{TIMEOUT, eventually};
 const STOPPED: &str = "stopped";
 /// The timeout of a status request: a paused node never answers.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The number of nodes that create the cluster, and of replicas of each group. Further nodes join.
+const SEEDS: usize = 3;
 
 /// Settings of a test cluster.
 #[derive(Debug, Clone)]
@@ -54,6 +58,13 @@ impl ClusterSettings {
         let engines = ["sled", "fjall"].map(str::to_owned).to_vec();
         let set = ["node.snapshot_after_entries=200", "node.memtable_bytes=4096"].map(str::to_owned).to_vec();
         Self { engines, set, faulty_disks: true, ..Self::on(binary, network) }
+    }
+
+    /// Five nodes in three zones with six shards, which replace a node soon and send snapshots to new replicas.
+    pub fn changing(binary: impl Into<PathBuf>, network: Kind) -> Self {
+        let engines = ["sled", "fjall"].map(str::to_owned).to_vec();
+        let set = ["cluster.shards=6", "cluster.node_lost_after=8s", "node.snapshot_after_entries=200"];
+        Self { nodes: 5, engines, set: set.map(str::to_owned).to_vec(), ..Self::on(binary, network) }
     }
 
     /// Three nodes with the default engine on the given network.
@@ -110,8 +121,6 @@ pub struct Cluster {
     nodes: Vec<Option<Child>>,
     /// The nodes' disks, if faults can be injected into them.
     disks: Vec<Disk>,
-    /// Nodes that have permanently lost replicas, which stay stopped.
-    degraded: BTreeSet<usize>,
     services: BTreeMap<Service, Child>,
     router_port: Port,
     query_port: Port,
@@ -133,7 +142,6 @@ impl Cluster {
             network: Network::start(settings.network, settings.nodes).await?,
             nodes: (0..settings.nodes).map(|_| None).collect(),
             disks: Vec::new(),
-            degraded: BTreeSet::new(),
             services: BTreeMap::new(),
             router_port: port()?,
             query_port: port()?,
@@ -187,13 +195,12 @@ impl Cluster {
         self.dir.path().join("offline")
     }
 
-    /// Waits until the router and every running node that has all its replicas are ready.
+    /// Waits until the router and every running node are ready.
     ///
     /// # Errors
     /// When one is not ready in time.
     pub async fn ready(&self) -> anyhow::Result<()> {
-        let undamaged = |node: &usize| self.nodes[*node].is_some() && !self.degraded.contains(node);
-        for node in (0..self.nodes.len()).filter(undamaged) {
+        for node in (0..self.nodes.len()).filter(|node| self.nodes[*node].is_some()) {
             let probe = self.network.metrics(node);
             eventually(TIMEOUT, &format!("node {node} is ready"), async || http_ok(&probe, "/readyz").await).await?;
         }
@@ -323,7 +330,6 @@ impl Cluster {
     ///
     /// # Errors
     /// When they do not agree in time.
-    /// When they are not in time.
     pub async fn wait_until_replicas_agree(&self) -> anyhow::Result<Vec<NodeStatus>> {
         let mut agreed = Vec::new();
         eventually(TIMEOUT, "replicas agree on applied index and state hash", async || {
@@ -344,10 +350,9 @@ impl Cluster {
                 by_shard.entry(replica.shard).or_default().push((replica.applied_index, &replica.state_hash));
             }
         }
-        let expected = nodes.len() - self.degraded.len();
         by_shard.len() >= 3
             && by_shard.values().all(|replicas| {
-                replicas.len() >= expected && !replicas[0].1.is_empty() && replicas.iter().all(|r| *r == replicas[0])
+                replicas.len() == SEEDS && !replicas[0].1.is_empty() && replicas.iter().all(|r| *r == replicas[0])
             })
     }
 
@@ -400,7 +405,7 @@ impl Cluster {
     }
 
     fn seeds(&self) -> String {
-        (0..self.nodes.len()).map(|node| self.network.advertise(node)).collect::<Vec<_>>().join(",")
+        (0..SEEDS).map(|node| self.network.advertise(node)).collect::<Vec<_>>().join(",")
     }
 
     fn spawn_node(&self, node: usize) -> anyhow::Result<Child> {
@@ -418,6 +423,7 @@ impl Cluster {
         let engine = format!("node.storage_engine={}", engines[node % engines.len()]);
         let mut arguments = vec!["node", "--data-dir", &data, "--listen", listen, "--seeds", &seeds];
         arguments.extend(["--metrics", metrics, "--advertise", &advertise, "--set", &engine]);
+        arguments.extend(["--zone", ["a", "b", "c"][node % SEEDS]]);
         arguments.extend(self.settings.set.iter().flat_map(|key| ["--set", key]));
         self.spawn(name, &arguments, Some(node))
     }

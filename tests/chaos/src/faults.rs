@@ -5,6 +5,7 @@
 
 mod directories;
 mod disk;
+mod membership;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -86,14 +87,21 @@ pub enum Fault {
     EmptiedLogs,
     /// Starts a node on an empty directory under its old address, then on the original.
     EmptiedDirectory,
-    /// Runs two processes as the same node, on two copies of its directory. The node permanently loses replicas, so
-    /// this happens at most once per run.
+    /// Runs two processes as the same node, on two copies of its directory. Its refused replicas must be replaced.
     Twins,
+    /// Kills a node and starts it on an empty directory. Its replicas must be replaced.
+    Wipe,
+    /// Kills a node until it is replaced and forgotten, then starts it with its old data. It must join again.
+    Lose,
+    /// Drains the node that leads the most shards, and takes the drain back when the node has deleted its replicas.
+    Drain,
+    /// Drains a node, and kills, pauses or cuts off any node, or kills all, while replicas move.
+    DrainUnderFault,
 }
 
 impl Fault {
     /// All kinds of faults.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 33] = [
         Self::KillLeader,
         Self::KillAny,
         Self::KillAll,
@@ -123,6 +131,10 @@ impl Fault {
         Self::EmptiedLogs,
         Self::EmptiedDirectory,
         Self::Twins,
+        Self::Wipe,
+        Self::Lose,
+        Self::Drain,
+        Self::DrainUnderFault,
     ];
 
     /// The name in the history and on the command line.
@@ -157,6 +169,10 @@ impl Fault {
             Self::EmptiedLogs => "emptied-logs",
             Self::EmptiedDirectory => "emptied-directory",
             Self::Twins => "twins",
+            Self::Wipe => "wipe",
+            Self::Lose => "lose",
+            Self::Drain => "drain",
+            Self::DrainUnderFault => "drain-under-fault",
         }
     }
 
@@ -178,9 +194,15 @@ impl Fault {
         )
     }
 
-    /// Whether it needs a cluster in which every node has all its replicas.
-    pub fn needs_undamaged_cluster(self) -> bool {
-        matches!(self, Self::OlderCopy | Self::EmptiedLogs | Self::EmptiedDirectory | Self::Twins)
+    /// Whether it needs the spare nodes of [`crate::ClusterSettings::changing`].
+    pub fn is_membership_fault(self) -> bool {
+        matches!(self, Self::Wipe | Self::Lose | Self::Drain | Self::DrainUnderFault)
+    }
+
+    /// Whether it needs replicas that stay on their nodes.
+    pub fn needs_fixed_replicas(self) -> bool {
+        self.is_disk_fault()
+            || matches!(self, Self::OlderCopy | Self::EmptiedLogs | Self::EmptiedDirectory | Self::Twins)
     }
 
     /// Returns the fault with this name.
@@ -248,6 +270,7 @@ impl FaultInjector<'_> {
             }
             Fault::Flapping => self.cut_repeatedly(any).await,
             Fault::KillBehindCut => self.kill_behind_cut().await,
+            _ if fault.is_membership_fault() => Box::pin(self.inject_membership_fault(fault, any)).await,
             _ if fault.is_disk_fault() => Box::pin(self.inject_disk_fault(fault, any)).await,
             _ => Box::pin(self.inject_directory_fault(fault, any)).await,
         }
@@ -290,12 +313,8 @@ impl FaultInjector<'_> {
         eventually(TIMEOUT, &what, async || self.workload.acknowledged() >= before + WRITES_AFTER).await
     }
 
-    /// Waits until every shard has acknowledged more writes while a fault affects one node. Skipped when replicas were
-    /// permanently lost: one more missing node could then cost the majority.
+    /// Waits until every shard has acknowledged more writes while a fault affects one node.
     async fn wait_for_writes_on_every_shard(&self, fault: Fault) -> anyhow::Result<()> {
-        if !self.cluster.is_undamaged() {
-            return Ok(());
-        }
         let before = self.workload.acknowledged_by_shard();
         eventually(TIMEOUT, &format!("every shard serves during {}", fault.name()), async || {
             let now = self.workload.acknowledged_by_shard();

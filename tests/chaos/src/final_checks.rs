@@ -27,6 +27,7 @@ const READS_OF_ANY_REPLICA: usize = 3;
 /// # Errors
 /// When the cluster does not recover or does not answer.
 pub async fn end(cluster: &Cluster, channel: &Channel, recorder: &Recorder, clients: u64) -> anyhow::Result<()> {
+    cluster.wait_until_settled().await?;
     cluster.ready().await?;
     for (node, status) in cluster.wait_until_replicas_agree().await?.iter().enumerate() {
         record_states(recorder, node, status);

@@ -27,6 +27,9 @@ struct Arguments {
     /// Inject only these faults, by name.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<String>,
+    /// Runs five nodes that are wiped, lost and drained, instead of three with faulty disks and directories.
+    #[arg(long)]
+    membership: bool,
     /// `namespaces` (needs root, ip and nft) or `proxies`; by default namespaces where possible.
     #[arg(long)]
     network: Option<String>,
@@ -76,6 +79,8 @@ async fn judge(arguments: &Arguments) -> anyhow::Result<bool> {
     let mut random_faults_from = faults.collect::<anyhow::Result<Vec<_>>>()?;
     if random_faults_from.is_empty() {
         random_faults_from = Fault::ALL.to_vec();
+        let is_left_out = if arguments.membership { Fault::needs_fixed_replicas } else { Fault::is_membership_fault };
+        random_faults_from.retain(|fault| !is_left_out(*fault));
         if !disks::can_inject_faults() {
             eprintln!("no C compiler (cc): no disk faults are injected");
             random_faults_from.retain(|fault| !fault.is_disk_fault());
@@ -83,6 +88,9 @@ async fn judge(arguments: &Arguments) -> anyhow::Result<bool> {
     }
     let binary = binary(arguments)?;
     let cluster = match random_faults_from.iter().any(|fault| fault.is_disk_fault()) {
+        _ if random_faults_from.iter().any(|fault| fault.is_membership_fault()) => {
+            ClusterSettings::changing(binary, network)
+        }
         true => ClusterSettings::on_faulty_disks(binary, network),
         false => ClusterSettings::on(binary, network),
     };

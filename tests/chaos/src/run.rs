@@ -163,13 +163,6 @@ async fn inject_faults(
     let began = Instant::now();
     while began.elapsed() < settings.random_faults_for {
         let Some(fault) = settings.random_faults_from.choose(injector.rng) else { break };
-        // This fault needs replicas that `Twins` has permanently removed.
-        if fault.needs_undamaged_cluster() && !injector.cluster.is_undamaged() {
-            if settings.random_faults_from.iter().all(|fault| fault.needs_undamaged_cluster()) {
-                break;
-            }
-            continue;
-        }
         eprintln!("{:>6} s: {}", began.elapsed().as_secs(), fault.name());
         injector.run(*fault).await?;
     }

@@ -1,10 +1,11 @@
 //! The simulated cluster: nodes, two compactors, and hosts with routers and clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use granary_catalog::RaftGroup;
 use granary_compactor::{Compactor, FailpointHook};
 use granary_history::Recorder;
 use granary_history::model::{EventKind, ReplicaState};
@@ -19,7 +20,7 @@ use prometheus::Registry;
 use crate::disk::DiskCondition;
 use crate::rng::Rng;
 use crate::workload::{ClientTask, Shared};
-use crate::world::{CrashKind, MS, NODES, SHARDS, World, node_name};
+use crate::world::{CrashKind, MS, SEEDS, SHARDS, World, node_name};
 
 const COMPACTORS: usize = 2;
 /// The clients of the last host only read, like those of a router that serves a model. Its router does not learn about
@@ -78,7 +79,7 @@ impl Cluster {
         let seed = world.rng.fork("cluster");
         let (restarts, exits) = (BTreeMap::new(), Vec::new());
         let mut cluster = Self { world, warehouse, client_hosts, recorder, restarts, exits, recorded_ns: 0, seed };
-        for number in 1..=NODES {
+        for number in 1..=SEEDS {
             cluster.world.start_node(number);
         }
         for number in 1..=COMPACTORS {
@@ -93,7 +94,7 @@ impl Cluster {
         if self.world.is_up(name) {
             return;
         }
-        match (1..=NODES).find(|number| node_name(*number) == name) {
+        match (1..=self.world.node_count()).find(|number| node_name(*number) == name) {
             Some(number) => self.world.start_node(number),
             None => self.start_compactor(name),
         }
@@ -155,7 +156,7 @@ impl Cluster {
 
     /// The first node that leads a shard.
     pub(crate) fn leader(&self) -> Option<usize> {
-        (1..=NODES).find(|number| {
+        (1..=self.world.node_count()).find(|number| {
             self.world.node(*number).is_some_and(|node| (1..=SHARDS).any(|shard| node.serves(ShardId(shard))))
         })
     }
@@ -164,7 +165,7 @@ impl Cluster {
     pub(crate) fn tick(&mut self) {
         self.world.tick();
         let now = self.world.now();
-        for number in 1..=NODES {
+        for number in 1..=self.world.node_count() {
             let name = node_name(number);
             if let Some(why) = self.world.ended(&name).filter(|_| !self.restarts.contains_key(&name)) {
                 self.exits.push(format!("{name}: {why}"));
@@ -174,7 +175,7 @@ impl Cluster {
         let due: Vec<String> =
             self.restarts.iter().filter(|(_, at)| **at <= now).map(|(name, _)| name.clone()).collect();
         for name in due {
-            if let Some(number) = (1..=NODES).find(|number| node_name(*number) == name)
+            if let Some(number) = (1..=self.world.node_count()).find(|number| node_name(*number) == name)
                 && let Some(disk) = self.world.disk(number)
             {
                 disk.set(DiskCondition::HEALTHY);
@@ -192,7 +193,7 @@ impl Cluster {
 
     /// Records the applied index and state hash of each replica (RG-2).
     pub(crate) fn record_replica_states(&self) {
-        for number in 1..=NODES {
+        for number in 1..=self.world.node_count() {
             let Some(node) = self.world.node(number) else { continue };
             for replica in node.replicas().all() {
                 let status = replica.store().status();
@@ -208,31 +209,49 @@ impl Cluster {
         }
     }
 
-    /// Checks that every replica is present, has a state hash, and has applied as much as the others.
+    /// Checks that no replica moves, that the nodes run exactly the replicas in the catalog, and that these agree.
     pub(crate) fn has_converged(&self) -> Result<(), String> {
-        for shard in (1..=SHARDS).map(ShardId) {
-            let mut applied = Vec::new();
-            for number in 1..=NODES {
-                let node = self.world.node(number).ok_or_else(|| format!("node {number} is not up"))?;
-                let replica = node.replicas().get(shard).ok_or_else(|| {
-                    let why = node.replicas().note(shard).unwrap_or_default();
-                    format!("node {number} has no replica of shard {shard}: {why}")
-                })?;
-                let status = replica.store().status();
-                if status.state_hash.is_none() {
-                    return Err(format!("node {number} still replays shard {shard}"));
-                }
-                applied.push(status.applied_index);
-            }
-            if applied.iter().any(|index| *index != applied[0]) {
-                return Err(format!("replicas of shard {shard} have applied {applied:?}"));
-            }
-            let led = (1..=NODES).any(|number| self.world.node(number).is_some_and(|node| node.serves(shard)));
-            if !led {
-                return Err(format!("shard {shard} has no leader"));
-            }
+        let view = self.world.catalog().ok_or("no node is up")?;
+        let membership = view.membership();
+        if membership.cluster_version == 0 || membership.is_paused || !membership.moves.is_empty() {
+            return Err(format!("the cluster is still changing: {membership:?}"));
         }
-        Ok(())
+        if view.nodes().len() != self.world.node_count() {
+            return Err(format!("the catalog has the nodes {:?}", view.nodes()));
+        }
+        for group in view.raft_groups() {
+            if group.replicas.iter().any(|entry| membership.draining.contains(&entry.node)) {
+                return Err(format!("shard {} is still on a draining node", group.id));
+            }
+            self.has_its_members(group)?;
+        }
+        (1..=SHARDS).map(ShardId).try_for_each(|shard| self.replicas_agree(shard))
+    }
+
+    /// Checks that the catalog, the running replicas and their Raft logs name the same voters (MB-1).
+    fn has_its_members(&self, group: RaftGroup<'_>) -> Result<(), String> {
+        let listed: BTreeSet<_> = group.replicas.iter().map(|entry| entry.replica).collect();
+        let running = self.world.nodes().filter_map(|node| match group.id {
+            ShardId::META => node.replicas().meta(),
+            shard => node.replicas().get(shard).map(|replica| replica.group().clone()),
+        });
+        let running: BTreeMap<_, _> = running.map(|replica| (replica.spec().replica, replica.membership())).collect();
+        let agree = running.values().all(|it| it.voters == listed && it.learners.is_empty() && !it.is_joint);
+        if agree && listed.len() == SEEDS && running.keys().eq(&listed) {
+            return Ok(());
+        }
+        let notes: Vec<_> = self.world.nodes().filter_map(|node| node.replicas().note(group.id)).collect();
+        Err(format!("shard {} should have {listed:?}, and has {running:?}: {notes:?}", group.id))
+    }
+
+    fn replicas_agree(&self, shard: ShardId) -> Result<(), String> {
+        let replicas = self.world.nodes().filter_map(|node| node.replicas().get(shard));
+        let applied: Vec<_> =
+            replicas.map(|it| it.store().status()).map(|it| it.state_hash.and(Some(it.applied_index))).collect();
+        if applied.iter().any(|index| index.is_none() || *index != applied[0]) {
+            return Err(format!("replicas of shard {shard} have applied {applied:?}"));
+        }
+        self.leader_replica(shard).map(drop)
     }
 
     /// Checks that no leader still has an expired record.
@@ -254,7 +273,7 @@ impl Cluster {
 
     /// The replica that leads a shard.
     fn leader_replica(&self, shard: ShardId) -> Result<Arc<Replica>, String> {
-        let leader = (1..=NODES).filter_map(|number| self.world.node(number)).find(|node| node.serves(shard));
+        let leader = self.world.nodes().find(|node| node.serves(shard));
         leader.and_then(|node| node.replicas().get(shard)).ok_or_else(|| format!("shard {shard} has no leader"))
     }
 

@@ -18,6 +18,7 @@ mod many;
 mod mutants;
 mod nemesis;
 mod net;
+mod operator;
 mod rng;
 mod run;
 mod tables;

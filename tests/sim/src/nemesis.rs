@@ -13,7 +13,7 @@ use crate::disk::DiskCondition;
 use crate::faulty_object_store::ErrorRates;
 use crate::net::NetworkConditions;
 use crate::rng::Rng;
-use crate::world::{CrashKind, MS, NODES, node_name};
+use crate::world::{CrashKind, MS, node_name};
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,7 +100,7 @@ impl Nemesis {
         cluster.world.net.heal();
         cluster.world.net.set_conditions(NetworkConditions::NORMAL);
         cluster.world.object_store.set(ErrorRates::default());
-        for number in 1..=NODES {
+        for number in 1..=cluster.world.node_count() {
             let name = node_name(number);
             if let Some(disk) = cluster.world.disk(number) {
                 disk.set(DiskCondition::HEALTHY);
@@ -132,8 +132,8 @@ impl Nemesis {
         }));
     }
 
-    fn random_node(&mut self) -> (usize, String) {
-        let number = usize::try_from(self.rng.between(1, NODES as u64)).expect("few");
+    fn random_node(&mut self, cluster: &Cluster) -> (usize, String) {
+        let number = usize::try_from(self.rng.between(1, cluster.world.node_count() as u64)).expect("few");
         (number, node_name(number))
     }
 
@@ -142,7 +142,7 @@ impl Nemesis {
         let leader = cluster.leader();
         match leader.filter(|_| self.rng.per_mille(500)) {
             Some(number) => (number, node_name(number)),
-            None => self.random_node(),
+            None => self.random_node(cluster),
         }
     }
 
@@ -190,7 +190,7 @@ impl Nemesis {
             }
             FaultKind::FailingSync => self.failing_sync(cluster),
             FaultKind::ClockStep => {
-                let (_, name) = self.random_node();
+                let (_, name) = self.random_node(cluster);
                 let by_ms = i64::try_from(self.rng.below(7_200_000)).expect("two hours") - 3_600_000;
                 cluster.world.step_clock(&name, by_ms * 1_000_000);
                 self.record_fault("clock step", &[&name], FaultPhase::Once, &format!("{by_ms} ms off"));
@@ -231,7 +231,7 @@ impl Nemesis {
 
     fn kill_all(&mut self, cluster: &mut Cluster) {
         let crash_kind = if self.rng.per_mille(500) { CrashKind::Kill } else { CrashKind::PowerCut };
-        for number in 1..=NODES {
+        for number in 1..=cluster.world.node_count() {
             self.crash_host(cluster, &node_name(number), crash_kind);
         }
     }
@@ -250,7 +250,7 @@ impl Nemesis {
             (FaultKind::LeaderFromNodes, Some(leader)) => (leader, node_name(leader)),
             _ => self.random_victim(cluster),
         };
-        let others = (1..=NODES).filter(|other| *other != number).map(node_name);
+        let others = (1..=cluster.world.node_count()).filter(|other| *other != number).map(node_name);
         let net = &cluster.world.net;
         let (what, targets) = match kind {
             FaultKind::Isolate => {
@@ -276,7 +276,7 @@ impl Nemesis {
                 ("cut from the other nodes", vec![name])
             }
             FaultKind::TwoNodes => {
-                let other = node_name(number % NODES + 1);
+                let other = node_name(number % cluster.world.node_count() + 1);
                 net.cut(&name, &other);
                 net.cut(&other, &name);
                 ("cut from each other", vec![name, other])

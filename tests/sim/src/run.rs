@@ -16,6 +16,7 @@ use granary_types::StreamId;
 use crate::cluster::{ClientHost, Cluster};
 use crate::libc_overrides;
 use crate::nemesis::Nemesis;
+use crate::operator::Operator;
 use crate::tables;
 use crate::workload::{GROUPS, Shared, create_groups, keys, read_one};
 use crate::world::{MS, World};
@@ -70,7 +71,9 @@ pub(crate) fn run(seed: u64, seconds: u64, file: Option<&Path>) -> anyhow::Resul
         }
     };
     let (net, object_store) = (cluster.world.net.counts(), cluster.world.object_store.faults());
-    let summary = format!("network: {net:?}; object store faults: {object_store}");
+    let view = cluster.client_hosts[0].router.catalog();
+    let moved = view.raft_groups().filter(|group| !group.has_first_voters).count();
+    let summary = format!("network: {net:?}; object store faults: {object_store}; groups with moved replicas: {moved}");
     Ok(RunResult { history, report, failures: run.failures, exits: cluster.exits.clone(), summary })
 }
 
@@ -89,12 +92,16 @@ impl Run {
         let shared = Shared::new();
         cluster.start_clients(&shared);
         let mut nemesis = Nemesis::new(cluster.world.rng.fork(&format!("nemesis {seed}")), self.recorder.clone());
+        // Half of the seeds keep the three nodes and their replicas.
+        let mut operator = (seed & 2 != 0).then(|| Operator::new(cluster, self.recorder.clone()));
         let until = cluster.world.now() + seconds * SECOND;
         while cluster.world.now() < until {
             nemesis.tick(cluster);
+            operator.iter_mut().for_each(|operator| operator.tick(cluster));
             cluster.tick();
         }
         nemesis.heal(cluster);
+        operator.iter().for_each(|operator| operator.end_pauses(cluster));
         self.recorder.record(EventKind::Mark(Mark::Healed));
         // The load continues: a recovered cluster must serve it.
         let until = cluster.world.now() + 5 * SECOND;

@@ -38,8 +38,8 @@ const ENGINE_FLUSH_NS: u64 = 500 * MS;
 const REAL_WORKERS: usize = 2;
 const REAL_BLOCKING: usize = 8;
 
-/// The number of nodes.
-pub(crate) const NODES: usize = 3;
+/// The number of nodes that create the cluster, and of replicas of each group.
+pub(crate) const SEEDS: usize = 3;
 /// The number of shards.
 pub(crate) const SHARDS: u32 = 2;
 
@@ -185,7 +185,7 @@ impl World {
     pub(crate) fn start_node(&mut self, number: usize) {
         let name = node_name(number);
         let runtime = self.new_host(&name);
-        let dir = self.dir.path().join(format!("node-{number}"));
+        let dir = self.dir.path().join(format!("node-{number}-{}", self.now()));
         let rng = self.rng.fork(&format!("disk of {name}"));
         let slot = self.slots.get_mut(&name).expect("booted");
         let machine = slot.machine.get_or_insert_with(|| {
@@ -214,7 +214,7 @@ impl World {
     /// Starts a host that follows the catalog, for a router or a compactor.
     pub(crate) fn start_host(&mut self, name: &str) -> (Runtime, watch::Receiver<Arc<CatalogView>>) {
         let runtime = self.new_host(name);
-        let seeds = (1..=NODES).map(node_name).collect();
+        let seeds = (1..=SEEDS).map(node_name).collect();
         let _inside = self.slots[name].host.as_ref().expect("booted").handle().enter();
         let catalog = granary_catalog::watch::follow(&runtime, seeds);
         (runtime, catalog)
@@ -243,6 +243,27 @@ impl World {
                 machine.recovery = Recovery::Rebuild;
             }
         }
+    }
+
+    /// Crashes a node and gives it an empty disk.
+    pub(crate) fn wipe(&mut self, name: &str) {
+        self.crash(name, CrashKind::Kill);
+        self.slots.get_mut(name).expect("a host of this world").machine = None;
+    }
+
+    /// The number of nodes that were ever started. They are numbered from 1.
+    pub(crate) fn node_count(&self) -> usize {
+        self.slots.values().filter(|slot| slot.machine.is_some()).count()
+    }
+
+    /// The nodes that are up and have joined the cluster.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = Arc<Node>> {
+        self.slots.values().filter_map(|slot| slot.node.lock().clone())
+    }
+
+    /// The newest catalog of any node that is up.
+    pub(crate) fn catalog(&self) -> Option<Arc<CatalogView>> {
+        self.nodes().map(|node| Arc::clone(&node.catalog().borrow())).max_by_key(|view| view.version)
     }
 
     pub(crate) fn is_up(&self, name: &str) -> bool {
@@ -320,7 +341,7 @@ fn index(number: u64) -> usize {
 
 /// Small limits, so that checkpoints, snapshots, purged logs and sealed segments occur many times within a minute.
 fn node_settings(name: &str, machine: &NodeMachine) -> granary_node::Settings {
-    let seeds = (1..=NODES).map(node_name).collect();
+    let seeds = (1..=SEEDS).map(node_name).collect();
     let mut settings = granary_node::Settings::new(machine.dir.clone(), name.to_owned(), seeds);
     settings.shards = SHARDS;
     settings.engine = EngineKind::Memory;
@@ -334,6 +355,7 @@ fn node_settings(name: &str, machine: &NodeMachine) -> granary_node::Settings {
     settings.shard.row_cache_bytes = 64 << 10;
     settings.consensus.snapshot_after_entries = 60;
     settings.consensus.log_entries_kept = 40;
+    settings.node_lost_after = Duration::from_secs(4);
     settings.seal_bytes = 4 << 10;
     settings.expiry_interval = Duration::from_secs(1);
     settings.expiry_idle_rounds = 1;

@@ -36,7 +36,7 @@ impl CatalogState {
         Ok(id)
     }
 
-    /// The id of a node that is not registered yet: its own if it is a founding node, otherwise a new one.
+    /// The id of a node that is not registered: its own if it is a founding node or was forgotten, otherwise a new one.
     fn new_node(&mut self, requested: u64) -> Result<NodeId, Error> {
         if self.nodes.len() >= NODE_COUNT_MAX {
             return Err(Error::new(
@@ -52,7 +52,8 @@ impl CatalogState {
         if self.nodes.contains_key(&NodeId(requested)) {
             return Err(Error::invalid(format!("the node id belongs to a node with another uuid: id={requested}")));
         }
-        if requested > FOUNDING_NODE_MAX {
+        let was_forgotten = self.membership.cluster_version > 0 && requested < self.next_node;
+        if requested > FOUNDING_NODE_MAX && !was_forgotten {
             return Err(Error::invalid(format!("the node id was not assigned to this node: id={requested}")));
         }
         Ok(NodeId(requested))

@@ -49,7 +49,7 @@ impl CatalogState {
 
     /// The nodes that can host replicas. If several nodes registered with one address, only the last one counts: the
     /// earlier ones lost their disks and will not come back.
-    fn hosts(&self) -> BTreeSet<NodeId> {
+    pub(super) fn hosts(&self) -> BTreeSet<NodeId> {
         let by_address: BTreeMap<&str, NodeId> =
             self.nodes.values().map(|node| (node.address.as_str(), node.id)).collect();
         by_address.into_values().collect()

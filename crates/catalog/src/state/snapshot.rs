@@ -10,11 +10,11 @@ use granary_proto::convert::{
     cluster_from_wire, cluster_to_wire, feature_group_from_wire, feature_group_to_wire, stream_from_wire,
     stream_to_wire, u128_from_wire, u128_to_wire,
 };
-use granary_proto::internal::{Catalog, Node, ReplicaInfo, ShardInfo};
-use granary_types::{FeatureGroupStatus, NodeId, ReplicaId, ShardId};
+use granary_proto::internal::{Catalog, Node, ShardInfo};
+use granary_types::{FeatureGroupStatus, NodeId, ShardId};
 
 use super::feature_groups::name_entry;
-use crate::{CatalogState, CatalogView, Error, NodeEntry, ReplicaEntry, ShardEntry};
+use crate::{CLUSTER_VERSION, CatalogState, CatalogView, Error, Membership, NodeEntry, ReplicaEntry, ShardEntry};
 
 impl CatalogState {
     /// Converts the whole state to a message.
@@ -32,6 +32,7 @@ impl CatalogState {
             next_replica: self.next_replica,
             next_feature_group: self.next_feature_group,
             feature_services: self.services.values().map(|service| service.to_wire()).collect(),
+            membership: self.membership.to_wire(),
         }
     }
 
@@ -41,6 +42,9 @@ impl CatalogState {
     /// When a field is invalid or the parts contradict each other, including ids that are not assigned yet.
     pub fn from_wire(wire: &Catalog) -> Result<Self, Error> {
         let state = Self::parse(wire)?;
+        if state.membership.cluster_version > CLUSTER_VERSION {
+            return Err(Error::NewerVersion(state.membership.cluster_version));
+        }
         state.check_ids()?;
         Ok(state)
     }
@@ -52,6 +56,7 @@ impl CatalogState {
         state.version = wire.version;
         state.nodes = nodes_from_wire(&wire.nodes)?;
         state.shards = shards_from_wire(&wire.shards)?;
+        state.membership = wire.membership.as_ref().map(Membership::from_wire).transpose()?.unwrap_or_default();
         state.table = table_from_wire(wire, &state.shards)?;
         for group in &wire.feature_groups {
             let group = Arc::new(feature_group_from_wire(group)?);
@@ -127,17 +132,14 @@ fn nodes_from_wire(wire: &[Node]) -> Result<BTreeMap<NodeId, NodeEntry>, Error> 
 }
 
 fn shard_to_wire(shard: &ShardEntry) -> ShardInfo {
-    let replica_to_wire = |entry: &ReplicaEntry| ReplicaInfo { replica: entry.replica.0, node: entry.node.0 };
     ShardInfo {
         id: shard.id.0,
-        replicas: shard.replicas.iter().map(replica_to_wire).collect(),
+        replicas: shard.replicas.iter().map(Into::into).collect(),
         stream: Some(stream_to_wire(shard.stream)),
     }
 }
 
 fn shards_from_wire(wire: &[ShardInfo]) -> Result<BTreeMap<ShardId, ShardEntry>, Error> {
-    let replica_from_wire =
-        |info: &ReplicaInfo| ReplicaEntry { replica: ReplicaId(info.replica), node: NodeId(info.node) };
     let mut shards = BTreeMap::new();
     for shard in wire {
         let id = ShardId(shard.id);
@@ -145,7 +147,7 @@ fn shards_from_wire(wire: &[ShardInfo]) -> Result<BTreeMap<ShardId, ShardEntry>,
         if stream.shard != id {
             return Err(Error::Inconsistent(format!("shard {id} has the stream of shard {}", stream.shard)));
         }
-        let entry = ShardEntry { id, stream, replicas: shard.replicas.iter().map(replica_from_wire).collect() };
+        let entry = ShardEntry { id, stream, replicas: shard.replicas.iter().map(Into::into).collect() };
         if id == ShardId::META || shards.insert(id, entry).is_some() {
             return Err(Error::Inconsistent(format!("shard {id} is the meta group or is listed twice")));
         }

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests run in real time")]
 
 mod commands;
+mod moves;
 mod offline;
 mod properties;
 mod search;

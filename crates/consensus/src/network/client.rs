@@ -52,6 +52,7 @@ pub(crate) struct Network {
     peer_progress: Arc<PeerProgress>,
     pub(crate) capacities: Arc<Capacities>,
     append_timeout: Duration,
+    snapshot_bytes_per_second: u64,
     /// The highest committed index that was sent to followers. No follower has applied more.
     pub(crate) committed_sent: Arc<AtomicU64>,
 }
@@ -73,6 +74,7 @@ impl Network {
             peer_progress: Arc::clone(peer_progress),
             capacities: Arc::default(),
             append_timeout: Duration::from_millis(settings.append_timeout_ms),
+            snapshot_bytes_per_second: settings.snapshot_bytes_per_second,
             committed_sent: Arc::default(),
         }
     }
@@ -89,8 +91,7 @@ impl Network {
 
     /// Asks `replica` whether it leads, over a new connection that is opened for this question.
     pub(crate) async fn probe_leader(&self, replica: u64, peer: &Peer) -> Result<bool, Status> {
-        let channel =
-            self.peers.new_channel(&peer.address).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let channel = self.peers.new_channel_to(peer).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let message = wire::ProbeLeaderRequest { header: Some(self.header(replica)) };
         Ok(consensus_client(channel).probe_leader(message).await?.into_inner().is_leader)
     }
@@ -101,8 +102,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_client(&mut self, target: u64, node: &Peer) -> PeerClient {
         PeerClient {
-            // An invalid address is treated like one where nothing listens: the peer is unreachable.
-            channel: self.peers.channel(&node.address).map_err(|error| error.to_string()),
+            peers: Arc::clone(&self.peers),
+            peer: node.clone(),
+            snapshot_bytes_per_second: self.snapshot_bytes_per_second,
             header: self.header(target),
             runtime: self.runtime.clone(),
             peer_progress: Arc::clone(&self.peer_progress),
@@ -117,7 +119,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// A client of one replica.
 #[derive(Debug)]
 pub(crate) struct PeerClient {
-    channel: Result<Channel, String>,
+    peers: Arc<PeerPool>,
+    peer: Peer,
+    snapshot_bytes_per_second: u64,
     header: wire::PeerHeader,
     runtime: Runtime,
     peer_progress: Arc<PeerProgress>,
@@ -129,9 +133,10 @@ pub(crate) struct PeerClient {
 
 impl PeerClient {
     /// The channel to the peer. An error unless this replica takes part in its group.
-    fn channel(&self) -> Result<&Channel, RpcError> {
+    fn channel(&self) -> Result<Channel, RpcError> {
         self.peer_progress.check_active().map_err(|status| rpc_error(&status))?;
-        self.channel.as_ref().map_err(|error| Unreachable::from_string(error).into())
+        // An invalid address is treated like one where nothing listens.
+        self.peers.channel_to(&self.peer).map_err(|error| Unreachable::from_string(error).into())
     }
 
     /// The client for unary calls.
@@ -198,6 +203,7 @@ impl PeerClient {
         let known = self.with_timeout(RPCTypes::InstallSnapshot, timeout, client.snapshot_progress(known)).await?;
         let offset = if known.offset < id.len { known.offset } else { 0 };
         let chunks = transfer::chunks(file, id, offset, self.header(), Some(vote), self.runtime.clone());
+        let chunks = transfer::rate_limited(chunks, self.snapshot_bytes_per_second, &self.runtime);
         let response = self.with_timeout(RPCTypes::InstallSnapshot, timeout, client.install_snapshot(chunks)).await?;
         Ok((response, id.len - offset))
     }
@@ -288,7 +294,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = consensus_client(self.channel()?.clone());
+        let mut client = consensus_client(self.channel()?);
         let transfer = self.send_snapshot(&mut client, &vote, snapshot.snapshot, option.soft_ttl());
         let (response, sent) = tokio::select! {
             response = transfer => response?,

@@ -4,16 +4,25 @@
 //! Each connection carries many requests at once and reconnects by itself. Pings keep it alive and detect within
 //! seconds that the peer has vanished.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::internal::consensus_client::ConsensusClient;
 use granary_runtime::Runtime;
 use granary_transport::{Channel, ChannelPool, Connector, InvalidAddress, Settings, TcpConnector};
+use granary_types::NodeId;
+use parking_lot::RwLock;
+
+use crate::type_config::Peer;
 
 /// The connections of one node to its peers.
 #[derive(Debug)]
-pub struct PeerPool(ChannelPool);
+pub struct PeerPool {
+    channels: ChannelPool,
+    /// Where the nodes are now. The Raft membership has the address that a node had when its replica was added.
+    addresses: RwLock<HashMap<NodeId, String>>,
+}
 
 impl Default for PeerPool {
     fn default() -> Self {
@@ -24,12 +33,12 @@ impl Default for PeerPool {
 impl PeerPool {
     /// An empty pool.
     pub fn new(runtime: &Runtime) -> Self {
-        Self(ChannelPool::new(runtime, Settings::default()))
+        Self { channels: ChannelPool::new(runtime, Settings::default()), addresses: RwLock::default() }
     }
 
     /// An empty pool that opens its connections with `connector`.
     pub fn with_connector(connector: Arc<dyn Connector>) -> Self {
-        Self(ChannelPool::with_connector(connector, Settings::default()))
+        Self { channels: ChannelPool::with_connector(connector, Settings::default()), addresses: RwLock::default() }
     }
 
     /// The connection to `address` (`host:port`). It opens on first use. Must be called on a tokio runtime.
@@ -37,21 +46,33 @@ impl PeerPool {
     /// # Errors
     /// If `address` is not a host and a port.
     pub fn channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
-        self.0.get(address)
+        self.channels.get(address)
     }
 
-    /// A new connection to `address`, which is not shared. It opens with the first request, so that request shows
-    /// whether the address can be reached at present.
-    ///
-    /// # Errors
-    /// Those of [`Self::channel`].
-    pub(crate) fn new_channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
-        self.0.new_channel(address)
+    /// The connection to the node of a member.
+    pub(crate) fn channel_to(&self, peer: &Peer) -> Result<Channel, InvalidAddress> {
+        self.channels.get(self.addresses.read().get(&NodeId(peer.node)).unwrap_or(&peer.address))
     }
 
-    /// Removes the connection to a node that has been removed from the cluster.
-    pub fn remove(&self, address: &str) {
-        self.0.remove(address);
+    /// A new connection to the node of a member, which is not shared. It opens with the first request, so that request
+    /// shows whether the node can be reached at present.
+    pub(crate) fn new_channel_to(&self, peer: &Peer) -> Result<Channel, InvalidAddress> {
+        self.channels.new_channel(self.addresses.read().get(&NodeId(peer.node)).unwrap_or(&peer.address))
+    }
+
+    /// The present address of a node, if it is known.
+    pub fn address_of(&self, node: NodeId) -> Option<String> {
+        self.addresses.read().get(&node).cloned()
+    }
+
+    /// Sets the present addresses of the nodes, and closes the connections to former ones. A wrong address does no
+    /// harm, because each request names the replica that it is meant for.
+    pub fn set_addresses(&self, addresses: HashMap<NodeId, String>) {
+        let mut known = self.addresses.write();
+        for (_, former) in known.iter().filter(|(node, address)| addresses.get(node) != Some(address)) {
+            self.channels.remove(former);
+        }
+        *known = addresses;
     }
 }
 

@@ -10,7 +10,6 @@
 //! ensures that. The first round of each leadership therefore uses openraft's heartbeats, and so does each round in
 //! which the votes are inconclusive.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -196,13 +195,16 @@ impl LeaderVerifier {
         }
     }
 
-    /// The other voters. `None` during a membership change.
+    /// The other voters. `None` during a membership change, and for a leader that was removed, whose own vote does not
+    /// count.
     fn other_voters(&self) -> Option<Vec<(u64, Peer)>> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let [voters] = membership.get_joint_config().as_slice() else { return None };
-        let voters: &BTreeSet<u64> = voters;
+        if !voters.contains(&metrics.id) {
+            return None;
+        }
         let others = voters.iter().filter(|replica| **replica != metrics.id);
         others.map(|replica| Some((*replica, membership.get_node(replica)?.clone()))).collect()
     }

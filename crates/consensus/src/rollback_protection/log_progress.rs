@@ -96,6 +96,16 @@ impl PeerProgress {
         recorded.get(&replica).into_iter().flat_map(BTreeMap::values).copied().map(to_wire).collect()
     }
 
+    /// The replicas about which something is recorded. During the startup check, each of them has sent a request or a
+    /// response that agrees with this replica's log.
+    pub(crate) fn contacts(&self) -> Vec<u64> {
+        self.recorded.lock().keys().copied().collect()
+    }
+
+    pub(crate) fn forget(&self, is_retired: impl Fn(u64) -> bool) {
+        self.recorded.lock().retain(|replica, _| !is_retired(*replica));
+    }
+
     /// What is recorded about all replicas except `receiver`, to be passed on to that one.
     pub(crate) fn gossip_for(&self, receiver: u64) -> Vec<wire::PeerLogProgress> {
         let recorded = self.recorded.lock();

@@ -79,7 +79,8 @@ impl StartupHandshake {
         }
     }
 
-    /// Whether a majority of each set of voters, this replica included, has responded and nothing contradicts the log.
+    /// Whether a majority of each set of voters that includes this replica has responded, and nothing contradicts the
+    /// log.
     async fn ask_members(&self) -> bool {
         // Not from the metrics: they are empty until openraft publishes them for the first time, and then nobody would
         // be asked.
@@ -90,7 +91,13 @@ impl StartupHandshake {
         let asked =
             others.map(|(replica, peer)| async { self.ask_member(*replica, peer).await.ok().map(|()| *replica) });
         let responded: BTreeSet<u64> = future::join_all(asked).await.into_iter().flatten().chain([own]).collect();
-        let majority = |voters: &BTreeSet<u64>| 2 * voters.intersection(&responded).count() > voters.len();
+        // This log may list members that were replaced since, and never respond. Their successors count instead: a
+        // request says as much about this log as a response does.
+        let newest = membership.voter_ids().max();
+        let successors = self.peer_progress.contacts().into_iter().filter(|replica| Some(*replica) > newest).count();
+        let majority = |voters: &BTreeSet<u64>| {
+            !voters.contains(&own) || 2 * (voters.intersection(&responded).count() + successors) > voters.len()
+        };
         self.peer_progress.refusal().is_none() && membership.get_joint_config().iter().all(majority)
     }
 
@@ -103,7 +110,7 @@ impl StartupHandshake {
             sender_progress: Some(self.peer_progress.own_progress()),
             receiver_progress: self.peer_progress.recorded(replica),
         };
-        let channel = self.peers.channel(&peer.address).map_err(|error| Status::unavailable(error.to_string()))?;
+        let channel = self.peers.channel_to(peer).map_err(|error| Status::unavailable(error.to_string()))?;
         let mut client = consensus_client(channel.multiplexed());
         let call = client.report_log_progress(wire::ReportLogProgressRequest { header: Some(header) });
         let response = tokio::time::timeout(MEMBER_TIMEOUT, call).await;

@@ -7,12 +7,12 @@
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures::Stream;
+use futures::{FutureExt, Stream, StreamExt};
 use granary_proto::convert::cluster_to_wire;
 use granary_proto::internal as wire;
 use granary_runtime::Runtime;
-use tokio_stream::StreamExt;
 use tonic::{Status, Streaming};
 
 use crate::Error;
@@ -55,6 +55,20 @@ pub(crate) fn chunks(
         let data = data.into();
         let chunk = wire::SnapshotChunk { header, vote: vote.flatten(), total_bytes, offset, data, crc, checksum };
         Some((chunk, (file, runtime, next, first)))
+    })
+}
+
+/// Delays chunks so that no more than `bytes_per_second` are sent on average.
+pub(crate) fn rate_limited<S: Stream<Item = wire::SnapshotChunk>>(
+    chunks: S,
+    bytes_per_second: u64,
+    runtime: &Runtime,
+) -> impl Stream<Item = wire::SnapshotChunk> + use<S> {
+    let mut due = runtime.instant();
+    chunks.then(move |chunk| {
+        let wait = tokio::time::sleep_until(due);
+        due += Duration::from_secs_f64(chunk.data.len() as f64 / bytes_per_second.max(1) as f64);
+        wait.map(|()| chunk)
     })
 }
 
@@ -159,4 +173,19 @@ fn verify_received(store: &SnapshotStore, path: &Path) -> io::Result<SnapshotFil
 
 fn internal(error: &io::Error) -> Status {
     Status::internal(format!("write snapshot: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn chunks_are_sent_no_faster_than_the_given_rate() {
+        let (runtime, chunk) =
+            (Runtime::system(), wire::SnapshotChunk { data: vec![0; 100].into(), ..Default::default() });
+        let began = runtime.instant();
+        let sent = rate_limited(futures::stream::repeat(chunk).take(3), 2_000, &runtime);
+        assert_eq!(sent.count().await, 3);
+        assert!(began.elapsed() >= Duration::from_millis(99));
+    }
 }

@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use super::assignment::Assignment;
 use super::bench::args::BenchArgs;
+use super::cluster::args::ClusterArgs;
 use super::consistency::ConsistencyArg;
 use super::feature::FeatureArg;
 use super::selection::{SelectionArg, ServiceArg};
@@ -18,7 +19,7 @@ Exit codes:
   0  done
   1  an unexpected error, a failed check of the demo, or a benchmark without a result
   2  invalid usage, configuration or request: fix it
-  3  the record or feature group does not exist
+  3  the record, feature group or node does not exist
   4  unavailable or overloaded, or the outcome is unknown: retry
   5  the name is already used, or the object is in use
   6  not permitted
@@ -111,6 +112,8 @@ pub(crate) enum Command {
     Bench(Box<BenchArgs>),
     /// Show what is wrong with a cluster and what to do, and its nodes, shards and replicas
     Status(StatusArgs),
+    /// List nodes, shards and moves of replicas; drain a node; pause automatic moves
+    Cluster(ClusterArgs),
     /// Show the configuration in effect
     Config(ConfigArgs),
 }
@@ -181,6 +184,9 @@ pub(crate) struct NodeArgs {
     /// Address at which the other processes reach this node [default: --listen]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
+    /// Failure domain of this node, such as its availability zone
+    #[arg(long)]
+    pub(crate) zone: Option<String>,
     /// Number of shards of a new cluster
     #[arg(long)]
     pub(crate) shards: Option<u32>,

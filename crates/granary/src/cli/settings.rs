@@ -27,6 +27,16 @@ pub(super) fn load(global: &Global, command: &Command) -> Result<Loaded, Mistake
     }
 }
 
+/// The addresses at which a command finds the nodes: those of its flag, the configured ones, or the endpoint.
+pub(super) fn seeds<'a>(flag: &'a [String], config: &'a Config, global: &'a Global) -> &'a [String] {
+    let is_configured = global.config.is_some() || config.cluster.seeds != Config::default().cluster.seeds;
+    match flag {
+        [] if is_configured => &config.cluster.seeds,
+        [] => std::slice::from_ref(&global.endpoint),
+        seeds => seeds,
+    }
+}
+
 /// Logs a warning for each key that was set by its old name.
 pub(super) fn warn_about_old_names(renamed: &[(&str, &str)]) {
     for (old, new) in renamed {
@@ -52,6 +62,7 @@ fn role_flags(command: &Command, sources: &mut Sources) {
         Command::Node(args) => {
             sources.flag("--data-dir", "node.data_dir", args.data_dir.as_ref().map(|dir| dir.display()));
             sources.flag("--listen", "node.listen", args.listen.as_ref());
+            sources.flag("--zone", "node.zone", args.zone.as_ref());
             sources.flag("--advertise", "node.advertise", args.advertise.as_ref());
             sources.flag("--shards", "cluster.shards", args.shards);
             sources.flag("--seeds", "cluster.seeds", args.seeds.seeds.as_ref());

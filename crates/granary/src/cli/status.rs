@@ -5,7 +5,7 @@ use granary_types::{Error, ErrorKind};
 use serde_json::json;
 
 use super::args::{Global, StatusArgs};
-use super::hex;
+use super::{hex, settings};
 use crate::cluster::{ClusterState, NodeReport, NodeStatus};
 use crate::config::Config;
 use crate::output::{self, Output};
@@ -14,12 +14,7 @@ use crate::output::{self, Output};
 const PROBLEMS_SHOWN_MAX: usize = 20;
 
 pub(super) async fn run(args: &StatusArgs, config: &Config, global: &Global) -> anyhow::Result<()> {
-    let is_configured = global.config.is_some() || config.cluster.seeds != Config::default().cluster.seeds;
-    let seeds = match args.seeds.as_slice() {
-        [] if is_configured => &config.cluster.seeds,
-        [] => std::slice::from_ref(&global.endpoint),
-        seeds => seeds,
-    };
+    let seeds = settings::seeds(&args.seeds, config, global);
     let state = ClusterState::fetch(seeds, global.timeout).await?;
     let output = Output::new(global.output);
     match args.can_stop {
@@ -57,12 +52,16 @@ fn problems_text(state: &ClusterState) -> String {
 
 fn text(state: &ClusterState) -> String {
     let ClusterState { catalog, nodes, .. } = state;
+    let membership = state.membership();
     let count = |shard: u32| catalog.slot_shards.iter().filter(|&&owner| owner == shard).count();
     let node_rows: Vec<_> = nodes
         .iter()
         .map(|node| {
             let state = match &node.report {
-                NodeReport::Replicas(replicas) => format!("up, {} replicas", replicas.len()),
+                NodeReport::Replicas(replicas) => {
+                    let draining = if membership.draining_nodes.contains(&node.id) { ", draining" } else { "" };
+                    format!("up{draining}, {} replicas", replicas.len())
+                }
                 NodeReport::ReplacedBy(other) => format!("lost, node {other} has its address"),
                 NodeReport::Failed(error) => format!("no answer: {error}"),
             };
@@ -89,9 +88,13 @@ fn text(state: &ClusterState) -> String {
             ]
         })
         .collect();
+    let moving = match membership.moves.len() {
+        0 => String::new(),
+        count => format!(", {count} replicas being moved (see `granary cluster moves`)"),
+    };
     let live = catalog.feature_groups.iter().filter(|group| group.status() != DELETED).count();
     format!(
-        "{}cluster {}, {live} feature groups\n\n{}\n{}",
+        "{}cluster {}, {live} feature groups{moving}\n\n{}\n{}",
         problems_text(state),
         hex::encode(&catalog.cluster),
         output::table(&["node", "address", "state"], &node_rows),
@@ -145,6 +148,8 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
         "problems": problems.collect::<Vec<_>>(),
         "cluster": hex::encode(&catalog.cluster),
         "catalog_version": catalog.version,
+        "cluster_version": state.membership().cluster_version,
+        "paused": state.membership().paused,
         "shards": catalog.shards.iter().map(|shard| json!({
             "shard": shard.id,
             "slots": catalog.slot_shards.iter().filter(|&&owner| owner == shard.id).count(),

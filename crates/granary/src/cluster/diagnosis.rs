@@ -42,7 +42,15 @@ impl ClusterState {
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let groups = self.groups();
         let mut problems: Vec<_> = groups.iter().filter_map(|group| self.group_problem(group)).collect();
-        problems.extend(self.nodes.iter().filter_map(node_problem));
+        let has_replicas = |node: &&NodeStatus| groups.iter().any(|group| group.members.contains(&node.id));
+        let membership = self.membership();
+        let needed =
+            self.nodes.iter().filter(|node| has_replicas(node) || !membership.draining_nodes.contains(&node.id));
+        problems.extend(needed.filter_map(node_problem));
+        if membership.paused {
+            let what = "automatic moves are paused, so lost replicas are not replaced".to_owned();
+            problems.push(Problem::new(what, "run `granary cluster resume` after the maintenance"));
+        }
         for group in &groups {
             problems.extend(group.members.iter().filter_map(|node| self.replica_problem(group, *node)));
         }
@@ -67,13 +75,24 @@ impl ClusterState {
         reasons
     }
 
+    /// The voters of each group. One that is switching its voters needs a majority of the old and of the new ones, and
+    /// is listed with each of them.
     fn groups(&self) -> Vec<Group> {
-        let shards = self.catalog.shards.iter().map(|shard| {
-            let members = shard.replicas.iter().map(|replica| replica.node).collect();
-            Group { shard: shard.id, members }
-        });
-        let meta = Group { shard: META, members: self.meta_members.clone() };
-        std::iter::once(meta).filter(|meta| !meta.members.is_empty()).chain(shards).collect()
+        let membership = self.membership();
+        let shards = self.catalog.shards.iter().map(|shard| (shard.id, &shard.replicas));
+        let mut groups = vec![Group { shard: META, members: self.meta_members.clone() }];
+        for (shard, replicas) in [(META, &membership.meta_replicas)].into_iter().chain(shards) {
+            let without = |left_out: Option<u64>| {
+                let members = replicas.iter().filter(|it| Some(it.replica) != left_out).map(|it| it.node).collect();
+                Group { shard, members }
+            };
+            match membership.moves.iter().find(|moving| moving.shard == shard && moving.promoted) {
+                Some(moving) => groups.extend([without(Some(moving.id)), without(moving.from.map(|it| it.replica))]),
+                None => groups.push(without(None)),
+            }
+        }
+        groups.retain(|group| !group.members.is_empty());
+        groups
     }
 
     /// The running replica of `group` on `node`.
@@ -89,7 +108,9 @@ impl ClusterState {
 
     fn is_current(&self, group: &Group, node: u64) -> bool {
         let replica = self.replica(group, node);
-        replica.is_some_and(|it| it.leader_node != 0 && self.entries_behind(group, it) <= ENTRIES_BEHIND_MAX)
+        replica.is_some_and(|it| {
+            it.leader_node != 0 && !it.catching_up && self.entries_behind(group, it) <= ENTRIES_BEHIND_MAX
+        })
     }
 
     fn group_problem(&self, group: &Group) -> Option<Problem> {
@@ -131,11 +152,11 @@ fn node_problem(node: &NodeStatus) -> Option<Problem> {
         NodeReport::Replicas(_) => None,
         NodeReport::ReplacedBy(other) => Some(Problem::new(
             format!("node {id} is lost, and its replicas are missing: node {other} has its address {address}"),
-            "start the node with its old data directory, if that still exists; stop no other node until then",
+            "stop no other node until they are replaced; `granary cluster moves` shows the progress",
         )),
         NodeReport::Failed(_) => Some(Problem::new(
             format!("node {id} does not respond at {address}"),
-            "start the node, or check the network",
+            "start the node, or check the network; after cluster.node_lost_after its replicas move to nodes without one",
         )),
     }
 }

@@ -63,6 +63,11 @@ keys! {
     cluster.shards: "Number of shards of a new cluster, 1 to 1024. An existing cluster keeps its own.",
     cluster.replicas:
         "Replicas of each shard: 1, 3, 5 or 7. If there are fewer seeds, each shard has one replica for each seed.",
+    cluster.node_lost_after:
+        "How long a node may be down before its replicas are replaced on other nodes. Give all nodes the same value.",
+    cluster.max_moves:
+        "How many replicas are moved at a time in the whole cluster. Repairs do not wait for other moves. Give all \
+         nodes the same value.",
     node.data_dir:
         "Directory for everything this node stores: identity, Raft logs, snapshots and the storage engine. Under \
          `granary dev` it has a directory for each node and one for the offline store.",
@@ -71,6 +76,10 @@ keys! {
         "Address (host:port) at which the other processes reach this node. Defaults to `node.listen`. If that means \
          all interfaces, such as 0.0.0.0:7461, it defaults to the seed that is this machine, or else to the IP address \
          from which this machine reaches the seeds.",
+    node.zone:
+        "Failure domain of this node, such as its availability zone or rack. The replicas of a shard are spread over \
+         as many zones as possible.",
+    node.snapshot_bytes_per_second: "Highest rate at which a snapshot is sent to one new or lagging replica.",
     node.storage_engine:
         "Storage engine of the online store. docs/engines.md compares them. If it changes, the node removes the old \
          engine's directory at its next start and rebuilds the rows.",

@@ -26,6 +26,15 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
         matches!(cluster.replicas, 1 | 3 | 5 | 7),
         format!("cluster.replicas: must be 1, 3, 5 or 7, got {}", cluster.replicas),
     );
+    rule(
+        cluster.max_moves > 0,
+        "cluster.max_moves: must be at least 1; `granary cluster pause` stops moves".to_owned(),
+    );
+    rule(cluster.node_lost_after.as_secs() > 0, "cluster.node_lost_after: must be at least 1s".to_owned());
+    rule(
+        node.snapshot_bytes_per_second.0 >= 1 << 20,
+        "node.snapshot_bytes_per_second: must be at least 1MiB".to_owned(),
+    );
     let addresses = [
         ("node.advertise", node.advertise.as_ref()),
         ("node.listen", Some(&config.node.listen)),

@@ -46,7 +46,11 @@ impl<'a> ServiceSettings<'a> {
         let (cluster, node) = (&self.config.cluster, &self.config.node);
         let mut settings = granary_node::Settings::new(data_dir, advertise, seeds);
         settings.shards = cluster.shards;
-        settings.replicas = cluster.replicas.min(settings.replicas.max(1));
+        settings.replicas = cluster.replicas.min(u32::try_from(settings.seeds.len()).unwrap_or(u32::MAX));
+        settings.zone = node.zone.clone().unwrap_or_default();
+        settings.node_lost_after = cluster.node_lost_after;
+        settings.moves_max = cluster.max_moves as usize;
+        settings.consensus.snapshot_bytes_per_second = node.snapshot_bytes_per_second.0;
         settings.engine = match node.storage_engine {
             Engine::Sled => granary_node::EngineKind::Sled,
             Engine::Fjall => granary_node::EngineKind::Fjall,

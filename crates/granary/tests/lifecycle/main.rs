@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run in real time")]
 
+mod membership;
 mod object_store;
 mod processes;
 mod rolling_restart;

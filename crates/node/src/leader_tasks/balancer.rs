@@ -16,6 +16,7 @@ use granary_types::ReplicaId;
 use tokio::time::Instant;
 
 use crate::Metrics;
+use crate::local_catalog::LocalCatalog;
 use crate::replica::Replica;
 
 /// How many times a leader checks the preferred replica within the shortest wait.
@@ -25,18 +26,23 @@ const MAX_BACKOFF_FACTOR: u32 = 64;
 /// Leadership that comes back within this many waits after a transfer counts as flapping.
 const FLAP_WINDOW: u32 = 10;
 
-/// Runs at a replica that is not the preferred leader of its shard.
+/// Runs at every replica.
 pub(crate) struct LeaderBalancer {
     replica: Arc<Replica>,
-    preferred: ReplicaId,
+    catalog: Arc<LocalCatalog>,
     backoff: TransferBackoff,
     metrics: Arc<Metrics>,
 }
 
 impl LeaderBalancer {
-    /// Transfers leadership to `preferred` after that replica has kept up for `wait`.
-    pub(crate) fn new(replica: Arc<Replica>, preferred: ReplicaId, wait: Duration, metrics: Arc<Metrics>) -> Self {
-        Self { replica, preferred, backoff: TransferBackoff::new(wait), metrics }
+    /// Transfers leadership to the preferred replica after it has kept up for `wait`.
+    pub(crate) fn new(
+        replica: Arc<Replica>,
+        catalog: Arc<LocalCatalog>,
+        wait: Duration,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self { replica, catalog, backoff: TransferBackoff::new(wait), metrics }
     }
 
     /// Runs until the process shuts down.
@@ -45,14 +51,25 @@ impl LeaderBalancer {
         let tick = (self.backoff.shortest / CHECKS_PER_WAIT).max(Duration::from_millis(10));
         while !runtime.sleep_or_shutdown(tick).await {
             let group = self.replica.group();
-            let is_ready = self.replica.leads() && group.is_caught_up(self.preferred);
-            if self.backoff.is_over(runtime.instant(), is_ready) {
+            let ready = self.successor().filter(|(to, _)| self.replica.leads() && group.is_caught_up(*to));
+            let is_over = self.backoff.is_over(runtime.instant(), ready.is_some());
+            if let Some((to, _)) = ready.filter(|(_, is_draining)| is_over || *is_draining) {
                 let shard = self.replica.shard();
-                tracing::info!(%shard, to = %self.preferred, "transferring leadership back to the preferred replica");
-                group.transfer_leadership_to(self.preferred).await;
+                tracing::info!(%shard, %to, "transferring leadership back to the preferred replica");
+                group.transfer_leadership_to(to).await;
                 self.metrics.leadership_transfers.with_label_values(&[&shard.to_string(), "preferred_leader"]).inc();
             }
         }
+    }
+
+    /// The preferred leader if this replica should give way to it, and whether this replica's node is draining.
+    fn successor(&self) -> Option<(ReplicaId, bool)> {
+        let view = self.catalog.view();
+        let (group, membership) = (view.raft_group(self.replica.shard())?, view.membership());
+        let own = group.replicas.iter().find(|entry| entry.replica == self.replica.group().spec().replica)?;
+        let preferred = group.replicas.first().filter(|it| *it != own && !membership.draining.contains(&it.node))?;
+        let may_move = !membership.is_paused && group.moving.is_none();
+        may_move.then_some((preferred.replica, membership.draining.contains(&own.node)))
     }
 }
 

@@ -17,6 +17,7 @@ use granary_types::ReplicaId;
 use granary_types::invariants::{self, Invariant};
 
 use crate::Metrics;
+use crate::local_catalog::{LocalCatalog, raft_member};
 use crate::replica::Replica;
 use crate::state_digest::digest_from_wire;
 
@@ -27,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ConsistencyChecker {
     pub(crate) replica: Arc<Replica>,
     pub(crate) peers: Arc<PeerPool>,
-    pub(crate) members: Vec<Member>,
+    pub(crate) catalog: Arc<LocalCatalog>,
     pub(crate) interval: Duration,
     pub(crate) metrics: Arc<Metrics>,
     /// Replicas that were found to differ and have not been found equal since. Each is reported once.
@@ -49,13 +50,17 @@ impl ConsistencyChecker {
     pub(crate) async fn run(mut self) {
         let runtime = self.replica.runtime().clone();
         while !runtime.sleep_or_shutdown(self.interval).await {
+            let view = self.catalog.view();
+            let replicas = view.shard(self.replica.shard()).map(|shard| shard.replicas.as_slice()).unwrap_or_default();
+            let members: Vec<_> = replicas.iter().filter_map(|entry| raft_member(&view, *entry)).collect();
+            self.diverged.retain(|replica| members.iter().any(|member| member.replica == *replica));
             if !self.replica.leads() {
                 self.diverged.clear();
                 self.metrics.set_missing_replicas(self.replica.shard(), 0);
                 continue;
             }
             let mut missing = 0;
-            for member in self.members.clone() {
+            for member in members {
                 if member.replica != self.replica.group().spec().replica && !self.check_member(&member).await {
                     missing += 1;
                 }

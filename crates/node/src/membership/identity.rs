@@ -14,6 +14,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use granary_catalog::RaftGroup;
 use granary_consensus::{create_synced, log_exists};
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
@@ -115,6 +116,9 @@ struct IdentityFile {
     node: u64,
     meta: Option<MetaMembership>,
     replicas: Vec<ReplicaRecord>,
+    /// The version of the catalog by which a replica was last deleted here. An older catalog may still list it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    deleted_at_version: Option<u64>,
 }
 
 /// The node's replica of the meta group and the group's first members.
@@ -159,6 +163,7 @@ impl IdentityFile {
             node: 0,
             meta: None,
             replicas: vec![],
+            deleted_at_version: None,
         }
     }
 
@@ -279,6 +284,45 @@ impl Identity {
         self.state.cluster = Some(hex(cluster.0));
         self.state.node = node.0;
         self.state.meta = meta;
+        self.save().inspect_err(|_| self.state = before)
+    }
+
+    /// The replicas that have files here.
+    pub fn replicas(&self) -> Vec<(ShardId, ReplicaId)> {
+        self.state.replicas.iter().map(|record| (ShardId(record.shard), ReplicaId(record.replica))).collect()
+    }
+
+    /// Whether the replica has files here.
+    pub fn has_replica(&self, shard: ShardId, replica: ReplicaId) -> bool {
+        self.state.replicas.iter().any(|record| (record.shard, record.replica) == (shard.0, replica.0))
+    }
+
+    /// Whether a replica may start that the catalog of this version assigns to the node. It may not while the catalog
+    /// is so old that the replica may have been deleted here since.
+    ///
+    /// # Errors
+    /// [`Error::LogMissing`] for a voter without files, unless its group is being created. Later replicas get their
+    /// files as learners, so the directory is an older copy.
+    pub fn may_start(&self, catalog_version: u64, group: RaftGroup<'_>, replica: ReplicaId) -> Result<bool, Error> {
+        if self.has_replica(group.id, replica) {
+            return Ok(true);
+        }
+        if Some(catalog_version) < self.state.deleted_at_version {
+            return Ok(false);
+        }
+        let is_new = group.has_first_voters || group.learner().is_some_and(|learner| learner.replica == replica);
+        if is_new { Ok(true) } else { Err(Error::LogMissing { shard: group.id, replica }) }
+    }
+
+    /// Records durably that the files of a replica were deleted, because the catalog of this version has retired it.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn forget_replica(&mut self, shard: ShardId, replica: ReplicaId, catalog_version: u64) -> Result<(), Error> {
+        let before = self.state.clone();
+        self.state.replicas.retain(|record| (record.shard, record.replica) != (shard.0, replica.0));
+        self.state.meta.take_if(|meta| shard == ShardId::META && meta.replica == replica.0);
+        self.state.deleted_at_version = self.state.deleted_at_version.max(Some(catalog_version));
         self.save().inspect_err(|_| self.state = before)
     }
 

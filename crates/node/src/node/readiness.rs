@@ -29,15 +29,18 @@ impl Node {
         if catalog.shards().is_empty() {
             return Err("the catalog has not been received or has no shards yet".to_owned());
         }
-        if self.meta.as_ref().is_some_and(|meta| meta.status().leader.is_none()) {
-            return Err("the meta group has no leader".to_owned());
+        // Before cluster version 1 the catalog does not list the meta group.
+        if catalog.raft_group(ShardId::META).is_none() && self.has_meta() {
+            self.replica_readiness(ShardId::META)?;
         }
-        let own_address = catalog.node_address(self.node);
-        for shard in catalog.shards() {
-            for member in &shard.replicas {
+        let own_address = catalog.node_address(self.node).ok_or("the node is not in the catalog yet")?;
+        for shard in catalog.raft_groups() {
+            for member in shard.old_voters() {
+                // A replica that is being moved away loses its leader just before it is deleted.
+                let is_leaving = shard.moving.is_some_and(|moving| moving.is_promoted && moving.from == member);
                 if member.node == self.node {
-                    self.replica_readiness(shard.id)?;
-                } else if own_address.is_some() && catalog.node_address(member.node) == own_address {
+                    self.replica_readiness(shard.id).or_else(|why| if is_leaving { Ok(()) } else { Err(why) })?;
+                } else if catalog.node_address(member.node) == Some(own_address) {
                     let (lost, shard) = (member.node, shard.id);
                     return Err(format!("this node replaces node {lost}, whose replica of shard {shard} is missing"));
                 }
@@ -47,6 +50,10 @@ impl Node {
     }
 
     fn replica_readiness(&self, shard: ShardId) -> Result<(), String> {
+        if shard == ShardId::META {
+            let meta = self.replicas.meta().ok_or("the replica of the meta group does not run")?;
+            return meta.status().leader.map(drop).ok_or_else(|| "the meta group has no leader".to_owned());
+        }
         let Some(replica) = self.replicas.get(shard) else {
             return Err(format!("the replica of shard {shard} does not run"));
         };

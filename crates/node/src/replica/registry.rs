@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use granary_types::ShardId;
+use granary_consensus::Group;
+use granary_types::{ReplicaId, ShardId};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
@@ -15,7 +16,7 @@ pub(crate) enum ReplicaState {
     Running(Arc<Replica>),
     /// It could not start; the next attempt is due at this instant.
     Waiting(Instant),
-    /// It stays stopped until an operator has acted.
+    /// It stays stopped until it is replaced, or an operator has acted.
     Stopped,
 }
 
@@ -25,6 +26,9 @@ pub struct Replicas {
     states: RwLock<HashMap<ShardId, ReplicaState>>,
     /// Why a shard's state was rebuilt or its replica does not run, for `status`.
     notes: Mutex<HashMap<ShardId, String>>,
+    /// The replicas that must be replaced, that of the meta group included.
+    damaged: Mutex<HashMap<ShardId, ReplicaId>>,
+    meta: RwLock<Option<Group>>,
 }
 
 impl Replicas {
@@ -45,6 +49,30 @@ impl Replicas {
         let mut all: Vec<_> = self.states.read().values().filter_map(running).collect();
         all.sort_by_key(|replica| replica.shard());
         all
+    }
+
+    /// The replica of the meta group, if one runs here.
+    pub fn meta(&self) -> Option<Group> {
+        self.meta.read().clone()
+    }
+
+    pub(crate) fn replace_meta(&self, group: Option<Group>) -> Option<Group> {
+        std::mem::replace(&mut self.meta.write(), group)
+    }
+
+    pub(crate) fn damaged(&self) -> HashMap<ShardId, ReplicaId> {
+        self.damaged.lock().clone()
+    }
+
+    pub(crate) fn set_damaged(&self, shard: ShardId, replica: ReplicaId) {
+        self.damaged.lock().insert(shard, replica);
+    }
+
+    /// Removes all that is known about the replica of a shard.
+    pub(crate) fn forget(&self, shard: ShardId) {
+        self.remove(shard);
+        self.notes.lock().remove(&shard);
+        self.damaged.lock().remove(&shard);
     }
 
     /// Why the replica of a shard was rebuilt or does not run.

@@ -7,10 +7,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use granary_consensus::{Group, PeerPool, ProposeError, ReadError, Role};
-use granary_proto::convert::{cluster_from_wire, cluster_to_wire, status_of, u128_from_wire, u128_to_wire};
-use granary_proto::internal::{self, meta_client::MetaClient, meta_server::Meta};
+use granary_proto::convert::{
+    cluster_from_wire, cluster_to_wire, never_connected, status_of, u128_from_wire, u128_to_wire,
+};
+use granary_proto::internal::{self, meta_client::MetaClient, meta_command::Command, meta_server::Meta};
+use granary_runtime::Runtime;
 use granary_transport::Channel;
-use granary_types::{NodeId, ShardId};
+use granary_types::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
@@ -19,8 +22,11 @@ use tokio_stream::wrappers::WatchStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
+use crate::Settings;
+use crate::local_catalog::LocalCatalog;
 use crate::membership::bootstrap::{member_from_wire, member_to_wire};
 use crate::membership::identity::{Identity, MetaMembership};
+use crate::orchestrator::Orchestrator;
 use crate::replica::registry::Replicas;
 
 /// Counts how many times a request was forwarded, so that two nodes with outdated views do not forward it back and
@@ -35,8 +41,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct ClusterContext {
     pub(crate) node: NodeId,
-    pub(crate) meta: Option<MetaReplica>,
-    pub(crate) catalog: watch::Receiver<Arc<granary_catalog::CatalogView>>,
+    pub(crate) cluster: ClusterId,
+    pub(crate) orchestrator: Arc<Orchestrator>,
     pub(crate) engine: &'static str,
     pub(crate) minimum_version: MinimumVersion,
 }
@@ -65,25 +71,26 @@ impl MinimumVersion {
     }
 }
 
-/// The node's replica of the meta group.
-#[derive(Debug)]
-pub(crate) struct MetaReplica {
-    pub(crate) group: Group,
-    pub(crate) published: watch::Receiver<Arc<internal::Catalog>>,
+/// Where the leader of the meta group is.
+pub(super) enum MetaLeader {
+    Here(Group),
+    Elsewhere(Channel),
 }
 
-/// The service.
+/// The service. On the peer port it also serves the admin API and heartbeats.
 #[derive(Debug, Clone)]
 pub struct MetaService {
     pub(crate) identity: Arc<Mutex<Identity>>,
-    pub(crate) seeds: Arc<Vec<String>>,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) runtime: Runtime,
+    pub(crate) catalog: Arc<LocalCatalog>,
     pub(crate) context: Arc<OnceLock<ClusterContext>>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) peers: Arc<PeerPool>,
 }
 
 impl MetaService {
-    fn context(&self) -> Result<&ClusterContext, Status> {
+    pub(super) fn context(&self) -> Result<&ClusterContext, Status> {
         self.context.get().ok_or_else(|| Status::unavailable("the node does not belong to a cluster yet"))
     }
 
@@ -97,31 +104,44 @@ impl MetaService {
         internal::MetaReply::decode(proposed.reply).map_err(|_| ProposeError::Unknown)
     }
 
-    /// A client for the leader's node, to which a request is forwarded, or, from a node without a replica of the meta
-    /// group, for a node with one.
-    fn leader_client(&self, forwards: u32, leader: Option<NodeId>) -> Result<MetaClient<Channel>, Status> {
-        let context = self.context()?;
-        let address = match leader {
-            Some(node) => context.catalog.borrow().node_address(node).map(str::to_owned),
-            None if context.meta.is_none() => self.seeds.first().cloned(),
+    /// The channel over which a request is forwarded: to `leader`, or from a node without a replica of the meta group
+    /// to a node with one.
+    pub(super) fn leader_channel(&self, forwards: u32, leader: Option<NodeId>) -> Result<Channel, Status> {
+        let own = self.context()?.node;
+        let address = match leader.or_else(|| self.catalog.meta_leader().filter(|node| *node != own)) {
+            Some(node) => self.peers.address_of(node).or_else(|| self.founder_address(node)),
+            None if self.replicas.meta().is_none() => self.catalog.next_meta_member(),
             None => None,
         };
-        let address = address.or_else(|| leader.and_then(|node| self.founder_address(node)));
         let (Some(address), true) = (address, forwards < FORWARDS_MAX) else {
             return Err(Status::unavailable("the meta group has no known leader"));
         };
-        let channel = self.peers.channel(&address).map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(MetaClient::new(channel))
+        self.peers.channel(&address).map_err(|error| Status::unavailable(error.to_string()))
     }
 
-    /// Forwards a proposal to the leader's node ([`Self::leader_client`]).
+    /// Finds the leader of the meta group. If it is here, this node's catalog has every change that was acknowledged
+    /// before the call.
+    pub(super) async fn find_leader(&self, forwards: u32) -> Result<MetaLeader, Status> {
+        let elsewhere = |leader| self.leader_channel(forwards, leader).map(MetaLeader::Elsewhere);
+        let Some(group) = self.replicas.meta() else { return elsewhere(None) };
+        match group.read_index().await {
+            Ok(index) => {
+                let applied = group.wait_applied(index, APPLY_TIMEOUT).await;
+                applied.map(|()| MetaLeader::Here(group)).map_err(|error| Status::unavailable(error.to_string()))
+            }
+            Err(ReadError::NotLeader { leader }) => elsewhere(leader.map(|(_, node)| node)),
+            Err(error) => Err(Status::unavailable(error.to_string())),
+        }
+    }
+
+    /// Forwards a proposal to the leader's node ([`Self::leader_channel`]).
     async fn forward(
         &self,
         request: internal::ProposeRequest,
         forwards: u32,
         leader: Option<NodeId>,
     ) -> Result<Response<internal::ProposeResponse>, Status> {
-        let mut client = self.leader_client(forwards, leader)?;
+        let mut client = MetaClient::new(self.leader_channel(forwards, leader)?);
         client.propose(forwarded(request, forwards)).await.map_err(unknown_if_connection_lost)
     }
 
@@ -148,10 +168,13 @@ impl Meta for MetaService {
             let message = "the proposal has no command that this node knows: upgrade the nodes before the routers";
             return Err(Status::invalid_argument(message));
         };
-        let Some(meta) = &self.context()?.meta else {
+        if matches!(command.command, Some(Command::Membership(_))) {
+            return Err(Status::permission_denied("only the admin API can change the members of a cluster"));
+        }
+        let Some(meta) = self.replicas.meta() else {
             return self.forward(request, forwards, None).await;
         };
-        match self.propose_locally(&meta.group, &command).await {
+        match self.propose_locally(&meta, &command).await {
             Ok(reply) => Ok(Response::new(internal::ProposeResponse { reply: Some(reply) })),
             Err(ProposeError::NotLeader { leader }) => {
                 self.forward(request, forwards, leader.map(|(_, node)| node)).await
@@ -167,14 +190,15 @@ impl Meta for MetaService {
     ) -> Result<Response<Self::WatchCatalogStream>, Status> {
         let internal::WatchCatalogRequest { after_version: after, at_once } = request.into_inner();
         let context = self.context()?;
-        let Some(meta) = &context.meta else {
-            return Err(Status::unavailable("the node has no replica of the meta group"));
-        };
+        if self.replicas.meta().is_none() && self.catalog.view().version == 0 {
+            return Err(Status::unavailable("the node has not received the catalog yet"));
+        }
         let minimum_version = if at_once { 0 } else { context.minimum_version.get().await? };
-        let catalogs = WatchStream::new(meta.published.clone())
+        let catalogs = WatchStream::new(self.catalog.watch_wire())
             .filter(move |catalog| catalog.version > after && catalog.version >= minimum_version)
             .map(|catalog| Ok(internal::Catalog::clone(&catalog)));
-        Ok(Response::new(Box::pin(catalogs)))
+        let shutdown = self.runtime.shutdown_token().cancelled_owned();
+        Ok(Response::new(Box::pin(futures::StreamExt::take_until(catalogs, shutdown))))
     }
 
     async fn read_catalog_version(
@@ -182,21 +206,14 @@ impl Meta for MetaService {
         request: Request<internal::ReadCatalogVersionRequest>,
     ) -> Result<Response<internal::ReadCatalogVersionResponse>, Status> {
         let forwards = forwards_of(&request);
-        let leader = match &self.context()?.meta {
-            None => None,
-            Some(MetaReplica { group, published }) => match group.read_index().await {
-                Ok(index) => {
-                    let applied = group.wait_applied(index, APPLY_TIMEOUT).await;
-                    applied.map_err(|error| Status::unavailable(error.to_string()))?;
-                    let version = published.borrow().version;
-                    return Ok(Response::new(internal::ReadCatalogVersionResponse { version }));
-                }
-                Err(ReadError::NotLeader { leader }) => leader.map(|(_, node)| node),
-                Err(error) => return Err(Status::unavailable(error.to_string())),
-            },
-        };
-        let mut client = self.leader_client(forwards, leader)?;
-        client.read_catalog_version(forwarded(request.into_inner(), forwards)).await
+        match self.find_leader(forwards).await? {
+            MetaLeader::Here(_) => {
+                Ok(Response::new(internal::ReadCatalogVersionResponse { version: self.catalog.view().version }))
+            }
+            MetaLeader::Elsewhere(channel) => {
+                MetaClient::new(channel).read_catalog_version(forwarded(request.into_inner(), forwards)).await
+            }
+        }
     }
 
     async fn hello(
@@ -209,7 +226,8 @@ impl Meta for MetaService {
             uuid: u128_to_wire(identity.uuid()),
             cluster: membership.map(|(cluster, _)| cluster_to_wire(cluster)).unwrap_or_default(),
             node: membership.map_or(0, |(_, node)| node.0),
-            seeds: self.seeds.to_vec(),
+            seeds: self.settings.seeds.clone(),
+            address: self.settings.advertise.clone(),
             founders: identity
                 .meta_membership()
                 .map(|meta| meta.members.iter().map(member_to_wire).collect())
@@ -243,8 +261,8 @@ impl Meta for MetaService {
     ) -> Result<Response<internal::StatusResponse>, Status> {
         let context = self.context()?;
         let mut replicas = Vec::new();
-        if let Some(meta) = &context.meta {
-            replicas.push(group_status(ShardId::META, &meta.group));
+        if let Some(meta) = self.replicas.meta() {
+            replicas.push(group_status(ShardId::META, &meta));
         }
         for replica in self.replicas.all() {
             let (state, log) = (replica.store().status(), replica.store().change_log());
@@ -264,6 +282,7 @@ impl Meta for MetaService {
                     .unwrap_or_default(),
                 engine: context.engine.to_owned(),
                 rebuilt_because: self.replicas.note(replica.shard()).unwrap_or_default(),
+                catching_up: !replica.has_caught_up(),
                 failing_tables: replica.failing_tables(),
                 ..group_status(replica.shard(), replica.group())
             });
@@ -283,20 +302,21 @@ impl Meta for MetaService {
 }
 
 /// How many times a request was forwarded before it arrived here.
-fn forwards_of<T>(request: &Request<T>) -> u32 {
+pub(super) fn forwards_of<T>(request: &Request<T>) -> u32 {
     request.metadata().get(FORWARDED).and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
 
 /// A request to another node, for one that was forwarded `forwards` times before.
-fn forwarded<T>(request: T, forwards: u32) -> Request<T> {
+pub(super) fn forwarded<T>(request: T, forwards: u32) -> Request<T> {
     let mut request = Request::new(request);
     request.metadata_mut().insert(FORWARDED, (forwards + 1).into());
     request
 }
 
 /// If the connection broke during the call, the outcome is unknown, unlike after a refusal by the other node.
-fn unknown_if_connection_lost(status: Status) -> Status {
+pub(super) fn unknown_if_connection_lost(status: Status) -> Status {
     match std::error::Error::source(&status) {
+        Some(_) if never_connected(&status) => Status::unavailable("the leader of the meta group cannot be reached"),
         Some(_) => Status::deadline_exceeded(format!("the command may or may not be committed: {}", status.message())),
         None => status,
     }

@@ -8,13 +8,15 @@ use granary_consensus::{LogBackend, MemoryDisk};
 use granary_node::replica::Replica;
 use granary_node::{EngineKind, Node, Settings, Simulated};
 use granary_online_store::Recovery;
+use granary_proto::internal::admin_client::AdminClient;
+use granary_proto::internal::change_cluster_request::Change;
 use granary_proto::internal::change_log_client::ChangeLogClient;
 use granary_proto::internal::meta_client::MetaClient;
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
-    ReadLevel, ReadSegmentsRequest, RecordKey, RowResult, Segment, ShardReadRequest, ShardRows, ShardWriteRequest,
-    ShardWritten, Write, shard_read_response, shard_write_response,
+    ChangeClusterRequest, ReadLevel, ReadSegmentsRequest, RecordKey, RowResult, Segment, ShardReadRequest, ShardRows,
+    ShardWriteRequest, ShardWritten, Write, shard_read_response, shard_write_response,
 };
 use granary_runtime::{MemoryUse, Runtime};
 use granary_store::memory::MemoryEngine;
@@ -262,6 +264,12 @@ impl Cluster {
     /// A client of the node's meta service.
     pub(crate) fn meta(&self, n: usize) -> MetaClient<Channel> {
         MetaClient::new(self.client(n).channel)
+    }
+
+    pub(crate) async fn set_paused(&self, paused: bool) {
+        let request = ChangeClusterRequest { dry_run: false, change: Some(Change::SetPaused(paused)) };
+        let mut admin = AdminClient::new(self.client(0).channel);
+        eventually("the pause is changed", async || admin.change_cluster(request).await.is_ok()).await;
     }
 
     pub(crate) fn clients(&self) -> Clients {

@@ -21,6 +21,7 @@ async fn a_restarted_node_must_have_caught_up_when_it_is_ready() {
 async fn a_node_that_lost_its_disk_must_not_be_ready_while_its_replicas_are_missing() {
     let mut cluster = Cluster::start(steady).await;
     let lost = (cluster.leader().await + 1) % 3;
+    cluster.set_paused(true).await;
     cluster.kill(lost).await;
     cluster.start_on_empty_disk(lost).await;
     eventually("the new node has the catalog", async || {
@@ -31,4 +32,8 @@ async fn a_node_that_lost_its_disk_must_not_be_ready_while_its_replicas_are_miss
         let count = || (0..3).filter_map(|n| cluster.metric(n, name)).sum::<f64>();
         eventually("the lost node and its replica are counted", async || count() == 1.0).await;
     }
+    cluster.clients().write(&[put(1, "r", 1)]).await;
+    cluster.set_paused(false).await;
+    eventually("the replicas are replaced", async || cluster.readiness(lost).is_ok()).await;
+    assert_eq!(cluster.agree().await, 1);
 }

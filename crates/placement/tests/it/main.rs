@@ -3,5 +3,6 @@
 #![allow(clippy::disallowed_methods, reason = "tests run in real time")]
 
 mod planner;
+mod rebalancer;
 mod replicas;
 mod slots;

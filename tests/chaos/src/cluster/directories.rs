@@ -1,6 +1,5 @@
 //! Manipulates the nodes' data directories, and starts second processes that use them.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
@@ -115,26 +114,6 @@ impl Cluster {
         let child = self.spawn_as(node, &name, data, [&listen, &at(&ports[1])])?;
         Ok(DuplicateProcess { child, listen, name, log_length, _ports: ports })
     }
-
-    /// Declares that the node has permanently lost replicas, so that nothing waits for them.
-    pub fn expect_lost_replicas(&mut self, node: usize) {
-        self.degraded.insert(node);
-    }
-
-    /// Returns this node if it can have all its replicas, otherwise the next one that can.
-    pub fn undamaged_from(&self, node: usize) -> usize {
-        next_undamaged(node, self.nodes.len(), &self.degraded)
-    }
-
-    /// Whether all nodes can have all their replicas.
-    pub fn is_undamaged(&self) -> bool {
-        self.degraded.is_empty()
-    }
-}
-
-/// The first node from `node` on, in a circle, that is not degraded; `node` if all are.
-fn next_undamaged(node: usize, count: usize, degraded: &BTreeSet<usize>) -> usize {
-    (node..node + count).map(|place| place % count).find(|node| !degraded.contains(node)).unwrap_or(node)
 }
 
 /// The shard of each stopped replica, with the reason; the meta group is shard 0.
@@ -142,21 +121,4 @@ pub fn stopped(status: &NodeStatus) -> Vec<(u32, String)> {
     let stopped =
         status.replicas.iter().filter(|replica| replica.role == STOPPED && !replica.rebuilt_because.is_empty());
     stopped.map(|replica| (replica.shard, replica.rebuilt_because.clone())).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_that_lost_replicas_is_passed_over() {
-        let next = |degraded: &[usize]| {
-            let degraded = degraded.iter().copied().collect();
-            [0, 1, 2].map(|node| next_undamaged(node, 3, &degraded))
-        };
-        assert_eq!(next(&[]), [0, 1, 2]);
-        assert_eq!(next(&[2]), [0, 1, 0]);
-        assert_eq!(next(&[0, 1]), [2, 2, 2]);
-        assert_eq!(next(&[0, 1, 2]), [0, 1, 2]);
-    }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use granary_history::model::{FaultPhase, Installed};
+use granary_proto::internal::change_cluster_request::Change;
 
 use super::{Fault, FaultInjector};
 use crate::cluster::directories::{DuplicateProcess, stopped};
@@ -23,7 +24,8 @@ const EMPTIED: [&str; 1] = ["is missing"];
 
 impl FaultInjector<'_> {
     pub(super) async fn inject_directory_fault(&mut self, fault: Fault, node: usize) -> anyhow::Result<()> {
-        ensure!(self.cluster.is_undamaged(), "needs a cluster in which no replica was lost");
+        // The replicas would be replaced before their refusals could be seen.
+        self.cluster.change(Change::SetPaused(true)).await?;
         let replicas = self.cluster.wait_for_status(node).await?.replicas;
         let groups: BTreeSet<u32> = replicas.iter().map(|replica| replica.shard).collect();
         match fault {
@@ -31,7 +33,9 @@ impl FaultInjector<'_> {
             Fault::EmptiedLogs => self.empty_logs(node, &groups).await,
             Fault::EmptiedDirectory => self.empty_directory(node).await,
             _ => self.run_duplicate(node, &groups).await,
-        }
+        }?;
+        self.cluster.change(Change::SetPaused(false)).await?;
+        self.cluster.wait_until_settled().await
     }
 
     /// Copies the directory of a stopped node, lets the node continue, and then starts it on the copy. The process must
@@ -130,7 +134,6 @@ impl FaultInjector<'_> {
         self.record_fault(fault, FaultPhase::Once, &targets, Installed::Yes, format!("{in_use}; {copied}"));
 
         self.cluster.allow_moved_data(&copy)?;
-        self.cluster.expect_lost_replicas(node);
         self.cluster.restart(node)?;
         let duplicate = self.cluster.start_duplicate(node, &copy)?;
         let why = self.check_at_most_one_participates(node, &duplicate, groups).await?;

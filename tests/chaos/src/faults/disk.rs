@@ -25,8 +25,6 @@ impl FaultInjector<'_> {
             Fault::SlowAnyDisk | Fault::HangingAnyDisk | Fault::FullSnapshots | Fault::FullEngine => any,
             _ => self.cluster.leader_of_most_shards().await?,
         };
-        // A node that has permanently lost replicas takes no snapshots of them and is never ready.
-        let node = self.cluster.undamaged_from(node);
         let (slow, left) = (self.rng.random_range(SLOW_MICROS), self.rng.random_range(LAST_BYTES));
         let nth = self.rng.random_range(OPERATIONS_BEFORE);
         let log = self.cluster.any_replica(node).await?.log();

@@ -1,0 +1,159 @@
+//! The node's copy of the catalog, and the addresses of the other nodes.
+//!
+//! Catalogs come from the node's own replica of the meta group, with the heartbeats of that group's leader, and from
+//! other nodes when those heartbeats stop. The newest one is kept, so the copy never goes back while the process runs.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use granary_catalog::{CLUSTER_VERSION, CatalogView, ReplicaEntry};
+use granary_consensus::{Member, PeerPool};
+use granary_proto::MESSAGE_LEN_MAX;
+use granary_proto::internal::{Catalog, WatchCatalogRequest, meta_client::MetaClient};
+use granary_runtime::Runtime;
+use granary_types::{ClusterId, NodeId, ShardId};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+/// After this time without a heartbeat, the leader of the meta group is unknown.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long another node may take to send a newer catalog.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+const FETCH_INTERVAL: Duration = Duration::from_millis(300);
+
+/// The newest catalog that this node has seen.
+#[derive(Debug)]
+pub(crate) struct LocalCatalog {
+    runtime: Runtime,
+    peers: Arc<PeerPool>,
+    seeds: Vec<String>,
+    wire: watch::Sender<Arc<Catalog>>,
+    view: watch::Sender<Arc<CatalogView>>,
+    /// New addresses of nodes that are not in the catalog yet. Locked during each update of the catalog too.
+    announced: Mutex<HashMap<NodeId, String>>,
+    /// The sender and the time of the last heartbeat.
+    heartbeat: Mutex<Option<(NodeId, Instant)>>,
+    /// Lets the members of the meta group take turns while its leader is unknown.
+    turn: AtomicUsize,
+}
+
+impl LocalCatalog {
+    pub(crate) fn new(runtime: &Runtime, peers: &Arc<PeerPool>, seeds: Vec<String>) -> Self {
+        Self {
+            runtime: runtime.clone(),
+            peers: Arc::clone(peers),
+            seeds,
+            wire: watch::Sender::default(),
+            view: watch::Sender::new(Arc::new(CatalogView::empty())),
+            announced: Mutex::default(),
+            heartbeat: Mutex::default(),
+            turn: AtomicUsize::default(),
+        }
+    }
+
+    pub(crate) fn view(&self) -> Arc<CatalogView> {
+        Arc::clone(&self.view.borrow())
+    }
+
+    pub(crate) fn watch(&self) -> watch::Receiver<Arc<CatalogView>> {
+        self.view.subscribe()
+    }
+
+    pub(crate) fn wire(&self) -> Arc<Catalog> {
+        Arc::clone(&self.wire.borrow())
+    }
+
+    pub(crate) fn watch_wire(&self) -> watch::Receiver<Arc<Catalog>> {
+        self.wire.subscribe()
+    }
+
+    /// Keeps the catalog if it is newer and of this cluster. Ends the process if the cluster needs a newer build.
+    pub(crate) fn offer(&self, cluster: ClusterId, catalog: Arc<Catalog>) {
+        let announced = self.announced.lock();
+        if catalog.version <= self.view.borrow().version {
+            return;
+        }
+        match CatalogView::from_wire(&catalog) {
+            Err(error) => tracing::error!(%error, "the catalog cannot be read"),
+            Ok(view) if view.cluster != cluster => tracing::warn!("a seed belongs to another cluster"),
+            Ok(view) if view.membership().cluster_version > CLUSTER_VERSION => {
+                self.runtime.fail(granary_catalog::Error::NewerVersion(view.membership().cluster_version).to_string());
+            }
+            Ok(view) => {
+                self.set_addresses(&view, &announced);
+                self.wire.send_replace(catalog);
+                self.view.send_replace(Arc::new(view));
+            }
+        }
+    }
+
+    /// Uses these addresses instead of those in the catalog, until the next call.
+    pub(crate) fn announce(&self, addresses: HashMap<NodeId, String>) {
+        let mut announced = self.announced.lock();
+        *announced = addresses;
+        self.set_addresses(&self.view(), &announced);
+    }
+
+    fn set_addresses(&self, view: &CatalogView, announced: &HashMap<NodeId, String>) {
+        let listed = view.nodes().iter().map(|node| (node.id, node.address.clone()));
+        self.peers.set_addresses(listed.chain(announced.clone()).collect());
+    }
+
+    pub(crate) fn record_heartbeat(&self, from: NodeId) {
+        *self.heartbeat.lock() = Some((from, self.runtime.instant()));
+    }
+
+    /// The node that has recently sent a heartbeat as the leader of the meta group.
+    pub(crate) fn meta_leader(&self) -> Option<NodeId> {
+        self.heartbeat.lock().filter(|(_, at)| at.elapsed() < LEADER_TIMEOUT).map(|(node, _)| node)
+    }
+
+    /// The address of a member of the meta group, or of a seed while those are unknown: another one at each call.
+    pub(crate) fn next_meta_member(&self) -> Option<String> {
+        let members = Some(self.meta_members()).filter(|members| !members.is_empty());
+        in_turn(members.as_ref().unwrap_or(&self.seeds), self.turn.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// The address of a seed or of a member of the meta group: another one for each `attempt`.
+    pub(crate) fn contact(&self, attempt: usize) -> Option<String> {
+        in_turn(&[self.seeds.clone(), self.meta_members()].concat(), attempt)
+    }
+
+    fn meta_members(&self) -> Vec<String> {
+        let view = self.view();
+        let members = view.raft_group(ShardId::META).into_iter().flat_map(|group| group.replicas);
+        members.filter_map(|member| self.peers.address_of(member.node)).collect()
+    }
+
+    /// Fetches the catalog from other nodes while no heartbeats arrive: the meta group has no leader, this node is cut
+    /// off from it, or the cluster has forgotten this node.
+    pub(crate) async fn fetch_without_heartbeats(&self, cluster: ClusterId) {
+        for attempt in 0.. {
+            if self.meta_leader().is_none()
+                && let Ok(Some(catalog)) = timeout(FETCH_TIMEOUT, self.fetch(attempt)).await
+            {
+                self.offer(cluster, Arc::new(catalog));
+            }
+            self.runtime.sleep(FETCH_INTERVAL).await;
+        }
+    }
+
+    async fn fetch(&self, attempt: usize) -> Option<Catalog> {
+        let channel = self.peers.channel(&self.contact(attempt)?).ok()?;
+        let mut client = MetaClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
+        let request = WatchCatalogRequest { after_version: self.view().version, at_once: true };
+        client.watch_catalog(request).await.ok()?.into_inner().message().await.ok()?
+    }
+}
+
+/// A replica with the address of its node.
+pub(crate) fn raft_member(view: &CatalogView, ReplicaEntry { replica, node }: ReplicaEntry) -> Option<Member> {
+    Some(Member { replica, node, address: view.node_address(node)?.to_owned() })
+}
+
+fn in_turn(addresses: &[String], turn: usize) -> Option<String> {
+    addresses.get(turn.checked_rem(addresses.len())?).cloned()
+}

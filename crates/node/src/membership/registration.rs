@@ -1,0 +1,114 @@
+//! Keeps a node and its present address in the catalog.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use granary_consensus::PeerPool;
+use granary_proto::convert::{cluster_to_wire, u128_to_wire};
+use granary_proto::internal::{self, meta_client::MetaClient, meta_command::Command, meta_reply};
+use granary_runtime::Runtime;
+use granary_types::{ClusterId, NodeId};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::Settings;
+use crate::local_catalog::LocalCatalog;
+
+const RETRY: Duration = Duration::from_millis(300);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The shortest time between two registrations, in case two processes claim to be this node.
+const REGISTRATION_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Registers one node.
+pub(crate) struct Registration {
+    pub(crate) settings: Settings,
+    pub(crate) runtime: Runtime,
+    pub(crate) peers: Arc<PeerPool>,
+    pub(crate) catalog: Arc<LocalCatalog>,
+    pub(crate) cluster: ClusterId,
+    pub(crate) node: NodeId,
+    pub(crate) uuid: u128,
+    /// The version of the catalog that results from the registration; 0 before it.
+    pub(crate) registered_at: watch::Sender<u64>,
+}
+
+impl Registration {
+    pub(crate) async fn run(self) {
+        tokio::join!(self.stay_registered(), self.find_moved_seeds());
+    }
+
+    /// Registers at the start, and again if the cluster has forgotten this node while it was cut off.
+    async fn stay_registered(&self) {
+        let mut catalog = self.catalog.watch();
+        loop {
+            let version = self.register().await;
+            self.registered_at.send_replace(version);
+            self.runtime.sleep(REGISTRATION_INTERVAL).await;
+            let address = Some(self.settings.advertise.as_str());
+            if catalog
+                .wait_for(|view| view.version >= version && view.node_address(self.node) != address)
+                .await
+                .is_err()
+            {
+                return;
+            }
+        }
+    }
+
+    async fn register(&self) -> u64 {
+        let mut attempt = 0;
+        loop {
+            // This node forwards to the leader if it knows it. It does not if the leader still calls its old address.
+            for address in [self.settings.advertise.clone()].into_iter().chain(self.catalog.contact(attempt)) {
+                match timeout(CALL_TIMEOUT, self.propose(&address)).await.ok().flatten() {
+                    Some(internal::MetaReply { result: Some(meta_reply::Result::Error(refused)), .. }) => {
+                        tracing::error!(message = refused.message, "the meta group refuses this node");
+                    }
+                    Some(reply) => return reply.version,
+                    None => {}
+                }
+            }
+            attempt += 1;
+            self.runtime.sleep(RETRY).await;
+        }
+    }
+
+    async fn propose(&self, address: &str) -> Option<internal::MetaReply> {
+        // A wrong seed must not register this node in another cluster.
+        self.hello(address).await?;
+        let command = Command::RegisterNode(internal::RegisterNode {
+            node: self.node.0,
+            uuid: u128_to_wire(self.uuid),
+            address: self.settings.advertise.clone(),
+        });
+        let request = internal::ProposeRequest { command: Some(internal::MetaCommand { command: Some(command) }) };
+        MetaClient::new(self.peers.channel(address).ok()?).propose(request).await.ok()?.into_inner().reply
+    }
+
+    /// Asks the seeds for their addresses until the catalog has them. If most members of the meta group have new
+    /// addresses, they must find each other before they can commit those.
+    async fn find_moved_seeds(&self) {
+        loop {
+            let seeds = join_all(self.settings.seeds.iter().map(|seed| self.hello(seed))).await;
+            let view = self.catalog.view();
+            let mut moved: HashMap<_, _> =
+                seeds.into_iter().flatten().map(|it| (NodeId(it.node), it.address)).collect();
+            moved.retain(|node, address| !address.is_empty() && view.node_address(*node) != Some(address));
+            let is_done = moved.is_empty() && *self.registered_at.borrow() > 0;
+            self.catalog.announce(moved);
+            if is_done {
+                return;
+            }
+            self.runtime.sleep(RETRY).await;
+        }
+    }
+
+    /// The identity of the node at `address`, if it belongs to this cluster.
+    async fn hello(&self, address: &str) -> Option<internal::HelloResponse> {
+        let mut client = MetaClient::new(self.peers.channel(address).ok()?);
+        let hello = timeout(CALL_TIMEOUT, client.hello(internal::HelloRequest {})).await.ok()?.ok()?.into_inner();
+        (hello.cluster == cluster_to_wire(self.cluster)).then_some(hello)
+    }
+}

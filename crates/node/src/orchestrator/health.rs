@@ -1,0 +1,136 @@
+//! The health of nodes and replicas, from the catalog and the responses to heartbeats.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use granary_catalog::{CatalogView, NodeEntry, RaftGroup, ReplicaEntry};
+use granary_placement::rebalancer::{self, Health, Layout};
+use granary_proto::internal::{HeartbeatResponse, ReplicaReport};
+use granary_types::{NodeId, ShardId};
+use tokio::time::Instant;
+
+/// A node that is not expected back is lost after this time: another one has its address, or it is draining.
+const UNEXPECTED_LOST_AFTER: Duration = Duration::from_secs(5);
+/// A replica that has applied this many entries fewer than its leader is not healthy.
+const ENTRIES_BEHIND_MAX: u64 = 1_000;
+
+/// What the heartbeats to one node have shown.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct NodeReport {
+    last_response: Arc<HeartbeatResponse>,
+    /// When the first of the heartbeats failed that have failed since.
+    down_since: Option<Instant>,
+}
+
+impl NodeReport {
+    pub(super) fn record(&mut self, response: Option<HeartbeatResponse>, now: Instant) {
+        match response {
+            Some(response) => *self = Self { last_response: Arc::new(response), down_since: None },
+            None => self.down_since = self.down_since.or(Some(now)),
+        }
+    }
+}
+
+/// The cluster at one moment.
+#[derive(Debug)]
+pub(crate) struct ClusterHealth<'a> {
+    pub(super) view: &'a CatalogView,
+    pub(super) lost_after: Duration,
+    reports: BTreeMap<NodeId, NodeReport>,
+    now: Instant,
+}
+
+impl<'a> ClusterHealth<'a> {
+    pub(super) fn new(
+        view: &'a CatalogView,
+        reports: BTreeMap<NodeId, NodeReport>,
+        now: Instant,
+        lost_after: Duration,
+    ) -> Self {
+        Self { view, lost_after, reports, now }
+    }
+
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
+        self.reports.get(&node).is_some_and(|report| report.down_since.is_none())
+    }
+
+    pub(super) fn is_down_for(&self, node: NodeId, time: Duration) -> bool {
+        self.reports.get(&node).and_then(|report| report.down_since).is_some_and(|since| self.now - since >= time)
+    }
+
+    pub(super) fn is_draining(&self, node: NodeId) -> bool {
+        self.view.membership().draining.contains(&node)
+    }
+
+    /// Whether another node responds at this one's address, as after the loss of its disk.
+    pub(super) fn has_successor(&self, node: &NodeEntry) -> bool {
+        self.is_down_for(node.id, UNEXPECTED_LOST_AFTER)
+            && self.view.nodes().iter().any(|other| other.address == node.address && self.is_up(other.id))
+    }
+
+    /// Whether the node's replicas should be replaced.
+    pub(super) fn is_lost(&self, node: NodeId) -> bool {
+        self.is_down_for(node, self.lost_after)
+            || self.is_draining(node) && self.is_down_for(node, UNEXPECTED_LOST_AFTER)
+            || self.view.node(node).is_none_or(|entry| self.has_successor(entry))
+    }
+
+    pub(super) fn last_response(&self, node: NodeId) -> Option<&HeartbeatResponse> {
+        self.reports.get(&node).map(|report| &*report.last_response)
+    }
+
+    pub(super) fn zone(&self, node: NodeId) -> String {
+        self.last_response(node).map(|response| response.zone.clone()).unwrap_or_default()
+    }
+
+    /// The highest cluster version that all nodes support, other than lost ones. 0 while one of them is down, because
+    /// it may come back with any build.
+    pub(super) fn supported_version(&self) -> u32 {
+        let nodes = self.view.nodes().iter().map(|node| node.id).filter(|node| !self.is_lost(*node));
+        let version = |node| self.last_response(node).filter(|_| self.is_up(node)).map_or(0, |it| it.supported_version);
+        nodes.map(version).min().unwrap_or(0)
+    }
+
+    fn report(&self, shard: ShardId, member: ReplicaEntry) -> Option<&ReplicaReport> {
+        let replicas = &self.last_response(member.node).filter(|_| self.is_up(member.node))?.replicas;
+        let report = &replicas[replicas.binary_search_by_key(&shard.0, |report| report.shard).ok()?];
+        (report.replica == member.replica.0).then_some(report)
+    }
+
+    /// The leader of a group. Of two that claim it, this is the one that has applied more.
+    pub(super) fn leader(&self, group: RaftGroup<'_>) -> Option<(ReplicaEntry, &ReplicaReport)> {
+        let reports = group.members().filter_map(|member| Some((member, self.report(group.id, member)?)));
+        reports.filter(|(_, report)| report.leads).max_by_key(|(_, report)| report.applied_index)
+    }
+
+    pub(super) fn of_replica(&self, group: RaftGroup<'_>, member: ReplicaEntry) -> Health {
+        let is_current = |report: &ReplicaReport| {
+            self.leader(group).is_some_and(|(_, it)| report.applied_index + ENTRIES_BEHIND_MAX >= it.applied_index)
+        };
+        match self.report(group.id, member) {
+            Some(report) if report.damaged => Health::Lost,
+            Some(report) if report.caught_up && is_current(report) => Health::Healthy,
+            None if self.is_lost(member.node) => Health::Lost,
+            _ => Health::Unavailable,
+        }
+    }
+
+    /// The input of the rebalancer.
+    pub(super) fn layout(&self) -> Layout {
+        let node =
+            |id| rebalancer::Node { zone: self.zone(id), is_up: self.is_up(id), is_draining: self.is_draining(id) };
+        let group = |group: RaftGroup<'_>| rebalancer::Group {
+            replicas: group.old_voters().map(|member| (member.node, self.of_replica(group, member))).collect(),
+            is_moving: group.moving.is_some(),
+        };
+        let mut layout = Layout {
+            nodes: self.view.nodes().iter().map(|entry| (entry.id, node(entry.id))).collect(),
+            groups: self.view.raft_groups().map(|listed| (listed.id, group(listed))).collect(),
+        };
+        for (shard, moving) in &self.view.membership().moves {
+            layout.apply(*shard, moving.from.node, moving.to_node);
+        }
+        layout
+    }
+}

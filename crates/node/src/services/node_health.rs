@@ -1,0 +1,61 @@
+//! The service that answers the heartbeats of the meta group's leader with the state of this node's replicas.
+
+use std::sync::Arc;
+
+use granary_catalog::CLUSTER_VERSION;
+use granary_consensus::{Group, Role};
+use granary_proto::convert::cluster_to_wire;
+use granary_proto::internal::{HeartbeatRequest, HeartbeatResponse, ReplicaReport, node_health_server::NodeHealth};
+use granary_types::NodeId;
+use granary_types::mutants::{Mutant, is_planted};
+use tonic::{Request, Response, Status};
+
+use super::meta::MetaService;
+
+#[tonic::async_trait]
+impl NodeHealth for MetaService {
+    async fn heartbeat(&self, request: Request<HeartbeatRequest>) -> Result<Response<HeartbeatResponse>, Status> {
+        let (request, context) = (request.into_inner(), self.context()?);
+        let is_addressed = request.cluster == cluster_to_wire(context.cluster) && request.to_node == context.node.0;
+        if !is_addressed && !is_planted(Mutant::AnswersForLostNode) {
+            return Err(Status::failed_precondition("the heartbeat is for another node"));
+        }
+        self.catalog.record_heartbeat(NodeId(request.from_node));
+        if let Some(catalog) = request.catalog {
+            self.catalog.offer(context.cluster, Arc::new(catalog));
+        }
+        // A new replica of the meta group has caught up when its log has the entry that added it.
+        let is_member = |group: &Group| group.status().members.iter().any(|(id, _)| *id == group.spec().replica);
+        let meta = self.replicas.meta().map(|group| report(&group, is_member(&group)));
+        let shards = self.replicas.all().into_iter().map(|replica| report(replica.group(), replica.has_caught_up()));
+        let damaged = self.replicas.damaged().into_iter().map(|(shard, replica)| ReplicaReport {
+            shard: shard.0,
+            replica: replica.0,
+            damaged: true,
+            ..ReplicaReport::default()
+        });
+        let mut replicas: Vec<_> = shards.chain(meta).chain(damaged).collect();
+        replicas.sort_by_key(|report| report.shard);
+        Ok(Response::new(HeartbeatResponse {
+            catalog_version: self.catalog.view().version,
+            supported_version: CLUSTER_VERSION,
+            zone: self.settings.zone.clone(),
+            replicas,
+        }))
+    }
+}
+
+fn report(group: &Group, has_caught_up: bool) -> ReplicaReport {
+    let status = group.status();
+    let leads = status.role == Role::Leader && status.leader.is_some();
+    let settled = leads.then(|| group.membership()).filter(|it| it.is_committed && !it.is_joint);
+    ReplicaReport {
+        shard: group.spec().group.0,
+        replica: group.spec().replica.0,
+        damaged: false,
+        caught_up: has_caught_up && status.leader.is_some(),
+        leads,
+        applied_index: status.applied,
+        voters: settled.into_iter().flat_map(|membership| membership.voters).map(|voter| voter.0).collect(),
+    }
+}
