@@ -12,7 +12,7 @@ use crate::{Error, ReplicaEntry};
 ///
 /// | version | adds |
 /// |---|---|
-/// | 1 | moves of replicas, draining and forgotten nodes |
+/// | 1 | moves of replicas, draining and forgotten nodes, `ForgetWriteIds` |
 pub const CLUSTER_VERSION: u32 = 1;
 
 /// The changes of a cluster that are requested or in progress.

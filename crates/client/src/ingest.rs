@@ -19,7 +19,7 @@ use crate::outcomes::StreamClosed;
 use crate::{Delete, Outcomes, Put, v1, wire};
 
 /// The most writes without an outcome that are kept.
-const OPEN_WRITES_MAX: usize = 8_192;
+const OPEN_WRITES_MAX: usize = 12_288;
 /// The most bytes of their texts. A single longer write is sent alone.
 const OPEN_BYTES_MAX: usize = 32 << 20;
 /// The most items in one message to a router.

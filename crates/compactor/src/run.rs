@@ -30,6 +30,9 @@ use crate::tables::Tables;
 
 /// The number of shards that are called at the same time.
 const CALLS_IN_FLIGHT: usize = 16;
+/// While little is written, more streams than this are polled in turns, of which there are at most the second number.
+const STREAMS_PER_POLL: usize = 4;
+const POLL_TURNS_MAX: usize = 16;
 /// After this many failed reads in a row, which take some 2 s, the next one is logged as a warning. A shard that starts
 /// or changes its leader responds earlier.
 const FAILED_READS_BEFORE_WARNING: u32 = 5;
@@ -124,17 +127,23 @@ impl Compactor {
     }
 
     async fn run_rounds(&mut self) {
-        loop {
+        let mut is_busy = true;
+        for round in 0.. {
             let catalog = self.catalog.borrow_and_update().clone();
             self.update_consumers(&catalog);
-            let new_bytes = self.read_change_logs().await;
+            // Slots are hashed, so a few streams show whether all of them have much to read.
+            let in_turns = !is_busy && !self.is_flush_due(&catalog);
+            let turns =
+                if in_turns { self.consumers.len().div_ceil(STREAMS_PER_POLL).clamp(1, POLL_TURNS_MAX) } else { 1 };
+            let new_bytes = self.read_change_logs(round % turns, turns).await;
+            is_busy = new_bytes * turns > self.settings.flush_bytes / 4;
             if self.is_flush_due(&catalog) {
                 self.flush(&catalog).await;
             }
             self.acknowledge().await;
             self.audit(&catalog).await;
             self.update_metrics();
-            if new_bytes == 0 {
+            if !is_busy {
                 self.wait_for_poll().await;
             }
         }
@@ -154,10 +163,11 @@ impl Compactor {
         (self.settings.flush_bytes / self.consumers.len().max(1)).max(1)
     }
 
-    /// Reads every stream that may buffer more. Returns the size of the new events in bytes.
-    async fn read_change_logs(&mut self) -> usize {
+    /// Reads one in `turns` of the streams, if they may buffer more. Returns the size of the new events in bytes.
+    async fn read_change_logs(&mut self, turn: usize, turns: usize) -> usize {
         let (now, share) = (self.runtime.instant(), self.buffer_share());
-        let readable = self.consumers.values().filter(|one| one.may_read(now) && one.buffered_bytes() < share);
+        let selected = self.consumers.values().skip(turn).step_by(turns);
+        let readable = selected.filter(|one| one.may_read(now) && one.buffered_bytes() < share);
         let reads = readable.map(|consumer| {
             let stream = consumer.stream;
             let request = ReadSegmentsRequest {

@@ -4,6 +4,7 @@
 //! confirmed by a majority after the read arrived (LIN-1); the read itself then waits until that index is applied here.
 
 mod membership;
+mod quiescence;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,10 +16,11 @@ use futures::future::BoxFuture;
 use granary_proto::internal::LeaderVote;
 use granary_runtime::Runtime;
 use granary_types::{NodeId, ReplicaId};
-use openraft::ServerState;
-use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{RaftMetrics, ServerState};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::capacity::Capacities;
@@ -37,9 +39,10 @@ use crate::snapshot::{SnapshotError, SnapshotStore};
 use crate::spec::{GroupSpec, Member, Raft};
 use crate::state_machine::adapter::StateMachineAdapter;
 use crate::stats::{Stats, StatsSnapshot};
-use crate::type_config::{Peer, Vote};
+use crate::type_config::{Peer, TypeConfig, Vote};
 use crate::{Error, ProposeError, ReadError, Settings, StateMachine, WaitError};
 pub use membership::{GroupMembership, MembershipChange};
+use quiescence::LeaderContacts;
 
 /// How long a stopping group waits for the entry that is being applied, before it closes the log anyway.
 const APPLY_STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -82,7 +85,7 @@ pub struct GroupStatus {
     pub last_log: u64,
     /// The last entry purged from the log.
     pub purged: u64,
-    /// Size of the log's files, in bytes.
+    /// Size of the entries in the log, in bytes.
     pub log_bytes: u64,
     /// The members, by replica.
     pub members: Vec<(ReplicaId, NodeId)>,
@@ -107,7 +110,6 @@ pub struct Group {
     inner: Arc<Inner>,
 }
 
-#[derive(Debug)]
 struct Inner {
     spec: Arc<GroupSpec>,
     settings: Settings,
@@ -129,6 +131,17 @@ struct Inner {
     peer_progress: Arc<PeerProgress>,
     capacities: Arc<Capacities>,
     last_heartbeat: Arc<LastHeartbeat>,
+    metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+    /// Only locked after `metrics`.
+    contacts: Mutex<LeaderContacts>,
+    /// Keeps proposals in their order while the first one wakes the group.
+    proposal_order: tokio::sync::Mutex<()>,
+}
+
+impl std::fmt::Debug for Inner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.spec.fmt(f)
+    }
 }
 
 impl Group {
@@ -186,6 +199,9 @@ impl Group {
             let reads = leader_verifier.start_rounds(settings.reads_queued_max, &stats);
             let inner = Inner {
                 proposal_budget: ProposalBudget::new(settings.proposals_bytes_max),
+                metrics: raft.metrics(),
+                contacts: Mutex::default(),
+                proposal_order: tokio::sync::Mutex::default(),
                 snapshot_receive_slot: Semaphore::new(1),
                 spec,
                 settings,
@@ -284,6 +300,8 @@ impl Group {
         if peer_progress.refusal().is_some() {
             return Err(ProposeError::Stopped);
         }
+        let _in_order = self.inner.proposal_order.lock().await;
+        self.wake().await;
         propose::start(raft, stats, acknowledged, command, permit).await
     }
 
@@ -366,8 +384,7 @@ impl Group {
 
     /// The present state of the replica.
     pub fn status(&self) -> GroupStatus {
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.inner.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         let node_of = |replica: u64| NodeId(membership.get_node(&replica).map_or(0, |peer| peer.node));
         let failure = match &metrics.running_state {
@@ -375,15 +392,12 @@ impl Group {
             Err(error) => Some(error.to_string()),
         };
         // openraft keeps the last leader until there is another one, even if it is gone.
-        let without_contact = match metrics.state {
-            ServerState::Leader if membership.voter_ids().count() > 1 => {
-                metrics.last_quorum_acked.as_deref().map(|at| at.elapsed())
-            }
-            ServerState::Leader => None,
-            _ => Some(self.inner.last_heartbeat.get().elapsed()),
+        let contact_timeout = 2 * self.lease();
+        let is_in_contact = match metrics.state {
+            ServerState::Leader if metrics.last_quorum_acked.is_none() => true,
+            ServerState::Leader => self.inner.contacts.lock().has_majority(&metrics, contact_timeout),
+            _ => self.inner.last_heartbeat.get().elapsed() < contact_timeout,
         };
-        let contact_timeout = Duration::from_millis(2 * self.inner.settings.election_max_ms);
-        let is_in_contact = without_contact.is_none_or(|time| time < contact_timeout);
         let current_leader = metrics.current_leader.filter(|_| is_in_contact);
         let index = |log_id: Option<crate::type_config::LogId>| log_id.map_or(0, |id| id.index);
         GroupStatus {
@@ -408,6 +422,11 @@ impl Group {
             startup_check_pending: *self.inner.peer_progress.participation().borrow() == Participation::Pending,
             stats: self.inner.stats.snapshot(),
         }
+    }
+
+    /// Whether the replica has stopped or refuses to take part. Cheaper than [`Self::status`], which has the reason.
+    pub fn has_ended(&self) -> bool {
+        self.inner.metrics.borrow_watched().running_state.is_err() || self.inner.peer_progress.refusal().is_some()
     }
 
     /// Waits until openraft stops because of an error, for example an I/O error, and returns the reason. The process
@@ -470,7 +489,7 @@ impl Group {
     /// Whether this replica was elected and has not stepped down since. A majority may have elected another leader
     /// already.
     pub fn is_elected(&self) -> bool {
-        self.inner.raft.metrics().borrow_watched().state == ServerState::Leader
+        self.inner.metrics.borrow_watched().state == ServerState::Leader
     }
 
     /// Sets how many bytes of replicated state this replica has memory for. Its leader learns it with the next response.
@@ -481,14 +500,12 @@ impl Group {
     /// The smallest capacity of all members, as far as this replica knows them: a leader knows those of its followers.
     /// `None` if not even this replica's is set.
     pub fn smallest_capacity(&self) -> Option<u64> {
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.inner.metrics.borrow_watched();
         // What it knows from an earlier term as the leader may be old.
         let leads = metrics.state == ServerState::Leader;
         let members = metrics.membership_config.nodes().map(|(member, _)| *member);
-        let last_response = |member| *metrics.heartbeat.as_ref()?.get(&member)?;
-        let timeout = Duration::from_millis(self.inner.settings.election_max_ms);
-        let responds = |member| last_response(member).is_some_and(|at| at.elapsed() < timeout);
+        let contacts = self.inner.contacts.lock();
+        let responds = |member| contacts.has_responded(&metrics, member, self.lease());
         self.inner.capacities.smallest(members.filter(|_| leads), responds)
     }
 
@@ -530,6 +547,7 @@ impl Group {
             // This replica votes for the next leader before that one is elected. If it stopped in between, the others
             // might have to vote again.
             let is_replaced = |now: &Leadership| now.leader.is_some_and(|(leader, _)| leader != own);
+            self.begin_transfer();
             let transferred = async {
                 // openraft hangs here if the disk hangs while it stores a vote.
                 if self.inner.raft.trigger().transfer_leader(to.0).await.is_ok() {
@@ -543,22 +561,28 @@ impl Group {
     /// Whether `replica` could take over leadership at once: it has responded to this leader recently, and lacks only
     /// the newest entries.
     pub fn is_caught_up(&self, replica: ReplicaId) -> bool {
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let (Some(responses), Some(replication)) = (&metrics.heartbeat, &metrics.replication) else { return false };
-        let max_age = HEARTBEATS_MISSED_MAX * Duration::from_millis(self.inner.settings.heartbeat_ms);
-        let last_response = responses.get(&replica.0).copied().flatten();
-        let responds = last_response.is_some_and(|response| response.elapsed() <= max_age);
+        let metrics = self.inner.metrics.borrow_watched();
+        let Some(replication) = &metrics.replication else { return false };
+        let max_age = self.response_age_max();
+        let responds = self.inner.contacts.lock().has_responded(&metrics, replica.0, max_age);
         let matched = replication.get(&replica.0).copied().flatten().map_or(0, |log_id| log_id.index);
         responds && matched + ENTRIES_BEHIND_MAX >= metrics.last_log_index.unwrap_or(0)
     }
 
     fn most_caught_up_voter(&self) -> Option<ReplicaId> {
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.inner.metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
         let voters: Vec<u64> = metrics.membership_config.voter_ids().filter(|id| *id != metrics.id).collect();
-        voters.into_iter().max_by_key(|voter| replication.get(voter).copied().flatten()).map(ReplicaId)
+        // At rest, a voter that is down has as long a log as the others.
+        let (contacts, max_age) = (self.inner.contacts.lock(), self.response_age_max());
+        let rank = |voter: &u64| {
+            (contacts.has_responded(&metrics, *voter, max_age), replication.get(voter).copied().flatten())
+        };
+        voters.into_iter().max_by_key(rank).map(ReplicaId)
+    }
+
+    fn response_age_max(&self) -> Duration {
+        HEARTBEATS_MISSED_MAX * Duration::from_millis(self.inner.settings.heartbeat_ms)
     }
 
     /// Stops the replica and releases its files. When this returns, no more commands are applied to the state machine.
@@ -642,7 +666,7 @@ async fn open_storage(
             other => Error::Io { action: "open snapshots", path: dir.clone(), source: other.into() },
         })?;
         let log_dir = spec.dir.join("log");
-        let log = log_backend.open(&log_dir, &settings)?;
+        let log = log_backend.open(&spec, &settings)?;
         let snapshot = snapshots.newest().and_then(|newest| newest.meta().last_log_id);
         let purged = log.purged().map_err(Error::io("read raft log", log_dir))?;
         if let Some(purged) = purged

@@ -1,7 +1,7 @@
 //! Raft groups: a deterministic state machine whose commands are durable on a majority before they are acknowledged
 //! (WR-1), with linearizable reads (LIN-1).
 //!
-//! A [`Group`] is one replica of one Raft group. It has its own Raft log ([`log`]), its own snapshot files
+//! A [`Group`] is one replica of one Raft group. It has a part of the node's Raft log ([`log`]), its own snapshot files
 //! ([`snapshot`]) and an implementation of the [`StateMachine`] port. All groups of a process share the connections of
 //! a [`PeerPool`] and one [`ConsensusService`]. Commands and replies are opaque bytes here: this crate knows neither
 //! shards nor catalogs, and no other crate depends on openraft.
@@ -31,7 +31,7 @@ pub use election::leadership::Leadership;
 pub use error::{Error, ProposeError, ReadError, WaitError};
 pub use fsync::create_synced;
 pub use group::{Group, GroupMembership, GroupStatus, MembershipChange, Role};
-pub use log::{LogBackend, MemoryDisk, SyncTimes, exists as log_exists};
+pub use log::{LogBackend, MemoryDisk, SharedLog, SyncTimes, exists as log_exists};
 pub use network::peers::PeerPool;
 pub use network::server::ConsensusService;
 pub use propose::{AppliedProposal, PendingProposal};

@@ -2,16 +2,18 @@
 
 mod files;
 pub(crate) mod gc;
+mod index;
 mod memory;
 mod recovery;
 mod recovery_point;
+mod shared;
 mod store;
 mod sync;
+mod wal;
 
 use std::fmt;
 use std::io;
 use std::ops::RangeBounds;
-use std::path::Path;
 
 use futures::Stream;
 use futures::future::Either;
@@ -20,28 +22,47 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 pub use crate::log::files::exists;
 pub use crate::log::memory::{MemoryDisk, SyncTimes};
+pub use crate::log::shared::SharedLog;
 pub use crate::log::store::LogStore;
 
 use crate::log::memory::MemoryLog;
+use crate::spec::GroupSpec;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote};
 use crate::{Error, Settings, fsync};
 
 /// The kind of storage for all Raft logs of a process.
 #[derive(Debug, Clone, Default)]
 pub enum LogBackend {
-    /// Files, in one directory for each group.
+    /// Files for each replica alone, in its directory.
     #[default]
     Files,
+    /// Files that the replicas share.
+    Shared(SharedLog),
     /// A simulated disk in memory.
     Memory(MemoryDisk),
 }
 
 impl LogBackend {
-    pub(crate) fn open(&self, dir: &Path, settings: &Settings) -> Result<Log, Error> {
+    /// Whether the replica has a log.
+    ///
+    /// # Errors
+    /// If its directory cannot be read.
+    pub fn contains(&self, spec: &GroupSpec) -> io::Result<bool> {
         match self {
+            Self::Shared(log) => Ok(log.contains(spec.group, spec.replica)),
+            Self::Files | Self::Memory(_) => exists(&spec.dir.join("log")),
+        }
+    }
+
+    pub(crate) fn open(&self, spec: &GroupSpec, settings: &Settings) -> Result<Log, Error> {
+        let dir = &spec.dir.join("log");
+        match self {
+            Self::Shared(log) => LogStore::new(log, spec.group, spec.replica, settings)
+                .map(Log::Files)
+                .map_err(Error::io("open raft log", dir)),
             Self::Files => LogStore::open(dir, settings).map(Log::Files),
             Self::Memory(disk) => {
-                // The node's identity check looks for the files of each log that it knows about.
+                // `contains` looks for this file.
                 fsync::create_synced(dir).map_err(Error::io("create raft log directory", dir))?;
                 let name = raft_log::chunked_wal::Config::chunk_file_name(raft_log::ChunkId(0));
                 std::fs::write(dir.join(name), b"").map_err(Error::io("mark raft log", dir))?;

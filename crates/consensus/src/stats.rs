@@ -43,6 +43,8 @@ counters! {
     append_requests,
     /// Entries in those requests.
     append_entries,
+    /// Requests without entries, sent to followers. Coalesced heartbeats do not count.
+    raft_heartbeats,
     /// Checks whether a silent leader still leads.
     leader_checks,
     /// Checks that found the leader failed, after which this replica started an election before the lease ended.

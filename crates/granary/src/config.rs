@@ -42,7 +42,7 @@ pub(crate) struct Config {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cluster {
     pub(crate) seeds: Vec<String>,
-    pub(crate) shards: u32,
+    pub(crate) shards: Option<u32>,
     pub(crate) replicas: u32,
     pub(crate) node_lost_after: Duration,
     pub(crate) max_moves: u32,
@@ -167,7 +167,7 @@ impl Default for Cluster {
     fn default() -> Self {
         Self {
             seeds: vec!["127.0.0.1:7461".to_owned()],
-            shards: 3,
+            shards: None,
             replicas: 3,
             node_lost_after: Duration::from_secs(300),
             max_moves: 4,

@@ -1,8 +1,8 @@
 //! The memory budget of the process: what it may use, and how its services divide that.
 //!
 //! The limit is that of the container, or [`crate::config::Memory::limit`]. The kernel kills a process beyond it, so
-//! everything that grows with data or load has a part of it. The parts leave a fifth to a quarter for what has none:
-//! threads, connections, messages in flight, the ids of recent writes, and what the allocator keeps.
+//! everything that grows with data or load has a part of it. The parts are not all full at once, and the rest is for what
+//! has none: threads, connections, messages in flight, and what the allocator keeps.
 //!
 //! | service | part | percent of its memory |
 //! |---|---|---|
@@ -10,9 +10,10 @@
 //! | | the storage engine's cache | 10 |
 //! | | memtables | 10 |
 //! | | row caches | 10 |
+//! | | ids of recent writes | 10 |
 //! | | writes that wait for consensus | 8 |
 //! | | old rows that a snapshot needs | 5 |
-//! | | newest files of the Raft logs | 5 |
+//! | | newest entries and index of the Raft log | 5 |
 //! | compactor | events that are collected for a flush | 10 |
 //! | query service | all queries | 50 |
 //!

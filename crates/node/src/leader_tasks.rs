@@ -7,12 +7,14 @@ pub(crate) mod expiry;
 pub(crate) mod membership_changer;
 pub(crate) mod segment_sealer;
 pub(crate) mod stall_detector;
+mod write_id_limiter;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use granary_consensus::PeerPool;
 use granary_runtime::TaskKind;
+use granary_types::NodeId;
 
 use crate::local_catalog::LocalCatalog;
 use crate::replica::Replica;
@@ -27,19 +29,21 @@ use stall_detector::StallMonitor;
 pub(crate) fn start(
     replica: &Arc<Replica>,
     slots: Vec<u32>,
+    node: NodeId,
     catalog: &Arc<LocalCatalog>,
     settings: &Settings,
     peers: Arc<PeerPool>,
     metrics: Arc<Metrics>,
 ) {
     let runtime = replica.runtime();
-    let sealer = SegmentSealer::new(Arc::clone(replica), slots, settings);
-    runtime.spawn(TaskKind::Request, "segment-sealer", sealer.run());
+    let sealer = SegmentSealer::new(Arc::clone(replica), slots, catalog.view().replicas_on(node).count(), settings);
+    runtime.spawn_until_shutdown("segment-sealer", sealer.run());
     let monitor = StallMonitor::new(Arc::clone(replica), settings.stall_timeout, Arc::clone(&metrics));
-    runtime.spawn(TaskKind::Request, "stall-monitor", monitor.run());
+    runtime.spawn_until_shutdown("stall-monitor", monitor.run());
     let wait = settings.preferred_leader_wait;
     let balancer = LeaderBalancer::new(Arc::clone(replica), Arc::clone(catalog), wait, Arc::clone(&metrics));
     runtime.spawn(TaskKind::Request, "leader-balancer", balancer.run());
+    write_id_limiter::start(Arc::clone(replica), node, Arc::clone(catalog), settings);
     membership_changer::start(replica.group(), catalog.watch());
     let checker = ConsistencyChecker {
         replica: Arc::clone(replica),

@@ -11,6 +11,7 @@
 //! | `local_catalog` | the node's copy of the catalog, and the addresses of the other nodes |
 //! | [`services`] | the gRPC services of the peer port |
 //! | `readiness` | whether the node's replicas run, have caught up and have leaders |
+//! | `raft_log` | opens the Raft log that the replicas share, and takes over those of older builds |
 //! | `engine` | opens the storage engine, and replaces it when the settings name another one |
 //!
 //! A put goes through [`services::shard`], [`replica::write_queue`] (group commit), consensus and the shard's `apply`.
@@ -29,6 +30,7 @@ pub mod meta;
 mod metrics;
 mod node;
 mod orchestrator;
+mod raft_log;
 pub mod replica;
 pub mod services;
 mod settings;

@@ -3,6 +3,7 @@
 //! Each replica gets the same part, because slots are hashed and so the shards are alike. When the process as a whole
 //! runs short of memory, the row caches shrink step by step, as they are the only part that is merely useful.
 
+use granary_consensus::Settings as RaftSettings;
 use granary_online_store::Settings as StoreSettings;
 use granary_runtime::{MemoryPressure, MemoryUse};
 
@@ -12,8 +13,12 @@ const CACHE_PERCENT_MIN: usize = 10;
 const SHRINK_STEP: usize = 10;
 const GROW_STEP: usize = 1;
 
-/// The files of a Raft log are at least this long, and at most as long as the settings say, in bytes.
-const LOG_FILE_BYTES_MIN: usize = 1 << 20;
+/// What a remembered write id takes with its stamp and its entry in the index, in bytes.
+pub(crate) const WRITE_ID_BYTES: usize = 40;
+/// Up to this many replicas may each have a Raft log as long as the settings say. More replicas share that length.
+const FULL_LOGS: u64 = 4;
+/// The share is never less than this many entries between two snapshots.
+const SNAPSHOT_ENTRIES_MIN: u64 = 200;
 
 /// The memory of the replicas of a node.
 #[derive(Debug)]
@@ -59,10 +64,17 @@ pub(crate) fn share(all: StoreSettings, replicas: usize) -> StoreSettings {
     }
 }
 
-/// The length of the files of each Raft log, in bytes, if `replicas` of them share `memory_bytes`: the newest file is in
-/// memory.
-pub(crate) fn log_file_bytes(memory_bytes: usize, replicas: usize, max: usize) -> usize {
-    (memory_bytes / replicas.max(1)).max(LOG_FILE_BYTES_MIN).min(max)
+/// The settings of each of `replicas` Raft groups, whose entries are all in one log and its index.
+pub(crate) fn log_share(all: &RaftSettings, replicas: usize) -> RaftSettings {
+    let parts = (replicas as u64).div_ceil(FULL_LOGS).max(1);
+    let entries = |entries: u64| (entries / parts).max(entries.min(SNAPSHOT_ENTRIES_MIN));
+    RaftSettings {
+        snapshot_after_entries: entries(all.snapshot_after_entries),
+        log_entries_kept: entries(all.log_entries_kept),
+        log_bytes_max: all.log_bytes_max / parts,
+        snapshot_free_bytes: all.snapshot_free_bytes / parts,
+        ..all.clone()
+    }
 }
 
 #[cfg(test)]
@@ -86,8 +98,9 @@ mod tests {
     }
 
     #[test]
-    fn short_files_of_raft_logs_fit_many_replicas_into_memory() {
-        let lengths = [1, 4, 1_000].map(|replicas| log_file_bytes(8 << 20, replicas, 4 << 20));
-        assert_eq!(lengths, [4 << 20, 2 << 20, 1 << 20]);
+    fn many_replicas_share_the_length_of_the_raft_log() {
+        let entries =
+            [1, 4, 64, 1_000].map(|replicas| log_share(&RaftSettings::default(), replicas).snapshot_after_entries);
+        assert_eq!(entries, [10_000, 10_000, 625, 200]);
     }
 }

@@ -149,7 +149,7 @@ impl Metrics {
             )?,
             raft_log_bytes: by_shard(
                 "granary_node_raft_log_bytes",
-                "Size of the Raft log's files; shard 0 is the meta group",
+                "Size of the replica's entries in the Raft log; shard 0 is the meta group",
             )?,
             compared_index: {
                 let help = "Last index at which the replica's state was equal to the leader's";

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use granary_catalog::CatalogView;
-use granary_consensus::{ConsensusService, Group, PeerPool, Role};
+use granary_consensus::{ConsensusService, Group, LogBackend, PeerPool, Role};
+use granary_online_store::CheckpointerThread;
 use granary_proto::internal::{
     admin_server::AdminServer, change_log_server::ChangeLogServer, meta_server::MetaServer,
     node_health_server::NodeHealthServer, replica_server::ReplicaServer, shard_server::ShardServer,
@@ -38,11 +39,13 @@ use crate::services::meta::{ClusterContext, MetaService, MinimumVersion};
 use crate::services::replica::ReplicaService;
 use crate::services::shard::ShardService;
 use crate::supervisor::Supervisor;
-use crate::{Metrics, Settings, engine};
+use crate::{Metrics, Settings, engine, raft_log};
 
 /// How long after its start a node that cannot reach a majority of the meta group withholds its catalog. After that it
 /// serves the catalog that it has, which is at most slightly out of date.
 const CATALOG_WAIT_MAX: Duration = Duration::from_secs(30);
+
+const PROCESSORS_PER_CHECKPOINTER: usize = 4;
 
 /// Why a node could not start.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +62,12 @@ pub enum Error {
     /// The storage engine cannot be opened.
     #[error("open engine")]
     Engine(#[from] granary_store::disk::Error),
+    /// The Raft log cannot be opened.
+    #[error("open raft log")]
+    RaftLog(#[from] raft_log::Error),
+    /// A thread cannot be started, or has panicked.
+    #[error("run a thread")]
+    Thread(#[source] std::io::Error),
     /// The metrics cannot be registered.
     #[error("register metrics")]
     Metrics(#[from] prometheus::Error),
@@ -105,6 +114,8 @@ pub struct Node {
 /// What the node opens before it contacts other nodes.
 struct Opened {
     identity: Arc<Mutex<Identity>>,
+    logs: LogBackend,
+    checkpointers: Vec<CheckpointerThread>,
     engine: engine::Opened,
 }
 
@@ -156,11 +167,12 @@ impl Node {
             };
             let server = serve(&runtime, port, routes(&runtime, meta.clone(), shards.clone(), consensus.clone()).await);
 
-            let bootstrap = Bootstrap { settings, runtime: runtime.clone(), identity: opened.identity, peers };
+            let bootstrap =
+                Bootstrap { settings, runtime: runtime.clone(), identity: Arc::clone(&opened.identity), peers };
             let (cluster, node) = bootstrap.run().await.ok_or(Error::Stopped)?;
             let start = Start { cluster, node, meta, metrics };
             start.assign_identities(bootstrap);
-            let supervisor = start.supervisor(opened.engine, consensus);
+            let supervisor = start.supervisor(opened, consensus);
             let meta_replica = Box::pin(supervisor.start_recorded_meta()).await;
             start.join(&supervisor);
             runtime.spawn(TaskKind::Request, "catch-up-check", CatchUpCheck { runtime: runtime.clone(), shards }.run());
@@ -223,15 +235,23 @@ impl Node {
     }
 }
 
+/// Opens the data directory. A thread that starts here gets the priority of the one that starts it: those of the Raft
+/// log keep the normal one, because they compute little and every write waits for them.
 async fn open(settings: &Settings, runtime: &Runtime) -> Result<Opened, Error> {
-    let identity = Identity::open(&settings.data_dir, runtime.random_id())
+    let mut identity = Identity::open(&settings.data_dir, runtime.random_id())
         .map_err(|source| Error::Identity { path: settings.data_dir.clone(), source })?;
-    let identity = Arc::new(Mutex::new(identity));
-    let settings = settings.clone();
-    // Opening also starts the engine's own threads.
-    let opened = runtime.background().blocking(move || engine::open(&settings)).await;
-    let engine = opened.expect("opening contains the engine's panics")?;
-    Ok(Opened { identity, engine })
+    let own = settings.clone();
+    let opened = runtime.blocking(move || raft_log::open(&own, &mut identity).map(|logs| (logs, identity)));
+    let (logs, identity) = opened.await.map_err(Error::Thread)??;
+    let processors =
+        if runtime.is_simulated() { 0 } else { std::thread::available_parallelism().map_or(1, usize::from) };
+    let (own, background) = (settings.clone(), runtime.background());
+    let opened = background.blocking(move || {
+        let checkpointers = (0..processors.div_ceil(PROCESSORS_PER_CHECKPOINTER)).map(|_| CheckpointerThread::start());
+        let checkpointers = checkpointers.collect::<Result<_, _>>().map_err(Error::Thread)?;
+        Ok(Opened { identity: Arc::new(Mutex::new(identity)), logs, checkpointers, engine: engine::open(&own)? })
+    });
+    opened.await.map_err(Error::Thread)?
 }
 
 async fn routes(runtime: &Runtime, meta: MetaService, shard: ShardService, consensus: ConsensusService) -> Routes {
@@ -306,7 +326,8 @@ impl Start {
         });
     }
 
-    fn supervisor(&self, engine: engine::Opened, consensus: ConsensusService) -> Supervisor {
+    fn supervisor(&self, opened: Opened, consensus: ConsensusService) -> Supervisor {
+        let Opened { logs, checkpointers, engine, .. } = opened;
         let MetaService { identity, settings, runtime, catalog, replicas, peers, .. } = self.meta.clone();
         Supervisor {
             orchestrator: Arc::new(Orchestrator::new(self.node, &settings, &runtime, &catalog, &peers, &self.metrics)),
@@ -321,6 +342,8 @@ impl Start {
             runtime,
             identity,
             peers,
+            logs,
+            checkpointers,
             consensus,
             replicas,
             catalog,
@@ -335,6 +358,7 @@ impl Start {
         let minimum_version = MinimumVersion { registered_at: registered_at.subscribe(), wait_until };
         let (orchestrator, engine) = (Arc::clone(&supervisor.orchestrator), supervisor.engine.name());
         context.set(ClusterContext { node, cluster, orchestrator, engine, minimum_version }).expect("set once, here");
+        supervisor.consensus.start_heartbeats(cluster, Arc::clone(&peers), &settings.consensus, &runtime);
         let registration = Registration {
             settings: Settings::clone(&settings),
             runtime: runtime.clone(),

@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use granary_consensus::{
-    Group, GroupSpec, Member, PeerPool, ProposeError, ReadError, SnapshotSource, StateMachine, WaitError,
+    Group, GroupSpec, Leadership, LogBackend, Member, PeerPool, ProposeError, ReadError, SnapshotSource, StateMachine,
+    WaitError,
 };
 use granary_online_store::{PinnedSnapshot, ShardStore};
 use granary_proto::internal::{self, shard_command::Command};
@@ -91,6 +92,7 @@ impl SnapshotSource for ShardSnapshot {
 #[derive(Clone)]
 pub(crate) struct ReplicaContext {
     pub(crate) spec: GroupSpec,
+    pub(crate) logs: LogBackend,
     pub(crate) stream: StreamId,
     /// The members with which to initialize the group; `None` for a group that is known to exist.
     pub(crate) first_members: Option<Vec<Member>>,
@@ -139,7 +141,7 @@ impl Replica {
         let (shard, dir) = (context.spec.group, context.spec.dir.clone());
         let machine = Arc::new(ShardMachine(Arc::clone(&context.store)));
         let group =
-            Group::start_with_log(settings.logs(), context.spec, context.consensus, machine, peers, runtime.clone())
+            Group::start_with_log(context.logs, context.spec, context.consensus, machine, peers, runtime.clone())
                 .await?;
         let store = Arc::clone(&context.store);
         let queue = WriteQueue::new(group.background(), group.clone(), store, settings, context.queued_bytes, metrics);
@@ -213,7 +215,7 @@ impl Replica {
         self.store.set_settings(granary_online_store::Settings { change_log_budget_bytes, ..share });
     }
 
-    /// The directory of the replica's Raft log and snapshots.
+    /// The directory of the replica's snapshots.
     pub fn dir(&self) -> &PathBuf {
         &self.dir
     }
@@ -384,6 +386,15 @@ impl Replica {
     /// Whether this replica leads.
     pub fn leads(&self) -> bool {
         self.group.is_elected()
+    }
+
+    /// Waits for `interval`, and then until this replica is elected. Returns false if it stops instead.
+    pub(crate) async fn next_turn_as_leader(&self, interval: Duration) -> bool {
+        if self.runtime.sleep_or_shutdown(interval).await {
+            return false;
+        }
+        let is_own = |now: &Leadership| now.leader.is_some_and(|(leader, _)| leader == self.group.spec().replica);
+        self.leads() || self.group.leadership().wait_for(is_own).await.is_ok()
     }
 
     /// Stops the replica. Returns whether its store was closed cleanly: only then may its tree be opened as clean.

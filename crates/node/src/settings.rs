@@ -61,8 +61,12 @@ pub struct Settings {
     pub fjall_cache_bytes: u64,
     /// Settings of the replicas' stores, which share the memory that they name.
     pub shard: granary_online_store::Settings,
-    /// The memory of all Raft logs' newest files, in bytes. With many replicas the files are shorter.
+    /// The memory of the Raft log, in bytes.
     pub raft_log_memory_bytes: usize,
+    /// The memory for the ids of recent writes of all replicas, in bytes.
+    pub write_ids_bytes: usize,
+    /// How long the id of a write is kept even if that memory is used up, because the write may still be retried.
+    pub write_ids_kept: Duration,
     /// The memory that the process uses. When it runs short of it, the node slows writes down, and then refuses them.
     pub memory: MemoryUse,
     /// Settings of each replica's Raft group.
@@ -114,6 +118,8 @@ impl Settings {
             fjall_cache_bytes: 256 << 20,
             shard: granary_online_store::Settings::default(),
             raft_log_memory_bytes: 32 << 20,
+            write_ids_bytes: 128 << 20,
+            write_ids_kept: Duration::from_secs(60),
             memory: MemoryUse::default(),
             consensus: granary_consensus::Settings::default(),
             seal_interval: Duration::from_millis(500),
@@ -133,9 +139,5 @@ impl Settings {
             // Shorter than the router's timeout for one replica, so that it learns of the lag and asks another.
             read_wait: Duration::from_secs(2),
         }
-    }
-
-    pub(crate) fn logs(&self) -> LogBackend {
-        self.simulated.as_ref().map(|simulated| simulated.logs.clone()).unwrap_or_default()
     }
 }

@@ -13,9 +13,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_catalog::{CatalogView, FOUNDING_NODE_MAX, RaftGroup};
-use granary_consensus::{ConsensusService, GroupSpec, Member, PeerPool};
-use granary_online_store::{Progress, Recovery, ShardStore};
+use futures::future::join_all;
+use granary_catalog::{CatalogView, RaftGroup};
+use granary_consensus::{ConsensusService, GroupSpec, LogBackend, Member, PeerPool};
+use granary_online_store::{CheckpointerThread, Progress, Recovery, ShardStore};
 use granary_runtime::{Runtime, TaskKind};
 use granary_store::{Engine, Tree};
 use granary_types::mutants::{Mutant, is_planted};
@@ -29,14 +30,19 @@ use crate::memory::{self, ReplicaMemory};
 use crate::orchestrator::Orchestrator;
 use crate::replica::registry::{ReplicaState, Replicas};
 use crate::replica::{Replica, ReplicaContext};
-use crate::{Metrics, Settings, leader_tasks};
+use crate::{Metrics, Settings, leader_tasks, raft_log};
 
 /// How often the health of the replicas is checked.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);
+/// For each this many replicas, the metrics are updated one interval later, but at least every five seconds.
+const REPLICAS_PER_EXPORT: usize = 6;
+const SKIPPED_EXPORTS_MAX: usize = 9;
 /// A replica that fails more often than this while the process runs stays stopped, and is replaced.
 const REBUILDS_MAX: u32 = 3;
 /// The pause before the next attempt to start a replica.
 const RETRY: Duration = Duration::from_secs(3);
+/// Replicas that stop together share their syncs.
+const CONCURRENT_STOPS: usize = 8;
 /// The simulated time between two steps of the checkpointer.
 const CHECKPOINT_STEP: Duration = Duration::from_millis(5);
 /// How long one peer may take to send a snapshot.
@@ -102,6 +108,9 @@ pub(crate) struct Supervisor {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) identity: Arc<Mutex<Identity>>,
+    pub(crate) logs: LogBackend,
+    /// Empty in a simulation.
+    pub(crate) checkpointers: Vec<CheckpointerThread>,
     pub(crate) engine: Arc<dyn Engine>,
     /// How the engine's trees may be opened after the previous run.
     pub(crate) recovery: Recovery,
@@ -133,6 +142,9 @@ impl Supervisor {
     pub(crate) async fn run(self, meta: Option<ReplicaId>) {
         // Separate loops, because a large replica takes minutes to start.
         tokio::join!(Box::pin(self.supervise_shards()), Box::pin(self.supervise_meta(meta)), self.account());
+        if let LogBackend::Shared(log) = self.logs {
+            drop(self.runtime.blocking(move || log.close()).await);
+        }
     }
 
     async fn supervise_shards(&self) {
@@ -145,6 +157,12 @@ impl Supervisor {
             }
             self.rebuild_failed(&view, &mut history.rebuilds).await;
             self.start_missing(&view, &mut history).await;
+            // Replicas at rest would not notice this.
+            if let LogBackend::Shared(log) = &self.logs
+                && let Some(failure) = log.failure()
+            {
+                self.runtime.fail(format!("the raft log failed under all replicas: {failure}"));
+            }
             self.pause(&view).await;
         }
         self.stop_all().await;
@@ -153,6 +171,7 @@ impl Supervisor {
     /// Divides the memory among the replicas and updates the metrics, until shutdown.
     async fn account(&self) {
         let mut memory = ReplicaMemory::new(self.settings.shard, self.settings.memory.clone());
+        let mut skipped_exports = 0;
         while !self.runtime.sleep_or_shutdown(HEALTH_INTERVAL).await {
             let (view, replicas) = (self.catalog.view(), self.replicas.all());
             memory.adjust_caches();
@@ -160,6 +179,11 @@ impl Supervisor {
             for replica in &replicas {
                 replica.set_memory(share, self.settings.memory.pressure());
             }
+            if skipped_exports < (replicas.len() / REPLICAS_PER_EXPORT).min(SKIPPED_EXPORTS_MAX) {
+                skipped_exports += 1;
+                continue;
+            }
+            skipped_exports = 0;
             self.metrics.export(&replicas);
             self.metrics.memory.export(&self.settings, &replicas, &self.queued_bytes);
             self.metrics.cluster.export(&view);
@@ -196,14 +220,15 @@ impl Supervisor {
         let mut retired = self.identity.lock().replicas();
         retired.retain(|(shard, replica)| is_selected(*shard) && view.is_retired(*shard, *replica));
         for (shard, replica) in retired {
-            let (engine, identity) = (Arc::clone(&self.engine), Arc::clone(&self.identity));
+            let (engine, identity, logs) = (Arc::clone(&self.engine), Arc::clone(&self.identity), self.logs.clone());
             let (dir, version, background) =
                 (self.replica_dir(shard, replica), view.version, self.runtime.background());
             // The identity comes last, so that a crash leaves the rest of the work to the next start.
             let deleted = background.blocking(move || {
-                if dir.try_exists()? {
-                    std::fs::remove_dir_all(dir)?;
+                if let LogBackend::Shared(log) = logs {
+                    log.remove(shard, replica)?;
                 }
+                raft_log::remove_dir(&dir)?;
                 engine.drop_tree(&tree_name(shard, replica)).map_err(io::Error::other)?;
                 identity.lock().forget_replica(shard, replica, version).map_err(io::Error::other)
             });
@@ -265,7 +290,8 @@ impl Supervisor {
             stream: view.shard(shard).expect("the group is a shard of this view").stream,
             first_members,
             store,
-            consensus: self.consensus_settings(replicas),
+            logs: self.logs.clone(),
+            consensus: memory::log_share(&self.settings.consensus, replicas),
             queued_bytes: Arc::clone(&self.queued_bytes),
         };
         let started = self.start_or_fetch(context, &members).await?;
@@ -275,7 +301,7 @@ impl Supervisor {
             return Err(error.into());
         }
         let (slots, peers, metrics) = (slots_of(view, shard), Arc::clone(&self.peers), Arc::clone(&self.metrics));
-        leader_tasks::start(&started, slots, &self.catalog, &self.settings, peers, metrics);
+        leader_tasks::start(&started, slots, self.node, &self.catalog, &self.settings, peers, metrics);
         self.consensus.register(started.group().clone());
         self.replicas.set(shard, ReplicaState::Running(started));
         tracing::info!(%shard, %replica, "replica started");
@@ -284,16 +310,10 @@ impl Supervisor {
 
     /// Records a replica in the node's identity, before it starts.
     fn register(&self, shard: ShardId, replica: ReplicaId) -> Result<GroupSpec, Error> {
-        let dir = self.replica_dir(shard, replica);
-        self.identity.lock().register_replica(shard, replica, &dir.join("log"))?;
-        Ok(GroupSpec { cluster: self.cluster, group: shard, replica, dir })
-    }
-
-    /// The settings of each Raft group if the node has this many replicas.
-    fn consensus_settings(&self, replicas: usize) -> granary_consensus::Settings {
-        let Settings { consensus, raft_log_memory_bytes, .. } = &self.settings;
-        let log_chunk_bytes = memory::log_file_bytes(*raft_log_memory_bytes, replicas, consensus.log_chunk_bytes);
-        granary_consensus::Settings { log_chunk_bytes, ..consensus.clone() }
+        let spec = GroupSpec { cluster: self.cluster, group: shard, replica, dir: self.replica_dir(shard, replica) };
+        let has_log = self.logs.contains(&spec).map_err(identity::Error::Io)?;
+        self.identity.lock().register_replica(shard, replica, has_log)?;
+        Ok(spec)
     }
 
     /// Opens the store on its tree. A tree that turns out to be damaged is cleared, and its rows are rebuilt.
@@ -305,8 +325,12 @@ impl Supervisor {
         settings: granary_online_store::Settings,
     ) -> Result<Arc<ShardStore>, Error> {
         let engine = Arc::clone(&self.engine);
-        let open = if self.runtime.is_simulated() { ShardStore::open_stepped } else { ShardStore::open };
-        // This also starts the checkpointer's thread.
+        let position = (shard.0 as usize).checked_rem(self.checkpointers.len());
+        let thread = position.map(|position| self.checkpointers[position].clone());
+        let open = move |tree, recovery, settings| match &thread {
+            Some(thread) => ShardStore::open_with(tree, recovery, settings, thread),
+            None => ShardStore::open_stepped(tree, recovery, settings),
+        };
         let background = self.runtime.background();
         let opened = background.blocking(move || {
             let tree: Arc<dyn Tree> = engine.tree(&tree_name(shard, replica))?;
@@ -380,7 +404,9 @@ impl Supervisor {
         for replica in self.replicas.all() {
             let shard = replica.shard();
             let Some(failure) = replica.store().failure() else {
-                self.stop_if_log_failed(&replica).await;
+                if replica.group().has_ended() {
+                    self.stop_if_log_failed(&replica).await;
+                }
                 continue;
             };
             tracing::error!(%shard, %failure, "replica failed, stopping it");
@@ -479,8 +505,8 @@ impl Supervisor {
             shard == ShardId::META || self.replicas.get(shard).is_some_and(|it| it.group().spec().replica == replica)
         };
         let mut clean = self.identity.lock().replicas().into_iter().all(runs);
-        for replica in self.replicas.all() {
-            clean &= replica.stop().await;
+        for replicas in self.replicas.all().chunks(CONCURRENT_STOPS) {
+            clean &= !join_all(replicas.iter().map(|replica| replica.stop())).await.contains(&false);
         }
         self.replicas.clear();
         if !clean {
@@ -496,10 +522,7 @@ impl Supervisor {
     }
 
     fn replica_dir(&self, shard: ShardId, replica: ReplicaId) -> PathBuf {
-        if shard == ShardId::META && replica.0 <= FOUNDING_NODE_MAX {
-            return self.settings.data_dir.join("meta");
-        }
-        self.settings.data_dir.join("shards").join(format!("{shard}-{replica}"))
+        raft_log::replica_dir(&self.settings.data_dir, shard, replica)
     }
 }
 

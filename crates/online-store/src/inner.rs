@@ -100,9 +100,13 @@ impl Inner {
         }
     }
 
-    /// Wakes all threads that wait for a change.
-    pub(crate) fn notify(&self, state: &mut CheckpointerState) {
-        state.changes += 1;
+    /// Wakes all threads that wait for a change. The caller holds the lock, so that none is between its check and its wait.
+    pub(crate) fn notify(&self, _locked: &mut CheckpointerState) {
+        if let Driver::Thread { wake, has_changed } = &self.driver {
+            has_changed.store(true, Ordering::SeqCst);
+            // If the channel is full, the thread wakes anyway.
+            let _ = wake.try_send(());
+        }
         self.changed.notify_all();
     }
 

@@ -45,6 +45,7 @@ pub use state_digest::StateDigest;
 #[doc(hidden)]
 pub use state_machine::dedup::DedupWindow;
 pub use state_machine::update::MergeResult;
-pub use storage::checkpointer::{Job, Progress, Spawn, spawn_thread};
+pub use storage::checkpointer::Progress;
+pub use storage::checkpointer::thread::CheckpointerThread;
 pub use storage::recovery::Recovery;
 pub use store::{ShardStore, Status};

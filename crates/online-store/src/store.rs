@@ -16,8 +16,9 @@ use crate::snapshot::overlay::SnapshotOverlay;
 use crate::state_digest::StateDigest;
 use crate::state_machine::apply::Apply;
 use crate::state_machine::dedup::DedupWindow;
+use crate::storage::checkpointer::Progress;
 use crate::storage::checkpointer::state::{Driver, Stop};
-use crate::storage::checkpointer::{CheckpointerThread, Progress, Spawn, spawn_thread};
+use crate::storage::checkpointer::thread::CheckpointerThread;
 use crate::storage::recovery::Recovery;
 use crate::{Error, Settings};
 
@@ -70,10 +71,11 @@ impl ShardStore {
     /// # Errors
     /// `Corrupt` when the scan finds damage: open the tree again with [`Recovery::Rebuild`]. `Engine`.
     pub fn open(tree: Arc<dyn Tree>, recovery: Recovery, settings: Settings) -> Result<Arc<Self>, Error> {
-        Self::open_with(tree, recovery, settings, &spawn_thread)
+        let thread = CheckpointerThread::start().map_err(|error| granary_store::Error::Io(error.to_string()))?;
+        Self::open_with(tree, recovery, settings, &thread)
     }
 
-    /// Like [`Self::open`], but `spawn` starts the checkpointer's thread.
+    /// Like [`Self::open`], but the checkpointer runs on a thread that stores share.
     ///
     /// # Errors
     /// Those of `open`.
@@ -81,9 +83,9 @@ impl ShardStore {
         tree: Arc<dyn Tree>,
         recovery: Recovery,
         settings: Settings,
-        spawn: Spawn<'_>,
+        thread: &CheckpointerThread,
     ) -> Result<Arc<Self>, Error> {
-        Self::open_with_window(tree, recovery, settings, spawn, DedupWindow::OF_FORMAT)
+        Self::open_with_window(tree, recovery, settings, thread, DedupWindow::OF_FORMAT)
     }
 
     /// Like [`Self::open_with`], but with another window of remembered ids, which makes it a different state machine.
@@ -93,13 +95,11 @@ impl ShardStore {
         tree: Arc<dyn Tree>,
         recovery: Recovery,
         settings: Settings,
-        spawn: Spawn<'_>,
+        thread: &CheckpointerThread,
         window: DedupWindow,
     ) -> Result<Arc<Self>, Error> {
-        let inner = Arc::new(Inner::open(tree, recovery, settings, window, Driver::Thread)?);
-        let thread = CheckpointerThread(Arc::clone(&inner));
-        spawn(Box::new(move || thread.run()))
-            .map_err(|error| Error::Engine(Arc::new(granary_store::Error::Io(error.to_string()))))?;
+        let inner = Arc::new(Inner::open(tree, recovery, settings, window, thread.driver())?);
+        thread.add(Arc::clone(&inner));
         Ok(Arc::new(Self { inner }))
     }
 

@@ -40,7 +40,7 @@ pub struct Settings {
     /// The most entries in one batch of writes.
     pub batch_entries_max: usize,
     /// The most writes of one stream without an outcome. Further writes are not read from the stream until some have
-    /// theirs.
+    /// theirs. A cluster with few shards gets fewer.
     pub ingest_writes_max: usize,
     /// The most bytes of their rows. A single larger write is sent alone.
     pub ingest_bytes_max: usize,
@@ -86,7 +86,7 @@ impl Default for Settings {
             batch_bytes_max: 1 << 20,
             batches_in_flight_max: 2,
             batch_entries_max: 1_000,
-            ingest_writes_max: 4_096,
+            ingest_writes_max: 8_192,
             ingest_bytes_max: 16 << 20,
             read_keys_max: 10_000,
             read_request_keys_max: 1_000,

@@ -423,7 +423,7 @@ impl Cluster {
         let engine = format!("node.storage_engine={}", engines[node % engines.len()]);
         let mut arguments = vec!["node", "--data-dir", &data, "--listen", listen, "--seeds", &seeds];
         arguments.extend(["--metrics", metrics, "--advertise", &advertise, "--set", &engine]);
-        arguments.extend(["--zone", ["a", "b", "c"][node % SEEDS]]);
+        arguments.extend(["--set", "cluster.shards=3", "--zone", ["a", "b", "c"][node % SEEDS]]);
         arguments.extend(self.settings.set.iter().flat_map(|key| ["--set", key]));
         self.spawn(name, &arguments, Some(node))
     }

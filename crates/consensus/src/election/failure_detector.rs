@@ -26,6 +26,7 @@ use crate::Settings;
 use crate::election::leadership::Leadership;
 use crate::network::client::Network;
 use crate::spec::Raft;
+use crate::type_config::Vote;
 
 /// A silent leader has this many ticks to respond, which together is longer than a connection may take to open. Each
 /// tick has a timeout of its own: if this process was paused, only one tick has passed, and the leader is not blamed
@@ -37,19 +38,37 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 
 /// The time at which this replica last received a message from a leader.
 #[derive(Debug)]
-pub(crate) struct LastHeartbeat(Mutex<Instant>);
+pub(crate) struct LastHeartbeat {
+    at: Mutex<Instant>,
+    /// The leader and the time of the last coalesced heartbeat, until that leader is known to have failed or resigned.
+    lease: Mutex<Option<(Vote, Instant)>>,
+}
 
 impl LastHeartbeat {
     pub(crate) fn new(now: Instant) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(now)))
+        Arc::new(Self { at: Mutex::new(now), lease: Mutex::default() })
     }
 
     pub(crate) fn get(&self) -> Instant {
-        *self.0.lock()
+        *self.at.lock()
     }
 
     pub(crate) fn record(&self, now: Instant) {
-        *self.0.lock() = now;
+        *self.at.lock() = now;
+    }
+
+    pub(crate) fn grant_lease(&self, leader: Vote, now: Instant) {
+        self.record(now);
+        *self.lease.lock() = Some((leader, now));
+    }
+
+    pub(crate) fn end_lease(&self) {
+        *self.lease.lock() = None;
+    }
+
+    /// Whether the leader of `vote` has sent a coalesced heartbeat within `duration`.
+    pub(crate) fn has_lease(&self, vote: Option<Vote>, duration: Duration) -> bool {
+        self.lease.lock().is_some_and(|(leader, at)| Some(leader) == vote && at.elapsed() < duration)
     }
 }
 
@@ -97,7 +116,7 @@ impl LeaderFailureDetector {
         let mut checks = 0;
         while let Some(leader) = self.wait_for_leader().await {
             // One heartbeat may be lost.
-            let silent_from = *self.last_heartbeat.0.lock() + 2 * self.heartbeat_interval;
+            let silent_from = self.last_heartbeat.get() + 2 * self.heartbeat_interval;
             let left = silent_from.saturating_duration_since(self.runtime.instant());
             if !left.is_zero() {
                 checks = 0;
@@ -137,7 +156,7 @@ impl LeaderFailureDetector {
             match tokio::time::timeout(RESPONSE_TICK, &mut check).await {
                 Ok(Ok(is_leader)) => return !is_leader,
                 Ok(Err(status)) => return is_unreachable(&status),
-                Err(_) if *self.last_heartbeat.0.lock() > asked_at => return false,
+                Err(_) if self.last_heartbeat.get() > asked_at => return false,
                 Err(_) => {}
             }
         }
@@ -148,6 +167,7 @@ impl LeaderFailureDetector {
     /// too.
     async fn campaign(&self, leader: u64) {
         self.network.stats.leader_failures.add(1);
+        self.last_heartbeat.end_lease();
         let vote = self.raft.metrics().borrow_watched().vote;
         // For a follower, a transfer to another replica only means that the lease has ended.
         let lease_end = TransferLeaderRequest::new(vote, leader, None);

@@ -42,8 +42,7 @@ pub enum MembershipChange {
 impl Group {
     /// The newest membership in this replica's log.
     pub fn membership(&self) -> GroupMembership {
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.inner.metrics.borrow_watched();
         let (membership, log_id) = (metrics.membership_config.membership(), *metrics.membership_config.log_id());
         let voter_sets = membership.get_joint_config();
         GroupMembership {
@@ -76,6 +75,7 @@ impl Group {
             }
         };
         Box::pin(async move {
+            self.wake().await;
             let timeout = Duration::from_millis(self.inner.settings.propose_timeout_ms);
             let changed =
                 tokio::time::timeout(timeout, self.inner.raft.change_membership_if(change, false, [unchanged]));

@@ -20,9 +20,6 @@ use crate::log::recovery_point::{RecoveryPoint, RecoveryPointFile};
 use crate::log::sync::LogTypes;
 use crate::{Error, Settings, fsync};
 
-/// How long the sync thread collects further appends before it syncs. With zero it would sync each append separately. A
-/// few microseconds are enough to include all that have queued up, and do not delay a single append noticeably.
-const FLUSH_BATCH_WAIT: Duration = Duration::from_micros(5);
 const READ_BUFFER_BYTES: usize = 4 << 20;
 const FLUSH_QUEUE_BYTES: usize = 64 << 20;
 
@@ -77,7 +74,8 @@ fn config(dir: &Path, settings: &Settings) -> raft_log::Config {
             chunk_max_size: Some(settings.log_chunk_bytes),
             // `recovery` decides what may be truncated.
             truncate_incomplete_record: Some(false),
-            flush_batch_wait: Some(FLUSH_BATCH_WAIT),
+            // The shared log requests one sync at a time, for all that is waiting.
+            flush_batch_wait: Some(Duration::ZERO),
             flush_batch_max_items: None,
             flush_queue_max_bytes: Some(FLUSH_QUEUE_BYTES),
         },
@@ -87,7 +85,7 @@ fn config(dir: &Path, settings: &Settings) -> raft_log::Config {
 }
 
 /// Errors of the disk may be temporary. Data that was read and is invalid stays invalid.
-fn unreadable(dir: &Path, error: io::Error) -> Error {
+pub(crate) fn unreadable(dir: &Path, error: io::Error) -> Error {
     match error.kind() {
         ErrorKind::InvalidData | ErrorKind::InvalidInput | ErrorKind::UnexpectedEof | ErrorKind::Other => {
             Error::LogUnreadable { path: dir.to_owned(), source: error }

@@ -4,11 +4,10 @@
 
 use std::fmt;
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, mpsc};
 
 use openraft::storage::IOFlushed;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use crate::codec::{StoredLogId, StoredPayload, StoredVote};
 use crate::log::recovery_point::RecoveryPointFile;
@@ -34,43 +33,28 @@ impl raft_log::Types for LogTypes {
     }
 }
 
-/// How far a log is synced. Shared with the sync thread.
+/// The recovery point of a log, and whether the log has failed. Shared with the sync thread.
 #[derive(Debug)]
 pub(crate) struct SyncState {
     pub(crate) recovery_point: RecoveryPointFile,
-    /// The position up to which the log is synced.
-    pub(crate) synced: watch::Sender<u64>,
-    /// The position up to which syncs were requested.
-    pub(crate) requested: AtomicU64,
-    /// Set after a write or sync has failed. The log must not be used any more then.
-    pub(crate) failed: AtomicBool,
+    /// The first write or sync that has failed. The log must not be used any more then.
+    failure: OnceLock<String>,
 }
 
 impl SyncState {
-    pub(crate) fn new(recovery_point: RecoveryPointFile, synced_position: u64) -> Self {
-        let synced = watch::channel(synced_position).0;
-        Self { recovery_point, synced, requested: AtomicU64::new(0), failed: AtomicBool::new(false) }
+    pub(crate) fn new(recovery_point: RecoveryPointFile) -> Self {
+        Self { recovery_point, failure: OnceLock::new() }
     }
 
-    /// Records that a sync up to `end` has succeeded or failed.
-    fn complete_sync(&self, synced: io::Result<()>, end: u64) -> io::Result<()> {
-        let recorded = synced.and_then(|()| self.check_usable()).and_then(|()| self.recovery_point.advance(end));
-        match &recorded {
-            Ok(()) => drop(self.synced.send_if_modified(|synced| {
-                let is_higher = end > *synced;
-                *synced = end.max(*synced);
-                is_higher
-            })),
-            Err(_) => self.failed.store(true, Ordering::Release),
-        }
-        recorded
+    /// Runs an operation on the files unless one has failed before.
+    pub(crate) fn unless_failed(&self, operation: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.check_usable()?;
+        operation().inspect_err(|error| _ = self.failure.set(error.to_string()))
     }
 
     pub(crate) fn check_usable(&self) -> io::Result<()> {
-        match self.failed.load(Ordering::Acquire) {
-            true => Err(io::Error::other("raft log failed before, its content is unknown until the process restarts")),
-            false => Ok(()),
-        }
+        let failed = |why| format!("raft log failed before, its content is unknown until the process restarts: {why}");
+        self.failure.get().map_or(Ok(()), |why| Err(io::Error::other(failed(why))))
     }
 }
 
@@ -78,7 +62,14 @@ impl SyncState {
 pub(crate) enum SyncWaiter {
     Raft(IOFlushed<TypeConfig>),
     Task(oneshot::Sender<io::Result<()>>),
+    Thread(mpsc::Sender<io::Result<()>>),
     None,
+}
+
+impl fmt::Debug for SyncWaiter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SyncWaiter")
+    }
 }
 
 impl SyncWaiter {
@@ -87,6 +78,7 @@ impl SyncWaiter {
             Self::Raft(callback) => callback.io_completed(result),
             // The task may have stopped waiting.
             Self::Task(sender) => drop(sender.send(result)),
+            Self::Thread(sender) => drop(sender.send(result)),
             Self::None => {}
         }
     }
@@ -94,7 +86,9 @@ impl SyncWaiter {
 
 /// Completes the sync of a write up to a position. If it is dropped before the sync, it reports a failure, so that its
 /// waiter does not wait forever.
-pub(crate) struct SyncCallback(Option<(SyncWaiter, Arc<SyncState>, u64)>);
+pub(crate) struct SyncCallback(Option<Notify>);
+
+type Notify = Box<dyn FnOnce(io::Result<()>) + Send + Sync>;
 
 impl fmt::Debug for SyncCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -103,24 +97,32 @@ impl fmt::Debug for SyncCallback {
 }
 
 impl SyncCallback {
-    pub(crate) fn new(waiter: SyncWaiter, state: &Arc<SyncState>, end: u64) -> Self {
-        Self(Some((waiter, Arc::clone(state), end)))
+    pub(crate) fn new(
+        state: &Arc<SyncState>,
+        end: u64,
+        notify: impl FnOnce(io::Result<()>) + Send + Sync + 'static,
+    ) -> Self {
+        let state = Arc::clone(state);
+        Self(Some(Box::new(move |synced| {
+            notify(state.unless_failed(|| synced.and_then(|()| state.recovery_point.advance(end))))
+        })))
     }
 
-    fn complete(&mut self, result: io::Result<()>) {
-        let Some((waiter, state, end)) = self.0.take() else { return };
-        waiter.complete(state.complete_sync(result, end));
+    fn complete(&mut self, result: impl FnOnce() -> io::Result<()>) {
+        if let Some(notify) = self.0.take() {
+            notify(result());
+        }
     }
 }
 
 impl raft_log::Callback for SyncCallback {
     fn send(mut self, result: io::Result<()>) {
-        self.complete(result);
+        self.complete(|| result);
     }
 }
 
 impl Drop for SyncCallback {
     fn drop(&mut self) {
-        self.complete(Err(io::Error::other("raft log stopped before the write was synced")));
+        self.complete(|| Err(io::Error::other("raft log stopped before the write was synced")));
     }
 }

@@ -236,6 +236,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         }
         self.committed_sent.fetch_max(request.leader_commit.map_or(0, |id| id.index), Ordering::SeqCst);
         let heartbeat = request.entries.is_empty();
+        self.stats.raft_heartbeats.add(heartbeat.into());
         let peer_progress = if heartbeat { self.peer_progress.gossip_for(self.header.to_replica) } else { Vec::new() };
         let message = wire::RaftAppendRequest {
             header: Some(self.header()),

@@ -1,7 +1,7 @@
 //! The server side of Raft's messages between replicas. It passes each request to the group that it is addressed to,
 //! and refuses requests for other clusters, groups and replicas.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
-use parking_lot::RwLock;
+use parking_lot::{RwLock, RwLockReadGuard};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::codec::{Malformed, entry_from_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire};
@@ -28,7 +28,7 @@ use crate::type_config::TypeConfig;
 /// Serves the groups of one node. Cheap to clone; clones share the groups.
 #[derive(Debug, Clone, Default)]
 pub struct ConsensusService {
-    groups: Arc<RwLock<HashMap<ShardId, Group>>>,
+    groups: Arc<RwLock<BTreeMap<ShardId, Group>>>,
 }
 
 impl ConsensusService {
@@ -44,7 +44,13 @@ impl ConsensusService {
 
     /// Refuses requests to the group from now on.
     pub fn unregister(&self, group: ShardId) {
-        self.groups.write().remove(&group);
+        if let Some(group) = self.groups.write().remove(&group) {
+            group.set_raft_timer(true);
+        }
+    }
+
+    pub(super) fn groups(&self) -> RwLockReadGuard<'_, BTreeMap<ShardId, Group>> {
+        self.groups.read()
     }
 
     /// The gRPC service, with the message size limits of internal requests.
@@ -107,6 +113,19 @@ impl Consensus for ConsensusService {
         Ok(Response::new(wire::RaftAppendResponse { progress, capacity_bytes, ..append_response_to_wire(&response) }))
     }
 
+    async fn coalesced_heartbeat(
+        &self,
+        request: Request<wire::CoalescedHeartbeatRequest>,
+    ) -> Result<Response<wire::CoalescedHeartbeatResponse>, Status> {
+        let (request, groups) = (request.into_inner(), self.groups());
+        let cluster = cluster_from_wire(&request.cluster).ok();
+        let acks = request.groups.iter().map(|heartbeat| {
+            let group = groups.get(&ShardId(heartbeat.group)).filter(|group| Some(group.spec().cluster) == cluster);
+            group.map(|group| group.receive_heartbeat(heartbeat)).unwrap_or_default()
+        });
+        Ok(Response::new(wire::CoalescedHeartbeatResponse { groups: acks.collect() }))
+    }
+
     async fn vote(&self, request: Request<wire::RaftVoteRequest>) -> Result<Response<wire::RaftVoteResponse>, Status> {
         let request = request.into_inner();
         let group = self.route(request.header.as_ref())?;
@@ -121,7 +140,8 @@ impl Consensus for ConsensusService {
     ) -> Result<Response<wire::RaftVoteResponse>, Status> {
         let request = request.into_inner();
         let group = self.route(request.header.as_ref())?;
-        let response = group.raft().pre_vote(vote_request(&request)?).await.map_err(stopped)?;
+        let mut response = group.raft().pre_vote(vote_request(&request)?).await.map_err(stopped)?;
+        response.vote_granted &= !group.has_working_leader();
         let progress = Some(group.peer_progress().own_progress());
         Ok(Response::new(wire::RaftVoteResponse { progress, ..vote_response_to_wire(&response) }))
     }
@@ -133,6 +153,7 @@ impl Consensus for ConsensusService {
         let request = request.into_inner();
         let group = self.route(request.header.as_ref())?;
         let from = vote_from_wire(request.from).map_err(malformed)?;
+        group.last_heartbeat().end_lease();
         let last = request.last.map(log_id_from_wire);
         let transfer = TransferLeaderRequest::<TypeConfig>::new(from, request.to_replica, last);
         let response = group.raft().handle_transfer_leader(transfer).await.map_err(stopped)?;

@@ -77,6 +77,8 @@ pub(crate) struct LeaderVerifier {
     leadership_start: Mutex<Option<(Vote, u64)>>,
     /// The follower that responded last, which is asked first.
     last_responder: AtomicU64,
+    /// Each round that waits for openraft's heartbeats holds a clone.
+    heartbeat_rounds: Arc<()>,
 }
 
 impl LeaderVerifier {
@@ -99,6 +101,7 @@ impl LeaderVerifier {
             runtime: runtime.clone(),
             leadership_start: Mutex::default(),
             last_responder: AtomicU64::default(),
+            heartbeat_rounds: Arc::default(),
         }
     }
 
@@ -209,8 +212,14 @@ impl LeaderVerifier {
         others.map(|replica| Some((*replica, membership.get_node(replica)?.clone()))).collect()
     }
 
+    /// Whether a round waits for openraft's heartbeats. They must be repeated then, in case one was lost.
+    pub(crate) fn waits_for_heartbeats(&self) -> bool {
+        Arc::strong_count(&self.heartbeat_rounds) > 1
+    }
+
     /// Runs a round with openraft's heartbeats. `vote` is the vote that this replica had before.
-    async fn read_index_by_heartbeats(&self, vote: Option<Vote>) -> Result<u64, ReadError> {
+    pub(crate) async fn read_index_by_heartbeats(&self, vote: Option<Vote>) -> Result<u64, ReadError> {
+        let _waiting = Arc::clone(&self.heartbeat_rounds);
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(self.timeout);
         match self.raft.get_read_log_id(option).await {
             Ok((read, _applied)) => {

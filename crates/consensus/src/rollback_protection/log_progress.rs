@@ -102,6 +102,16 @@ impl PeerProgress {
         self.recorded.lock().keys().copied().collect()
     }
 
+    /// A number that changes whenever something new is recorded.
+    pub(crate) fn version(&self) -> u64 {
+        let recorded = self.recorded.lock();
+        recorded
+            .values()
+            .flat_map(BTreeMap::values)
+            .map(|progress| progress.incarnation + progress.synced_position)
+            .sum()
+    }
+
     pub(crate) fn forget(&self, is_retired: impl Fn(u64) -> bool) {
         self.recorded.lock().retain(|replica, _| !is_retired(*replica));
     }

@@ -29,6 +29,8 @@ const BYTES_PER_YIELD: usize = 16 << 10;
 
 /// The most bytes that a deferred snapshot waits for, however large the last snapshot was.
 const SNAPSHOT_DEFER_BYTES_MAX: u64 = 1 << 30;
+/// A shorter command counts as this long when a snapshot is deferred.
+const ENTRY_BYTES_MIN: usize = 2 << 10;
 
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
@@ -139,7 +141,8 @@ impl StateMachineAdapter {
     }
 
     fn count_bytes(&mut self, len: usize) {
-        self.bytes_since_snapshot += len as u64;
+        // The index of the Raft log takes memory for each entry, however short.
+        self.bytes_since_snapshot += len.max(ENTRY_BYTES_MIN) as u64;
         if self.bytes_since_snapshot >= self.log_snapshot_at {
             self.log_snapshot_at = self.bytes_since_snapshot + self.settings.log_bytes_max;
             self.log_grown.notify_one();

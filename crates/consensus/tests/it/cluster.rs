@@ -64,7 +64,9 @@ impl Cluster {
     pub(crate) async fn start(settings: Settings) -> Self {
         let mut nodes = Vec::new();
         for _ in 0..3 {
-            nodes.push(listen().await);
+            let node = listen().await;
+            node.service.start_heartbeats(CLUSTER, Arc::clone(&node.peers), &settings, &Runtime::system());
+            nodes.push(node);
         }
         let mut cluster = Self { nodes, settings };
         for n in 0..3 {

@@ -1,5 +1,5 @@
 //! Crash tests of the Raft log: killed processes, power failures, failed syncs and full disks. Afterwards the log has
-//! every acknowledged write, or it is refused.
+//! every acknowledged write, or it is refused. Another replica shares the files, so garbage collection runs throughout.
 //!
 //! The tests run this binary again as the process that writes to the log.
 
@@ -14,7 +14,7 @@ use granary_test_disk::{Disk, Fault, Journal, Op, Order, PowerCut, Shim, errno, 
 use openraft::storage::RaftLogStorage;
 use tempfile::TempDir;
 
-use crate::log_workload::{State, settings};
+use crate::log_workload::{State, churn, settings};
 
 const DIR: &str = "GRANARY_LOG_TEST_DIR";
 const FIRST: &str = "GRANARY_LOG_TEST_FIRST_STEP";
@@ -30,7 +30,11 @@ async fn writer() {
     let mut state = State::read(&mut log).await;
     report("opened");
     for step in first..first + steps {
-        if let Err(error) = state.step(&mut log, step).await {
+        let stepped = async {
+            state.step(&mut log, step).await?;
+            churn(&log).await
+        };
+        if let Err(error) = stepped.await {
             (log, state) = reopen_after_failure(&dir, log, &state, step, &error).await;
             continue;
         }

@@ -188,8 +188,8 @@ async fn a_log_that_lost_synced_bytes_is_refused() {
     let synced = log_with_a_tail(dir.path()).await;
     let file = files(dir.path()).pop().unwrap();
     let bytes = fs::read(&file).unwrap();
-    // Also at the end of a complete record: the vote is the last one, with 29 bytes.
-    for cut in [synced - 29, synced - 1].into_iter().chain(spread(60, synced)) {
+    // Also at the end of a complete record: the vote is the last one, with less than 80 bytes.
+    for cut in (synced - 80..synced).chain(spread(60, synced)) {
         let copy = copy_dir(dir.path());
         let file = files(copy.path()).pop().unwrap();
         fs::write(&file, &bytes[..cut]).unwrap();

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use granary_consensus::log::LogStore;
 use granary_consensus::type_config::{Command, Entry, LogId, Vote};
 use granary_consensus::{Error, Settings};
+use granary_types::{ReplicaId, ShardId};
 use openraft::EntryPayload;
 use openraft::impls::leader_id_adv::LeaderId;
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
@@ -49,6 +50,18 @@ fn entry(id: &LogId) -> Entry {
     let fill = (id.index ^ id.leader_id.term) as u8 | 1;
     let command = Command(Bytes::from(vec![fill; usize::try_from(len).unwrap()]));
     Entry { log_id: *id, payload: EntryPayload::Normal(command) }
+}
+
+/// Lets another replica in the same files write and purge. Most of the log becomes obsolete, so that the entries of
+/// `log` are rewritten every few steps.
+pub(crate) async fn churn(log: &LogStore) -> std::io::Result<()> {
+    let mut other = LogStore::new(log.shared(), ShardId(999), ReplicaId(999), &settings())?;
+    let last = other.get_log_state().await?.last_log_id;
+    if let Some(last) = last {
+        other.purge(last).await?;
+    }
+    let indexes = (last.map_or(0, |last| last.index + 1)..).take(30);
+    other.blocking_append(indexes.map(|index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank })).await
 }
 
 impl State {

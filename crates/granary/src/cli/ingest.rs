@@ -145,11 +145,13 @@ impl Tally {
                 self.superseded, self.unit
             )
         });
+        // The session has 24 digits for each shard that was written to.
+        let session = Some(hex::encode(&self.session.to_token())).filter(|session| session.len() <= 256);
         format!(
             "{} written, {} refused (session {}){}",
             self.written,
             self.refused,
-            hex::encode(&self.session.to_token()),
+            session.as_deref().unwrap_or("only with --output json"),
             superseded.unwrap_or_default()
         )
     }

@@ -60,7 +60,9 @@ keys! {
     cluster.seeds:
         "Addresses (host:port) of the nodes that form a new cluster. All processes need the same list in the same \
          order, and use it to find the cluster.",
-    cluster.shards: "Number of shards of a new cluster, 1 to 1024. An existing cluster keeps its own.",
+    cluster.shards:
+        "Number of shards of a new cluster, 1 to 1024. It cannot be changed later. Defaults to 64, which suits 3 to \
+         about 20 nodes, and to 3 under `granary dev`.",
     cluster.replicas:
         "Replicas of each shard: 1, 3, 5 or 7. If there are fewer seeds, each shard has one replica for each seed.",
     cluster.node_lost_after:
@@ -97,7 +99,8 @@ keys! {
          its replicas: they report an alert at 50 %, delay writes at 75 %, and refuse writes to the offline store at \
          95 %.",
     node.change_log_seal_interval:
-        "Longest time until an event's segment of the change log is sealed, after which the compactor can read it.",
+        "Longest time until an event's segment of the change log is sealed, after which the compactor can read it. \
+         With 32 or more replicas on a node, it is multiplied by a sixteenth of their number, at most by 16.",
     node.change_log_seal_bytes: "Size at which a segment of the change log is sealed at once.",
     node.expiry_interval:
         "How often the leader of a shard scans its rows to remove expired records from the online store and mark them \
@@ -106,7 +109,8 @@ keys! {
         "Time between a record's expiry and its removal. Must be longer than the largest difference between the \
          clocks of nodes and routers.",
     node.snapshot_after_entries:
-        "Number of Raft entries after which a replica takes a snapshot. The Raft log is then purged up to it.",
+        "Number of Raft entries after which a replica takes a snapshot. The Raft log is then purged up to it. With \
+         more than four replicas on a node, it is divided by a quarter of their number, down to 200.",
     node.raft_heartbeat_interval: "How often a leader sends heartbeats.",
     node.raft_election_timeout_min:
         "A follower that receives no heartbeat, and cannot find out why, starts an election after \
@@ -136,7 +140,9 @@ keys! {
     compactor.flush_bytes:
         "Size of the collected events at which they are committed at once. Defaults to 10 % of the memory budget, at \
          most 64MiB.",
-    compactor.poll_interval: "How often the compactor asks the change logs for new segments.",
+    compactor.poll_interval:
+        "How often the compactor asks the change logs for new segments. While little is written, it asks four shards \
+         at a time, and each at least every sixteenth time.",
     compactor.external_files_scan_interval:
         "How often each feature group's directory is scanned for Parquet files that other programs wrote there, to \
          import them into its table; 0s disables it.",

@@ -21,7 +21,9 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
     };
     let (cluster, node) = (&config.cluster, &config.node);
     rule(!cluster.seeds.is_empty(), "cluster.seeds: must have at least one address".to_owned());
-    rule((1..=1024).contains(&cluster.shards), format!("cluster.shards: must be 1 to 1024, got {}", cluster.shards));
+    if let Some(shards) = cluster.shards {
+        rule((1..=1024).contains(&shards), format!("cluster.shards: must be 1 to 1024, got {shards}"));
+    }
     rule(
         matches!(cluster.replicas, 1 | 3 | 5 | 7),
         format!("cluster.replicas: must be 1, 3, 5 or 7, got {}", cluster.replicas),

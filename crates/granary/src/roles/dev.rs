@@ -40,6 +40,8 @@ use crate::telemetry;
 /// longer.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const READY_POLL: Duration = Duration::from_millis(50);
+/// This cluster never grows, so it needs no more.
+const DEFAULT_SHARDS: u32 = 3;
 
 /// How the services divide the memory of the process, in percent. The router takes little.
 const NODES_MEMORY_PERCENT: u64 = 60;
@@ -131,7 +133,9 @@ impl Cluster {
 
         let starts = addresses.iter().zip(listeners).enumerate().map(|(index, (address, listener))| {
             let number = index + 1;
-            let settings = node_parts.node(data_dir.join(format!("node-{number}")), address.clone(), addresses.clone());
+            let mut settings =
+                node_parts.node(data_dir.join(format!("node-{number}")), address.clone(), addresses.clone());
+            settings.shards = config.cluster.shards.unwrap_or(DEFAULT_SHARDS);
             // The nodes stop after the other services, which need them to complete their requests.
             let (runtime, registry) = (runtime.with_separate_shutdown(), registry.clone());
             async move {

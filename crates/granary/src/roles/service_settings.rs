@@ -45,7 +45,7 @@ impl<'a> ServiceSettings<'a> {
     pub(crate) fn node(&self, data_dir: PathBuf, advertise: String, seeds: Vec<String>) -> granary_node::Settings {
         let (cluster, node) = (&self.config.cluster, &self.config.node);
         let mut settings = granary_node::Settings::new(data_dir, advertise, seeds);
-        settings.shards = cluster.shards;
+        settings.shards = cluster.shards.unwrap_or(DEFAULT_SHARDS);
         settings.replicas = cluster.replicas.min(u32::try_from(settings.seeds.len()).unwrap_or(u32::MAX));
         settings.zone = node.zone.clone().unwrap_or_default();
         settings.node_lost_after = cluster.node_lost_after;
@@ -83,6 +83,7 @@ impl<'a> ServiceSettings<'a> {
         settings.shard.row_cache_bytes = size(or(node.row_cache_bytes, memory.cache(10)));
         settings.queued_bytes_max = size(memory.cache(8));
         settings.shard.snapshot_overlay_bytes = size(memory.cache(5));
+        settings.write_ids_bytes = size(memory.data(10));
         settings.raft_log_memory_bytes = size(memory.cache(5));
     }
 
@@ -184,6 +185,9 @@ impl<'a> ServiceSettings<'a> {
         Ok(Arc::new(warehouse))
     }
 }
+
+/// Enough for 3 to about 20 nodes.
+const DEFAULT_SHARDS: u32 = 64;
 
 /// Larger files do not make queries faster.
 const FLUSH_BYTES_MAX: u64 = 64 << 20;

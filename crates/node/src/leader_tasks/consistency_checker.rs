@@ -24,6 +24,9 @@ use crate::state_digest::digest_from_wire;
 /// How long another replica may take to answer. It is asked again at the next check.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A shard at rest whose replicas all answer heartbeats skips this many checks between two.
+const SKIPPED_AT_REST_MAX: u32 = 11;
+
 /// Compares one replica with the others while it leads.
 pub(crate) struct ConsistencyChecker {
     pub(crate) replica: Arc<Replica>,
@@ -49,23 +52,29 @@ enum Comparison {
 impl ConsistencyChecker {
     pub(crate) async fn run(mut self) {
         let runtime = self.replica.runtime().clone();
+        // The index at the last check, and how many checks were skipped since.
+        let (mut checked_index, mut skipped) = (0, 0);
         while !runtime.sleep_or_shutdown(self.interval).await {
-            let view = self.catalog.view();
-            let replicas = view.shard(self.replica.shard()).map(|shard| shard.replicas.as_slice()).unwrap_or_default();
-            let members: Vec<_> = replicas.iter().filter_map(|entry| raft_member(&view, *entry)).collect();
-            self.diverged.retain(|replica| members.iter().any(|member| member.replica == *replica));
+            let (shard, group) = (self.replica.shard(), self.replica.group().clone());
             if !self.replica.leads() {
                 self.diverged.clear();
-                self.metrics.set_missing_replicas(self.replica.shard(), 0);
+                self.metrics.set_missing_replicas(shard, 0);
                 continue;
             }
+            let view = self.catalog.view();
+            let replicas = view.shard(shard).into_iter().flat_map(|shard| &shard.replicas);
+            let mut others: Vec<_> = replicas.filter_map(|entry| raft_member(&view, *entry)).collect();
+            others.retain(|member| member.replica != group.spec().replica);
+            self.diverged.retain(|replica| others.iter().any(|member| member.replica == *replica));
+            let rests =
+                checked_index == group.applied_index() && others.iter().all(|it| group.is_caught_up(it.replica));
+            skipped = if rests && skipped < SKIPPED_AT_REST_MAX { skipped + 1 } else { 0 };
+            checked_index = group.applied_index();
             let mut missing = 0;
-            for member in members {
-                if member.replica != self.replica.group().spec().replica && !self.check_member(&member).await {
-                    missing += 1;
-                }
+            for member in others.iter().filter(|_| skipped == 0) {
+                missing += usize::from(!self.check_member(member).await);
             }
-            self.metrics.set_missing_replicas(self.replica.shard(), missing);
+            self.metrics.set_missing_replicas(shard, missing);
         }
     }
 
@@ -87,9 +96,9 @@ impl ConsistencyChecker {
 
     async fn fetch_digests(&self, member: &Member) -> Result<Vec<StateDigest>, String> {
         let channel = self.peers.channel(&member.address).map_err(|error| error.to_string())?;
-        let mut request = tonic::Request::new(StateDigestsRequest { shard: self.replica.shard().0 });
-        request.set_timeout(REQUEST_TIMEOUT);
-        let response = ReplicaClient::new(channel).state_digests(request).await;
+        let (mut client, shard) = (ReplicaClient::new(channel.multiplexed()), self.replica.shard().0);
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, client.state_digests(StateDigestsRequest { shard })).await;
+        let response = response.map_err(|error| error.to_string())?;
         let response = response.map_err(|status| status.to_string())?.into_inner();
         if response.replica != member.replica.0 {
             return Err(format!("the address belongs to replica {}", response.replica));

@@ -13,6 +13,9 @@ use crate::replica::Replica;
 /// The epoch of a new slot.
 const FIRST_EPOCH: u64 = 1;
 
+/// Each seal is a Raft entry. So the interval is multiplied by the number of replicas on the node, divided by this.
+const REPLICAS_PER_INTERVAL: usize = 16;
+
 /// Runs at every replica, and proposes commands while it leads.
 pub(crate) struct SegmentSealer {
     replica: Arc<Replica>,
@@ -26,21 +29,22 @@ pub(crate) struct SegmentSealer {
 
 impl SegmentSealer {
     /// `slots` are the shard's slots according to the catalog. The leader opens them if the shard has none yet.
-    pub(crate) fn new(replica: Arc<Replica>, slots: Vec<u32>, settings: &Settings) -> Self {
-        let (seal_interval, seal_bytes) = (settings.seal_interval, settings.seal_bytes);
+    pub(crate) fn new(replica: Arc<Replica>, slots: Vec<u32>, node_replicas: usize, settings: &Settings) -> Self {
+        let factor = u32::try_from((node_replicas / REPLICAS_PER_INTERVAL).clamp(1, 16)).expect("at most 16");
+        let (seal_interval, seal_bytes) = (factor * settings.seal_interval, settings.seal_bytes);
         Self { replica, slots, seal_interval, seal_bytes, open_since: None }
     }
 
     /// Runs until the process shuts down.
     pub(crate) async fn run(mut self) {
-        let runtime = self.replica.runtime().clone();
-        let tick = (self.seal_interval / 4).max(Duration::from_millis(10));
-        while !runtime.sleep_or_shutdown(tick).await {
-            if !self.replica.leads() {
-                continue;
-            }
+        let mut applied = self.replica.group().applied();
+        let tick = (self.seal_interval / 4).clamp(Duration::from_millis(10), Duration::from_millis(250));
+        while self.replica.next_turn_as_leader(tick).await {
+            applied.mark_unchanged();
             let result = match self.next_command() {
                 Some(command) => self.replica.propose(command).await,
+                // Without events there is nothing to do until an entry is applied.
+                None if self.open_since.is_none() && applied.changed().await.is_err() => return,
                 None => continue,
             };
             if let Err(error) = result {

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use granary_consensus::GroupStatus;
 use tokio::time::Instant;
 
 use crate::Metrics;
@@ -124,11 +125,17 @@ impl StallMonitor {
     pub(crate) async fn run(mut self) {
         let runtime = self.replica.runtime().clone();
         let tick = (self.detector.timeout / CHECKS_PER_TIMEOUT).max(Duration::from_millis(10));
-        while !runtime.sleep_or_shutdown(tick).await {
-            if self.replica.leads() {
-                self.transfer_if_stalled(runtime.instant()).await;
-            } else {
+        let mut leadership = self.replica.group().leadership();
+        while self.replica.next_turn_as_leader(tick).await {
+            if leadership.borrow_and_update().has_changed() {
                 self.detector.reset();
+            }
+            self.transfer_if_stalled(runtime.instant()).await;
+            // A group at rest cannot stall.
+            let has_work = |status: &GroupStatus| status.applied < status.last_log;
+            let group = self.replica.group();
+            if group.synced_log_position() >= group.requested_sync_position() {
+                group.wait_for_status(has_work).await;
             }
         }
     }

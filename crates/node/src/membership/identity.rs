@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use granary_catalog::RaftGroup;
-use granary_consensus::{create_synced, log_exists};
+use granary_consensus::create_synced;
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -26,10 +26,12 @@ const LOCK: &str = "lock";
 /// again.
 const MOVED: &str = "allow-moved-data";
 /// Entries that show that a directory without an identity file contains the data of a node.
-const DATA_ENTRIES: [&str; 4] = ["meta", "shards", "sled", "fjall"];
-const FORMAT: u32 = 2;
-/// Has neither checksum nor location. It is read, and written in the current format.
-const PREVIOUS_FORMAT: u32 = 1;
+const DATA_ENTRIES: [&str; 5] = ["raft", "meta", "shards", "sled", "fjall"];
+const FORMAT: u32 = 3;
+/// Has the same fields, but each replica has a Raft log of its own.
+const SEPARATE_LOGS_FORMAT: u32 = 2;
+/// Has neither checksum nor location. It is read, and written in format 2.
+const FIRST_FORMAT: u32 = 1;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -176,9 +178,9 @@ impl IdentityFile {
         let damaged = |source| Error::Damaged { path: path.to_owned(), source };
         let mut state: Self = serde_json::from_slice(&bytes).map_err(damaged)?;
         match state.format {
-            PREVIOUS_FORMAT => state.format = FORMAT,
-            FORMAT if state.checksum == state.sum() => {}
-            FORMAT => return Err(Error::Checksum { path: path.to_owned() }),
+            FIRST_FORMAT => state.format = SEPARATE_LOGS_FORMAT,
+            SEPARATE_LOGS_FORMAT | FORMAT if state.checksum == state.sum() => {}
+            SEPARATE_LOGS_FORMAT | FORMAT => return Err(Error::Checksum { path: path.to_owned() }),
             found => return Err(Error::Format { found }),
         }
         state.check(path)?;
@@ -287,6 +289,17 @@ impl Identity {
         self.save().inspect_err(|_| self.state = before)
     }
 
+    /// Whether an older build wrote the directory, with one Raft log for each replica.
+    pub(crate) fn has_separate_logs(&self) -> bool {
+        self.state.format == SEPARATE_LOGS_FORMAT
+    }
+
+    /// Records durably that the shared Raft log is the valid one. Older builds refuse the directory from now on.
+    pub(crate) fn switch_to_shared_log(&mut self) -> Result<(), Error> {
+        self.state.format = FORMAT;
+        self.save()
+    }
+
     /// The replicas that have files here.
     pub fn replicas(&self) -> Vec<(ShardId, ReplicaId)> {
         self.state.replicas.iter().map(|record| (ShardId(record.shard), ReplicaId(record.replica))).collect()
@@ -326,17 +339,16 @@ impl Identity {
         self.save().inspect_err(|_| self.state = before)
     }
 
-    /// Creates the directory `log` for the replica's Raft log and records the replica durably, before its first vote.
+    /// Records the replica durably, before its first vote.
     ///
     /// # Errors
-    /// [`Error::LogMissing`] when the replica has taken part in its group and the directory is gone or empty: with an
+    /// [`Error::LogMissing`] when the replica has taken part in its group and has no Raft log: with an
     /// empty log it could vote a second time. When the file cannot be written; the replica must not start.
-    pub fn register_replica(&mut self, shard: ShardId, replica: ReplicaId, log: &Path) -> Result<(), Error> {
+    pub fn register_replica(&mut self, shard: ShardId, replica: ReplicaId, has_log: bool) -> Result<(), Error> {
         let record = self.state.replicas.iter().find(|record| (record.shard, record.replica) == (shard.0, replica.0));
         if record.is_some_and(|record| record.started) {
-            return if log_exists(log)? { Ok(()) } else { Err(Error::LogMissing { shard, replica }) };
+            return if has_log { Ok(()) } else { Err(Error::LogMissing { shard, replica }) };
         }
-        create_synced(log)?;
         if record.is_none() {
             self.add(ReplicaRecord { shard: shard.0, replica: replica.0, started: false })?;
         }
@@ -418,28 +430,28 @@ mod tests {
     #[test]
     fn replica_without_its_log_never_starts_again() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let (shard, replica, log) = (ShardId(1), ReplicaId(4), dir.path().join("shards/1-4/log"));
+        let (shard, replica) = (ShardId(1), ReplicaId(4));
         let mut identity = Identity::open(dir.path(), 7).expect("a new identity");
-        identity.register_replica(shard, replica, &log).expect("a new replica");
-        identity.register_replica(shard, replica, &log).expect("again, as it never started");
-        let file = log.join("r-00_000_000_000_000_000_000.wal");
-        fs::write(log.join("LOCK"), b"").expect("writes");
-        fs::write(&file, b"entries").expect("writes");
+        identity.register_replica(shard, replica, false).expect("a new replica");
+        identity.register_replica(shard, replica, false).expect("again, as it never started");
         identity.mark_started(shard, replica).expect("recorded");
         drop(identity);
         let mut identity = Identity::open(dir.path(), 8).expect("opens again");
-        identity.register_replica(shard, replica, &log).expect("its log is there");
-        fs::remove_file(file).expect("removes");
-        assert!(
-            matches!(identity.register_replica(shard, replica, &log), Err(Error::LogMissing { .. })),
-            "an emptied log"
-        );
-        fs::remove_dir_all(&log).expect("removes");
-        assert!(
-            matches!(identity.register_replica(shard, replica, &log), Err(Error::LogMissing { .. })),
-            "a log that is gone"
-        );
-        identity.register_replica(shard, ReplicaId(5), &log).expect("another replica has a record of its own");
+        identity.register_replica(shard, replica, true).expect("its log is there");
+        assert!(matches!(identity.register_replica(shard, replica, false), Err(Error::LogMissing { .. })));
+        identity.register_replica(shard, ReplicaId(5), false).expect("another replica has a record of its own");
+    }
+
+    #[test]
+    fn an_old_catalog_does_not_bring_a_deleted_replica_back() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let (id, replica) = (ShardId(1), ReplicaId(4));
+        let group = RaftGroup { id, replicas: &[], moving: None, has_first_voters: true };
+        member(dir.path()).forget_replica(id, replica, 20).expect("recorded");
+        let identity = Identity::open(dir.path(), 8).expect("opens again");
+        assert!(!identity.may_start(19, group, replica).expect("it only has to wait"));
+        let changed = RaftGroup { has_first_voters: false, ..group };
+        assert!(matches!(identity.may_start(30, changed, ReplicaId(100)), Err(Error::LogMissing { .. })));
     }
 
     #[test]

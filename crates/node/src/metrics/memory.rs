@@ -5,6 +5,7 @@ use std::sync::Arc;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::sync::Semaphore;
 
+use crate::memory::WRITE_ID_BYTES;
 use crate::replica::Replica;
 use crate::{EngineKind, Settings};
 
@@ -36,6 +37,11 @@ impl MemoryParts {
         let parts = [
             ("change_logs", change_logs, shard.change_log_budget_bytes),
             ("memtables", sum(&stores, |store| store.memtable_bytes), shard.memtable_bytes as u64),
+            (
+                "recent_writes",
+                sum(&stores, |store| store.recent_writes * WRITE_ID_BYTES),
+                settings.write_ids_bytes as u64,
+            ),
             ("row_caches", sum(&stores, |store| store.row_cache_bytes), shard.row_cache_bytes as u64),
             (
                 "snapshot_overlays",
@@ -52,8 +58,6 @@ impl MemoryParts {
             set(&self.used, part, used);
             set(&self.budget, part, budget);
         }
-        // Every shard remembers as many ids, whatever its node's memory, because they are part of the replicated state.
-        set(&self.used, "recent_writes", sum(&stores, |store| store.recent_writes * RECENT_WRITE_BYTES));
         // The engines do not say how much of their cache is used.
         let cache = match settings.engine {
             EngineKind::Sled => settings.sled_cache_bytes,
@@ -63,9 +67,6 @@ impl MemoryParts {
         set(&self.budget, "storage_engine_cache", cache);
     }
 }
-
-/// What a remembered write id takes with its stamp and its entry in the index.
-const RECENT_WRITE_BYTES: usize = 40;
 
 fn sum(stores: &[granary_online_store::Status], bytes: impl Fn(&granary_online_store::Status) -> usize) -> u64 {
     stores.iter().map(|store| bytes(store) as u64).sum()

@@ -118,8 +118,13 @@ impl<'a> ClusterHealth<'a> {
 
     /// The input of the rebalancer.
     pub(super) fn layout(&self) -> Layout {
-        let node =
-            |id| rebalancer::Node { zone: self.zone(id), is_up: self.is_up(id), is_draining: self.is_draining(id) };
+        let version = self.view.membership().cluster_version;
+        let is_supported = |id| self.last_response(id).is_some_and(|it| it.supported_version >= version);
+        let node = |id| rebalancer::Node {
+            zone: self.zone(id),
+            is_up: self.is_up(id) && is_supported(id),
+            is_draining: self.is_draining(id),
+        };
         let group = |group: RaftGroup<'_>| rebalancer::Group {
             replicas: group.old_voters().map(|member| (member.node, self.of_replica(group, member))).collect(),
             is_moving: group.moving.is_some(),

@@ -103,7 +103,8 @@ impl NodeMonitor {
             from_node: self.own.0,
             catalog: with_catalog.then(|| Arc::unwrap_or_clone(catalog)),
         };
-        let mut client = NodeHealthClient::new(self.peers.channel(&self.peers.address_of(node)?).ok()?);
+        let channel = self.peers.channel(&self.peers.address_of(node)?).ok()?;
+        let mut client = NodeHealthClient::new(if with_catalog { channel } else { channel.multiplexed() });
         match timeout(RESPONSE_TIMEOUT, client.heartbeat(request)).await.ok()? {
             Ok(response) => Some(response.into_inner()),
             // A build from before cluster version 1.

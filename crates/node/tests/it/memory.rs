@@ -48,3 +48,15 @@ async fn the_change_log_grows_only_as_far_as_every_replica_has_memory() {
     .await;
     cluster.agree().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_replicas_forget_old_write_ids_beyond_the_budget() {
+    let cluster = Cluster::start(|settings| {
+        (settings.write_ids_bytes, settings.write_ids_kept) = (10 * 40, std::time::Duration::from_secs(1));
+    })
+    .await;
+    cluster.clients().write(&(0..50).map(|id| put(id, "r", 1)).collect::<Vec<_>>()).await;
+    eventually("ten ids are left", async || (0..3).all(|n| cluster.replica(n).store().status().recent_writes == 10))
+        .await;
+    cluster.agree().await;
+}

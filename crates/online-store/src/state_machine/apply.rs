@@ -52,6 +52,7 @@ impl Apply<'_> {
             Some(Command::Seal(seal)) => self.seal(WriteStamp(seal.stamp)),
             Some(Command::Trim(trim)) => self.control.change_log.trim(trim.sequence),
             Some(Command::OpenSlots(open)) => self.open_slots(&open)?,
+            Some(Command::ForgetWriteIds(it)) => self.control.recent.forget(it.keep, WriteStamp(it.before_stamp)),
             // Skipping it would make this replica diverge from the others.
             None => {
                 let detail =

@@ -146,8 +146,18 @@ impl RecentWrites {
     /// window.
     pub(crate) fn insert(&mut self, id: WriteId, stamp: WriteStamp, window: DedupWindow) {
         self.push(id, stamp);
+        self.forget_while(|len, oldest| window.is_exceeded(len, stamp.0.saturating_sub(oldest.0)));
+    }
+
+    /// Forgets the ids of writes before a stamp, except for the newest `keep`.
+    pub(crate) fn forget(&mut self, keep: u64, before: WriteStamp) {
+        self.forget_while(|len, oldest| len as u64 > keep && oldest < before);
+    }
+
+    /// Forgets the oldest id while a condition on the number of ids and on its stamp holds.
+    fn forget_while(&mut self, condition: impl Fn(usize, WriteStamp) -> bool) {
         while let Some((id, oldest)) = self.oldest_first.front() {
-            if !window.is_exceeded(self.len(), stamp.0.saturating_sub(oldest.0)) {
+            if !condition(self.len(), oldest) {
                 break;
             }
             self.index.remove(id, self.oldest_first.front_number());
@@ -262,6 +272,16 @@ mod tests {
         recent.insert(WriteId(99), WriteStamp(1_010_000), WINDOW);
         assert_eq!(recent.stamp_of(WriteId(9_999)), None);
         assert_eq!(recent.stamp_of(WriteId(10_000)), Some(WriteStamp(10_000)));
+    }
+
+    #[test]
+    fn only_old_ids_beyond_the_budget_are_forgotten_for_memory() {
+        let mut recent = RecentWrites::default();
+        (1..=100).for_each(|stamp| recent.insert(WriteId(u128::from(stamp)), WriteStamp(stamp), WINDOW));
+        recent.forget(10, WriteStamp(41));
+        assert_eq!((recent.len(), recent.stamp_of(WriteId(41))), (60, Some(WriteStamp(41))));
+        recent.forget(10, WriteStamp(1_000));
+        assert_eq!((recent.len(), recent.stamp_of(WriteId(90))), (10, None));
     }
 
     #[test]

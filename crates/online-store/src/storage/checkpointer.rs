@@ -5,8 +5,8 @@
 //! only to swap a map. It continues while a snapshot is pinned, and first saves the cells that the snapshot still needs
 //! (see `overlay`).
 //!
-//! It is a state machine: [`Inner::step`] does one bounded piece of work. It is driven by a thread of its own
-//! ([`CheckpointerThread`]), or by the owner of the store ([`crate::ShardStore::open_stepped`]); in the second case, a
+//! It is a state machine: [`Inner::step`] does one bounded piece of work. It is driven by a thread that stores share
+//! ([`thread`]), or by the owner of the store ([`crate::ShardStore::open_stepped`]); in the second case, a
 //! function that waits for the checkpointer drives it too. When the engine fails or panics, the store has failed
 //! permanently and the checkpointer ends.
 //!
@@ -15,10 +15,9 @@
 //! restore.
 
 pub(crate) mod state;
+pub(crate) mod thread;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -31,21 +30,6 @@ use crate::storage::marker::WriteIntent;
 use crate::storage::memtable;
 use crate::storage::yielding::yielding;
 use state::{CheckpointerState, Driver, Flush, Stop, Worker};
-
-/// The function that a checkpointer's thread runs. It returns when the store is closed, dropped or fails.
-pub type Job = Box<dyn FnOnce() + Send>;
-
-/// Starts a checkpointer's thread. A hook, for callers that must know about each thread.
-pub type Spawn<'a> = &'a dyn Fn(Job) -> std::io::Result<()>;
-
-/// Runs a job on a new thread with the name `granary-checkpoint`.
-///
-/// # Errors
-/// When the operating system cannot start a thread.
-#[expect(clippy::disallowed_methods, reason = "the simulation steps the checkpointer without this thread")]
-pub fn spawn_thread(job: Job) -> std::io::Result<()> {
-    thread::Builder::new().name("granary-checkpoint".to_owned()).spawn(job).map(drop)
-}
 
 /// The result of one step of the checkpointer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,36 +51,7 @@ enum Action {
     Freeze,
     CleanUp,
     End,
-    Nothing { until: Option<Instant>, changes: u64 },
-}
-
-/// The checkpointer's thread. On drop it marks the checkpointer as ended, even if it never ran or panicked.
-pub(crate) struct CheckpointerThread(pub(crate) Arc<Inner>);
-
-impl Drop for CheckpointerThread {
-    fn drop(&mut self) {
-        self.0.ended();
-    }
-}
-
-impl CheckpointerThread {
-    /// Drives the checkpointer until it ends.
-    #[expect(clippy::disallowed_methods, reason = "the simulation steps the checkpointer without this thread")]
-    pub(crate) fn run(self) {
-        let store = &*self.0;
-        loop {
-            let (step, seen) = store.step_and_observe(Some(Instant::now()));
-            match step {
-                Progress::Worked | Progress::Idle { until: None } => {}
-                Progress::Ended => return,
-                Progress::Idle { until: Some(until) } => {
-                    let mut state = store.checkpointer.lock();
-                    // A change since the step is not missed.
-                    while state.changes == seen && !store.changed.wait_until(&mut state, until).timed_out() {}
-                }
-            }
-        }
-    }
+    Nothing { until: Option<Instant> },
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
@@ -107,14 +62,12 @@ fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
 impl Inner {
     /// Does one piece of work. `now` decides whether the rows in the memtable are old enough; without it they are not.
     pub(crate) fn step(&self, now: Option<Instant>) -> Progress {
-        self.step_and_observe(now).0
+        self.step_with(self.worker.lock(), now)
     }
 
-    /// Does a step, and returns with it the number of the last change that it has seen.
-    fn step_and_observe(&self, now: Option<Instant>) -> (Progress, u64) {
-        let mut worker = self.worker.lock();
+    fn step_with(&self, mut worker: MutexGuard<'_, Worker>, now: Option<Instant>) -> Progress {
         let step = match self.next_action(&mut worker, now) {
-            Action::Nothing { until, changes } => return (Progress::Idle { until }, changes),
+            Action::Nothing { until } => return Progress::Idle { until },
             Action::Write => self.work(|| self.write_batch(&mut worker)),
             Action::CleanUp => self.work(|| self.clean_up_spilled(&mut worker)),
             Action::Freeze => self.work(|| {
@@ -128,7 +81,7 @@ impl Inner {
             worker.ended = true;
             self.ended();
         }
-        (step, 0)
+        step
     }
 
     fn work(&self, work: impl FnOnce() -> Result<(), Error>) -> Progress {
@@ -154,7 +107,7 @@ impl Inner {
         let mut state = self.checkpointer.lock();
         while condition(&state) {
             match self.driver {
-                Driver::Thread => self.changed.wait(&mut state),
+                Driver::Thread { .. } => self.changed.wait(&mut state),
                 Driver::Steps => {
                     MutexGuard::unlocked(&mut state, || self.step(None));
                 }
@@ -198,7 +151,7 @@ impl Inner {
         if worker.has_spilled_cells && self.overlay.lock().is_none() {
             return Action::CleanUp;
         }
-        if draining { Action::End } else { Action::Nothing { until: worker.flush_at, changes: state.changes } }
+        if draining { Action::End } else { Action::Nothing { until: worker.flush_at } }
     }
 
     /// Whether the rows in the memtable are old enough to be written. If so, the next interval begins.

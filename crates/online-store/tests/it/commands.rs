@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use granary_online_store::{DedupWindow, Recovery, Settings, ShardStore, spawn_thread};
+use granary_online_store::{CheckpointerThread, DedupWindow, Recovery, Settings, ShardStore};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
     OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand, ShardReply, StreamId, TrimChangeLog, Write, WriteBatch,
@@ -158,7 +158,14 @@ pub(crate) fn open(tree: &Arc<TestTree>, recovery: Recovery) -> Arc<ShardStore> 
 }
 
 pub(crate) fn open_as(tree: &Arc<TestTree>, recovery: Recovery, settings: Settings) -> Arc<ShardStore> {
-    ShardStore::open_with_window(Arc::clone(tree) as _, recovery, settings, &spawn_thread, WINDOW).expect("opens")
+    ShardStore::open_with_window(
+        Arc::clone(tree) as _,
+        recovery,
+        settings,
+        &CheckpointerThread::start().expect("starts"),
+        WINDOW,
+    )
+    .expect("opens")
 }
 
 pub(crate) fn fresh() -> (Arc<TestTree>, Arc<ShardStore>) {

@@ -24,6 +24,10 @@ pub(crate) struct AppliedWrites {
     pub(crate) may_have_run_before: bool,
 }
 
+/// With this many shards, the nodes have enough to do while one request is in flight. A second one to the same shard
+/// would only halve the size of its Raft entries.
+const MANY_SHARDS: usize = 16;
+
 type BatchResult = Result<AppliedWrites, ShardCallError>;
 
 /// Writes that were submitted together and are sent in one request.
@@ -74,7 +78,7 @@ impl WriteBatcher {
         let settings = &context.settings;
         let limits = BatchLimits {
             max_queued: settings.queued_writes_max,
-            max_in_flight: settings.batches_in_flight_max,
+            max_in_flight: if context.view().shards().len() < MANY_SHARDS { settings.batches_in_flight_max } else { 1 },
             max_items: settings.batch_writes_max,
             max_weight: settings.batch_bytes_max,
             stall_timeout: None,

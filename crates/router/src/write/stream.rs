@@ -92,6 +92,10 @@ struct IngestStream<S> {
     end: Option<Error>,
 }
 
+/// More open writes than this would not make the Raft entries cheaper, and only take memory.
+const OPEN_WRITES_PER_SHARD: usize = 256;
+const SHARDS_MIN: usize = 16;
+
 /// An item whose write has ended, or that was invalid.
 struct CompletedItem {
     number: u64,
@@ -137,7 +141,9 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
 
     fn has_capacity(&self) -> bool {
         let settings = &self.router.context.settings;
-        self.open_writes < settings.ingest_writes_max.max(1) && self.open_bytes < settings.ingest_bytes_max.max(1)
+        let shards = self.router.context.catalog.borrow().shards().len().max(SHARDS_MIN);
+        self.open_writes < settings.ingest_writes_max.min(shards * OPEN_WRITES_PER_SHARD).max(1)
+            && self.open_bytes < settings.ingest_bytes_max.max(1)
     }
 
     async fn accept(&mut self, item: IngestItem) {

@@ -8,22 +8,6 @@ use granary_test_disk::{Disk, Fault, Shim};
 use super::Cluster;
 use crate::{TIMEOUT, eventually};
 
-/// Identifies a replica of a node. Its data is in a directory of that name below `shards`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ReplicaName {
-    /// The shard.
-    pub shard: u32,
-    /// The replica.
-    pub replica: u64,
-}
-
-impl ReplicaName {
-    /// A part of the path that all files of its Raft log have, and no others.
-    pub fn log(self) -> String {
-        format!("/shards/{}-{}/log/", self.shard, self.replica)
-    }
-}
-
 /// Whether disk faults are supported here, which needs a C compiler.
 pub fn can_inject_faults() -> bool {
     tempfile::tempdir().is_ok_and(|dir| Shim::build(dir.path()).is_ok())
@@ -63,18 +47,6 @@ impl Cluster {
     pub fn engine(&self, node: usize) -> &str {
         let engines = &self.settings.engines;
         &engines[node % engines.len()]
-    }
-
-    /// Returns a replica on this node that leads its shard, or any other of its replicas if none leads.
-    ///
-    /// # Errors
-    /// When the node does not answer or has no replica.
-    pub async fn any_replica(&self, node: usize) -> anyhow::Result<ReplicaName> {
-        let status = self.wait_for_status(node).await?;
-        let mut replicas: Vec<_> = status.replicas.iter().filter(|replica| replica.shard != 0).collect();
-        replicas.sort_by_key(|replica| (replica.role != "leader", replica.shard));
-        let first = replicas.first().context("it has a replica")?;
-        Ok(ReplicaName { shard: first.shard, replica: first.replica })
     }
 
     /// Waits until the node's process ends on its own, with exit code 1, and describes how it ended.

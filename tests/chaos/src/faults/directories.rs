@@ -71,28 +71,18 @@ impl FaultInjector<'_> {
         let (fault, targets) = (Fault::EmptiedLogs, [Host::Node(node).to_string()]);
         let here = self.cluster.data_dir(node);
         self.cluster.kill(node)?;
-        let shards = std::fs::read_dir(here.join("shards"))?.map(|shard| Ok(shard?.path()));
-        let replicas = shards.chain([Ok(here.join("meta"))]).collect::<std::io::Result<Vec<_>>>()?;
-        let logs: Vec<_> = replicas.iter().map(|replica| (replica.join("log"), replica.join("log-aside"))).collect();
-        for (log, renamed) in &logs {
-            std::fs::rename(log, renamed)?;
-            std::fs::create_dir(log)?;
-        }
-        self.record_fault(
-            fault,
-            FaultPhase::Begin,
-            &targets,
-            Installed::Yes,
-            format!("{} raft logs are empty", logs.len()),
-        );
+        let (log, renamed) = (here.join("raft"), here.join("raft-aside"));
+        std::fs::rename(&log, &renamed)?;
+        // With its recovery point, the log counts as damaged and not only as missing.
+        std::fs::create_dir(&log)?;
+        std::fs::copy(renamed.join("log.recovery-point"), log.join("log.recovery-point"))?;
+        self.record_fault(fault, FaultPhase::Begin, &targets, Installed::Yes, "the raft log has no files".to_owned());
         self.cluster.restart(node)?;
         let why = self.wait_until_all_refuse(node, groups, &EMPTIED).await?;
         self.wait_for_writes_on_every_shard(fault).await?;
         self.cluster.kill(node)?;
-        for (log, renamed) in &logs {
-            std::fs::remove_dir_all(log)?;
-            std::fs::rename(renamed, log)?;
-        }
+        std::fs::remove_dir_all(&log)?;
+        std::fs::rename(renamed, log)?;
         self.cluster.restart(node)?;
         self.record_fault(fault, FaultPhase::End, &targets, Installed::Yes, why);
         self.cluster.ready().await?;

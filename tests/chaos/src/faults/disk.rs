@@ -27,9 +27,9 @@ impl FaultInjector<'_> {
         };
         let (slow, left) = (self.rng.random_range(SLOW_MICROS), self.rng.random_range(LAST_BYTES));
         let nth = self.rng.random_range(OPERATIONS_BEFORE);
-        let log = self.cluster.any_replica(node).await?.log();
+        let log = "/raft/log/";
         let engine = format!("/{}/", self.cluster.engine(node));
-        let once = |op: Op| vec![DiskFault::fail(op, errno::EIO, &log).nth(nth).times(1)];
+        let once = |op: Op| vec![DiskFault::fail(op, errno::EIO, log).nth(nth).times(1)];
         let hang = |part: &str| CHANGES.map(|op| DiskFault::hang(op, part)).to_vec();
         match fault {
             Fault::SlowLeaderDisk | Fault::SlowAnyDisk => {
@@ -41,7 +41,7 @@ impl FaultInjector<'_> {
             Fault::FailingSync => self.inject_and_crash(fault, node, once(Op::Sync), "the raft log failed").await,
             Fault::FailingWrite => self.inject_and_crash(fault, node, once(Op::Write), "the raft log failed").await,
             Fault::FullLog => {
-                self.inject_and_crash(fault, node, vec![DiskFault::space(left, &log)], "the raft log failed").await
+                self.inject_and_crash(fault, node, vec![DiskFault::space(left, log)], "the raft log failed").await
             }
             Fault::FullEngine => {
                 self.inject_and_crash(fault, node, vec![DiskFault::space(left, &engine)], "the engine failed").await

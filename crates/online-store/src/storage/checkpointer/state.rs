@@ -1,5 +1,7 @@
 //! The state of the checkpointer: its own, and what it shares with the store.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::mpsc::SyncSender;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -19,9 +21,10 @@ pub(crate) enum Stop {
 }
 
 /// What drives the checkpointer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum Driver {
-    Thread,
+    /// A thread, which looks at the stores that have changed when it is woken.
+    Thread { wake: SyncSender<()>, has_changed: AtomicBool },
     /// The store's owner, and functions that wait for the checkpointer.
     Steps,
 }
@@ -38,8 +41,6 @@ pub(crate) struct CheckpointerState {
     pub(crate) requested: bool,
     /// The tree contains every entry up to this one.
     pub(crate) written_index: u64,
-    /// Counts changes that waiting threads must check.
-    pub(crate) changes: u64,
 }
 
 /// The checkpointer's own state.

@@ -1,0 +1,214 @@
+//! The Raft log that all replicas of a node share, so that one sync serves them all (group commit, ADR 25).
+//!
+//! One sync runs at a time, and covers everything that was written before it began. Nothing is acknowledged before it is
+//! synced (WR-1) and the recovery point covers it.
+//!
+//! After the first failed write or sync, all further writes fail. What is on disk is unknown then, and a second sync
+//! would succeed without having written anything. openraft stops the replicas, and the process exits. The next process
+//! reads what is on disk and rewrites it before it relies on it.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, mpsc};
+use std::thread::{self, JoinHandle};
+
+use granary_proto::internal::log_record::Kind;
+use granary_types::{ReplicaId, ShardId};
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use raft_log::api::raft_log_writer::RaftLogWriter;
+
+use crate::log::files;
+use crate::log::index::{Counters, ReplicaIndex, ReplicaKey};
+use crate::log::recovery_point::RecoveryPoint;
+use crate::log::sync::{SyncCallback, SyncState, SyncWaiter};
+use crate::log::wal::Wal;
+use crate::{Error, Settings};
+
+/// The Raft log of a node. Cheap to clone; it is closed when the last clone is dropped.
+#[derive(Debug, Clone)]
+pub struct SharedLog(Arc<Owner>);
+
+#[derive(Debug)]
+struct Owner {
+    inner: Arc<Inner>,
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    state: Mutex<State>,
+    has_work: Condvar,
+    sync: Arc<SyncState>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// `None` after the log is closed.
+    wal: Option<Wal>,
+    waiting: Vec<Waiting>,
+}
+
+/// A replica that waits until the log is synced up to its `position`.
+#[derive(Debug)]
+struct Waiting {
+    waiter: SyncWaiter,
+    counters: Arc<Counters>,
+    position: u64,
+}
+
+impl SharedLog {
+    /// Opens the log in `dir`, or creates it; the file with its recovery point lies next to `dir`. Blocks. Truncates a
+    /// torn tail first, and makes durable what a crashed process left.
+    ///
+    /// # Errors
+    /// A variant of [`Error`] for which [`Error::is_final`] holds if the log is damaged or incomplete; [`Error::Io`] if
+    /// the disk fails.
+    #[expect(clippy::disallowed_methods, reason = "the simulation has its logs in memory")]
+    pub fn open(dir: &Path, settings: &Settings) -> Result<Self, Error> {
+        let (wal, recovery_point) = Wal::open(dir, settings)?;
+        for replica in wal.index.replicas.values() {
+            replica.counters.synced_position.store(replica.position, Ordering::Release);
+        }
+        let state = Mutex::new(State { wal: Some(wal), waiting: Vec::new() });
+        let inner = Arc::new(Inner { state, has_work: Condvar::new(), sync: Arc::new(SyncState::new(recovery_point)) });
+        let syncing = Arc::clone(&inner);
+        let thread = thread::Builder::new().name("raft-log".to_owned()).spawn(move || syncing.run());
+        let thread = Mutex::new(Some(thread.map_err(Error::io("start the thread of the raft log", dir))?));
+        Ok(Self(Arc::new(Owner { inner, thread })))
+    }
+
+    /// Whether the replica has written anything.
+    pub fn contains(&self, group: ShardId, replica: ReplicaId) -> bool {
+        let found =
+            |wal: &mut Wal| Ok(wal.index.replicas.get(&(group.0, replica.0)).is_some_and(ReplicaIndex::has_records));
+        self.read(found).unwrap_or(false)
+    }
+
+    /// Removes the log of a replica that does not run. Blocks until that is durable.
+    ///
+    /// # Errors
+    /// If the log has failed or is closed.
+    pub fn remove(&self, group: ShardId, replica: ReplicaId) -> io::Result<()> {
+        let key = (group.0, replica.0);
+        self.write_blocking(key, |wal| wal.write(key, Kind::Removed(true)))
+    }
+
+    /// Copies the log in `dir`, which a build with one log for each replica wrote. Blocks until the copy is durable.
+    ///
+    /// # Errors
+    /// Those of [`Self::open`] for the log in `dir`; [`Error::Io`].
+    pub fn import(&self, group: ShardId, replica: ReplicaId, dir: &Path, settings: &Settings) -> Result<(), Error> {
+        let (key, (former, _)) = ((group.0, replica.0), files::open(dir, settings)?);
+        self.write_blocking(key, |wal| wal.import(key, &former)).map_err(Error::io("import raft log", dir))
+    }
+
+    /// Why the log accepts no more writes, if it does not. The process must restart.
+    pub fn failure(&self) -> Option<io::Error> {
+        self.0.inner.sync.check_usable().err()
+    }
+
+    /// Syncs everything that is pending, stops the threads and releases the directory. Blocks.
+    pub fn close(&self) {
+        self.0.close();
+    }
+
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&mut Wal) -> io::Result<T>) -> io::Result<T> {
+        read(self.0.inner.state.lock().wal.as_mut().ok_or_else(closed)?)
+    }
+
+    /// Writes for a replica, and notifies the waiter when that is synced.
+    pub(crate) fn write(
+        &self,
+        key: ReplicaKey,
+        waiter: SyncWaiter,
+        write: impl FnOnce(&mut Wal) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let inner = &self.0.inner;
+        let mut state = inner.state.lock();
+        let wal = state.wal.as_mut().ok_or_else(closed)?;
+        inner.sync.unless_failed(|| write(wal))?;
+        let written = wal.index.replicas.get(&key).map(|replica| (Arc::clone(&replica.counters), replica.position));
+        let (counters, position) = written.unwrap_or_default();
+        counters.requested_position.store(position, Ordering::Relaxed);
+        state.waiting.push(Waiting { waiter, counters, position });
+        inner.has_work.notify_one();
+        Ok(())
+    }
+
+    pub(crate) fn write_blocking(
+        &self,
+        key: ReplicaKey,
+        write: impl FnOnce(&mut Wal) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (sender, synced) = mpsc::channel();
+        self.write(key, SyncWaiter::Thread(sender), write)?;
+        synced.recv().map_err(|_| closed())?
+    }
+}
+
+impl Owner {
+    fn close(&self) {
+        let mut state = self.inner.state.lock();
+        let Some(mut wal) = state.wal.take() else { return };
+        let waiting = std::mem::take(&mut state.waiting);
+        drop(state);
+        self.inner.has_work.notify_one();
+        drop(self.thread.lock().take().map(JoinHandle::join));
+        let _ = self.inner.start_sync(&mut wal, waiting).recv();
+        let (sync, end) = (&self.inner.sync, wal.end);
+        let idle = sync.unless_failed(|| wal.files.wait_worker_idle());
+        drop(wal);
+        let saved =
+            idle.and_then(|()| sync.recovery_point.save(RecoveryPoint { end, clean: true }).map_err(io::Error::other));
+        if let Err(error) = saved {
+            tracing::warn!(%error, "raft log was not closed cleanly and will be recovered at the next start");
+        }
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+impl Inner {
+    /// Collects garbage and syncs, until the log is closed.
+    fn run(&self) {
+        let mut state = self.state.lock();
+        while let State { wal: Some(wal), waiting } = &mut *state {
+            if waiting.is_empty() && (!wal.needs_rewrite() || self.sync.check_usable().is_err()) {
+                self.has_work.wait(&mut state);
+                continue;
+            }
+            // A failure is kept, and reported to those who wait.
+            drop(self.sync.unless_failed(|| wal.collect_garbage()));
+            let ended = self.start_sync(wal, std::mem::take(waiting));
+            let _ = MutexGuard::unlocked(&mut state, || ended.recv());
+        }
+    }
+
+    /// The returned channel closes when the sync has ended and its waiters were notified.
+    fn start_sync(&self, wal: &mut Wal, waiting: Vec<Waiting>) -> mpsc::Receiver<()> {
+        let (running, ended) = mpsc::channel();
+        let callback = SyncCallback::new(&self.sync, wal.end, move |result| {
+            for Waiting { waiter, counters, position } in waiting {
+                if result.is_ok() {
+                    counters.synced_position.fetch_max(position, Ordering::Release);
+                }
+                waiter.complete(
+                    result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())),
+                );
+            }
+            drop(running);
+        });
+        // A callback that is dropped reports a failure.
+        drop(self.sync.unless_failed(|| wal.files.flush(true, Some(callback))));
+        ended
+    }
+}
+
+pub(crate) fn closed() -> io::Error {
+    io::Error::other("raft log is closed")
+}

@@ -1,0 +1,184 @@
+//! The write-ahead log of a node: numbered records of all its replicas in one series of files, with their index.
+//!
+//! The `raft-log` crate stores each record as one of its entries, so it provides files, checksums and a cache.
+//!
+//! A replica at rest would keep old files forever. So when most of the log is obsolete, the oldest needed records are
+//! written again at its end. Each copy is made under the log's lock and says what is true at that moment, and the
+//! original is dropped by a later record. Whatever part of this a crash leaves, the replicas have the same logs.
+
+use std::io;
+use std::path::Path;
+
+use codeq::OffsetSize;
+use granary_proto::internal::{LogRecord, log_record::Kind};
+use openraft::EntryPayload;
+use openraft::impls::leader_id_adv::LeaderId;
+use prost::Message;
+use raft_log::RaftLog;
+use raft_log::api::raft_log_writer::RaftLogWriter;
+
+use crate::codec::{Malformed, StoredLogId, StoredPayload, entry_from_wire, entry_to_wire, log_id_to_wire};
+use crate::log::files;
+use crate::log::index::{Index, ReplicaIndex, ReplicaKey, next_index};
+use crate::log::recovery_point::RecoveryPointFile;
+use crate::log::sync::LogTypes;
+use crate::type_config::{Command, Entry, LogId};
+use crate::{Error, Settings};
+
+/// Stands at the beginning of each file, where the log of a single replica had its incarnation history.
+const FORMAT: &str = "shared 1";
+/// The log may have this many files of obsolete records more than of needed ones.
+const SLACK_FILES: u64 = 4;
+/// The most that is rewritten at a time, while all replicas wait.
+const REWRITE_BYTES_MAX: usize = 1 << 20;
+const REWRITE_RECORDS_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(crate) struct Wal {
+    pub(crate) files: RaftLog<LogTypes>,
+    pub(crate) index: Index,
+    /// The position in the files after the last record.
+    pub(crate) end: u64,
+    slack_bytes: u64,
+}
+
+impl Wal {
+    /// Opens or creates the log in `dir`, and reads all its records. Blocks.
+    pub(crate) fn open(dir: &Path, settings: &Settings) -> Result<(Self, RecoveryPointFile), Error> {
+        let (mut files, recovery_point) = files::open(dir, settings)?;
+        match files.log_state().user_data.clone() {
+            Some(found) if found == FORMAT => {}
+            Some(found) => {
+                return Err(Error::LogOwnerMismatch { path: dir.to_owned(), found, expected: FORMAT.to_owned() });
+            }
+            None => _ = files.save_user_data(Some(FORMAT.to_owned())).map_err(Error::io("write raft log", dir))?,
+        }
+        let (end, slack_bytes) = (files::end_position(&files), SLACK_FILES * settings.log_chunk_bytes as u64);
+        let mut wal = Self { files, index: Index::default(), end, slack_bytes };
+        wal.replay().map_err(|error| files::unreadable(dir, error))?;
+        if !wal.index.replicas.values().all(ReplicaIndex::is_complete) {
+            return Err(Error::LogFileMisplaced { path: dir.to_owned() });
+        }
+        Ok((wal, recovery_point))
+    }
+
+    fn replay(&mut self) -> io::Result<()> {
+        let state = self.files.log_state();
+        let [first, end] = [state.purged(), state.last()].map(|id| next_index(id.map(|id| id.0)));
+        self.index.records.first = first;
+        for number in first..end {
+            let (record, len) = self.read(number)?;
+            self.index.apply(&record, len)?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn replica(&mut self, key: ReplicaKey) -> &mut ReplicaIndex {
+        self.index.replicas.entry(key).or_default()
+    }
+
+    /// Appends a record of a replica, whose position advances. It is durable after the next sync.
+    pub(crate) fn write(&mut self, key: ReplicaKey, kind: Kind) -> io::Result<()> {
+        self.replica(key).position += kind.encoded_len() as u64;
+        self.append(key, kind)
+    }
+
+    /// Changes the state of a replica and appends it.
+    pub(crate) fn write_state(&mut self, key: ReplicaKey, change: impl FnOnce(&mut ReplicaIndex)) -> io::Result<()> {
+        let replica = self.replica(key);
+        change(replica);
+        let state = replica.state();
+        self.write(key, Kind::State(state))
+    }
+
+    fn append(&mut self, key: ReplicaKey, kind: Kind) -> io::Result<()> {
+        let replica = self.replica(key);
+        let (position, committed) = (replica.position, replica.committed.as_ref().map(log_id_to_wire));
+        let record = LogRecord { group: key.0, replica: key.1, position, committed, kind: Some(kind) };
+        let bytes = record.encode_to_vec();
+        let (len, payload) = (bytes.len(), StoredPayload(EntryPayload::Normal(Command(bytes.into()))));
+        self.end = self.files.append([(record_id(self.index.records.next()), payload)])?.end().0;
+        Ok(self.index.apply(&record, len)?)
+    }
+
+    /// The record with this number, and its length in bytes.
+    fn read(&self, number: u64) -> io::Result<(LogRecord, usize)> {
+        let Some((_, StoredPayload(EntryPayload::Normal(Command(bytes))))) =
+            self.files.read(number, number + 1).next().transpose()?
+        else {
+            return Err(Malformed("record").into());
+        };
+        let len = bytes.len();
+        Ok((LogRecord::decode(bytes).map_err(|_| Malformed("record"))?, len))
+    }
+
+    /// Reads a replica's entries of `start..end` until they reach `bytes_max`, but at least one if there is any.
+    pub(crate) fn read_entries(
+        &self,
+        key: ReplicaKey,
+        start: u64,
+        end: u64,
+        bytes_max: usize,
+    ) -> io::Result<Vec<Entry>> {
+        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let Some(replica) = self.index.replicas.get(&key).filter(|_| start < end) else { return Ok(entries) };
+        for (_, number) in replica.entries.range(start..end) {
+            let (record, len) = self.read(*number)?;
+            bytes += len;
+            if bytes > bytes_max && !entries.is_empty() {
+                break;
+            }
+            let Some(Kind::Entry(entry)) = record.kind else { return Err(Malformed("entry").into()) };
+            entries.push(entry_from_wire(entry)?);
+        }
+        Ok(entries)
+    }
+
+    pub(crate) fn needs_rewrite(&self) -> bool {
+        self.index.records.is_mostly_obsolete(self.slack_bytes)
+    }
+
+    /// One bounded step of garbage collection. Files are removed after the next sync.
+    pub(crate) fn collect_garbage(&mut self) -> io::Result<()> {
+        let (first, mut bytes) = (self.index.records.first, 0);
+        for _ in 0..REWRITE_RECORDS_MAX {
+            self.index.records.drop_obsolete_prefix();
+            if !self.needs_rewrite() || bytes >= REWRITE_BYTES_MAX {
+                break;
+            }
+            let (record, len) = self.read(self.index.records.first)?;
+            let key = (record.group, record.replica);
+            let kind = match record.kind {
+                Some(entry @ Kind::Entry(_)) => entry,
+                // The old state would remove the entries that came after it.
+                _ => Kind::State(self.replica(key).state()),
+            };
+            self.append(key, kind)?;
+            bytes += len;
+        }
+        if self.index.records.first > first {
+            self.end = self.files.purge(record_id(self.index.records.first - 1))?.end().0;
+        }
+        Ok(())
+    }
+
+    /// Copies a log of the former format, in which each replica had its own. The replica keeps its position.
+    pub(crate) fn import(&mut self, key: ReplicaKey, former: &RaftLog<LogTypes>) -> io::Result<()> {
+        let (state, replica) = (former.log_state(), self.replica(key));
+        let id = |id: Option<&StoredLogId>| id.map(|id| id.0);
+        (replica.committed, replica.purged, replica.last) =
+            (id(state.committed()), id(state.purged()), id(state.last()));
+        (replica.vote, replica.incarnations) = (state.vote().map(|vote| vote.0), state.user_data.clone());
+        replica.position = files::end_position(former);
+        let state = replica.state();
+        self.append(key, Kind::State(state))?;
+        former.read(0, u64::MAX).try_for_each(|entry| {
+            let (StoredLogId(log_id), StoredPayload(payload)) = entry?;
+            self.append(key, Kind::Entry(entry_to_wire(Entry { log_id, payload })))
+        })
+    }
+}
+
+fn record_id(number: u64) -> StoredLogId {
+    StoredLogId(LogId::new(LeaderId { term: 1, node_id: 1 }, number))
+}
