@@ -9,14 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
 
-use thread_priority::{ThreadPriority, ThreadPriorityValue};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
-/// The priority on a scale up to 99; it is a niceness of 5 on Linux. When both want to run, such a thread gets a third
-/// of the time of one with normal priority. That is enough to commit writes and send heartbeats while reads take all
-/// they can.
-const PRIORITY: u8 = 35;
+/// What is added to the niceness of the process. When both want to run, such a thread gets a third of the time of one
+/// with the process's priority. That is enough to commit writes while reads take all they can.
+const NICENESS: i32 = 5;
 
 /// The background threads of a process: a pool that shares all work, and as many single threads that keep their tasks,
 /// one for each processor.
@@ -109,10 +107,15 @@ pub fn background_runtime(builder: &mut Builder) -> io::Result<Runtime> {
 }
 
 /// Lowers the priority of this thread and of those that it starts.
+#[expect(unsafe_code, reason = "the standard library has no wrapper for the system calls")]
 fn lower_priority() {
-    let priority = ThreadPriorityValue::try_from(PRIORITY).expect("at most 99");
+    // Only on Linux does each thread have a niceness of its own. 0 is this thread, the process id the main thread.
+    // SAFETY: the calls take and return only numbers.
+    let lower = || unsafe {
+        libc::setpriority(libc::PRIO_PROCESS, 0, libc::getpriority(libc::PRIO_PROCESS, std::process::id()) + NICENESS)
+    };
     // Not fatal: reads only wait longer.
-    if let Err(error) = ThreadPriority::Crossplatform(priority).set_for_current() {
-        tracing::warn!(%error, "cannot lower the priority of a background thread");
+    if cfg!(target_os = "linux") && lower() != 0 {
+        tracing::warn!(error = %io::Error::last_os_error(), "cannot lower the priority of a background thread");
     }
 }

@@ -38,10 +38,10 @@ fn background_tasks_have_a_lower_priority() {
         let usual = niceness();
         assert_eq!(niceness_of_task(&runtime).await, usual);
         for background in [runtime.background(), runtime.background_thread()] {
-            assert_eq!(niceness_of_task(&background).await, usual.max(5));
-            assert_eq!(background.run(async { niceness() }).await, usual.max(5));
+            assert_eq!(niceness_of_task(&background).await, (usual + 5).min(19));
+            assert_eq!(background.run(async { niceness() }).await, (usual + 5).min(19));
             let started = || std::thread::spawn(niceness).join().expect("no panic");
-            assert_eq!(background.blocking(started).await.expect("no panic"), usual.max(5));
+            assert_eq!(background.blocking(started).await.expect("no panic"), (usual + 5).min(19));
             // A task that is started from there runs where its own runtime says.
             let from_there = runtime.clone();
             assert_eq!(background.run(async move { niceness_of_task(&from_there).await }).await, usual);
@@ -135,4 +135,12 @@ fn shutdown_ends_the_wait_for_serialized_work() {
         assert!(first.expect("no panic").is_err());
         assert!(second.is_err());
     });
+}
+
+#[test]
+fn the_lower_priority_is_relative_to_that_of_the_process() {
+    let mut nice = std::process::Command::new("nice");
+    nice.args(["-n", "2"]).arg(std::env::current_exe().expect("a path"));
+    let output = nice.args(["--exact", "background_tasks_have_a_lower_priority"]).output().expect("runs");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
 }
