@@ -22,6 +22,8 @@ pub(crate) struct ChangeLogConsumer {
     segments: VecDeque<Segment>,
     buffered_bytes: usize,
     buffered_since: Option<Instant>,
+    /// The size of the new events in a recent response. It decays with each response that has fewer.
+    pub(crate) last_read_bytes: usize,
     /// The last sequence number that was acknowledged to the leader.
     pub(crate) acknowledged: u64,
     /// Whether the last acknowledgement failed, so that the failure is logged only once.
@@ -48,6 +50,7 @@ impl ChangeLogConsumer {
             segments: VecDeque::new(),
             buffered_bytes: 0,
             buffered_since: None,
+            last_read_bytes: 0,
             acknowledged: 0,
             acknowledge_failed: false,
             read_backoff: backoff.clone(),
@@ -114,7 +117,9 @@ impl ChangeLogConsumer {
     pub(crate) fn receive(&mut self, response: ReadSegmentsResponse, now: Instant) -> Result<usize, Error> {
         self.read_backoff.reset();
         self.read_after = None;
-        self.buffer(response, now)
+        let new_bytes = self.buffer(response, now)?;
+        self.last_read_bytes = new_bytes.max(self.last_read_bytes / 8 * 7);
+        Ok(new_bytes)
     }
 
     /// Refuses a response from a replica of another stream.

@@ -33,6 +33,8 @@ const CALLS_IN_FLIGHT: usize = 16;
 /// While little is written, more streams than this are polled in turns, of which there are at most the second number.
 const STREAMS_PER_POLL: usize = 4;
 const POLL_TURNS_MAX: usize = 16;
+/// A stream whose last events filled this part of its buffer does not wait for its turn.
+const HOT_STREAM_DIVISOR: usize = 4;
 /// After this many failed reads in a row, which take some 2 s, the next one is logged as a warning. A shard that starts
 /// or changes its leader responds earlier.
 const FAILED_READS_BEFORE_WARNING: u32 = 5;
@@ -136,6 +138,7 @@ impl Compactor {
             let turns =
                 if in_turns { self.consumers.len().div_ceil(STREAMS_PER_POLL).clamp(1, POLL_TURNS_MAX) } else { 1 };
             let new_bytes = self.read_change_logs(round % turns, turns).await;
+            let has_filled = self.consumers.values().any(|one| one.buffered_bytes() >= self.buffer_share());
             is_busy = new_bytes * turns > self.settings.flush_bytes / 4;
             if self.is_flush_due(&catalog) {
                 self.flush(&catalog).await;
@@ -143,7 +146,7 @@ impl Compactor {
             self.acknowledge().await;
             self.audit(&catalog).await;
             self.update_metrics();
-            if !is_busy {
+            if !is_busy && !(has_filled && new_bytes > 0) {
                 self.wait_for_poll().await;
             }
         }
@@ -163,10 +166,12 @@ impl Compactor {
         (self.settings.flush_bytes / self.consumers.len().max(1)).max(1)
     }
 
-    /// Reads one in `turns` of the streams, if they may buffer more. Returns the size of the new events in bytes.
+    /// Reads one in `turns` of the streams and the hot ones, if they may buffer more. Returns the size of the new events in bytes.
     async fn read_change_logs(&mut self, turn: usize, turns: usize) -> usize {
         let (now, share) = (self.runtime.instant(), self.buffer_share());
-        let selected = self.consumers.values().skip(turn).step_by(turns);
+        let is_hot = |one: &ChangeLogConsumer| one.last_read_bytes >= share / HOT_STREAM_DIVISOR;
+        let all = self.consumers.values().enumerate();
+        let selected = all.filter(|(number, one)| number % turns == turn || is_hot(one)).map(|(_, one)| one);
         let readable = selected.filter(|one| one.may_read(now) && one.buffered_bytes() < share);
         let reads = readable.map(|consumer| {
             let stream = consumer.stream;

@@ -22,6 +22,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::Instant;
 
 use crate::capacity::Capacities;
 use crate::election::failure_detector::{LastHeartbeat, LeaderFailureDetector};
@@ -134,8 +135,10 @@ struct Inner {
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     /// Only locked after `metrics`.
     contacts: Mutex<LeaderContacts>,
-    /// Keeps proposals in their order while the first one wakes the group.
-    proposal_order: tokio::sync::Mutex<()>,
+    /// When the last attempt to wake the group ended.
+    last_wake: tokio::sync::Mutex<Option<Instant>>,
+    /// The synced position of a follower that waits for a sync, and since when it has had it.
+    sync_waiting_since: Mutex<Option<(u64, Instant)>>,
 }
 
 impl std::fmt::Debug for Inner {
@@ -201,7 +204,8 @@ impl Group {
                 proposal_budget: ProposalBudget::new(settings.proposals_bytes_max),
                 metrics: raft.metrics(),
                 contacts: Mutex::default(),
-                proposal_order: tokio::sync::Mutex::default(),
+                last_wake: tokio::sync::Mutex::default(),
+                sync_waiting_since: Mutex::default(),
                 snapshot_receive_slot: Semaphore::new(1),
                 spec,
                 settings,
@@ -300,8 +304,7 @@ impl Group {
         if peer_progress.refusal().is_some() {
             return Err(ProposeError::Stopped);
         }
-        let _in_order = self.inner.proposal_order.lock().await;
-        self.wake().await;
+        let _in_order = self.wake().await;
         propose::start(raft, stats, acknowledged, command, permit).await
     }
 

@@ -50,17 +50,26 @@ impl NodeStatus {
 }
 
 impl ClusterState {
-    /// Asks every node of the catalog, which comes from the first seed that has one.
+    /// Asks every node of the catalog, which is the newest that any of them has.
     ///
     /// # Errors
     /// When no seed has a catalog.
     pub(crate) async fn fetch(seeds: &[String], timeout: Duration) -> anyhow::Result<Self> {
         // The meta group may have no majority, which may be the reason for this call.
-        let catalog = first_catalog(seeds, timeout, true).await?;
-        let nodes = join_all(catalog.nodes.iter().map(|node| node_status(node.id, &node.address, timeout)));
+        let first = first_catalog(seeds, timeout, true).await?;
+        let mut nodes = join_all(first.nodes.iter().map(|node| node_status(node.id, &node.address, timeout))).await;
+        // That seed may have missed the last moves.
+        let responding = nodes.iter().filter(|node| matches!(node.report, NodeReport::Replicas(_)));
+        let catalogs =
+            join_all(responding.map(|node| catalog_of(&node.address, timeout, true)).collect::<Vec<_>>()).await;
+        let newer =
+            catalogs.into_iter().flatten().filter(|it| it.cluster == first.cluster && it.version > first.version);
+        let catalog = newer.max_by_key(|catalog| catalog.version).unwrap_or_else(|| first.clone());
+        if catalog.nodes != first.nodes {
+            nodes = join_all(catalog.nodes.iter().map(|node| node_status(node.id, &node.address, timeout))).await;
+        }
         let unlisted = catalog.nodes.iter().filter(|_| catalog.membership.is_none());
-        let members = join_all(unlisted.map(|node| meta_members(&node.address, timeout)));
-        let (nodes, members) = tokio::join!(nodes, members);
+        let members = join_all(unlisted.map(|node| meta_members(&node.address, timeout))).await;
         let meta_members = members.into_iter().flatten().find(|members| !members.is_empty()).unwrap_or_default();
         Ok(Self { catalog, nodes, meta_members })
     }

@@ -43,8 +43,10 @@ pub(crate) fn open(settings: &Settings) -> Result<Opened, disk::Error> {
             granary_store_sled::open(&settings.data_dir.join("sled"), &sled)?
         }
         EngineKind::Fjall => {
-            let cache_capacity_bytes = settings.fjall_cache_bytes;
-            let fjall = granary_store_fjall::Settings { cache_capacity_bytes, ..Default::default() };
+            // fjall has a memtable for each replica, and no limit for their sum.
+            let cache_capacity_bytes = settings.fjall_cache_bytes / 2;
+            let memtable_bytes = (cache_capacity_bytes / u64::from(settings.shards.max(1))).clamp(128 << 10, 32 << 20);
+            let fjall = granary_store_fjall::Settings { cache_capacity_bytes, memtable_bytes, ..Default::default() };
             granary_store_fjall::open(&settings.data_dir.join("fjall"), &fjall)?
         }
     };

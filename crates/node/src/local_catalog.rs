@@ -23,6 +23,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long another node may take to send a newer catalog.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 const FETCH_INTERVAL: Duration = Duration::from_millis(300);
+const ANNOUNCED_FOR: Duration = Duration::from_secs(30);
 
 /// The newest catalog that this node has seen.
 #[derive(Debug)]
@@ -33,11 +34,18 @@ pub(crate) struct LocalCatalog {
     wire: watch::Sender<Arc<Catalog>>,
     view: watch::Sender<Arc<CatalogView>>,
     /// New addresses of nodes that are not in the catalog yet. Locked during each update of the catalog too.
-    announced: Mutex<HashMap<NodeId, String>>,
+    announced: Mutex<HashMap<NodeId, Announced>>,
     /// The sender and the time of the last heartbeat.
     heartbeat: Mutex<Option<(NodeId, Instant)>>,
     /// Lets the members of the meta group take turns while its leader is unknown.
     turn: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct Announced {
+    address: String,
+    at: Instant,
+    is_first_hand: bool,
 }
 
 impl LocalCatalog {
@@ -90,16 +98,37 @@ impl LocalCatalog {
         }
     }
 
-    /// Uses these addresses instead of those in the catalog, until the next call.
-    pub(crate) fn announce(&self, addresses: HashMap<NodeId, String>) {
+    /// Uses this address of a node for a while, until the catalog has it. The meta group may need it to commit it.
+    pub(crate) fn announce(&self, node: NodeId, address: String, is_first_hand: bool) {
         let mut announced = self.announced.lock();
-        *announced = addresses;
-        self.set_addresses(&self.view(), &announced);
+        let view = self.view();
+        if is_first_hand && announced.remove(&node).is_some() && view.node_address(node) == Some(&address) {
+            self.set_addresses(&view, &announced);
+        }
+        let is_known = announced.get(&node).is_some_and(|it| it.is_first_hand);
+        if !is_known && !address.is_empty() && view.node_address(node) != Some(&address) {
+            announced.insert(node, Announced { address, at: self.runtime.instant(), is_first_hand });
+            self.set_addresses(&view, &announced);
+        }
     }
 
-    fn set_addresses(&self, view: &CatalogView, announced: &HashMap<NodeId, String>) {
+    /// The new addresses that their nodes have announced here. Others are not passed on, so that they expire.
+    pub(crate) fn new_addresses(&self) -> HashMap<u64, String> {
+        let announced = self.announced.lock();
+        announced.iter().filter(|(_, it)| it.is_first_hand).map(|(node, it)| (node.0, it.address.clone())).collect()
+    }
+
+    fn expire_announcements(&self) {
+        let mut announced = self.announced.lock();
+        if announced.extract_if(|_, it| it.at.elapsed() > ANNOUNCED_FOR).count() > 0 {
+            self.set_addresses(&self.view(), &announced);
+        }
+    }
+
+    fn set_addresses(&self, view: &CatalogView, announced: &HashMap<NodeId, Announced>) {
         let listed = view.nodes().iter().map(|node| (node.id, node.address.clone()));
-        self.peers.set_addresses(listed.chain(announced.clone()).collect());
+        self.peers
+            .set_addresses(listed.chain(announced.iter().map(|(node, it)| (*node, it.address.clone()))).collect());
     }
 
     pub(crate) fn record_heartbeat(&self, from: NodeId) {
@@ -137,6 +166,7 @@ impl LocalCatalog {
             {
                 self.offer(cluster, Arc::new(catalog));
             }
+            self.expire_announcements();
             self.runtime.sleep(FETCH_INTERVAL).await;
         }
     }

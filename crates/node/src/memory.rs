@@ -19,6 +19,7 @@ pub(crate) const WRITE_ID_BYTES: usize = 40;
 const FULL_LOGS: u64 = 4;
 /// The share is never less than this many entries between two snapshots.
 const SNAPSHOT_ENTRIES_MIN: u64 = 200;
+const APPEND_BYTES_MIN: usize = 64 << 10;
 
 /// The memory of the replicas of a node.
 #[derive(Debug)]
@@ -71,6 +72,8 @@ pub(crate) fn log_share(all: &RaftSettings, replicas: usize) -> RaftSettings {
     RaftSettings {
         snapshot_after_entries: entries(all.snapshot_after_entries),
         log_entries_kept: entries(all.log_entries_kept),
+        // All groups may catch up at once.
+        append_bytes_max: (all.append_bytes_max / parts as usize).max(APPEND_BYTES_MIN),
         log_bytes_max: all.log_bytes_max / parts,
         snapshot_free_bytes: all.snapshot_free_bytes / parts,
         ..all.clone()

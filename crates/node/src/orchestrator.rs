@@ -8,8 +8,10 @@ mod decisions;
 pub(crate) mod description;
 pub(crate) mod health;
 mod node_monitor;
+mod stalled_moves;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use granary_catalog::{CLUSTER_VERSION, CatalogView};
 use granary_consensus::{Group, PeerPool};
@@ -17,12 +19,16 @@ use granary_proto::convert::kind_of_code;
 use granary_proto::internal::{self, membership_command::Change, meta_command::Command, meta_reply};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, NodeId};
+use parking_lot::Mutex;
 use prost::Message;
 
 use crate::local_catalog::LocalCatalog;
 use crate::{Metrics, Settings};
 use health::ClusterHealth;
 use node_monitor::NodeMonitor;
+use stalled_moves::StalledMoves;
+
+const RETRY: Duration = Duration::from_secs(1);
 
 /// The orchestrator of one node.
 #[derive(Debug)]
@@ -31,6 +37,7 @@ pub(crate) struct Orchestrator {
     runtime: Runtime,
     catalog: Arc<LocalCatalog>,
     monitor: NodeMonitor,
+    stalled: Mutex<StalledMoves>,
     metrics: Arc<Metrics>,
 }
 
@@ -45,6 +52,7 @@ impl Orchestrator {
     ) -> Self {
         Self {
             monitor: NodeMonitor::new(node, runtime, catalog, peers),
+            stalled: Mutex::default(),
             settings: settings.clone(),
             runtime: runtime.clone(),
             catalog: Arc::clone(catalog),
@@ -62,13 +70,20 @@ impl Orchestrator {
                 () = self.lead(&meta) => {}
             }
             self.monitor.clear();
+            *self.stalled.lock() = StalledMoves::default();
             self.metrics.cluster.set_unreachable_nodes(0);
         }
     }
 
     /// The health of the nodes and replicas in `view`, as far as this node has seen it as the leader.
     pub(crate) fn health<'a>(&self, view: &'a CatalogView) -> ClusterHealth<'a> {
-        ClusterHealth::new(view, self.monitor.reports(), self.runtime.instant(), self.settings.node_lost_after)
+        ClusterHealth::new(
+            view,
+            self.monitor.reports(),
+            self.stalled.lock().avoided(),
+            self.runtime.instant(),
+            self.settings.node_lost_after,
+        )
     }
 
     /// Waits until every node has answered a heartbeat of this leader, or failed to.
@@ -82,13 +97,14 @@ impl Orchestrator {
             let view = self.catalog.view();
             let health = self.health(&view);
             self.metrics.cluster.set_unreachable_nodes(view.nodes().iter().filter(|it| !health.is_up(it.id)).count());
-            if let Some(command) = self.next_command(&health, meta) {
-                match self.propose(meta, command).await {
-                    Ok(()) => continue,
-                    Err(error) => tracing::warn!(%error, "could not change the cluster, will retry"),
-                }
+            let Some(command) = self.next_command(&health, meta) else {
+                self.monitor.pause(&view).await;
+                continue;
+            };
+            if let Err(error) = self.propose(meta, command).await {
+                tracing::warn!(%error, "could not change the cluster, will retry");
+                self.runtime.sleep(RETRY).await;
             }
-            self.monitor.pause(&view).await;
         }
     }
 
@@ -103,6 +119,9 @@ impl Orchestrator {
             let members = meta.status().members.into_iter();
             let members = members.map(|(replica, node)| internal::ReplicaInfo { replica: replica.0, node: node.0 });
             Change::RaiseClusterVersion(internal::RaiseClusterVersion { version, meta_replicas: members.collect() })
+        } else if let Some(id) = self.stalled.lock().check(health.copying(), self.runtime.instant()) {
+            tracing::warn!(id, "cancelling a move that makes no progress");
+            Change::CancelMove(id)
         } else {
             decisions::next_change(health, *moves_max)?
         };

@@ -40,7 +40,8 @@ pub(crate) fn open(settings: &Settings, identity: &mut Identity) -> Result<LogBa
         remove_dir(&dir)?;
     }
     let log = match SharedLog::open(&dir.join("log"), &consensus) {
-        Err(error) if error.is_final() => {
+        // A log in another format is not damaged.
+        Err(error) if error.is_final() && !matches!(error, granary_consensus::Error::LogOwnerMismatch { .. }) => {
             let aside = settings.data_dir.join(DAMAGED_DIR);
             tracing::error!(why = with_causes(&error), moved_to = %aside.display(), "all replicas of this node must be replaced");
             remove_dir(&aside)?;

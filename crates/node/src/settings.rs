@@ -57,7 +57,7 @@ pub struct Settings {
     pub simulated: Option<Simulated>,
     /// The size of sled's page cache, for the whole node.
     pub sled_cache_bytes: u64,
-    /// The size of fjall's block cache, for the whole node.
+    /// The size of fjall's block cache and memtables, for the whole node.
     pub fjall_cache_bytes: u64,
     /// Settings of the replicas' stores, which share the memory that they name.
     pub shard: granary_online_store::Settings,

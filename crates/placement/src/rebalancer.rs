@@ -10,6 +10,8 @@ use granary_types::{NodeId, ShardId};
 
 /// A node gives a replica or a leader to one that has at least this many fewer. With 1 they would move back and forth.
 const IMBALANCE_MIN: usize = 2;
+/// The meta group never grows, so lost nodes alone do not shrink it below this.
+const META_REPLICAS_MIN: usize = 3;
 
 /// The nodes of a cluster and the replicas on them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -29,6 +31,10 @@ pub struct Node {
     pub is_up: bool,
     /// Whether it should lose all its replicas.
     pub is_draining: bool,
+    /// Whether it is not expected back.
+    pub is_lost: bool,
+    /// Whether a move to it has failed lately. It then only gets replicas that must move and have no other place.
+    pub is_avoided: bool,
 }
 
 /// A Raft group of a [`Layout`].
@@ -169,26 +175,45 @@ impl Layout {
         counts: &Counts,
     ) -> Option<PlannedMove> {
         let is_lost = health == Health::Lost;
-        if !is_lost && group.healthy() < group.replicas.len() {
+        let leaves_sick = usize::from(health != Health::Healthy && self.is_draining(from));
+        if !is_lost && group.healthy() + leaves_sick < group.replicas.len() {
             return None;
         }
         let in_zone = |node| group.nodes().filter(|other| *other != from && self.share_zone(*other, node)).count();
         let accepting = self.nodes.iter().filter(|(_, node)| node.is_up && !node.is_draining).map(|(id, _)| *id);
         let free = accepting.filter(|node| !group.is_on(*node) || is_lost && *node == from);
-        let Some(to) = free.min_by_key(|node| (in_zone(*node), *node == from, counts.get(*node))) else {
-            let staying = self.nodes.values().filter(|node| !node.is_draining).count();
-            let shrinks = shard == ShardId::META && self.is_draining(from) && staying < group.replicas.len();
-            return shrinks.then_some(PlannedMove { shard, from, to: None, reason: Reason::Drain });
+        let Some(to) =
+            free.min_by_key(|node| (self.nodes[node].is_avoided, in_zone(*node), *node == from, counts.get(*node)))
+        else {
+            return (shard == ShardId::META).then(|| self.shrink_meta_group(group, from, is_lost))?;
         };
         let is_fuller = shard != ShardId::META && counts.excess(from, to) >= IMBALANCE_MIN;
         let reason = match () {
             () if is_lost => Reason::Repair,
             () if self.is_draining(from) => Reason::Drain,
+            () if self.nodes[&to].is_avoided => return None,
             () if in_zone(to) < in_zone(from) => Reason::Zones,
             () if in_zone(to) == in_zone(from) && is_fuller => Reason::Balance,
             () => return None,
         };
         Some(PlannedMove { shard, from, to: Some(to), reason })
+    }
+
+    /// Removes a replica of the meta group, which began with one on each seed, if no node is left that could take it.
+    fn shrink_meta_group(&self, group: &Group, from: NodeId, is_lost: bool) -> Option<PlannedMove> {
+        let of_shards = self.shards().next()?.1.replicas.len();
+        let (reason, needed) = match () {
+            () if self.is_draining(from) => (Reason::Drain, of_shards),
+            () if is_lost => (Reason::Repair, of_shards.max(META_REPLICAS_MIN)),
+            () => return None,
+        };
+        let has_place = self.nodes.iter().any(|(id, node)| !node.is_draining && !node.is_lost && !group.is_on(*id));
+        (!has_place && group.replicas.len() > needed).then_some(PlannedMove {
+            shard: ShardId::META,
+            from,
+            to: None,
+            reason,
+        })
     }
 
     fn is_draining(&self, node: NodeId) -> bool {

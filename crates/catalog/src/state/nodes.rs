@@ -32,8 +32,18 @@ impl CatalogState {
             }
             (None, requested) => self.new_node(requested)?,
         };
+        if !self.nodes.contains_key(&id) && self.is_being_emptied(&command.address) {
+            self.membership.draining.insert(id);
+        }
         self.nodes.insert(id, NodeEntry { id, uuid, address: command.address.clone() });
         Ok(id)
+    }
+
+    /// Whether a draining node with this address still has replicas. If it loses its disk, its successor must not get
+    /// them, because the machine is about to be removed.
+    fn is_being_emptied(&self, address: &str) -> bool {
+        let mut draining = self.membership.draining.iter().filter_map(|id| self.nodes.get(id));
+        draining.any(|node| node.address == address && self.view().replicas_on(node.id).next().is_some())
     }
 
     /// The id of a node that is not registered: its own if it is a founding node or was forgotten, otherwise a new one.

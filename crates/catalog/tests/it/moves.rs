@@ -73,6 +73,8 @@ fn enough_nodes_stay_and_a_forgotten_one_can_come_back() {
     assert!(meta.state.view().node(NodeId(100)).is_none());
     assert_eq!(meta.kind(register(100, 100, "n4:5")), Ok(Outcome::Node(100)));
     assert_eq!(meta.kind(drain(1)), DONE);
+    assert_eq!(meta.kind(register(0, 7, "n1:1")), Ok(Outcome::Node(101)));
+    assert!(meta.state.view().membership().draining.contains(&NodeId(101)), "the same machine with an empty disk");
 }
 
 #[test]

@@ -75,7 +75,7 @@ impl Group {
             }
         };
         Box::pin(async move {
-            self.wake().await;
+            drop(self.wake().await);
             let timeout = Duration::from_millis(self.inner.settings.propose_timeout_ms);
             let changed =
                 tokio::time::timeout(timeout, self.inner.raft.change_membership_if(change, false, [unchanged]));

@@ -11,6 +11,7 @@ use granary_proto::internal::{GroupHeartbeat, GroupHeartbeatAck};
 use openraft::async_runtime::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
+use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use super::Group;
@@ -117,7 +118,10 @@ impl Group {
 
     pub(crate) fn receive_heartbeat(&self, heartbeat: &GroupHeartbeat) -> GroupHeartbeatAck {
         let inner = &self.inner;
-        if heartbeat.to_replica != inner.spec.replica.0 || inner.peer_progress.check_active().is_err() {
+        if heartbeat.to_replica != inner.spec.replica.0
+            || inner.peer_progress.check_active().is_err()
+            || self.is_sync_stalled()
+        {
             return GroupHeartbeatAck::default();
         }
         let vote = Vote::new_committed(heartbeat.term, heartbeat.leader);
@@ -128,6 +132,15 @@ impl Group {
         }
         let committed_index = metrics.local_committed.map_or(0, |id| id.index);
         GroupHeartbeatAck { is_active: true, follows, committed_index, capacity_bytes: inner.capacities.own() }
+    }
+
+    /// Whether a sync of the log has been running for long. A follower whose disk hangs must not count as healthy.
+    fn is_sync_stalled(&self) -> bool {
+        let (synced, mut waiting) = (self.synced_log_position(), self.inner.sync_waiting_since.lock());
+        let since = waiting.filter(|(position, _)| *position == synced);
+        *waiting =
+            (synced < self.requested_sync_position()).then(|| since.unwrap_or((synced, self.inner.runtime.instant())));
+        waiting.is_some_and(|(_, since)| since.elapsed() > self.lease() / 2)
     }
 
     pub(crate) fn receive_ack(&self, heartbeat: &GroupHeartbeat, ack: &GroupHeartbeatAck) {
@@ -161,12 +174,18 @@ impl Group {
     }
 
     /// Renews openraft's lease after a rest, because it refuses writes without one. Takes one round trip.
-    pub(super) async fn wake(&self) {
+    /// Callers go on in their order, each when the one before has dropped the returned guard.
+    pub(super) async fn wake(&self) -> MutexGuard<'_, Option<Instant>> {
+        let arrived = self.inner.runtime.instant();
+        let mut woken = self.inner.last_wake.lock().await;
         let acknowledged = self.inner.metrics.borrow_watched().last_quorum_acked;
-        if acknowledged.is_some_and(|at| at.elapsed() > self.lease() / 2) && self.is_working_leader() {
+        let is_expiring = acknowledged.is_some_and(|at| at.elapsed() > self.lease() * 3 / 4);
+        if is_expiring && *woken < Some(arrived) && self.is_working_leader() {
             // If this fails, openraft refuses the write with the reason.
             let _ = self.inner.leader_verifier.read_index_by_heartbeats(self.vote()).await;
+            *woken = Some(self.inner.runtime.instant());
         }
+        woken
     }
 
     pub(super) fn lease(&self) -> Duration {

@@ -21,7 +21,7 @@ use crate::log::sync::LogTypes;
 use crate::{Error, Settings, fsync};
 
 const READ_BUFFER_BYTES: usize = 4 << 20;
-const FLUSH_QUEUE_BYTES: usize = 64 << 20;
+const FLUSH_QUEUE_BYTES: usize = 16 << 20;
 
 /// Opens the log in `dir`, or creates it, with its recovery point. Blocks. When this returns, everything in the log is
 /// durable and the recovery point says so.

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::codec::entry_to_wire;
-use crate::log::index::{Counters, ReplicaIndex, ReplicaKey};
+use crate::log::index::{Counters, ReplicaIndex, ReplicaKey, next_index};
 use crate::log::shared::{SharedLog, closed};
 use crate::log::sync::SyncWaiter;
 use crate::log::wal::Wal;
@@ -223,7 +223,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.write_state(SyncWaiter::None, |state| {
             state.purged = state.purged.max(Some(upto));
-            state.last = state.last.max(state.purged);
+            // By index: an uncommitted entry that a snapshot replaces may have a higher term than the snapshot.
+            if next_index(state.last) <= next_index(state.purged) {
+                state.last = state.purged;
+            }
         })
     }
 }

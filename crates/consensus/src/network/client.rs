@@ -197,10 +197,12 @@ impl PeerClient {
         file: SnapshotFile,
         timeout: Duration,
     ) -> Result<(wire::SnapshotResponse, u64), RpcError> {
+        let _slot = self.peers.snapshot_slot(&self.peer).await;
         let id = file.id().map_err(|error| Unreachable::new(&error))?;
         let (total_bytes, checksum) = (id.len, id.checksum);
         let known = wire::SnapshotProgressRequest { header: Some(self.header()), total_bytes, checksum };
-        let known = self.with_timeout(RPCTypes::InstallSnapshot, timeout, client.snapshot_progress(known)).await?;
+        let known =
+            self.with_timeout(RPCTypes::InstallSnapshot, self.append_timeout, client.snapshot_progress(known)).await?;
         let offset = if known.offset < id.len { known.offset } else { 0 };
         let chunks = transfer::chunks(file, id, offset, self.header(), Some(vote), self.runtime.clone());
         let chunks = transfer::rate_limited(chunks, self.snapshot_bytes_per_second, &self.runtime);

@@ -12,9 +12,13 @@ use granary_proto::internal::consensus_client::ConsensusClient;
 use granary_runtime::Runtime;
 use granary_transport::{Channel, ChannelPool, Connector, InvalidAddress, Settings, TcpConnector};
 use granary_types::NodeId;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::type_config::Peer;
+
+/// How many snapshots are sent to one node at a time. Each takes a thread and a few megabytes there.
+const SNAPSHOTS_PER_NODE: usize = 2;
 
 /// The connections of one node to its peers.
 #[derive(Debug)]
@@ -22,6 +26,7 @@ pub struct PeerPool {
     channels: ChannelPool,
     /// Where the nodes are now. The Raft membership has the address that a node had when its replica was added.
     addresses: RwLock<HashMap<NodeId, String>>,
+    snapshot_slots: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
 }
 
 impl Default for PeerPool {
@@ -33,12 +38,23 @@ impl Default for PeerPool {
 impl PeerPool {
     /// An empty pool.
     pub fn new(runtime: &Runtime) -> Self {
-        Self { channels: ChannelPool::new(runtime, Settings::default()), addresses: RwLock::default() }
+        Self::of(ChannelPool::new(runtime, Settings::default()))
     }
 
     /// An empty pool that opens its connections with `connector`.
     pub fn with_connector(connector: Arc<dyn Connector>) -> Self {
-        Self { channels: ChannelPool::with_connector(connector, Settings::default()), addresses: RwLock::default() }
+        Self::of(ChannelPool::with_connector(connector, Settings::default()))
+    }
+
+    fn of(channels: ChannelPool) -> Self {
+        Self { channels, addresses: RwLock::default(), snapshot_slots: Mutex::default() }
+    }
+
+    /// Waits until another snapshot may be sent to the node of a member.
+    pub(crate) async fn snapshot_slot(&self, peer: &Peer) -> OwnedSemaphorePermit {
+        let new = || Arc::new(Semaphore::new(SNAPSHOTS_PER_NODE));
+        let slots = Arc::clone(self.snapshot_slots.lock().entry(NodeId(peer.node)).or_insert_with(new));
+        slots.acquire_owned().await.expect("it is never closed")
     }
 
     /// The connection to `address` (`host:port`). It opens on first use. Must be called on a tokio runtime.
@@ -72,6 +88,7 @@ impl PeerPool {
         for (_, former) in known.iter().filter(|(node, address)| addresses.get(node) != Some(address)) {
             self.channels.remove(former);
         }
+        self.snapshot_slots.lock().retain(|node, _| addresses.contains_key(node));
         *known = addresses;
     }
 }

@@ -289,3 +289,14 @@ async fn one_valid_slot_of_the_recovery_point_is_enough() {
     fs::write(recovery_point(copy.path()), b"").unwrap();
     assert_refused(copy.path(), "an empty recovery point");
 }
+
+#[tokio::test]
+async fn a_snapshot_replaces_uncommitted_entries_of_a_higher_term() {
+    let dir = TempDir::new().unwrap();
+    let mut log = open(dir.path()).unwrap();
+    log.blocking_append([Entry { log_id: LogId::new(LeaderId { term: 6, node_id: 1 }, 0), ..entry(0) }]).await.unwrap();
+    log.purge(entry(100).log_id).await.unwrap();
+    append(&mut log, 101..103).await;
+    log.close();
+    assert_eq!(entries(&mut open(dir.path()).unwrap()).await, [entry(101), entry(102)]);
+}

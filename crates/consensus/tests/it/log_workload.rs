@@ -61,7 +61,10 @@ pub(crate) async fn churn(log: &LogStore) -> std::io::Result<()> {
         other.purge(last).await?;
     }
     let indexes = (last.map_or(0, |last| last.index + 1)..).take(30);
-    other.blocking_append(indexes.map(|index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank })).await
+    other
+        .blocking_append(indexes.map(|index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }))
+        .await?;
+    Ok(())
 }
 
 impl State {

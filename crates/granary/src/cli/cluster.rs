@@ -27,7 +27,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn run(args: ClusterArgs, config: &Config, runtime: &Runtime, global: &Global) -> anyhow::Result<()> {
-    let mut admin = Admin::find(settings::seeds(&args.seeds, config, global), runtime, global.timeout).await?;
+    let seeds = settings::seeds(&args.seeds, config, global);
+    let mut admin = Admin::find(seeds, runtime, global.timeout).await?;
     let (change, dry_run) = (change_of(args.command), args.dry_run);
     let mut cluster = admin.call(change.map(|change| ChangeClusterRequest { dry_run, change: Some(change) })).await?;
     let text = match args.command {
@@ -39,7 +40,9 @@ pub(super) async fn run(args: ClusterArgs, config: &Config, runtime: &Runtime, g
         }
         ClusterCommand::Drain { node_id, no_wait: false } => {
             cluster = admin.wait_until_drained(node_id, cluster).await?;
-            format!("node {node_id} is drained and can be removed")
+            let is_seed = cluster.nodes.iter().any(|node| node.id == node_id && seeds.contains(&node.address));
+            let seed = if is_seed { "; if it is a seed, replace it in the seeds of all processes first" } else { "" };
+            format!("node {node_id} is drained and can be removed{seed}")
         }
         ClusterCommand::Drain { node_id, .. } => format!("node {node_id} is draining\n\n{}", tables::moves(&cluster)),
         ClusterCommand::Undrain { node_id } => format!("node {node_id} accepts replicas again"),

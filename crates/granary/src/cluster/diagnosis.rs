@@ -109,7 +109,10 @@ impl ClusterState {
     fn is_current(&self, group: &Group, node: u64) -> bool {
         let replica = self.replica(group, node);
         replica.is_some_and(|it| {
-            it.leader_node != 0 && !it.catching_up && self.entries_behind(group, it) <= ENTRIES_BEHIND_MAX
+            it.leader_node != 0
+                && it.role != "learner"
+                && !it.catching_up
+                && self.entries_behind(group, it) <= ENTRIES_BEHIND_MAX
         })
     }
 

@@ -89,7 +89,7 @@ keys! {
         "Limit of the memtables of all replicas together, which hold writes until they are flushed to the storage \
          engine. Defaults to 10 % of the memory budget.",
     node.sled_cache_bytes: "Size of sled's page cache. Defaults to 10 % of the memory budget.",
-    node.fjall_cache_bytes: "Size of fjall's block cache. Defaults to 10 % of the memory budget.",
+    node.fjall_cache_bytes: "Size of fjall's block cache and memtables. Defaults to 10 % of the memory budget.",
     node.row_cache_bytes:
         "Limit of the row caches of all replicas together. Defaults to 10 % of the memory budget. They shrink while the \
          process uses more than 80 % of its memory.",

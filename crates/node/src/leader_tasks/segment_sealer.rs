@@ -1,5 +1,6 @@
 //! Seals segments of a shard's change log by size and age, and opens the slots of a new shard.
 
+use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,7 +78,9 @@ impl SegmentSealer {
                 now
             }
         };
-        let seal = open.bytes >= self.seal_bytes || now.duration_since(since) >= self.seal_interval;
+        // The compactor must have something to read long before the change log is full.
+        let seal_bytes = NonZero::new(store.change_log_budget()).map_or(u64::MAX, |budget| budget.get() / 4);
+        let seal = open.bytes >= self.seal_bytes.min(seal_bytes) || now.duration_since(since) >= self.seal_interval;
         seal.then(|| Command::Seal(internal::SealSegment { stamp: self.replica.runtime().now_nanos() }))
     }
 }

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_consensus::GroupStatus;
 use tokio::time::Instant;
 
 use crate::Metrics;
@@ -132,11 +131,9 @@ impl StallMonitor {
             }
             self.transfer_if_stalled(runtime.instant()).await;
             // A group at rest cannot stall.
-            let has_work = |status: &GroupStatus| status.applied < status.last_log;
             let group = self.replica.group();
-            if group.synced_log_position() >= group.requested_sync_position() {
-                group.wait_for_status(has_work).await;
-            }
+            let is_syncing = || group.synced_log_position() < group.requested_sync_position();
+            group.wait_for_status(|status| status.applied < status.last_log || is_syncing()).await;
         }
     }
 

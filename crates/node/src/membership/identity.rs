@@ -178,9 +178,9 @@ impl IdentityFile {
         let damaged = |source| Error::Damaged { path: path.to_owned(), source };
         let mut state: Self = serde_json::from_slice(&bytes).map_err(damaged)?;
         match state.format {
-            FIRST_FORMAT => state.format = SEPARATE_LOGS_FORMAT,
+            FIRST_FORMAT if state.checksum.is_empty() => state.format = SEPARATE_LOGS_FORMAT,
             SEPARATE_LOGS_FORMAT | FORMAT if state.checksum == state.sum() => {}
-            SEPARATE_LOGS_FORMAT | FORMAT => return Err(Error::Checksum { path: path.to_owned() }),
+            FIRST_FORMAT..=FORMAT => return Err(Error::Checksum { path: path.to_owned() }),
             found => return Err(Error::Format { found }),
         }
         state.check(path)?;

@@ -1,6 +1,5 @@
 //! Keeps a node and its present address in the catalog.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +16,7 @@ use crate::Settings;
 use crate::local_catalog::LocalCatalog;
 
 const RETRY: Duration = Duration::from_millis(300);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest time between two registrations, in case two processes claim to be this node.
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ pub(crate) struct Registration {
 
 impl Registration {
     pub(crate) async fn run(self) {
-        tokio::join!(self.stay_registered(), self.find_moved_seeds());
+        tokio::join!(self.stay_registered(), self.find_moved_nodes());
     }
 
     /// Registers at the start, and again if the cluster has forgotten this node while it was cut off.
@@ -87,21 +87,18 @@ impl Registration {
         MetaClient::new(self.peers.channel(address).ok()?).propose(request).await.ok()?.into_inner().reply
     }
 
-    /// Asks the seeds for their addresses until the catalog has them. If most members of the meta group have new
-    /// addresses, they must find each other before they can commit those.
-    async fn find_moved_seeds(&self) {
+    /// Asks the seeds for new addresses while the meta group has no leader. If its members have moved, they must find
+    /// each other before they can commit their addresses.
+    async fn find_moved_nodes(&self) {
         loop {
-            let seeds = join_all(self.settings.seeds.iter().map(|seed| self.hello(seed))).await;
-            let view = self.catalog.view();
-            let mut moved: HashMap<_, _> =
-                seeds.into_iter().flatten().map(|it| (NodeId(it.node), it.address)).collect();
-            moved.retain(|node, address| !address.is_empty() && view.node_address(*node) != Some(address));
-            let is_done = moved.is_empty() && *self.registered_at.borrow() > 0;
-            self.catalog.announce(moved);
-            if is_done {
-                return;
+            let seeds = self.settings.seeds.iter().filter(|_| self.catalog.meta_leader().is_none());
+            for seed in join_all(seeds.map(|seed| self.hello(seed)).collect::<Vec<_>>()).await.into_iter().flatten() {
+                self.catalog.announce(NodeId(seed.node), seed.address, true);
+                seed.new_addresses
+                    .into_iter()
+                    .for_each(|(node, address)| self.catalog.announce(NodeId(node), address, false));
             }
-            self.runtime.sleep(RETRY).await;
+            self.runtime.sleep(SEARCH_INTERVAL).await;
         }
     }
 

@@ -45,11 +45,14 @@ fn advance_move(health: &ClusterHealth<'_>, group: RaftGroup<'_>) -> Option<Chan
     };
     let has_no_target =
         moving.to_node.is_some_and(|to| health.is_draining(to) || health.is_down_for(to, TARGET_TIMEOUT));
-    match moving.to().map_or(Health::Healthy, |to| health.of_replica(group, to)) {
-        new if new == Health::Lost || is_needless || has_no_target => Some(Change::CancelMove(moving.id)),
-        Health::Healthy => Some(Change::PromoteMove(moving.id)),
-        _ => None,
+    // A working replica is given up only while all others work, and a repair of the group comes first.
+    let is_repair = health.of_replica(group, moving.from) == Health::Lost;
+    let needed = group.new_voters().filter(|voter| !is_repair || Some(*voter) == moving.to());
+    let needed: Vec<_> = needed.map(|voter| health.of_replica(group, voter)).collect();
+    if is_needless || has_no_target || needed.contains(&Health::Lost) {
+        return Some(Change::CancelMove(moving.id));
     }
+    (!needed.contains(&Health::Unavailable)).then_some(Change::PromoteMove(moving.id))
 }
 
 fn start_move(health: &ClusterHealth<'_>, planned: PlannedMove, moves_max: usize) -> Option<Change> {

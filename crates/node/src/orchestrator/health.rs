@@ -1,6 +1,6 @@
 //! The health of nodes and replicas, from the catalog and the responses to heartbeats.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// A node that is not expected back is lost after this time: another one has its address, or it is draining.
 const UNEXPECTED_LOST_AFTER: Duration = Duration::from_secs(5);
-/// A replica that has applied this many entries fewer than its leader is not healthy.
+/// A replica that has applied this many entries fewer than another one is not healthy.
 const ENTRIES_BEHIND_MAX: u64 = 1_000;
 
 /// What the heartbeats to one node have shown.
@@ -38,6 +38,7 @@ pub(crate) struct ClusterHealth<'a> {
     pub(super) view: &'a CatalogView,
     pub(super) lost_after: Duration,
     reports: BTreeMap<NodeId, NodeReport>,
+    avoided: BTreeSet<NodeId>,
     now: Instant,
 }
 
@@ -45,13 +46,14 @@ impl<'a> ClusterHealth<'a> {
     pub(super) fn new(
         view: &'a CatalogView,
         reports: BTreeMap<NodeId, NodeReport>,
+        avoided: BTreeSet<NodeId>,
         now: Instant,
         lost_after: Duration,
     ) -> Self {
-        Self { view, lost_after, reports, now }
+        Self { view, lost_after, reports, avoided, now }
     }
 
-    pub(super) fn is_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
         self.reports.get(&node).is_some_and(|report| report.down_since.is_none())
     }
 
@@ -59,7 +61,7 @@ impl<'a> ClusterHealth<'a> {
         self.reports.get(&node).and_then(|report| report.down_since).is_some_and(|since| self.now - since >= time)
     }
 
-    pub(super) fn is_draining(&self, node: NodeId) -> bool {
+    pub(crate) fn is_draining(&self, node: NodeId) -> bool {
         self.view.membership().draining.contains(&node)
     }
 
@@ -106,7 +108,8 @@ impl<'a> ClusterHealth<'a> {
 
     pub(super) fn of_replica(&self, group: RaftGroup<'_>, member: ReplicaEntry) -> Health {
         let is_current = |report: &ReplicaReport| {
-            self.leader(group).is_some_and(|(_, it)| report.applied_index + ENTRIES_BEHIND_MAX >= it.applied_index)
+            let mut all = group.members().filter_map(|other| self.report(group.id, other));
+            all.all(|other| report.applied_index + ENTRIES_BEHIND_MAX >= other.applied_index)
         };
         match self.report(group.id, member) {
             Some(report) if report.damaged => Health::Lost,
@@ -114,6 +117,15 @@ impl<'a> ClusterHealth<'a> {
             None if self.is_lost(member.node) => Health::Lost,
             _ => Health::Unavailable,
         }
+    }
+
+    /// The id, the target and a measure of progress of each move whose new replica has not caught up.
+    pub(super) fn copying(&self) -> impl Iterator<Item = (u64, NodeId, u64)> {
+        self.view.raft_groups().filter_map(|group| {
+            let to = group.learner().filter(|to| self.of_replica(group, *to) != Health::Healthy)?;
+            let progress = self.report(group.id, to).map_or(0, |it| it.applied_index + it.snapshot_bytes_received);
+            Some((to.replica.0, to.node, progress))
+        })
     }
 
     /// The input of the rebalancer.
@@ -124,6 +136,8 @@ impl<'a> ClusterHealth<'a> {
             zone: self.zone(id),
             is_up: self.is_up(id) && is_supported(id),
             is_draining: self.is_draining(id),
+            is_lost: self.is_lost(id),
+            is_avoided: self.avoided.contains(&id),
         };
         let group = |group: RaftGroup<'_>| rebalancer::Group {
             replicas: group.old_voters().map(|member| (member.node, self.of_replica(group, member))).collect(),

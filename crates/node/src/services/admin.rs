@@ -15,7 +15,7 @@ use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use tonic::{Request, Response, Status};
 
 use super::meta::{MetaLeader, MetaService, forwarded, forwards_of, unknown_if_connection_lost};
-use crate::orchestrator::{description, membership_command, outcome};
+use crate::orchestrator::{Orchestrator, description, membership_command, outcome};
 
 /// How long a new leader of the meta group may need to hear from the nodes.
 const HEARTBEATS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,6 +48,7 @@ impl Admin for MetaService {
         let Some(change) = change else { return self.describe(self.catalog.view()).await };
         // This also keeps the command out of the log while there are nodes that do not know it.
         let predicted = self.dry_run(change.clone()).map_err(status)?;
+        self.check_drain(&predicted).await?;
         if request.dry_run {
             return self.describe(Arc::new(predicted)).await;
         }
@@ -68,10 +69,28 @@ impl MetaService {
         outcome(reply.expect("this build knows its own commands")).map(|()| state.view())
     }
 
-    async fn describe(&self, view: Arc<CatalogView>) -> Described {
+    /// Refuses a new drain if too few of the other nodes are up. It would take away the place for their repairs.
+    async fn check_drain(&self, predicted: &CatalogView) -> Result<(), Status> {
+        if predicted.membership().draining.is_subset(&self.catalog.view().membership().draining) {
+            return Ok(());
+        }
+        let health = self.orchestrator().await?.health(predicted);
+        let staying = predicted.nodes().iter().filter(|it| health.is_up(it.id) && !health.is_draining(it.id)).count();
+        let needed = predicted.raft_groups().last().map_or(0, |shard| shard.old_voters().count());
+        let message =
+            format!("each shard has {needed} replicas, and {staying} other nodes are up; start or add a node first");
+        if staying < needed { Err(status_of(&Error::invalid(message))) } else { Ok(()) }
+    }
+
+    /// The orchestrator, once it has heard from the nodes.
+    async fn orchestrator(&self) -> Result<Arc<Orchestrator>, Status> {
         let orchestrator = Arc::clone(&self.context()?.orchestrator);
         let heard = tokio::time::timeout(HEARTBEATS_TIMEOUT, orchestrator.wait_for_first_heartbeats()).await;
-        heard.map_err(|_| Status::unavailable("the leader of the meta group has changed"))?;
+        heard.map(|()| orchestrator).map_err(|_| Status::unavailable("the leader of the meta group has changed"))
+    }
+
+    async fn describe(&self, view: Arc<CatalogView>) -> Described {
+        let orchestrator = self.orchestrator().await?;
         let described = self.runtime.blocking(move || description::describe(&orchestrator.health(&view))).await;
         described.map(Response::new).map_err(|error| Status::internal(error.to_string()))
     }

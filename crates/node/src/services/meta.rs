@@ -171,6 +171,15 @@ impl Meta for MetaService {
         if matches!(command.command, Some(Command::Membership(_))) {
             return Err(Status::permission_denied("only the admin API can change the members of a cluster"));
         }
+        if let Some(Command::RegisterNode(node)) = &command.command
+            && self
+                .catalog
+                .view()
+                .node(NodeId(node.node))
+                .map_or(node.node != 0, |it| u128_to_wire(it.uuid) == node.uuid)
+        {
+            self.catalog.announce(NodeId(node.node), node.address.clone(), true);
+        }
         let Some(meta) = self.replicas.meta() else {
             return self.forward(request, forwards, None).await;
         };
@@ -228,6 +237,7 @@ impl Meta for MetaService {
             node: membership.map_or(0, |(_, node)| node.0),
             seeds: self.settings.seeds.clone(),
             address: self.settings.advertise.clone(),
+            new_addresses: self.catalog.new_addresses(),
             founders: identity
                 .meta_membership()
                 .map(|meta| meta.members.iter().map(member_to_wire).collect())

@@ -56,6 +56,7 @@ fn report(group: &Group, has_caught_up: bool) -> ReplicaReport {
         caught_up: has_caught_up && status.leader.is_some(),
         leads,
         applied_index: status.applied,
+        snapshot_bytes_received: status.stats.snapshot_bytes_received,
         voters: settled.into_iter().flat_map(|membership| membership.voters).map(|voter| voter.0).collect(),
     }
 }

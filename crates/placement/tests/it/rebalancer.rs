@@ -87,6 +87,25 @@ fn the_meta_group_shrinks_only_if_too_few_nodes_stay() {
     }
 }
 
+#[test]
+fn the_meta_group_gives_up_a_lost_seed_but_keeps_three_replicas() {
+    for (seeds, is_draining, left) in [(5, false, 4), (3, false, 3), (3, true, 3)] {
+        let mut layout = layout(seeds, seeds, 1, 3);
+        *node(&mut layout, seeds) = Node { is_lost: true, is_draining, ..Node::default() };
+        set_health(&mut layout, 0, seeds, Health::Lost);
+        layout.plan().for_each(drop);
+        assert_eq!(layout.groups[&ShardId::META].replicas.len(), left);
+    }
+}
+
+#[test]
+fn a_sick_replica_can_be_drained_and_an_avoided_node_comes_last() {
+    let mut layout = layout(3, 5, 1, 3);
+    (node(&mut layout, 1).is_draining, node(&mut layout, 4).is_avoided) = (true, true);
+    set_health(&mut layout, 1, 1, Health::Unavailable);
+    assert_eq!(layout.plan().map(|planned| planned.to).collect::<Vec<_>>(), [Some(NodeId(5)); 2]);
+}
+
 proptest! {
     #[test]
     fn plans_empty_draining_nodes_use_all_zones_and_balance_each_zone(

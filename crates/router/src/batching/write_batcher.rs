@@ -27,6 +27,9 @@ pub(crate) struct AppliedWrites {
 /// With this many shards, the nodes have enough to do while one request is in flight. A second one to the same shard
 /// would only halve the size of its Raft entries.
 const MANY_SHARDS: usize = 16;
+/// More shards than this share the bytes of as many queues, but each keeps a part that the second number gives.
+const FULL_QUEUES: usize = 4;
+const QUEUE_DIVISOR_MAX: usize = 32;
 
 type BatchResult = Result<AppliedWrites, ShardCallError>;
 
@@ -71,25 +74,27 @@ pub(crate) struct WriteBatcher {
     context: Arc<Context>,
     batcher: Batcher<PendingWrites>,
     bytes: Arc<Semaphore>,
+    bytes_max: usize,
 }
 
 impl WriteBatcher {
     pub(crate) fn new(context: &Arc<Context>, shard: ShardId) -> Self {
-        let settings = &context.settings;
+        let (settings, shards) = (&context.settings, context.view().shards().len().max(1));
         let limits = BatchLimits {
             max_queued: settings.queued_writes_max,
-            max_in_flight: if context.view().shards().len() < MANY_SHARDS { settings.batches_in_flight_max } else { 1 },
+            max_in_flight: if shards < MANY_SHARDS { settings.batches_in_flight_max } else { 1 },
             max_items: settings.batch_writes_max,
             max_weight: settings.batch_bytes_max,
             stall_timeout: None,
             yields_before_send: YIELDS_BEFORE_SEND,
         };
-        let bytes = Arc::new(Semaphore::new(settings.queued_bytes_max));
+        let bytes_max = settings.queued_bytes_max / shards.div_ceil(FULL_QUEUES).min(QUEUE_DIVISOR_MAX);
+        let bytes = Arc::new(Semaphore::new(bytes_max));
         let sender = Arc::clone(context);
         let batcher = Batcher::new(context.runtime.background(), "router-write", limits, move |batch| {
             Box::pin(send_writes(Arc::clone(&sender), shard, batch))
         });
-        Self { context: Arc::clone(context), batcher, bytes }
+        Self { context: Arc::clone(context), batcher, bytes, bytes_max }
     }
 
     /// Sends writes in one request, and returns their outcomes.
@@ -101,7 +106,7 @@ impl WriteBatcher {
             let message = format!("too many {what} are queued for the shard");
             ShardCallError::nothing_sent(ReplicaCallError::Refused(Error::new(ErrorKind::Overloaded, message)))
         };
-        let (count, longest) = (writes.len(), self.context.settings.queued_bytes_max);
+        let (count, longest) = (writes.len(), self.bytes_max);
         let weight = writes.iter().map(Message::encoded_len).sum::<usize>().min(longest);
         let bytes = u32::try_from(weight).map_err(|_| full("bytes of writes"))?;
         let permit = Arc::clone(&self.bytes).try_acquire_many_owned(bytes).map_err(|_| full("bytes of writes"))?;
