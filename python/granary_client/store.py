@@ -356,7 +356,8 @@ class FeatureGroup:
             progress: Prints the number of written rows.
             ttl: How long after their event time these records can be read online.
             write_id: The `write_id` of a `PutInterrupted`, to repeat that put with the same data within 10 minutes: it
-                continues with the first row without an outcome, and no row is written twice.
+                continues with the first row without an outcome, and no row is written twice. A cluster under a heavy
+                write load may remember the ids of writes for only one minute.
             timeout: Seconds for which a batch of rows is repeated while the server is overloaded or away, at most 600.
 
         Returns:

@@ -232,8 +232,8 @@ impl Group {
     /// Initialises the group with these members. Does nothing if the group was initialised before. Every member may
     /// call it, with the same members.
     ///
-    /// The replica that initialises a group starts an election at once. So that not all members do, only the one with
-    /// the lowest id initialises immediately; the others wait for it and step in after `election_min_ms`.
+    /// The replica that initialises a group starts an election at once. So that not all members do, only the first
+    /// one initialises immediately; the others wait for it and step in after `election_min_ms`.
     ///
     /// # Errors
     /// [`Error::Members`] if this replica is not among the members, [`Error::Raft`] if the group failed.
@@ -242,8 +242,7 @@ impl Group {
     }
 
     async fn initialize_with(&self, members: Vec<Member>) -> Result<(), Error> {
-        let lowest = members.iter().map(|member| member.replica).min();
-        if lowest != Some(self.inner.spec.replica) {
+        if members.first().map(|member| member.replica) != Some(self.inner.spec.replica) {
             let timeout = Duration::from_millis(self.inner.settings.election_min_ms);
             let mut metrics = self.inner.raft.metrics();
             let initialized_by_other = metrics.wait_until(|metrics| metrics.last_log_index.is_some());

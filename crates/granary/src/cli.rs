@@ -98,7 +98,7 @@ fn start(cli: Cli) -> anyhow::Result<()> {
     })
 }
 
-/// Raises the limit of open files. A dozen replicas keep up to two thousand files of their Raft logs open, and each
+/// Raises the limit of open files. A node keeps each file of its Raft log open, and each
 /// connection needs one, too. The initial limit is often 1,024, although the system allows many more.
 fn allow_many_files() {
     const ENOUGH: u64 = 16_384;

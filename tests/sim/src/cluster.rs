@@ -228,7 +228,7 @@ impl Cluster {
         (1..=SHARDS).map(ShardId).try_for_each(|shard| self.replicas_agree(shard))
     }
 
-    /// Checks that the catalog, the running replicas and their Raft logs name the same voters (MB-1).
+    /// Checks that the catalog, the running replicas and their Raft logs name the same voters.
     fn has_its_members(&self, group: RaftGroup<'_>) -> Result<(), String> {
         let listed: BTreeSet<_> = group.replicas.iter().map(|entry| entry.replica).collect();
         let running = self.world.nodes().filter_map(|node| match group.id {

@@ -83,7 +83,7 @@ impl<'a> ServiceSettings<'a> {
         settings.shard.row_cache_bytes = size(or(node.row_cache_bytes, memory.cache(10)));
         settings.queued_bytes_max = size(memory.cache(8));
         settings.shard.snapshot_overlay_bytes = size(memory.cache(5));
-        settings.write_ids_bytes = size(memory.data(10));
+        settings.write_ids_bytes = size(memory.data(10).min(memory.cache(10).max(WRITE_IDS_WITHOUT_LIMIT)));
         settings.raft_log_memory_bytes = size(memory.cache(5));
     }
 
@@ -188,6 +188,9 @@ impl<'a> ServiceSettings<'a> {
 
 /// Enough for 3 to about 20 nodes.
 const DEFAULT_SHARDS: u32 = 64;
+
+/// On a machine without a memory limit, a node keeps about 2.5 million ids of recent writes, also under `granary dev`.
+const WRITE_IDS_WITHOUT_LIMIT: u64 = 96 << 20;
 
 /// Larger files do not make queries faster.
 const FLUSH_BYTES_MAX: u64 = 64 << 20;

@@ -51,7 +51,8 @@ impl LeaderBalancer {
         let tick = (self.backoff.shortest / CHECKS_PER_WAIT).max(Duration::from_millis(10));
         while !runtime.sleep_or_shutdown(tick).await {
             let group = self.replica.group();
-            let ready = self.successor().filter(|(to, _)| self.replica.leads() && group.is_caught_up(*to));
+            let ready =
+                self.replica.leads().then(|| self.successor()).flatten().filter(|(to, _)| group.is_caught_up(*to));
             let is_over = self.backoff.is_over(runtime.instant(), ready.is_some());
             if let Some((to, _)) = ready.filter(|(_, is_draining)| is_over || *is_draining) {
                 let shard = self.replica.shard();

@@ -1,6 +1,6 @@
 //! The replicas of this node, by shard: which of them run, and why others do not.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use granary_consensus::Group;
@@ -23,7 +23,7 @@ pub(crate) enum ReplicaState {
 /// The replicas of this node, by shard.
 #[derive(Debug, Default)]
 pub struct Replicas {
-    states: RwLock<HashMap<ShardId, ReplicaState>>,
+    states: RwLock<BTreeMap<ShardId, ReplicaState>>,
     /// Why a shard's state was rebuilt or its replica does not run, for `status`.
     notes: Mutex<HashMap<ShardId, String>>,
     /// The replicas that must be replaced, that of the meta group included.
@@ -46,9 +46,7 @@ impl Replicas {
             ReplicaState::Running(replica) => Some(Arc::clone(replica)),
             ReplicaState::Waiting(_) | ReplicaState::Stopped => None,
         };
-        let mut all: Vec<_> = self.states.read().values().filter_map(running).collect();
-        all.sort_by_key(|replica| replica.shard());
-        all
+        self.states.read().values().filter_map(running).collect()
     }
 
     /// The replica of the meta group, if one runs here.
