@@ -190,6 +190,8 @@ async fn run_syncs(
                 return;
             }
             match result {
+                // Closing the log during this sync has synced everything.
+                Ok(()) if data.closed => {}
                 Ok(()) if !data.failed => data.sync(count),
                 _ => data.failed = true,
             }
