@@ -51,6 +51,8 @@ const APPLY_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const HEARTBEATS_MISSED_MAX: u32 = 3;
 /// A replica that lacks more entries than this is not caught up.
 const ENTRIES_BEHIND_MAX: u64 = 64;
+/// The target of a leadership transfer has this long to start an election.
+const TRANSFER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The Raft role of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -535,12 +537,13 @@ impl Group {
     /// leads, or after the time of an election. [`Self::leadership`] shows whether the transfer succeeded; the
     /// returned value only says whether there was a voter to transfer to.
     pub async fn transfer_leadership(&self) -> bool {
-        let Some(to) = self.most_caught_up_voter() else { return false };
+        let Some(to) = self.most_caught_up_voter(None) else { return false };
         self.transfer_leadership_to(to).await;
         true
     }
 
-    /// Like [`Self::transfer_leadership`], to the given voter.
+    /// Like [`Self::transfer_leadership`], to the given voter. If that one starts no election, for example because it
+    /// has just stopped, another voter takes over: openraft accepts no writes once a transfer has begun.
     pub fn transfer_leadership_to(&self, to: ReplicaId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let timeout = Duration::from_millis(self.inner.settings.election_max_ms);
@@ -549,12 +552,17 @@ impl Group {
             // This replica votes for the next leader before that one is elected. If it stopped in between, the others
             // might have to vote again.
             let is_replaced = |now: &Leadership| now.leader.is_some_and(|(leader, _)| leader != own);
+            let term = leadership.borrow().term;
             self.begin_transfer();
             let transferred = async {
                 // openraft hangs here if the disk hangs while it stores a vote.
-                if self.inner.raft.trigger().transfer_leader(to.0).await.is_ok() {
-                    let _ = leadership.wait_for(is_replaced).await;
+                self.inner.raft.trigger().transfer_leader(to.0).await.ok()?;
+                let election = leadership.wait_for(|now| now.term > term);
+                let is_ignored = tokio::time::timeout(TRANSFER_RESPONSE_TIMEOUT, election).await.is_err();
+                if is_ignored && let Some(other) = self.most_caught_up_voter(Some(to)) {
+                    self.inner.raft.trigger().transfer_leader(other.0).await.ok()?;
                 }
+                leadership.wait_for(is_replaced).await.ok().map(drop)
             };
             let _ = tokio::time::timeout(timeout, transferred).await;
         })
@@ -571,7 +579,7 @@ impl Group {
         responds && matched + ENTRIES_BEHIND_MAX >= metrics.last_log_index.unwrap_or(0)
     }
 
-    fn most_caught_up_voter(&self) -> Option<ReplicaId> {
+    fn most_caught_up_voter(&self, except: Option<ReplicaId>) -> Option<ReplicaId> {
         let metrics = self.inner.metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
         let voters: Vec<u64> = metrics.membership_config.voter_ids().filter(|id| *id != metrics.id).collect();
@@ -580,7 +588,7 @@ impl Group {
         let rank = |voter: &u64| {
             (contacts.has_responded(&metrics, *voter, max_age), replication.get(voter).copied().flatten())
         };
-        voters.into_iter().max_by_key(rank).map(ReplicaId)
+        voters.into_iter().filter(|voter| Some(ReplicaId(*voter)) != except).max_by_key(rank).map(ReplicaId)
     }
 
     fn response_age_max(&self) -> Duration {

@@ -27,6 +27,19 @@ async fn a_failed_leader_is_replaced_before_its_lease_ends() {
     cluster.nodes[second].group().propose(Bytes::from_static(b"after")).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_to_a_stopped_replica_goes_on_to_another_voter() {
+    let mut cluster = Cluster::start(long_leases()).await;
+    let first = cluster.leader().await;
+    let (stopped, other) = ((first + 1) % 3, (first + 2) % 3);
+    cluster.stop_replica(stopped).await;
+    let group = cluster.nodes[first].group();
+    group.propose(Bytes::from_static(b"before")).await.unwrap();
+    let transfer = group.transfer_leadership_to(cluster.spec(stopped).replica);
+    tokio::time::timeout(TIMEOUT, transfer).await.expect("another replica leads");
+    assert_eq!(cluster.leader().await, other);
+}
+
 /// Connects to another port instead of the leader's.
 #[derive(Debug)]
 struct Diverted {
