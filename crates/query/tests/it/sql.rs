@@ -114,7 +114,8 @@ async fn number_of_concurrent_queries_must_be_limited() {
 async fn memory_of_queries_must_be_limited() {
     let settings = Settings { memory_bytes_max: 1 << 20, spill_bytes_max: 1 << 10, ..Settings::default() };
     let mut fixture = Fixture::with(settings, Default::default()).await;
-    let sql = "SELECT count(*) FROM (SELECT value FROM generate_series(1, 2000000) GROUP BY value)";
+    // The keys are not sorted: sorted ones are grouped batch by batch, in little memory.
+    let sql = "SELECT count(*) FROM (SELECT value * 7919 % 2000003 FROM generate_series(1, 2000000) GROUP BY 1)";
     let refused = fixture.sql(sql).await.expect_err("more than a megabyte");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
 }
