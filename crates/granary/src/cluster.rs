@@ -99,7 +99,7 @@ pub(crate) async fn first_catalog(seeds: &[String], timeout: Duration, at_once: 
 
 async fn catalog_of(seed: &str, timeout: Duration, at_once: bool) -> anyhow::Result<Catalog> {
     let mut meta = client::meta(seed, timeout)?;
-    let error = |status: &tonic::Status| errors::of_status(seed, status);
+    let error = |status: &tonic::Status| errors::of_node_status(seed, status);
     let response = meta.watch_catalog(WatchCatalogRequest { after_version: 0, at_once }).await;
     let mut stream = response.map_err(|status| error(&status))?.into_inner();
     let first = stream.message().await.map_err(|status| error(&status))?;

@@ -49,6 +49,19 @@ pub(crate) fn of_status(endpoint: &str, status: &Status) -> Error {
     Error::new(kind_of_status(status), message)
 }
 
+/// Like [`of_status`], for a call that only nodes serve.
+pub(crate) fn of_node_status(address: &str, status: &Status) -> Error {
+    let error = of_status(address, status);
+    let message = if status.code() == Code::Unimplemented {
+        format!("{address} is not a node, or the cluster runs an older build: check --seeds, or finish the upgrade")
+    } else if std::error::Error::source(status).is_some_and(is_connect) {
+        format!("no connection to {address}: start the node, or set --seeds to the HOST:PORT of running nodes")
+    } else {
+        return error;
+    };
+    Error::new(error.kind, message)
+}
+
 /// The error of a call that timed out.
 pub(crate) fn timed_out(endpoint: &str) -> Error {
     Error::new(ErrorKind::Unknown, format!("{endpoint} did not respond in time: set a longer --timeout"))

@@ -413,6 +413,12 @@ fn invalid_usage_exits_with_2_and_no_connection_with_4() {
     let output = run(&["get", "users", "1", "--endpoint", &endpoint]);
     assert_eq!(code(&output), 4, "{output:?}");
     assert!(text(&output.stderr).contains("no connection to"), "{output:?}");
+    // A configuration without seeds does not send the command to the default ones.
+    let config = tempfile::NamedTempFile::new().expect("a temporary file");
+    let output =
+        run(&["cluster", "pause", "--endpoint", &endpoint, "--config", config.path().to_str().expect("UTF-8")]);
+    let expected = format!("no connection to {endpoint}: start the node, or set --seeds");
+    assert!(text(&output.stderr).contains(&expected), "{output:?}");
 }
 
 #[test]

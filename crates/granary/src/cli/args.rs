@@ -14,6 +14,8 @@ use super::selection::{SelectionArg, ServiceArg};
 use crate::config::units::parse_duration;
 use crate::output::OutputFormat;
 
+pub(super) const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7460";
+
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done
@@ -56,7 +58,7 @@ pub(crate) struct Global {
     #[arg(long = "set", global = true, value_name = "SECTION.KEY=VALUE")]
     pub(crate) set: Vec<String>,
     /// URL of a router, for the client commands
-    #[arg(long, global = true, env = "GRANARY_ENDPOINT", default_value = "http://127.0.0.1:7460", value_name = "URL")]
+    #[arg(long, global = true, env = "GRANARY_ENDPOINT", default_value = DEFAULT_ENDPOINT, value_name = "URL")]
     pub(crate) endpoint: String,
     /// Format of results and errors
     #[arg(long, global = true, value_enum, default_value_t, value_name = "FORMAT")]

@@ -98,7 +98,7 @@ impl Admin {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
-            let error = errors::of_status(address, &status);
+            let error = errors::of_node_status(address, &status);
             let is_refused = matches!(error.kind, ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::InUse);
             if status.code() == tonic::Code::Unimplemented && self.addresses.len() > 1 {
                 self.addresses.remove(0);

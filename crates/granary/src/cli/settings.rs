@@ -2,7 +2,7 @@
 
 use anyhow::anyhow;
 
-use super::args::{Command, ConfigArgs, Global, OfflineCommand, SizeArgs};
+use super::args::{Command, ConfigArgs, DEFAULT_ENDPOINT, Global, OfflineCommand, SizeArgs};
 use crate::config::{self, Config, Loaded, Mistakes, Sources};
 use crate::output::Output;
 
@@ -29,7 +29,9 @@ pub(super) fn load(global: &Global, command: &Command) -> Result<Loaded, Mistake
 
 /// The addresses at which a command finds the nodes: those of its flag, the configured ones, or the endpoint.
 pub(super) fn seeds<'a>(flag: &'a [String], config: &'a Config, global: &'a Global) -> &'a [String] {
-    let is_configured = global.config.is_some() || config.cluster.seeds != Config::default().cluster.seeds;
+    // The default seeds must not win over an endpoint that was given: they may belong to another cluster.
+    let has_only_a_file = global.config.is_some() && global.endpoint == DEFAULT_ENDPOINT;
+    let is_configured = has_only_a_file || config.cluster.seeds != Config::default().cluster.seeds;
     match flag {
         [] if is_configured => &config.cluster.seeds,
         [] => std::slice::from_ref(&global.endpoint),
