@@ -146,7 +146,8 @@ impl Compactor {
             self.acknowledge().await;
             self.audit(&catalog).await;
             self.update_metrics();
-            if !is_busy && !(has_filled && new_bytes > 0) {
+            let expects_more = is_busy || (has_filled && new_bytes > 0);
+            if !expects_more {
                 self.wait_for_poll().await;
             }
         }

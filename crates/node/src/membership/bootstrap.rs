@@ -78,7 +78,7 @@ impl Bootstrap {
                 match self.assign(cluster, &meta, &member).await {
                     Ok(()) => {}
                     Err(status) if status.code() == tonic::Code::FailedPrecondition => {
-                        tracing::warn!(address = member.address, %status, "a founding member has a different disk now");
+                        tracing::debug!(address = member.address, %status, "a founding member has a different disk now");
                     }
                     Err(_) => remaining.push(member),
                 }
