@@ -45,6 +45,12 @@ use crate::{Metrics, Settings, engine, raft_log};
 /// serves the catalog that it has, which is at most slightly out of date.
 const CATALOG_WAIT_MAX: Duration = Duration::from_secs(30);
 
+/// The time between two leadership transfers of a node that stops. If all began at once, each group would be without a
+/// leader for as long as all elections take together.
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(40);
+/// The last transfer begins after this time at the latest.
+const TRANSFER_SPREAD_MAX: Duration = Duration::from_secs(2);
+
 const PROCESSORS_PER_CHECKPOINTER: usize = 4;
 
 /// Why a node could not start.
@@ -219,8 +225,16 @@ impl Node {
     pub async fn transfer_leadership(&self) {
         let (replicas, meta) = (self.replicas.all(), self.replicas.meta());
         let groups = replicas.iter().map(|replica| replica.group()).chain(&meta);
-        let led = groups.filter(|group| group.status().role == Role::Leader);
-        futures::future::join_all(led.map(Group::transfer_leadership)).await;
+        let led: Vec<&Group> = groups.filter(|group| group.status().role == Role::Leader).collect();
+        let interval = TRANSFER_INTERVAL.min(TRANSFER_SPREAD_MAX / led.len().max(1) as u32);
+        let mut transfers = Vec::new();
+        for (group, turn) in led.into_iter().zip(0..) {
+            transfers.push(async move {
+                self.runtime.sleep(interval * turn).await;
+                group.transfer_leadership().await
+            });
+        }
+        futures::future::join_all(transfers).await;
     }
 
     /// Stops the replicas, then the engine, then the port.
