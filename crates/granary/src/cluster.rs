@@ -110,7 +110,7 @@ async fn node_status(id: u64, address: &str, timeout: Duration) -> NodeStatus {
     let request = async {
         let mut meta = client::meta(address, timeout).map_err(|error| Error::invalid(error.to_string()))?;
         let response = meta.status(StatusRequest {}).await;
-        response.map(tonic::Response::into_inner).map_err(|status| errors::of_status(address, &status))
+        response.map(tonic::Response::into_inner).map_err(|status| errors::of_node_status(address, &status))
     };
     let report = match request.await {
         Ok(status) if status.node != id => NodeReport::ReplacedBy(status.node),
