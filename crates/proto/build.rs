@@ -25,6 +25,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/internal/v1/consensus.proto",
         "granary/internal/v1/catalog.proto",
         "granary/internal/v1/admin.proto",
+        "granary/internal/v1/join.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={}", root.join(file).display());

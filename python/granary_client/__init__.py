@@ -32,6 +32,7 @@ from .errors import (
 )
 from .features import AsyncFeatureQuery, FeatureMatrix, FeatureQuery
 from .ingest import PutResult, RefusedRow, RefusedRowsWarning
+from .load import LoadResult
 from .schema import Schema
 from .selection import ServiceVersion
 from .store import DevStore, FeatureGroup, Store, connect, dev
@@ -57,6 +58,7 @@ __all__ = [
     "InvalidRequest",
     "LimitExceeded",
     "MissingPackage",
+    "LoadResult",
     "NotFound",
     "Overloaded",
     "PermissionDenied",

@@ -17,6 +17,7 @@ from .connection import DEFAULT_TIMEOUT, AsyncConnection, default_endpoint
 from .credentials import Credentials
 from .features import AsyncFeatureQuery, ServiceGroups, get_many, join_tables
 from .ingest import PutResult, put_one
+from .load import LoadResult
 from .schema import Schema
 from .selection import ServiceVersion, identifier, is_single
 from .store import BULK_TIMEOUT, FeatureGroup, Store, read_of
@@ -71,6 +72,8 @@ class AsyncStore:
         keys: Mapping[str, str] | None = None,
         look_back: dt.timedelta | None = None,
         only_written_by_cut_off: bool = False,
+        name: str | None = None,
+        pin: bool = False,
         wait: bool = True,
         timeout: float = BULK_TIMEOUT,
     ) -> Frame:
@@ -84,6 +87,8 @@ class AsyncStore:
             keys=keys,
             look_back=look_back,
             only_written_by_cut_off=only_written_by_cut_off,
+            name=name,
+            pin=pin,
             wait=wait,
             timeout=timeout,
         )
@@ -115,6 +120,12 @@ class AsyncFeatureGroup:
         #: The feature group for threads, with the methods that are missing here.
         self.sync = FeatureGroup(store.sync, schema)
         self.schema = schema
+
+    async def load(
+        self, data: Any, *, online: bool = False, id: str | None = None, timeout: float = 1_800.0
+    ) -> LoadResult:
+        """As `FeatureGroup.load`."""
+        return await asyncio.to_thread(self.sync.load, data, online=online, id=id, timeout=timeout)
 
     async def put(
         self,

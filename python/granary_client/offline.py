@@ -86,9 +86,15 @@ def training_set(
     look_back: dt.timedelta | None,
     only_written_by_cut_off: bool,
     timeout: float,
+    name: str | None,
+    pin: bool,
 ) -> Call[pyarrow.Table]:
     """Joins features to labels. Returns only the joined columns, in the order of the labels' rows."""
     options = wire.TrainingSetOptions(cut_off_column=cut_off, only_written_by_cut_off=only_written_by_cut_off)
+    if name is not None:
+        options.save.CopyFrom(wire.SaveOptions(name=name, pin=pin, labels="a frame in Python"))
+    elif pin:
+        raise errors.InvalidRequest("only a training set with a name can be pinned")
     if isinstance(features, ServiceVersion):
         if look_back is not None:
             raise errors.InvalidRequest("look_back needs a list of features in place of a feature service")

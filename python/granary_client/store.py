@@ -17,6 +17,7 @@ from .errors import AlreadyExists, Conflict, InvalidRequest
 from .features import FeatureQuery, FeatureRead, ServiceGroups, get_many, join_tables, parse_entities
 from .frames import check_dicts, check_keys, is_frame, prepare_put, to_arrow
 from .ingest import PutResult, put_many, put_one
+from .load import LoadResult, load
 from .schema import Schema
 from .selection import Selection, ServiceVersion, identifier, is_single, parse_features, parse_service
 from .table import Table
@@ -222,6 +223,8 @@ class Store:
         keys: Mapping[str, str] | None = None,
         look_back: dt.timedelta | None = None,
         only_written_by_cut_off: bool = False,
+        name: str | None = None,
+        pin: bool = False,
         wait: bool = True,
         timeout: float = BULK_TIMEOUT,
     ) -> Frame:
@@ -235,6 +238,8 @@ class Store:
             cut_off: The column with the time that a row may know about: times, ISO-8601 texts, or Unix seconds.
             look_back: Ignores values that are older than this at the cut-off.
             only_written_by_cut_off: Also ignores values that were written after the cut-off.
+            name: Saves the labels and the table versions, so that `granary training-set` lists and rebuilds the set.
+            pin: Keeps these table versions until the set is deleted or unpinned, or a record is erased.
             wait: First waits until the offline store has all writes from before this call, which takes seconds.
             timeout: Seconds, for the join, and at most 60 of them for the wait.
 
@@ -254,7 +259,7 @@ class Store:
         spine = offline.prepare_labels(labels, cut_off, self._time_zone)
         if wait:
             self.wait_for_offline(timeout=min(timeout, 60.0))
-        join = offline.training_set(spine, cut_off, wanted, look_back, only_written_by_cut_off, timeout)
+        join = offline.training_set(spine, cut_off, wanted, look_back, only_written_by_cut_off, timeout, name, pin)
         joined = self._connection.run(join)
         if offline.has_lists(joined):
             types = self._types_of(wanted, only_readable=False)
@@ -456,6 +461,22 @@ class FeatureGroup:
             yield from found
             if not token:
                 return
+
+    def load(self, data: Any, *, online: bool = False, id: str | None = None, timeout: float = 1_800.0) -> LoadResult:
+        """Writes history directly into the offline store, much faster than `put`: all rows, or none.
+
+        Args:
+            data: A frame of pandas or Polars, a PyArrow table, or one or several files that end in `.parquet`, `.arrow`
+                or `.csv`. Files may be `s3://` URLs, which PyArrow reads with the credentials of the environment.
+            online: Also makes the newest row of each record its online value, unless the record has a newer event time.
+            id: A feature group loads each id once, so a load that failed can be repeated. By default a hash of the
+                data; for files it is the same as that of `granary load`.
+            timeout: Seconds.
+
+        Raises:
+            InvalidRequest: If a row is invalid. The message has the first 20, counted from 1 in each file.
+        """
+        return load(self._connection, self.schema, data, self._time_zone, online, id, timeout)
 
     def history(self, record: str | int, *, wait: bool = True) -> Table:
         """Returns every version of a record, the oldest event time first.

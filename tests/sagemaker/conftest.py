@@ -99,12 +99,16 @@ class Server:
         return [json.loads(line) for line in self.output(*arguments).splitlines()]
 
     def output(self, *arguments):
-        command = [str(binary()), *arguments, "--endpoint", self.endpoint, "--output", "json", *self.settings]
-        # Longer than the half a minute that it waits by itself, and shorter than what it is given here.
-        command += ["--timeout", "240s"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=250, env=self.environment)
+        done = self.run(*arguments)
         assert done.returncode == 0, (arguments, done.stdout, done.stderr)
         return done.stdout
+
+    def run(self, *arguments):
+        """A client command that may fail."""
+        command = [str(binary()), *map(str, arguments), "--endpoint", self.endpoint, "--output", "json", *self.settings]
+        # Longer than the half a minute that it waits by itself, and shorter than what it is given here.
+        command += ["--timeout", "240s"]
+        return subprocess.run(command, capture_output=True, text=True, timeout=250, env=self.environment)
 
     def metric(self, name):
         """The sum of a metric over its labels."""
@@ -131,6 +135,18 @@ class Server:
             aws_secret_access_key="test",
             config=Config(retries={"max_attempts": retries, "mode": "standard"}, read_timeout=30),
         )
+
+
+@contextlib.contextmanager
+def running(directory, **settings):
+    """A `granary dev` of its own that flushes often. `__` in the name of a setting stands for a dot."""
+    settings = {"compactor.flush_interval": "200ms"} | {key.replace("__", "."): it for key, it in settings.items()}
+    with open(directory / "server.log", "wb") as log:
+        server = Server(directory / "data", log, settings)
+        try:
+            yield server.start()
+        finally:
+            server.stop()
 
 
 @pytest.fixture(scope="session")

@@ -82,12 +82,19 @@ GRPC = {
     "TrainingSet": ("ReadHistory", {"options": JOIN}, {"ipc": spine()}),
     "WaitForOffline": ("DescribeFeatureGroup", {**GROUP, "timeout_ms": 30_000}),
     "OfflineStatus": ("DescribeFeatureGroup", GROUP),
+    "ListTrainingSets": (IDENTITY, {}),
+    "RebuildTrainingSet": ("ChangePolicies", {"name": "kept"}),
+    "DeleteTrainingSet": ("ChangePolicies", {"name": "spare"}),
+    "PinTrainingSet": ("ChangePolicies", {"name": "kept", "pinned": True}),
+    "Load": ("WriteHistory", {"options": {**GROUP, "load_id": "new"}}, {"commit": True}),
+    "Purge": ("PurgeRecord", {**GROUP, "records": ["1"]}),
+    "SetRetention": ("PurgeRecord", {**GROUP, "retention_seconds": 86_400}),
     "ChangeCluster": ("ChangeCluster", {"set_paused": True}),
     **dict.fromkeys(["DescribeCluster", "WatchCatalog", "Hello", "Status"], ("DescribeCluster", {})),
     **dict.fromkeys(
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read List
-        ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands""".split(), (PEER, {})),
+        ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces""".split(), (PEER, {})),
 }
 
 
@@ -241,6 +248,9 @@ def populate(cluster):
     execution = athena.start_query_execution(**REQUESTS["StartQueryExecution"])["QueryExecutionId"]
     wait_until(lambda: "SUCCEEDED" in str(athena.get_query_execution(QueryExecutionId=execution)), 60, "the query")
     assert cluster.query.client(cluster.admin).call("WaitForOffline", timeout_ms=50_000)["caught_up"]
+    for name in ("kept", "spare"):
+        saved = [{"options": {**JOIN, "save": {"name": name}}}, {"ipc": spine()}]
+        assert list(cluster.query.client(cluster.admin).stream("TrainingSet", saved))
     upload = s3.create_multipart_upload(Bucket="files", Key="kept")["UploadId"]
     cluster.parameters = {**PARAMETERS, "QueryExecutionId": execution, "QueryExecutionIds": [execution]}
     cluster.parameters["UploadId"] = upload

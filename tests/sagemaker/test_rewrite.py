@@ -7,19 +7,14 @@ import duckdb
 import polars
 import pytest
 
-from conftest import Server, binary, create_users, record, wait_until
+from conftest import binary, create_users, record, running, wait_until
 from test_iceberg import Books, create, sorted_rows
 
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    directory = tmp_path_factory.mktemp("rewrite")
-    with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log, settings={"compactor.flush_interval": "200ms"})
-        try:
-            yield server.start()
-        finally:
-            server.stop()
+    with running(tmp_path_factory.mktemp("rewrite")) as server:
+        yield server
 
 
 def offline(server, *arguments):

@@ -212,6 +212,29 @@ def test_every_event_arrives_once_through_a_kill(store, lake):
     assert set(rows) <= acknowledged | load.unknown, "the table holds what nobody put"
 
 
+def test_history_from_the_bucket_is_loaded_rewritten_joined_and_purged(store, lake):
+    location = create(lake, "s3-bulk")
+    for day in (1, 2):
+        rows = f"user_id,event_time,trips\nkept,2026-01-01T00:0{day}:00Z,{day}\nerased,2026-01-01T00:0{day}:00Z,7\n"
+        store.s3.put_object(Bucket=BUCKET, Key=f"export/{day}/rows.csv", Body=rows.encode())
+    environment = os.environ | {"AWS_ENDPOINT_URL": store.endpoint, "AWS_ALLOW_HTTP": "true", "AWS_REGION": "us-east-1",
+                                "AWS_ACCESS_KEY_ID": ADMIN[0], "AWS_SECRET_ACCESS_KEY": ADMIN[1]}
+
+    def with_the_bucket(*arguments):
+        done = subprocess.run([binary(), *arguments, "--endpoint", lake.endpoint], env=environment, capture_output=True)
+        assert done.returncode == 0, done.stderr
+
+    with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export/1/rows.csv")
+    with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export/2/")
+    lake.granary("offline", "rewrite", "s3-bulk")
+    assert sorted(store.events(location)) == [("erased", "7"), ("erased", "7"), ("kept", "1"), ("kept", "2")]
+    with_the_bucket("training-set", "--spine", "SELECT 'kept' AS user_id, '2026-02-01T00:00:00Z' AS cut", "--cut-off=cut",
+                    "--with=s3-bulk:trips", f"--to=s3://{BUCKET}/sets/train.csv")
+    assert store.s3.get_object(Bucket=BUCKET, Key="sets/train.csv")["Body"].read().endswith(b",2\n")
+    lake.granary("purge", "s3-bulk", "--record=erased")
+    assert sorted(store.events(location)) == [("kept", "1"), ("kept", "2")]
+
+
 def test_an_outage_is_reported_and_loses_nothing(store, lake):
     location = create(lake, "s3-outage")
     before = put(lake, "s3-outage", ["a", "b"])

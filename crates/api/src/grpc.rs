@@ -30,7 +30,7 @@ use crate::metrics::Metrics;
 
 pub(crate) use access::AccessService;
 pub use features::feature_columns;
-pub use from_arrow::put_columns;
+pub use from_arrow::{count_rows, put_columns};
 
 const LIST_LIMIT_MAX: usize = 100;
 

@@ -19,6 +19,7 @@
 mod authentication;
 pub mod aws;
 mod feast;
+pub mod file_columns;
 pub mod grpc;
 mod json;
 mod metrics;

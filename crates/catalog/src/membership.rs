@@ -14,7 +14,11 @@ use crate::{Error, ReplicaEntry};
 /// |---|---|
 /// | 1 | moves of replicas, draining and forgotten nodes, `ForgetWriteIds` |
 /// | 2 | policies; the principal of a write |
-pub const CLUSTER_VERSION: u32 = 2;
+/// | 3 | `EraseRecords` |
+pub const CLUSTER_VERSION: u32 = 3;
+
+/// The cluster version from which on records can be erased.
+pub const ERASURE_VERSION: u32 = 3;
 
 /// The cluster version from which on there are policies, and writes have a principal.
 pub const ACCESS_CONTROL_VERSION: u32 = 2;

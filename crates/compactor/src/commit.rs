@@ -10,6 +10,7 @@ use granary_types::{FeatureGroup, StreamId};
 use crate::audit::{check_history, open_existing};
 use crate::failpoint::Failpoint;
 use crate::metrics::{Metrics, RowTimes};
+use crate::tables::refreshed;
 use crate::{Error, Settings};
 
 /// The rows of one flush for one table.
@@ -66,7 +67,7 @@ impl TableWriter {
         let group = batch.group.id;
         let failed = |source| Error::Table { group, source };
         let runtime = &self.runtime;
-        let mut table = match table {
+        let mut table = match runtime.run_outside_simulation(refreshed(table)).await.map_err(failed)? {
             Some(table) => table,
             // A table that existed must not start again empty.
             None if batch.watermarks.is_empty() => {

@@ -75,7 +75,7 @@ pub async fn accept_data_loss(
 
 /// Reads the watermarks from one replica of each shard. A replica that lags has lower ones. The compactor then still
 /// refuses the table, and the loss has to be accepted again.
-async fn read_watermarks(
+pub(crate) async fn read_watermarks(
     runtime: &Runtime,
     catalog: &Arc<CatalogView>,
     call_timeout: Duration,

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use crate::Error;
 use crate::iceberg::IcebergPublisher;
 use crate::metrics::{EXTERNAL_FILE_OUTCOMES, Metrics};
+use crate::tables::refreshed;
 use crate::trim_watermarks::TrimWatermarks;
 
 /// The most refused files, and the most removed files, that the log names for one scan.
@@ -126,7 +127,7 @@ impl FileImporter {
         rejected: &mut RejectedFiles,
     ) -> Result<Option<(OfflineTable, ImportSummary)>, Error> {
         let failed = |source| Error::Table { group: group.id, source };
-        let table = match table {
+        let table = match refreshed(table).await.map_err(failed)? {
             Some(table) => Some(table),
             None => self.warehouse.existing_table(group).await.map_err(failed)?,
         };

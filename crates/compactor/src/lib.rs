@@ -24,12 +24,12 @@
 //! ([`Error::DataLoss`]) until it is restored, or an operator accepts the loss ([`accept_data_loss`]). Tables without
 //! new events are checked in turn.
 //!
-//! Three tasks run next to the rounds and do not delay them. One publishes Iceberg metadata for the groups that ask for
-//! it, one creates the tables of new groups of that kind, and one imports files that other programs wrote into the
-//! tables' directories.
+//! Four tasks run next to the rounds and do not delay them. One publishes Iceberg metadata for the groups that ask for
+//! it, one creates the tables of new groups of that kind, one imports files that other programs wrote into the tables'
+//! directories, and one maintains the tables.
 //!
 //! This is not the compaction of an LSM tree: the storage engines do that themselves. Also not here: the format of the
-//! tables (`granary-offline-store`), rewriting small files, retention.
+//! tables (`granary-offline-store`).
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests run in real time"))]
 
@@ -44,6 +44,7 @@ mod external_files;
 mod failpoint;
 mod flush;
 mod iceberg;
+mod maintenance;
 mod metrics;
 mod run;
 mod settings;

@@ -25,6 +25,10 @@ pub(crate) struct Metrics {
     pub(crate) waiting: IntGaugeVec,
     pub(crate) failing_tables: IntGauge,
     pub(crate) lost_tables: IntGauge,
+    pub(crate) rewritten_files: IntCounter,
+    pub(crate) expired_files: IntCounter,
+    pub(crate) vacuumed_files: IntCounter,
+    pub(crate) maintenance_failures: IntCounter,
     pub(crate) iceberg_published: IntCounter,
     pub(crate) iceberg_failures: IntCounter,
     pub(crate) iceberg_waiting: IntGauge,
@@ -102,6 +106,19 @@ impl Metrics {
             lost_tables: gauge(
                 "granary_compactor_tables_with_data_loss",
                 "Offline tables that lack acknowledged history and are not written until an operator acts",
+            )?,
+            rewritten_files: counter("granary_compactor_rewritten_files_total", "Small files that were combined")?,
+            expired_files: counter(
+                "granary_compactor_expired_files_total",
+                "Files that left a table by its retention",
+            )?,
+            vacuumed_files: counter(
+                "granary_compactor_vacuumed_files_total",
+                "Replaced files and orphans that were deleted",
+            )?,
+            maintenance_failures: counter(
+                "granary_compactor_maintenance_failures_total",
+                "Attempts to rewrite or vacuum a table, or to apply its retention, that failed",
             )?,
             iceberg_published: counter(
                 "granary_compactor_iceberg_commits_total",

@@ -25,6 +25,7 @@ use crate::external_files::FileImporter;
 use crate::failpoint::Failpoint;
 use crate::flush::{FlushOutcome, flush};
 use crate::iceberg::IcebergPublisher;
+use crate::maintenance::TableMaintainer;
 use crate::metrics::Metrics;
 use crate::settings::Settings;
 use crate::table_creator::TableCreator;
@@ -57,6 +58,7 @@ pub struct Compactor {
     publisher: Arc<IcebergPublisher>,
     importer: Arc<FileImporter>,
     creator: Arc<TableCreator>,
+    maintainer: Arc<TableMaintainer>,
     read_warnings: WarningLimiter,
     acknowledge_warnings: WarningLimiter,
 }
@@ -101,6 +103,14 @@ impl Compactor {
             interval: settings.external_files_scan_interval,
             open_max: settings.tables_open_max,
         };
+        let maintainer = TableMaintainer {
+            runtime: runtime.clone(),
+            catalog: catalog.clone(),
+            warehouse: warehouse.clone(),
+            publisher: publisher.clone(),
+            metrics: metrics.clone(),
+            settings: settings.clone(),
+        };
         let writer =
             TableWriter { warehouse, runtime: runtime.clone(), settings: settings.clone(), metrics: metrics.clone() };
         Ok(Self {
@@ -112,6 +122,7 @@ impl Compactor {
             publisher,
             importer: Arc::new(importer),
             creator: Arc::new(creator),
+            maintainer: Arc::new(maintainer),
             read_warnings: WarningLimiter::default(),
             acknowledge_warnings: WarningLimiter::default(),
             metrics,
@@ -125,13 +136,15 @@ impl Compactor {
     pub fn run(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (runtime, publisher) = (self.runtime.clone(), self.publisher.clone());
-            let (importer, creator) = (self.importer.clone(), self.creator.clone());
+            let (importer, creator, maintainer) =
+                (self.importer.clone(), self.creator.clone(), self.maintainer.clone());
             tokio::select! {
                 () = runtime.shutdown_begun() => {}
                 () = self.run_rounds() => {}
                 () = publisher.run() => {}
                 () = importer.run() => {}
                 () = creator.run() => {}
+                () = maintainer.run() => {}
             }
         })
     }

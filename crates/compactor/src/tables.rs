@@ -45,6 +45,17 @@ impl Tables {
     }
 }
 
+/// Brings an open handle up to date. `None` if its commits are gone, as after an erasure: the table must be opened again.
+pub(crate) async fn refreshed(
+    table: Option<OfflineTable>,
+) -> Result<Option<OfflineTable>, granary_offline_store::Error> {
+    let Some(mut table) = table else { return Ok(None) };
+    match table.refresh().await {
+        Err(granary_offline_store::Error::LogReplaced { .. }) => Ok(None),
+        refreshed => refreshed.map(|()| Some(table)),
+    }
+}
+
 /// The tables that cannot be written or read, with the reasons.
 #[derive(Debug, Default)]
 pub(crate) struct FailingTables(BTreeMap<FeatureGroupId, FailingTable>);

@@ -3,6 +3,7 @@
 //! A proposal is answered after a majority has it on disk and this replica has applied it (WR-1). A read index is
 //! confirmed by a majority after the read arrived (LIN-1); the read itself then waits until that index is applied here.
 
+mod compaction;
 mod membership;
 mod quiescence;
 

@@ -12,11 +12,14 @@ mod delete;
 mod feature;
 mod feature_group;
 mod feature_service;
+mod files;
 mod get;
 mod get_features;
 mod hex;
 mod ingest;
+mod load;
 mod offline;
+mod purge;
 mod put;
 mod record;
 mod selection;
@@ -28,6 +31,7 @@ mod training_set;
 mod ttl;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use args::{Cli, Command, Global};
 use clap::Parser;
@@ -43,6 +47,16 @@ use crate::{controller, demo, errors, roles, telemetry};
 struct Context {
     client: Client,
     output: Output,
+}
+
+/// The least timeout of commands whose duration grows with the data. It is the limit of the server.
+const LONG_CALL_TIMEOUT: Duration = Duration::from_mins(30);
+
+impl Context {
+    fn for_long_calls(global: &Global) -> anyhow::Result<Self> {
+        let options = global.client.with_timeout(global.timeout.max(LONG_CALL_TIMEOUT));
+        Ok(Self { client: Client::new(&global.endpoint, &options)?, output: Output::new(global.output) })
+    }
 }
 
 /// Runs the command of this process.
@@ -146,6 +160,11 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Status(args) => status::run(&args, &config, &global).await,
         Command::Cluster(args) => Box::pin(cluster::run(args, &config, &runtime, &global)).await,
         Command::Ingest(args) => Box::pin(ingest::run(args, &global)).await,
+        Command::Load(args) => Box::pin(load::run(&Context::for_long_calls(&global)?, args, &config, &runtime)).await,
+        Command::Purge(args) => purge::run(&Context::for_long_calls(&global)?, args).await,
+        Command::TrainingSet(args) | Command::Join(args) => {
+            Box::pin(training_set::run(&Context::for_long_calls(&global)?, args, &config, global.timeout)).await
+        }
         command => {
             let context =
                 Context { client: Client::new(&global.endpoint, &global.client)?, output: Output::new(global.output) };
@@ -166,7 +185,6 @@ async fn client_command(context: &Context, command: Command, global: &Global) ->
         Command::GetFeatures(args) => get_features::run(context, args).await,
         Command::Delete(args) => delete::run(context, args).await,
         Command::Sql(args) => sql::run(context, args, global.timeout).await,
-        Command::TrainingSet(args) | Command::Join(args) => training_set::run(context, args, global.timeout).await,
         _ => unreachable!("the other commands ran above"),
     }
 }

@@ -93,6 +93,7 @@ pub(crate) struct Compactor {
     pub(crate) flush_bytes: Option<ByteCount>,
     pub(crate) poll_interval: Duration,
     pub(crate) external_files_scan_interval: Duration,
+    pub(crate) maintenance_interval: Duration,
     pub(crate) iceberg_interval: Duration,
     pub(crate) iceberg_snapshots_max: u32,
 }
@@ -103,6 +104,7 @@ pub(crate) struct Query {
     pub(crate) listen: String,
     pub(crate) memory_limit: Option<ByteCount>,
     pub(crate) spill_limit: ByteCount,
+    pub(crate) workers: Vec<String>,
     pub(crate) max_in_flight: u32,
 }
 
@@ -250,6 +252,7 @@ impl Default for Compactor {
             flush_bytes: None,
             poll_interval: Duration::from_millis(200),
             external_files_scan_interval: Duration::from_secs(30),
+            maintenance_interval: Duration::from_mins(10),
             iceberg_interval: Duration::from_secs(5),
             iceberg_snapshots_max: 500,
         }
@@ -263,6 +266,7 @@ impl Default for Query {
             memory_limit: None,
             spill_limit: ByteCount::mib(16_384),
             max_in_flight: 16,
+            workers: Vec::new(),
         }
     }
 }

@@ -189,7 +189,8 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let service = Arc::new(service);
     let routes = http::routes(&service);
     let flight = Routes::new(QueryService::flight_server(Arc::clone(&service)));
-    let (health, grpc) = ports::grpc_service(QueryService::server(service), flight).await?;
+    let others = service.add_worker(flight, security.access.clone())?;
+    let (health, grpc) = ports::grpc_service(QueryService::server(service), others).await?;
     let port = ports::with_aws(grpc.merge(routes), lake, runtime.clone());
     tracing::info!(listen = %listener.address, "the query service is serving");
     let server = serve(&runtime, listener, ClosesConnections::new(port, &signals));

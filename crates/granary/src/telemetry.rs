@@ -3,7 +3,6 @@
 //! Logs go to standard error, because standard output is for the results of commands. Each role adds its own metrics to
 //! the registry that [`registry`] creates.
 
-mod disk_space;
 mod repeated_warnings;
 
 use std::io::IsTerminal;
@@ -19,7 +18,7 @@ use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 use tracing_subscriber::EnvFilter;
 
 use crate::config::LogFormat;
-use disk_space::disk_space;
+use granary_store::disk::disk_space;
 use repeated_warnings::RepeatedWarnings;
 
 /// Hides information that libraries log about their internals. The user's directives override this.

@@ -64,6 +64,11 @@ pub(crate) fn open(settings: &Settings) -> Result<Opened, disk::Error> {
     Ok(Opened { engine: opened.engine, recovery, rebuilt_because })
 }
 
+/// Frees the space of a rewrite that was interrupted. The Raft log needs some to be opened.
+pub(crate) fn remove_incomplete_copies(data_dir: &Path) -> Result<(), disk::Error> {
+    ON_DISK.into_iter().try_for_each(|engine| disk::remove_incomplete_copy(&data_dir.join(engine)))
+}
+
 /// The reason for a rebuild if the engine is new but there are replicas: its directory was removed.
 fn missing_directory(data_dir: &Path) -> Option<String> {
     let has_replicas = std::fs::read_dir(data_dir.join("shards")).is_ok_and(|mut dirs| dirs.next().is_some());

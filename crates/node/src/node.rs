@@ -39,11 +39,13 @@ use crate::orchestrator::Orchestrator;
 use crate::replica::registry::Replicas;
 use crate::services::authorization::Authorized;
 use crate::services::change_log::ChangeLogService;
+use crate::services::erasure::ErasureService;
 use crate::services::meta::{ClusterContext, MetaService, MinimumVersion};
 use crate::services::replica::ReplicaService;
 use crate::services::shard::ShardService;
 use crate::supervisor::Supervisor;
 use crate::{Metrics, Settings, engine, raft_log};
+use granary_proto::internal::erasure_server::ErasureServer;
 
 /// How long after its start a node that cannot reach a majority of the meta group withholds its catalog. After that it
 /// serves the catalog that it has, which is at most slightly out of date.
@@ -176,7 +178,9 @@ impl Node {
                 replicas,
                 peers: Arc::clone(&peers),
             };
-            let server = serve(&runtime, port, routes(&runtime, meta.clone(), shards.clone(), consensus.clone()).await);
+            let erasure = ErasureService::new(&meta, &opened.engine.engine, &opened.logs);
+            let routes = routes(&runtime, meta.clone(), shards.clone(), consensus.clone(), erasure).await;
+            let server = serve(&runtime, port, routes);
 
             let bootstrap =
                 Bootstrap { settings, runtime: runtime.clone(), identity: Arc::clone(&opened.identity), peers };
@@ -259,6 +263,7 @@ impl Node {
 async fn open(settings: &Settings, runtime: &Runtime) -> Result<Opened, Error> {
     let mut identity = Identity::open(&settings.data_dir, runtime.random_id())
         .map_err(|source| Error::Identity { path: settings.data_dir.clone(), source })?;
+    engine::remove_incomplete_copies(&settings.data_dir)?;
     let own = settings.clone();
     let opened = runtime.blocking(move || raft_log::open(&own, &mut identity).map(|logs| (logs, identity)));
     let (logs, identity) = opened.await.map_err(Error::Thread)??;
@@ -273,7 +278,13 @@ async fn open(settings: &Settings, runtime: &Runtime) -> Result<Opened, Error> {
     opened.await.map_err(Error::Thread)?
 }
 
-async fn routes(runtime: &Runtime, meta: MetaService, shard: ShardService, consensus: ConsensusService) -> Routes {
+async fn routes(
+    runtime: &Runtime,
+    meta: MetaService,
+    shard: ShardService,
+    consensus: ConsensusService,
+    erasure: ErasureService,
+) -> Routes {
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<MetaServer<MetaService>>().await;
     health.set_serving::<ShardServer<ShardService>>().await;
@@ -294,6 +305,7 @@ async fn routes(runtime: &Runtime, meta: MetaService, shard: ShardService, conse
         )
         .with(ChangeLogServer::new(change_log).max_encoding_message_size(MESSAGE_LEN_MAX))
         .with(ReplicaServer::new(replica))
+        .with(ErasureServer::new(erasure))
         .with(consensus.into_server())
         .with(health_service)
         .with(reflection)

@@ -12,7 +12,7 @@ use crate::membership::identity::{self, Identity};
 
 const DIR: &str = "raft";
 /// The last log that was found damaged is kept here for an operator.
-const DAMAGED_DIR: &str = "raft.damaged";
+pub(crate) const DAMAGED_DIR: &str = "raft.damaged";
 const FILE_BYTES_MIN: usize = 1 << 20;
 
 /// Why the Raft log cannot be opened.

@@ -3,6 +3,7 @@
 mod admin;
 pub(crate) mod authorization;
 pub mod change_log;
+pub(crate) mod erasure;
 pub mod meta;
 mod node_health;
 pub mod replica;

@@ -229,8 +229,9 @@ impl Supervisor {
                 if let LogBackend::Shared(log) = logs {
                     log.remove(shard, replica)?;
                 }
-                raft_log::remove_dir(&dir)?;
+                // An erasure takes a replica without a directory for gone.
                 engine.drop_tree(&tree_name(shard, replica)).map_err(io::Error::other)?;
+                raft_log::remove_dir(&dir)?;
                 identity.lock().forget_replica(shard, replica, version).map_err(io::Error::other)
             });
             match deleted.await.flatten() {

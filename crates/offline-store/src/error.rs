@@ -52,6 +52,20 @@ pub enum Error {
         /// The oldest and the newest version with their times, for people.
         existing: String,
     },
+    /// The requested version is from before an erasure, which deletes all earlier versions.
+    #[error("the table's earlier versions were deleted when a record was erased: {requested} oldest_version={oldest}")]
+    VersionErased {
+        /// The requested version or time, as `key=value`.
+        requested: String,
+        /// The version of the erasure.
+        oldest: u64,
+    },
+    /// A load cannot be committed. Nothing was loaded, and it can be repeated.
+    #[error("the load must be repeated: {reason}")]
+    LoadOutdated {
+        /// What happened while it ran.
+        reason: &'static str,
+    },
     /// The requested time has not come yet, so its version is not known.
     #[error("the time is in the future: {requested} newest_version={newest}")]
     TimeInFuture {
@@ -204,7 +218,10 @@ impl Error {
             Self::NewerSchema { .. } | Self::ObjectStore(_) | Self::Table(_) | Self::Busy { .. } | Self::Io(_) => {
                 ErrorKind::Unavailable
             }
-            Self::NoSuchVersion { .. } | Self::VersionLostFile { .. } => ErrorKind::NotFound,
+            Self::LoadOutdated { .. } => ErrorKind::Unavailable,
+            Self::NoSuchVersion { .. } | Self::VersionLostFile { .. } | Self::VersionErased { .. } => {
+                ErrorKind::NotFound
+            }
             Self::IcebergProposal { .. } | Self::TimeInFuture { .. } | Self::GraceTooLong { .. } => ErrorKind::Invalid,
             Self::IcebergOutdated { .. } => ErrorKind::Conflict,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,

@@ -28,7 +28,6 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use granary_types::WriteStamp;
 
-pub(crate) use self::check_file::is_own_file;
 use self::check_file::{ExternalFile, check_file};
 use self::check_rows::TimeLimits;
 use self::rejection::Rejection;

@@ -11,6 +11,8 @@
 //!
 //! [`OfflineTable::rewrite`] combines small files. A file that was written but not committed, because its writer died,
 //! belongs to no table version. [`OfflineTable::vacuum`] deletes such orphans, and files that were replaced.
+//! [`OfflineTable::begin_load`] adds rows in bulk, [`OfflineTable::apply_retention`] removes old ones, and
+//! [`OfflineTable::erase`] removes records with all their traces.
 //!
 //! Not here: when to flush and what to acknowledge (`granary-compactor`), SQL (`granary-query`).
 //!
@@ -22,26 +24,35 @@
 //! awaits it, together with everything that it awaits.
 
 mod blocking;
+mod erasure;
 mod error;
+mod file_writer;
 mod iceberg;
 mod import;
+mod load;
+mod notes;
 mod parquet_file;
 mod parquet_reader;
 mod record_batch;
+mod retention;
 mod rewrite;
 mod settings;
+mod sorted_file;
 mod statistics;
 mod table;
+mod table_file;
 mod time_travel;
 mod vacuum;
 mod warehouse;
 
+pub use erasure::ErasureSummary;
 pub use error::Error;
 pub use iceberg::is_proposed_metadata;
 pub use import::{ImportReport, ImportSummary, ImportedFile, OutsideFile, RejectedFiles, is_data_file};
+pub use load::{Load, LoadState};
 pub use parquet_file::WrittenFile;
 pub use record_batch::{OfflineRow, Operation, record_batch};
-pub use rewrite::{RewritePlan, RewriteSummary};
+pub use rewrite::{RewritePlan, RewriteScope, RewriteSummary};
 pub use settings::{Options, Settings};
 pub use table::OfflineTable;
 pub use table::commit::{CommitOutcome, OffsetMove};
@@ -53,3 +64,4 @@ pub use table::schema::{
 pub use time_travel::{AsOf, TableVersion};
 pub use vacuum::VacuumPlan;
 pub use warehouse::Warehouse;
+pub use warehouse::bucket::open_bucket;

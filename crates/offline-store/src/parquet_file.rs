@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use arrow::datatypes::{Schema, SchemaRef};
 use arrow::row::{RowConverter, SortField};
 use deltalake_core::kernel::Add;
 use deltalake_core::logstore::ObjectStoreRef;
@@ -15,7 +16,7 @@ use object_store::path::Path;
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::basic::{Compression, ZstdLevel};
-use parquet::file::metadata::SortingColumn;
+use parquet::file::metadata::{ParquetMetaData, SortingColumn};
 use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 use parquet::schema::types::ColumnPath;
 
@@ -33,9 +34,9 @@ use crate::{Error, OfflineRow, Settings};
 pub(crate) const BATCH_ROWS: usize = 8_192;
 /// The number of rows that are examined to find out whether a column's values repeat.
 const SAMPLE_ROWS: usize = 500;
-const HOUR_MICROS: i64 = 3_600_000_000;
+pub(crate) const HOUR_MICROS: i64 = 3_600_000_000;
 /// The `created_by` of every file begins with this.
-pub(crate) const CREATOR: &str = "granary ";
+const CREATOR: &str = "granary ";
 
 /// A file that is in the object store, and in no table version yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +73,11 @@ impl WrittenFile {
             ..Add::default()
         }
     }
+}
+
+/// Whether Granary wrote the file with this footer.
+pub(crate) fn is_written_by_granary(footer: &ParquetMetaData) -> bool {
+    footer.file_metadata().created_by().is_some_and(|creator| creator.starts_with(CREATOR))
 }
 
 /// Writes `rows` into files below the table. `store` is the table's store.
@@ -141,7 +147,7 @@ fn split_into_files(
 }
 
 /// The directory of rows with this event time.
-fn directory(group: &FeatureGroup, event_time: EventTime) -> String {
+pub(crate) fn directory(group: &FeatureGroup, event_time: EventTime) -> String {
     if group.is_iceberg() {
         return day_directory(group, &event_time.to_utc().format("%Y-%m-%d").to_string());
     }
@@ -165,15 +171,15 @@ fn encode(
     let mut batches = indexes.chunks(BATCH_ROWS).map(batch);
     let first = batches.next().expect("a file has rows")?;
     let properties = writer_properties(group, &first, indexes.len(), compression_level)?;
-    let (bytes, footer) = encode_batches(group, properties, std::iter::once(Ok(first)).chain(batches))?;
+    let (bytes, footer) = encode_batches(group, first.schema(), properties, std::iter::once(Ok(first)).chain(batches))?;
     Ok((bytes, Statistics::of_own_file(group, &footer)?))
 }
 
 /// The indexes of the columns by which every file is sorted.
-pub(crate) fn sort_columns(group: &FeatureGroup) -> Result<Vec<usize>, Error> {
+pub(crate) fn sort_columns(group: &FeatureGroup) -> Result<[usize; 4], Error> {
     let schema = arrow_schema(group);
-    let names = [group.record_identifier_feature().name.as_str(), EVENT_TIME, EVENT_NANOS, WRITE_STAMP];
-    names.into_iter().map(|name| Ok(schema.index_of(name)?)).collect()
+    let [micros, nanos, stamp] = [EVENT_TIME, EVENT_NANOS, WRITE_STAMP].map(|name| schema.index_of(name));
+    Ok([schema.index_of(&group.record_identifier_feature().name)?, micros?, nanos?, stamp?])
 }
 
 /// The properties of a sorted file with `rows` rows, of which `first` are the first.
@@ -193,13 +199,16 @@ pub(crate) fn writer_properties(
     Ok(properties)
 }
 
-/// Encodes batches with the group's columns. Returns the file and its footer.
+/// Encodes batches that have the group's columns, and perhaps others after them. Returns the file and its footer.
 pub(crate) fn encode_batches(
     group: &FeatureGroup,
+    schema: SchemaRef,
     properties: WriterPropertiesBuilder,
     batches: impl Iterator<Item = Result<RecordBatch, Error>>,
 ) -> Result<(Vec<u8>, ArrowReaderMetadata), Error> {
-    let schema = if group.is_iceberg() { schema_with_field_ids(group) } else { arrow_schema(group) };
+    let own = if group.is_iceberg() { schema_with_field_ids(group) } else { arrow_schema(group) };
+    let fields = own.fields().iter().chain(&schema.fields()[own.fields().len()..]).cloned();
+    let schema = Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), own.metadata().clone()));
     let mut bytes = Vec::new();
     let mut writer = ArrowWriter::try_new(&mut bytes, schema, Some(properties.build()))?;
     for batch in batches {

@@ -17,6 +17,7 @@ use deltalake_core::kernel::{Action, MetadataExt, StructField, StructType};
 use deltalake_core::logstore::LogStoreRef;
 use deltalake_core::operations::create::CreateBuilder;
 use deltalake_core::protocol::{DeltaOperation, SaveMode};
+use deltalake_core::table::config::TablePropertiesExt;
 use deltalake_core::{DeltaTable, DeltaTableError};
 use futures::future::BoxFuture;
 use granary_types::{FeatureGroup, FeatureGroupId, StreamId, WriteStamp};
@@ -183,6 +184,14 @@ impl OfflineTable {
         &self.delta
     }
 
+    /// The path and the bytes of each file in [`Self::version`].
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn file_sizes(&self) -> Result<Vec<(String, u64)>, Error> {
+        Ok(self.files()?.into_iter().map(|file| (file.path, file.bytes)).collect())
+    }
+
     /// Reads the commits since [`Self::version`].
     ///
     /// # Errors
@@ -271,7 +280,7 @@ impl OfflineTable {
     }
 
     /// Writes a checkpoint of the log if enough versions have passed since the last one that this handle knows of, and
-    /// removes log files that are older than the table's log retention. Not part of commits: call it after them.
+    /// removes log files that are older than the table's log retention and every pin. Not part of commits: call it after them.
     /// Returns whether it wrote a checkpoint.
     ///
     /// # Errors
@@ -286,7 +295,17 @@ impl OfflineTable {
             // every commit.
             self.checkpoint_version = version;
             deltalake_core::checkpoints::create_checkpoint(&self.delta, None).await?;
-            deltalake_core::checkpoints::cleanup_metadata(&self.delta, None).await?;
+            if self.commit_file(version).await?.is_none() {
+                // An erasure has deleted this version meanwhile, and its statistics must not stay.
+                self.delete_all(vec![Path::from(format!("_delta_log/{version:020}.checkpoint.parquet"))]).await?;
+                return Ok(false);
+            }
+            let pinned = self.pins().await?.into_values().flatten().fold(version, u64::min);
+            let retention = self.delta.snapshot()?.table_config().log_retention_duration();
+            let retention_ms = i64::try_from(retention.as_millis()).unwrap_or(i64::MAX);
+            let before_ms = Utc::now().timestamp_millis().saturating_sub(retention_ms);
+            let log = self.delta.log_store();
+            deltalake_core::checkpoints::cleanup_expired_logs_for(pinned, log.as_ref(), before_ms, None).await?;
             Ok(true)
         })
     }
@@ -330,6 +349,11 @@ impl OfflineTable {
             Err(error) if !is_conflict(&error) => Err(error.into()),
             _ => self.refresh().await,
         }
+    }
+
+    /// The version of an application transaction in the loaded version of the table.
+    pub(crate) async fn transaction_version(&self, application: &str) -> Result<Option<i64>, Error> {
+        Ok(self.delta.snapshot()?.transaction_version(self.delta.log_store().as_ref(), application).await?)
     }
 
     /// Makes a commit on the version that this handle has loaded, and on no other. Returns the new version.

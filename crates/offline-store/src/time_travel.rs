@@ -17,7 +17,7 @@ use serde::Deserialize;
 
 use crate::{Error, OfflineTable};
 
-const LOG_DIRECTORY: &str = "_delta_log";
+pub(crate) const LOG_DIRECTORY: &str = "_delta_log";
 const COMMITS_IN_FLIGHT: usize = 16;
 
 /// Selects a version of a table.
@@ -108,6 +108,9 @@ impl OfflineTable {
         };
         if let Some(number) = found.filter(|number| (oldest..=self.version()).contains(number)) {
             return Ok(number);
+        }
+        if found.is_none_or(|number| number < oldest) && self.last_erasure().await? == Some(oldest) {
+            return Err(Error::VersionErased { requested: as_of.to_string(), oldest });
         }
         let mut ends = Vec::new();
         for number in [oldest, self.version()] {

@@ -1,6 +1,6 @@
-//! Deletes files that Granary wrote and that are not part of their table: replaced files, and orphans.
+//! Deletes files that are not part of their table, nor of a pinned version: replaced files, and orphans.
 //!
-//! Files of other programs are never deleted. An orphan is kept much longer than its writer may take to commit it.
+//! Files of other programs are only deleted if a rewrite has replaced them. An orphan is kept much longer than its writer may take to commit it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
+use granary_types::ErrorKind;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 
-use crate::import::is_own_file;
-use crate::parquet_file::CREATOR;
+use crate::notes::ReplacedImports;
+use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{ReadError, read_footer};
-use crate::rewrite::UNCOMMITTED_AGE_MAX;
+use crate::rewrite::replacement::UNCOMMITTED_AGE_MAX;
 use crate::table::layout::is_granary_file_path;
-use crate::{Error, OfflineTable};
+use crate::{AsOf, Error, OfflineTable};
 
 /// The least age of an orphan that is deleted, whatever the table's properties say.
 const ORPHAN_AGE_MIN: Duration = UNCOMMITTED_AGE_MAX.saturating_mul(24);
@@ -29,8 +30,12 @@ const FOOTERS_IN_FLIGHT: usize = 16;
 #[derive(Debug)]
 pub struct VacuumPlan {
     files: Vec<ObjectMeta>,
+    /// Lists of replaced files of other programs, none of which exists any more.
+    obsolete_notes: Vec<Path>,
     /// The number of files that are not part of the table either, but too recent to be deleted.
     pub recent_files: usize,
+    /// The number of files that only a pin keeps.
+    pub pinned_files: usize,
 }
 
 impl VacuumPlan {
@@ -67,13 +72,23 @@ impl OfflineTable {
             let removed_at = self.removal_times().await?;
             let is_older =
                 |time_ms: i64, age: Duration| u128::try_from(now_ms - time_ms).is_ok_and(|ms| ms >= age.as_millis());
-            let (old, recent): (Vec<_>, Vec<_>) = self.unnamed_files().await?.into_iter().partition(|file| {
+            let replaced = self.replaced_imports().await?;
+            let (unnamed, listed_imports) = self.unnamed_files(&replaced).await?;
+            let (mut old, recent): (Vec<_>, Vec<_>) = unnamed.into_iter().partition(|file| {
+                let written_ms = replaced.noted_at_ms(file).unwrap_or(file.last_modified.timestamp_millis());
                 match removed_at.get(file.location.as_ref()) {
                     Some(removed_ms) => is_older(*removed_ms, grace),
-                    None => is_older(file.last_modified.timestamp_millis(), orphan_age),
+                    None => is_older(written_ms, orphan_age),
                 }
             });
-            Ok(VacuumPlan { files: self.written_by_granary(old).await?, recent_files: recent.len() })
+            let pinned = if old.is_empty() { HashSet::new() } else { self.pinned_files().await? };
+            let pinned_files = old.extract_if(.., |file| pinned.contains(&file.location)).count();
+            let mut files: Vec<_> = old.extract_if(.., |file| replaced.noted_at_ms(file).is_some()).collect();
+            files.extend(self.written_by_granary(old).await?);
+            let notes = replaced.notes.into_iter();
+            let obsolete = notes.filter(|(_, files)| !files.iter().any(|file| listed_imports.contains(&file.path)));
+            let obsolete_notes = obsolete.map(|(note, _)| note.location).collect();
+            Ok(VacuumPlan { files, obsolete_notes, recent_files: recent.len(), pinned_files })
         })
     }
 
@@ -81,20 +96,32 @@ impl OfflineTable {
     ///
     /// # Errors
     /// [`Error::ObjectStore`], and the errors of [`Self::publish_iceberg`].
-    pub fn vacuum(&mut self, plan: VacuumPlan) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn vacuum(&mut self, mut plan: VacuumPlan) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             // The newest Iceberg document must not name the files.
             self.publish_iceberg().await?;
-            let paths = stream::iter(plan.files.into_iter().map(|file| Ok(file.location))).boxed();
-            let mut deletions = self.delta.object_store().delete_stream(paths);
-            while let Some(deleted) = deletions.next().await {
-                match deleted {
-                    Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                    Err(error) => return Err(error.into()),
-                }
+            if !plan.files.is_empty() {
+                // A version may have been pinned since the plan was made.
+                self.refresh().await?;
+                let pinned = self.pinned_files().await?;
+                plan.files.retain(|file| !pinned.contains(&file.location));
             }
-            Ok(())
+            self.delete_all(plan.files.into_iter().map(|file| file.location).chain(plan.obsolete_notes).collect()).await
         })
+    }
+
+    /// The files of all pinned versions that can still be read.
+    async fn pinned_files(&self) -> Result<HashSet<Path>, Error> {
+        let versions: HashSet<u64> = self.pins().await?.into_values().flatten().collect();
+        let mut files = HashSet::new();
+        for version in versions {
+            match self.as_of(AsOf::Version(version)).await {
+                Ok(table) => files.extend(table.files()?.into_iter().map(|file| file.location)),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(files)
     }
 
     /// When each file that the log remembers was last removed, in milliseconds since the Unix epoch.
@@ -110,19 +137,22 @@ impl OfflineTable {
         Ok(times)
     }
 
-    /// The files with paths like Granary's that the loaded version does not have.
+    /// The files that the loaded version does not have, if they have paths like Granary's or are among `replaced`. Also
+    /// returns the paths of all files among `replaced` that exist.
     ///
     /// Fails if such a file of the version is missing. A rewrite's commit moves no offset, so this is the only sign
     /// that one was lost after a vacuum. Its file, which looks like an orphan, is then the only copy of its rows.
-    async fn unnamed_files(&self) -> Result<Vec<ObjectMeta>, Error> {
+    async fn unnamed_files(&self, replaced: &ReplacedImports) -> Result<(Vec<ObjectMeta>, HashSet<String>), Error> {
         let is_own = |path: &Path| is_granary_file_path(&self.group, path.as_ref());
-        let files = self.delta.snapshot()?.log_data();
-        let named: HashSet<Path> = files.iter().map(|file| file.object_store_path()).filter(is_own).collect();
-        let (store, mut unlisted, mut unnamed) = (self.delta.object_store(), named.clone(), Vec::new());
+        let named: HashSet<Path> = self.files()?.into_iter().map(|file| file.location).collect();
+        let mut unlisted: HashSet<Path> = named.iter().filter(|path| is_own(path)).cloned().collect();
+        let (store, mut unnamed, mut imports) = (self.delta.object_store(), Vec::new(), HashSet::new());
         let mut listing = store.list(None);
         while let Some(file) = listing.try_next().await? {
             unlisted.remove(&file.location);
-            if is_own(&file.location) && !named.contains(&file.location) && unnamed.len() < FILES_MAX {
+            let is_replaced = replaced.noted_at_ms(&file).is_some();
+            imports.extend(is_replaced.then(|| file.location.to_string()));
+            if (is_replaced || is_own(&file.location)) && !named.contains(&file.location) && unnamed.len() < FILES_MAX {
                 unnamed.push(file);
             }
         }
@@ -133,7 +163,7 @@ impl OfflineTable {
                 found => drop(found?),
             }
         }
-        Ok(unnamed)
+        Ok((unnamed, imports))
     }
 
     /// Leaves out the files of other programs. SageMaker gives its files names of the same form.
@@ -143,10 +173,7 @@ impl OfflineTable {
             let store = Arc::clone(&store);
             async move {
                 match read_footer(&store, &file).await {
-                    Ok(footer) => {
-                        let creator = footer.file_metadata().created_by().unwrap_or_default();
-                        Ok((creator.starts_with(CREATOR) && is_own_file(&footer)).then_some(file))
-                    }
+                    Ok(footer) => Ok(is_written_by_granary(&footer).then_some(file)),
                     Err(ReadError::Invalid(_) | ReadError::Changed) => Ok(None),
                     Err(ReadError::Store(error)) => Err(error),
                 }

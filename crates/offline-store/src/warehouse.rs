@@ -1,6 +1,6 @@
 //! The warehouse: the root of the offline store, which is a bucket, or a directory in a bucket or on a local disk.
 
-mod bucket;
+pub(crate) mod bucket;
 pub(crate) mod durable_local;
 mod kms;
 
@@ -190,7 +190,8 @@ impl Warehouse {
         &self.runtime
     }
 
-    pub(crate) fn settings(&self) -> &Settings {
+    /// The limits and sizes with which tables are written.
+    pub fn settings(&self) -> &Settings {
         &self.settings
     }
 

@@ -29,7 +29,13 @@ impl StateHash {
     /// Adds a cell.
     pub(crate) fn add(&mut self, digest: u128) {
         self.sum = self.sum.wrapping_add(digest);
-        self.cells += 1;
+        self.cells = self.cells.wrapping_add(1);
+    }
+
+    /// Removes a cell.
+    pub(crate) fn remove(&mut self, digest: u128) {
+        self.sum = self.sum.wrapping_sub(digest);
+        self.cells = self.cells.wrapping_sub(1);
     }
 
     /// Replaces one cell by another.

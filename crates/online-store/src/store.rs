@@ -8,6 +8,7 @@ use bytes::Bytes;
 use granary_proto::internal::{ReadSegmentsResponse, ShardCommand, ShardReply, TrimmedGroup};
 use granary_store::Tree;
 use granary_types::WriteStamp;
+use parking_lot::MutexGuard;
 use prost::Message;
 
 use crate::change_log::{ChangeLogStatus, OpenSegment, Pressure};
@@ -133,6 +134,10 @@ impl ShardStore {
         let inner = &*self.inner;
         let mut control = inner.control.lock();
         inner.check_usable()?;
+        if control.has_later_erasure() {
+            // No snapshot was restored, which would have replaced such rows. So the replay begins at the first entry.
+            MutexGuard::unlocked(&mut control, || inner.clear_rows())?;
+        }
         if index <= control.applied_index {
             return Ok(ShardReply::default().encode_to_vec().into());
         }
@@ -273,6 +278,21 @@ impl ShardStore {
         drop(state);
         self.inner.check_usable()?;
         if stopped { Err(Error::Closed) } else { Ok(()) }
+    }
+
+    /// Removes the old cells that earlier snapshots have left in the tree, without waiting for the checkpointer.
+    ///
+    /// # Errors
+    /// `SnapshotPinned` if there are some while a snapshot is written; the engine's.
+    pub fn remove_spilled_cells(&self) -> Result<(), Error> {
+        let mut worker = self.inner.worker.lock();
+        while worker.has_spilled_cells {
+            if self.inner.overlay.lock().is_some() {
+                return Err(Error::SnapshotPinned);
+            }
+            self.inner.clean_up_spilled(&mut worker)?;
+        }
+        Ok(())
     }
 
     /// Stops cleanly: writes everything to the tree and ends the checkpointer. A pinned snapshot is abandoned. Only if

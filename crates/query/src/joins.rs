@@ -21,17 +21,20 @@
 //!
 //! * `request` finds the feature groups of a request, and `history` scans their tables.
 //! * `blocks` splits a spine that does not fit into memory, and runs the join.
+//! * `distributed` lets other query services scan shares of a history, for which they run `partial`.
 //! * `lookups`, `resets`, `candidates` and `group_join` are the algorithm: pure computation over Arrow batches.
 
 use std::sync::Arc;
 
 use arrow::error::ArrowError;
+use granary_offline_store::AsOf;
 use granary_types::FeatureGroup;
 use thiserror::Error as ThisError;
 
 mod blocks;
 mod candidates;
 mod cut_off;
+mod distributed;
 mod event;
 mod group_join;
 mod history;
@@ -40,11 +43,14 @@ mod lookups;
 #[cfg(test)]
 mod oracle_tests;
 mod output_names;
+mod partial;
 mod request;
 mod resets;
 mod spine;
 
 pub(crate) use blocks::{Join, SpineStream};
+pub(crate) use distributed::{PartialJoinRunner, Workers, worker};
+pub(crate) use partial::run_partial;
 pub(crate) use request::joined_groups;
 pub(crate) use spine::{batch_bytes, column_indexes};
 
@@ -131,7 +137,9 @@ pub enum Error {
 
 /// One feature group of the request with the options of its join.
 pub(crate) struct JoinedGroup {
-    group: Arc<FeatureGroup>,
+    pub(crate) group: Arc<FeatureGroup>,
+    /// The version of its table; `None` for the newest.
+    as_of: Option<AsOf>,
     pub(crate) spec: JoinSpec,
 }
 

@@ -8,8 +8,8 @@
 //! * `access` decides which feature groups a caller sees. `sql` checks the permission to read when it opens a table.
 //! * [`joins`] computes point-in-time joins. It reads its input through `sql`.
 //!
-//! This crate only reads, with one exception: it adds columns to an offline table that lacks them. A table that does
-//! not exist yet has no rows. Only this crate uses DataFusion.
+//! The service also runs the calls that change a table for a user: bulk loads, erasure and retention. Queries only read,
+//! except that they add missing columns. A table that does not exist yet has no rows. Only this crate uses DataFusion.
 //!
 //! The CPU work of queries runs on [`Settings::tokio_runtime`], never on the threads that serve requests. A query
 //! yields to others every few milliseconds, and is cancelled when its client disconnects.
@@ -22,7 +22,6 @@ mod service;
 mod settings;
 mod sql;
 pub mod trino;
-mod unix_seconds;
 
 pub use access::{GroupAccess, authorize_files, may_read_files};
 pub use error::Error;

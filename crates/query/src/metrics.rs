@@ -23,6 +23,8 @@ pub(crate) struct Metrics {
     pub(crate) joined_events: IntCounterVec,
     /// Blocks of spines that were joined.
     pub(crate) joined_blocks: IntCounterVec,
+    /// Scans of histories on workers, by outcome.
+    pub(crate) distributed_scans: IntCounterVec,
 }
 
 impl Metrics {
@@ -57,6 +59,11 @@ impl Metrics {
                 "granary_query_joined_events_total",
                 "Events that point-in-time joins read and compared",
                 &["method"],
+            )?,
+            distributed_scans: counter(
+                "granary_query_distributed_scans_total",
+                "Scans of a history that several query services shared; a failed one is repeated",
+                &["outcome"],
             )?,
             joined_blocks: counter(
                 "granary_query_joined_blocks_total",

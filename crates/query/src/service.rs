@@ -5,7 +5,7 @@
 //! shuts down, even while they compute without waiting for anything.
 
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
@@ -18,11 +18,14 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::{Query, QueryServer};
 use granary_proto::v1::{
-    OfflineStatusRequest, OfflineStatusResponse, PointInTimeJoinRequest, SqlRequest, TrainingSetRequest,
-    WaitForOfflineRequest, WaitForOfflineResponse,
+    ListTrainingSetsRequest, ListTrainingSetsResponse, LoadRequest, LoadResponse, OfflineStatusRequest,
+    OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, PurgeReceipt, PurgeRequest, SavedTrainingSet,
+    SetRetentionRequest, SetRetentionResponse, SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest,
+    WaitForOfflineResponse,
 };
+use granary_router::GuardedRouter;
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
-use granary_types::{ErrorKind, EventTime};
+use granary_types::ErrorKind;
 use prometheus::IntGauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio_stream::StreamExt;
@@ -30,7 +33,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::joins::{Join, JoinedGroup, SpineStream, joined_groups};
+use crate::joins::Workers;
 use crate::metrics::Metrics;
 use crate::sql::{Cancellation, Engine, Session};
 use crate::trino::{TrinoQuery, TrinoRows};
@@ -40,11 +43,16 @@ use offline_wait::OfflineWaiter;
 use response_sender::{Disconnected, ResponseItem, ResponseSender};
 
 mod flight;
+mod load;
 mod offline_status;
 mod offline_wait;
+mod purge;
 mod response_sender;
+mod saved_sets;
 mod spine_file;
+mod tables;
 mod training_set;
+mod worker;
 
 /// The number of rows in a batch of a join. Large batches are then split into messages by size.
 const JOINED_BATCH_ROWS: usize = 8_192;
@@ -63,6 +71,9 @@ struct Inner {
     engine: Engine,
     offline_waiter: OfflineWaiter,
     catalog_sync: Arc<CatalogSync>,
+    workers: Workers,
+    /// Puts the newest rows of loads. Created for the first of them.
+    router: OnceLock<GuardedRouter>,
     permits: Arc<Semaphore>,
     metrics: Metrics,
     settings: Settings,
@@ -131,6 +142,8 @@ impl QueryService {
             warehouse,
             offline_waiter: OfflineWaiter::new(runtime.clone(), catalog.clone(), catalog_sync.clone(), &settings),
             catalog_sync,
+            workers: Workers::new(&runtime, settings.workers.clone(), metrics.distributed_scans.clone()),
+            router: OnceLock::new(),
             permits: Arc::new(Semaphore::new(settings.queries_max)),
             metrics,
             runtime,
@@ -227,6 +240,28 @@ impl Inner {
         Ok(ReceiverStream::new(receiver))
     }
 
+    /// Runs a call with one response under the limits of a query.
+    async fn call<T: Send + 'static>(
+        self: &Arc<Self>,
+        method: &'static str,
+        metadata: &MetadataMap,
+        call: BoxFuture<'static, Result<T, Error>>,
+    ) -> Result<Response<T>, Status> {
+        let permit = self.try_acquire_permit(method)?;
+        let timeout = self.settings.query_time_max.min(call_timeout(metadata).unwrap_or(Duration::MAX));
+        let (sender, mut receiver) = mpsc::channel(1);
+        let context =
+            QueryContext { method, permit, timeout, cancellation: Cancellation::default(), sender: sender.clone() };
+        let call = Box::pin(async move {
+            // It fails if the client has disconnected.
+            let _ = sender.send(Ok(call.await?)).await;
+            Ok(Outcome::Completed)
+        });
+        self.spawn_query(context, call, Err);
+        let result = receiver.recv().await.unwrap_or(Err(Error::Panicked));
+        result.map(Response::new).map_err(|error| status_of(&error.into()))
+    }
+
     /// The runtime for queries, or the service's own if the settings have none.
     fn query_runtime(&self) -> Runtime {
         self.settings
@@ -256,6 +291,7 @@ impl Inner {
         let watch = async move {
             let began = inner.runtime.instant();
             let result = tokio::select! {
+                biased;
                 result = result => result.unwrap_or(Err(Error::Panicked)),
                 () = sender.closed() => Ok(Outcome::Disconnected),
                 () = inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed),
@@ -346,58 +382,6 @@ impl Inner {
         })
     }
 
-    fn point_in_time_join(
-        self: Arc<Self>,
-        caller: Caller,
-        request: PointInTimeJoinRequest,
-        cancellation: Cancellation,
-        response: ResponseSender,
-    ) -> QueryFuture {
-        Box::pin(async move {
-            let has_groups =
-                |catalog: &CatalogView| request.joins.iter().all(|join| catalog.group(&join.feature_group).is_some());
-            let version = self.catalog.borrow().version;
-            if !has_groups(&self.catalog.borrow()) {
-                self.update_catalog(version).await;
-            }
-            let session = self.session(&caller, cancellation)?;
-            let now = EventTime::from_nanos(self.runtime.now_nanos().into())?;
-            let PointInTimeJoinRequest { spine_sql, cut_off_column, joins, only_written_by_cut_off } = &request;
-            let groups = joined_groups(session.access(), joins, *only_written_by_cut_off, self.settings.joins_max)?;
-            let rows = session.run(spine_sql).await?;
-            let (schema, batches) = (rows.schema(), Box::pin(rows.map(|batch| batch.map_err(Error::from))));
-            let spine = SpineStream { schema, batches, cut_off_column, now };
-            self.join("point_in_time_join", &session, spine, groups, response).await
-        })
-    }
-
-    /// Joins feature groups to a spine, and sends each block of rows when it is complete.
-    fn join<'a>(
-        &'a self,
-        method: &'static str,
-        session: &'a Session,
-        spine: SpineStream<'a>,
-        groups: Vec<JoinedGroup>,
-        mut response: ResponseSender,
-    ) -> BoxFuture<'a, Result<Outcome, Error>> {
-        Box::pin(async move {
-            // The other half is for the query of the spine, and for other queries.
-            let (memory, budget_bytes) = (self.engine.reserve_memory(method), self.settings.memory_bytes_max / 2);
-            let mut join = Join::open(session, spine, groups, memory, budget_bytes).await?;
-            while let Some(block) = join.next_block().await? {
-                self.metrics.joined_blocks.with_label_values(&[method]).inc();
-                self.metrics.joined_events.with_label_values(&[method]).inc_by(block.events as u64);
-                for batch in block.batches(JOINED_BATCH_ROWS) {
-                    if response.send(&batch?).await?.is_err() {
-                        return Ok(Outcome::Disconnected);
-                    }
-                }
-            }
-            let finished = response.finish(join.schema()).await?;
-            Ok(self.count_response(method, &response, finished))
-        })
-    }
-
     fn count_response(
         &self,
         method: &'static str,
@@ -421,6 +405,7 @@ impl Query for QueryService {
     type SqlStream = ResponseStream;
     type PointInTimeJoinStream = ResponseStream;
     type TrainingSetStream = ResponseStream;
+    type RebuildTrainingSetStream = ResponseStream;
 
     async fn sql(&self, request: Request<SqlRequest>) -> Result<Response<ResponseStream>, Status> {
         let (metadata, caller, request) = parts(request)?;
@@ -449,6 +434,61 @@ impl Query for QueryService {
             inner.training_set(caller, messages, cancellation, response)
         };
         self.inner.start("training_set", &metadata, query).map(Response::new)
+    }
+
+    async fn list_training_sets(
+        &self,
+        request: Request<ListTrainingSetsRequest>,
+    ) -> Result<Response<ListTrainingSetsResponse>, Status> {
+        let (metadata, caller, _) = parts(request)?;
+        self.inner.call("list_training_sets", &metadata, Arc::clone(&self.inner).list_training_sets(caller)).await
+    }
+
+    async fn rebuild_training_set(
+        &self,
+        request: Request<TrainingSetName>,
+    ) -> Result<Response<ResponseStream>, Status> {
+        let (metadata, caller, request) = parts(request)?;
+        let query = move |inner: Arc<Inner>, cancellation, response| {
+            inner.rebuild(caller, request.name, cancellation, response)
+        };
+        self.inner.start("rebuild_training_set", &metadata, query).map(Response::new)
+    }
+
+    async fn pin_training_set(
+        &self,
+        request: Request<PinTrainingSetRequest>,
+    ) -> Result<Response<SavedTrainingSet>, Status> {
+        let (metadata, caller, request) = parts(request)?;
+        self.inner.call("pin_training_set", &metadata, Arc::clone(&self.inner).pin_training_set(caller, request)).await
+    }
+
+    async fn delete_training_set(
+        &self,
+        request: Request<TrainingSetName>,
+    ) -> Result<Response<SavedTrainingSet>, Status> {
+        let (metadata, caller, request) = parts(request)?;
+        self.inner
+            .call("delete_training_set", &metadata, Arc::clone(&self.inner).delete_training_set(caller, request.name))
+            .await
+    }
+
+    async fn load(&self, request: Request<Streaming<LoadRequest>>) -> Result<Response<LoadResponse>, Status> {
+        let (metadata, caller, messages) = parts(request)?;
+        self.inner.call("load", &metadata, Arc::clone(&self.inner).load(caller, messages)).await
+    }
+
+    async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<PurgeReceipt>, Status> {
+        let (metadata, caller, request) = parts(request)?;
+        self.inner.call("purge", &metadata, Arc::clone(&self.inner).purge(caller, request)).await
+    }
+
+    async fn set_retention(
+        &self,
+        request: Request<SetRetentionRequest>,
+    ) -> Result<Response<SetRetentionResponse>, Status> {
+        let (metadata, caller, request) = parts(request)?;
+        self.inner.call("set_retention", &metadata, Arc::clone(&self.inner).set_retention(caller, request)).await
     }
 
     async fn wait_for_offline(

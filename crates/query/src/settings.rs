@@ -37,6 +37,8 @@ pub struct Settings {
     pub tables_open_max: usize,
     /// The most feature groups in one join.
     pub joins_max: usize,
+    /// The addresses (`host:port`) of the query services that share large joins. A name stands for all its IP addresses.
+    pub workers: Vec<String>,
     /// How long `WaitForOffline` waits by default.
     pub wait_default: Duration,
     /// How often `WaitForOffline` polls the nodes.
@@ -60,6 +62,7 @@ impl Default for Settings {
             messages_waiting_max: 2,
             tables_open_max: 256,
             joins_max: 64,
+            workers: Vec::new(),
             wait_default: Duration::from_secs(60),
             wait_poll_interval: Duration::from_millis(75),
             node_call_timeout: Duration::from_secs(2),

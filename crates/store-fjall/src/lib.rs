@@ -54,5 +54,5 @@ impl Default for Settings {
 /// # Errors
 /// When the directory is already open or the file system returns an error (permission, space, too many open files).
 pub fn open(dir: &Path, settings: &Settings) -> Result<OpenedEngine, Error> {
-    disk::open(dir, &open::FjallFactory(settings))
+    disk::open(dir, open::FjallFactory(settings.clone()))
 }

@@ -9,9 +9,9 @@ use crate::Settings;
 use crate::database::{FjallBackend, store_error};
 
 /// Opens fjall databases with the given settings.
-pub(crate) struct FjallFactory<'a>(pub(crate) &'a Settings);
+pub(crate) struct FjallFactory(pub(crate) Settings);
 
-impl EngineFactory for FjallFactory<'_> {
+impl EngineFactory for FjallFactory {
     type Backend = FjallBackend;
 
     const NAME: &'static str = "fjall";

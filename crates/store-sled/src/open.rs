@@ -11,9 +11,9 @@ use crate::Settings;
 use crate::database::{SledBackend, wait_until_released};
 
 /// Opens sled databases with the given settings.
-pub(crate) struct SledFactory<'a>(pub(crate) &'a Settings);
+pub(crate) struct SledFactory(pub(crate) Settings);
 
-impl EngineFactory for SledFactory<'_> {
+impl EngineFactory for SledFactory {
     type Backend = SledBackend;
 
     const NAME: &'static str = "sled";

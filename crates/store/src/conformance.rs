@@ -32,6 +32,30 @@ pub fn run(open: &dyn Fn() -> Arc<dyn Engine>, reopen: &dyn Fn(Arc<dyn Engine>) 
         case(&*open());
     }
     a_clean_close_keeps_everything(open(), reopen);
+    a_rewrite_keeps_what_is_written_before_during_and_after_it(open(), reopen);
+}
+
+fn a_rewrite_keeps_what_is_written_before_during_and_after_it(
+    engine: Arc<dyn Engine>,
+    reopen: &dyn Fn(Arc<dyn Engine>) -> Arc<dyn Engine>,
+) {
+    let pair = |number: u32| (Bytes::from(format!("key {number:05}")), Bytes::from(format!("value {number}")));
+    let insert = |tree: &dyn Tree, number: u32| {
+        let (key, value) = pair(number);
+        tree.write(&mut [(key, Some(value))].into_iter(), &number.to_be_bytes()).expect("written");
+    };
+    let written = tree(&*engine, "written");
+    (0..1_000).for_each(|number| insert(&*written, number));
+    std::thread::scope(|scope| {
+        scope.spawn(|| (1_000..2_000).for_each(|number| insert(&*written, number)));
+        (0..2).for_each(|_| engine.rewrite().expect("rewritten"));
+    });
+    insert(&*written, 2_000);
+    drop(written);
+    let engine = reopen(engine);
+    let written = tree(&*engine, "written");
+    assert!(written.scan(&[]).map(|found| found.expect("a pair")).eq((0..=2_000).map(pair)));
+    assert_eq!(written.marker().expect("a marker").as_deref(), Some(&2_000_u32.to_be_bytes()[..]));
 }
 
 fn tree(engine: &dyn Engine, name: &str) -> Arc<dyn Tree> {

@@ -20,11 +20,13 @@ use std::time::Duration;
 use crate::Engine;
 
 pub mod database_dir;
+mod disk_space;
 mod engine;
 pub mod guard;
 mod health;
 
 use database_dir::{DatabaseDir, PreviousRun};
+pub use disk_space::disk_space;
 use engine::DiskEngine;
 pub use engine::{Backend, MARKER_KEY};
 pub use health::Health;
@@ -99,7 +101,7 @@ pub enum OpenError {
 }
 
 /// Opens the databases of one kind of engine.
-pub trait EngineFactory {
+pub trait EngineFactory: Send + Sync + 'static {
     /// The engine's open database.
     type Backend: Backend;
 
@@ -122,7 +124,7 @@ pub trait EngineFactory {
 ///
 /// # Errors
 /// When the directory is already open or the file system returns an error (permission, space, too many open files).
-pub fn open<F: EngineFactory>(dir: &Path, factory: &F) -> Result<OpenedEngine, Error> {
+pub fn open<F: EngineFactory>(dir: &Path, factory: F) -> Result<OpenedEngine, Error> {
     let database_dir = DatabaseDir::lock(dir)?;
     let (database, state) = match plan::<F>(database_dir.inspect()?) {
         OpenPlan::Create => return open_new(database_dir, factory, OpenState::New),
@@ -132,8 +134,9 @@ pub fn open<F: EngineFactory>(dir: &Path, factory: &F) -> Result<OpenedEngine, E
     let reason = match state {
         Err(reason) => reason,
         Ok(state) => {
+            database_dir.remove_other_databases(&database)?;
             database_dir.mark_in_use()?;
-            match open_database(factory, &database) {
+            match open_database(&factory, &database) {
                 Ok(opened) => return Ok(engine(database_dir, factory, &database, opened, state)),
                 Err(OpenError::Environment(source)) => {
                     return Err(Error::Io { doing: "open database", path: database, source });
@@ -167,9 +170,9 @@ fn plan<F: EngineFactory>(previous: PreviousRun) -> OpenPlan {
     }
 }
 
-fn open_new<F: EngineFactory>(dir: DatabaseDir, factory: &F, state: OpenState) -> Result<OpenedEngine, Error> {
+fn open_new<F: EngineFactory>(dir: DatabaseDir, factory: F, state: OpenState) -> Result<OpenedEngine, Error> {
     let database = dir.create_database()?;
-    match open_database(factory, &database) {
+    match open_database(&factory, &database) {
         Ok(opened) => Ok(engine(dir, factory, &database, opened, state)),
         Err(OpenError::Environment(source)) => Err(Error::Io { doing: "open database", path: database, source }),
         Err(OpenError::Damaged(reason)) => Err(Error::Unusable { engine: F::NAME, reason }),
@@ -183,13 +186,13 @@ fn open_database<F: EngineFactory>(factory: &F, database: &Path) -> Result<F::Ba
 
 fn engine<F: EngineFactory>(
     dir: DatabaseDir,
-    factory: &F,
+    factory: F,
     database: &Path,
     opened: F::Backend,
     state: OpenState,
 ) -> OpenedEngine {
     let health = Health::new(F::NAME, dir);
-    OpenedEngine { engine: Arc::new(DiskEngine::new(F::NAME, health, database, opened, factory.open_timeout())), state }
+    OpenedEngine { engine: Arc::new(DiskEngine::new(factory, health, database, opened)), state }
 }
 
 /// Whether an I/O error is caused by the machine (permission, space, too many open files) and not by the file's
@@ -200,6 +203,14 @@ pub fn is_environment_error(error: &io::Error) -> bool {
     const ENFILE_EMFILE: [i32; 2] = [23, 24];
     matches!(error.kind(), OutOfMemory | PermissionDenied | QuotaExceeded | ReadOnlyFilesystem | StorageFull)
         || error.raw_os_error().is_some_and(|code| ENFILE_EMFILE.contains(&code))
+}
+
+/// Deletes the copy that an interrupted rewrite has left in the directory of an engine. It may have filled the disk.
+///
+/// # Errors
+/// When the directory is open or the file system returns an error.
+pub fn remove_incomplete_copy(dir: &Path) -> Result<(), Error> {
+    if dir.is_dir() { DatabaseDir::lock(dir)?.remove_incomplete_copy() } else { Ok(()) }
 }
 
 /// Removes the directory of an engine that is no longer used, with everything that was quarantined from it. Returns

@@ -51,6 +51,14 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// `Corrupt` or `Io`.
     fn drop_tree(&self, name: &str) -> Result<(), Error>;
 
+    /// Copies the open trees into new files and deletes all old ones, so that nothing stays on disk of pairs that were
+    /// removed or overwritten. Other trees are dropped. Blocks. Reads continue, and writes to a tree wait while it is
+    /// copied.
+    ///
+    /// # Errors
+    /// `Corrupt` or `Io`. The trees keep their pairs, and the call can be repeated.
+    fn rewrite(&self) -> Result<(), Error>;
+
     /// Flushes everything and marks the shutdown as clean. No tree may be written afterwards.
     ///
     /// # Errors

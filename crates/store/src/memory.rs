@@ -133,6 +133,10 @@ impl MemoryEngine {
 }
 
 impl Engine for MemoryEngine {
+    fn rewrite(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
     fn name(&self) -> &'static str {
         "memory"
     }

@@ -208,6 +208,33 @@ impl EventTime {
     }
 }
 
+/// Below 2^32 seconds, doubles are less than half a microsecond apart.
+const EXACT_MICROS_SECONDS_MAX: f64 = 4_294_967_296.0;
+
+impl EventTime {
+    /// The event time of the shortest decimal that parses as these Unix seconds; `None` if that is no event time.
+    ///
+    /// The exact value of the double `1700000000.123` is slightly less than that decimal, so a join with this cut-off
+    /// would not find a record that was put with this event time.
+    pub fn from_seconds(seconds: f64) -> Option<Self> {
+        // At most one whole number of microseconds parses as this double. If there is one, it is the shortest decimal.
+        let micros = (seconds * 1e6).round();
+        if seconds.abs() < EXACT_MICROS_SECONDS_MAX && micros / 1e6 == seconds {
+            return Self::from_micros(micros as i64).ok();
+        }
+        // Formatted with an exponent, because the smallest doubles would have hundreds of digits.
+        Self::parse_seconds(&format!("{seconds:e}")).ok()
+    }
+
+    /// The event time of microseconds since the Unix epoch. Faster than [`Self::from_nanos`].
+    ///
+    /// # Errors
+    /// `Invalid` outside of the years 0000 to 9999.
+    pub fn from_micros(micros: i64) -> Result<Self, Error> {
+        Self::from_parts(micros.div_euclid(1_000_000), micros.rem_euclid(1_000_000) as u32 * 1_000)
+    }
+}
+
 impl fmt::Display for EventTime {
     /// ISO-8601 in UTC with 0, 3, 6 or 9 fraction digits, as few as possible without loss.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -19,28 +19,48 @@ class ArrowBatch(_message.Message):
     def __init__(self, ipc: _Optional[bytes] = ...) -> None: ...
 
 class JoinedFeatureGroup(_message.Message):
-    __slots__ = ("feature_group", "spine_key_column", "feature_names", "look_back_seconds")
+    __slots__ = ("feature_group", "spine_key_column", "feature_names", "look_back_seconds", "version", "timestamp_us")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     SPINE_KEY_COLUMN_FIELD_NUMBER: _ClassVar[int]
     FEATURE_NAMES_FIELD_NUMBER: _ClassVar[int]
     LOOK_BACK_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMP_US_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     spine_key_column: str
     feature_names: _containers.RepeatedScalarFieldContainer[str]
     look_back_seconds: int
-    def __init__(self, feature_group: _Optional[str] = ..., spine_key_column: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ..., look_back_seconds: _Optional[int] = ...) -> None: ...
+    version: int
+    timestamp_us: int
+    def __init__(self, feature_group: _Optional[str] = ..., spine_key_column: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ..., look_back_seconds: _Optional[int] = ..., version: _Optional[int] = ..., timestamp_us: _Optional[int] = ...) -> None: ...
 
 class PointInTimeJoinRequest(_message.Message):
-    __slots__ = ("spine_sql", "cut_off_column", "joins", "only_written_by_cut_off")
+    __slots__ = ("spine_sql", "cut_off_column", "joins", "only_written_by_cut_off", "feature_service", "feature_service_version", "save")
     SPINE_SQL_FIELD_NUMBER: _ClassVar[int]
     CUT_OFF_COLUMN_FIELD_NUMBER: _ClassVar[int]
     JOINS_FIELD_NUMBER: _ClassVar[int]
     ONLY_WRITTEN_BY_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_SERVICE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    SAVE_FIELD_NUMBER: _ClassVar[int]
     spine_sql: str
     cut_off_column: str
     joins: _containers.RepeatedCompositeFieldContainer[JoinedFeatureGroup]
     only_written_by_cut_off: bool
-    def __init__(self, spine_sql: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: bool = ...) -> None: ...
+    feature_service: str
+    feature_service_version: int
+    save: SaveOptions
+    def __init__(self, spine_sql: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
+
+class SaveOptions(_message.Message):
+    __slots__ = ("name", "pin", "labels")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PIN_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    pin: bool
+    labels: str
+    def __init__(self, name: _Optional[str] = ..., pin: bool = ..., labels: _Optional[str] = ...) -> None: ...
 
 class TrainingSetRequest(_message.Message):
     __slots__ = ("options", "ipc")
@@ -51,18 +71,164 @@ class TrainingSetRequest(_message.Message):
     def __init__(self, options: _Optional[_Union[TrainingSetOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ...) -> None: ...
 
 class TrainingSetOptions(_message.Message):
-    __slots__ = ("cut_off_column", "joins", "only_written_by_cut_off", "feature_service", "feature_service_version")
+    __slots__ = ("cut_off_column", "joins", "only_written_by_cut_off", "feature_service", "feature_service_version", "save")
     CUT_OFF_COLUMN_FIELD_NUMBER: _ClassVar[int]
     JOINS_FIELD_NUMBER: _ClassVar[int]
     ONLY_WRITTEN_BY_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURE_SERVICE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    SAVE_FIELD_NUMBER: _ClassVar[int]
     cut_off_column: str
     joins: _containers.RepeatedCompositeFieldContainer[JoinedFeatureGroup]
     only_written_by_cut_off: bool
     feature_service: str
     feature_service_version: int
-    def __init__(self, cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ...) -> None: ...
+    save: SaveOptions
+    def __init__(self, cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
+
+class SavedTrainingSet(_message.Message):
+    __slots__ = ("name", "labels", "cut_off_column", "joins", "feature_group_ids", "only_written_by_cut_off", "feature_service", "feature_service_version", "rows", "created_by", "created_at_ms", "pinned", "lost_because", "id")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    CUT_OFF_COLUMN_FIELD_NUMBER: _ClassVar[int]
+    JOINS_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_GROUP_IDS_FIELD_NUMBER: _ClassVar[int]
+    ONLY_WRITTEN_BY_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_SERVICE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    CREATED_BY_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    PINNED_FIELD_NUMBER: _ClassVar[int]
+    LOST_BECAUSE_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    labels: str
+    cut_off_column: str
+    joins: _containers.RepeatedCompositeFieldContainer[JoinedFeatureGroup]
+    feature_group_ids: _containers.RepeatedScalarFieldContainer[int]
+    only_written_by_cut_off: bool
+    feature_service: str
+    feature_service_version: int
+    rows: int
+    created_by: str
+    created_at_ms: int
+    pinned: bool
+    lost_because: str
+    id: str
+    def __init__(self, name: _Optional[str] = ..., labels: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., feature_group_ids: _Optional[_Iterable[int]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., rows: _Optional[int] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., pinned: bool = ..., lost_because: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
+
+class TrainingSetName(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class ListTrainingSetsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListTrainingSetsResponse(_message.Message):
+    __slots__ = ("training_sets",)
+    TRAINING_SETS_FIELD_NUMBER: _ClassVar[int]
+    training_sets: _containers.RepeatedCompositeFieldContainer[SavedTrainingSet]
+    def __init__(self, training_sets: _Optional[_Iterable[_Union[SavedTrainingSet, _Mapping]]] = ...) -> None: ...
+
+class PinTrainingSetRequest(_message.Message):
+    __slots__ = ("name", "pinned")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PINNED_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    pinned: bool
+    def __init__(self, name: _Optional[str] = ..., pinned: bool = ...) -> None: ...
+
+class LoadRequest(_message.Message):
+    __slots__ = ("options", "ipc", "commit")
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    IPC_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    options: LoadOptions
+    ipc: bytes
+    commit: bool
+    def __init__(self, options: _Optional[_Union[LoadOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ..., commit: bool = ...) -> None: ...
+
+class LoadOptions(_message.Message):
+    __slots__ = ("feature_group", "load_id", "online")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    LOAD_ID_FIELD_NUMBER: _ClassVar[int]
+    ONLINE_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    load_id: str
+    online: bool
+    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: bool = ...) -> None: ...
+
+class LoadResponse(_message.Message):
+    __slots__ = ("already_loaded", "rows", "files", "online_records", "invalid_rows", "first_invalid_rows")
+    ALREADY_LOADED_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    ONLINE_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    INVALID_ROWS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_INVALID_ROWS_FIELD_NUMBER: _ClassVar[int]
+    already_loaded: bool
+    rows: int
+    files: int
+    online_records: int
+    invalid_rows: int
+    first_invalid_rows: _containers.RepeatedCompositeFieldContainer[InvalidRow]
+    def __init__(self, already_loaded: bool = ..., rows: _Optional[int] = ..., files: _Optional[int] = ..., online_records: _Optional[int] = ..., invalid_rows: _Optional[int] = ..., first_invalid_rows: _Optional[_Iterable[_Union[InvalidRow, _Mapping]]] = ...) -> None: ...
+
+class InvalidRow(_message.Message):
+    __slots__ = ("row", "reason")
+    ROW_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    row: int
+    reason: str
+    def __init__(self, row: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class PurgeRequest(_message.Message):
+    __slots__ = ("feature_group", "records")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    records: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, feature_group: _Optional[str] = ..., records: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class PurgeReceipt(_message.Message):
+    __slots__ = ("feature_group", "record_hashes", "nodes", "erased_rows", "rewritten_files", "deleted_files", "oldest_version", "lost_pins", "completed_at_ms", "not_reached")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    RECORD_HASHES_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    ERASED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    REWRITTEN_FILES_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FILES_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_VERSION_FIELD_NUMBER: _ClassVar[int]
+    LOST_PINS_FIELD_NUMBER: _ClassVar[int]
+    COMPLETED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    NOT_REACHED_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    record_hashes: _containers.RepeatedScalarFieldContainer[str]
+    nodes: _containers.RepeatedScalarFieldContainer[int]
+    erased_rows: int
+    rewritten_files: int
+    deleted_files: int
+    oldest_version: int
+    lost_pins: _containers.RepeatedScalarFieldContainer[str]
+    completed_at_ms: int
+    not_reached: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, feature_group: _Optional[str] = ..., record_hashes: _Optional[_Iterable[str]] = ..., nodes: _Optional[_Iterable[int]] = ..., erased_rows: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., deleted_files: _Optional[int] = ..., oldest_version: _Optional[int] = ..., lost_pins: _Optional[_Iterable[str]] = ..., completed_at_ms: _Optional[int] = ..., not_reached: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SetRetentionRequest(_message.Message):
+    __slots__ = ("feature_group", "retention_seconds")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    retention_seconds: int
+    def __init__(self, feature_group: _Optional[str] = ..., retention_seconds: _Optional[int] = ...) -> None: ...
+
+class SetRetentionResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class WaitForOfflineRequest(_message.Message):
     __slots__ = ("feature_group", "timeout_ms")
@@ -103,7 +269,7 @@ class OfflineStatusResponse(_message.Message):
     def __init__(self, tables: _Optional[_Iterable[_Union[OfflineTableStatus, _Mapping]]] = ...) -> None: ...
 
 class OfflineTableStatus(_message.Message):
-    __slots__ = ("feature_group", "location", "error", "imported_files", "imported_rows", "imported", "suspended", "waiting_files", "old_files", "refused_files", "refused", "removed")
+    __slots__ = ("feature_group", "location", "error", "imported_files", "imported_rows", "imported", "suspended", "waiting_files", "old_files", "refused_files", "refused", "removed", "version", "files", "bytes", "rows", "small_files", "rewritten_files", "retention_seconds")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -116,6 +282,13 @@ class OfflineTableStatus(_message.Message):
     REFUSED_FILES_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    SMALL_FILES_FIELD_NUMBER: _ClassVar[int]
+    REWRITTEN_FILES_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     location: str
     error: str
@@ -128,7 +301,14 @@ class OfflineTableStatus(_message.Message):
     refused_files: int
     refused: _containers.RepeatedCompositeFieldContainer[OutsideFile]
     removed: _containers.RepeatedCompositeFieldContainer[OutsideFile]
-    def __init__(self, feature_group: _Optional[str] = ..., location: _Optional[str] = ..., error: _Optional[str] = ..., imported_files: _Optional[int] = ..., imported_rows: _Optional[int] = ..., imported: _Optional[_Iterable[_Union[ImportedFile, _Mapping]]] = ..., suspended: _Optional[str] = ..., waiting_files: _Optional[int] = ..., old_files: _Optional[int] = ..., refused_files: _Optional[int] = ..., refused: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ...) -> None: ...
+    version: int
+    files: int
+    bytes: int
+    rows: int
+    small_files: int
+    rewritten_files: int
+    retention_seconds: int
+    def __init__(self, feature_group: _Optional[str] = ..., location: _Optional[str] = ..., error: _Optional[str] = ..., imported_files: _Optional[int] = ..., imported_rows: _Optional[int] = ..., imported: _Optional[_Iterable[_Union[ImportedFile, _Mapping]]] = ..., suspended: _Optional[str] = ..., waiting_files: _Optional[int] = ..., old_files: _Optional[int] = ..., refused_files: _Optional[int] = ..., refused: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., version: _Optional[int] = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., rows: _Optional[int] = ..., small_files: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., retention_seconds: _Optional[int] = ...) -> None: ...
 
 class ImportedFile(_message.Message):
     __slots__ = ("path", "rows", "imported_at_ms")

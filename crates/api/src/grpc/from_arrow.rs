@@ -25,7 +25,7 @@ const CONTINUATION: [u8; 4] = [0xff; 4];
 ///
 /// # Errors
 /// `Invalid` for bytes that are not a stream, and for a stream that needs more memory than it has bytes.
-pub(super) fn count_rows(stream: &[u8]) -> Result<usize, Error> {
+pub fn count_rows(stream: &[u8]) -> Result<usize, Error> {
     catch_panics(UNREADABLE, || {
         let (mut rest, mut rows) = (stream, 0_usize);
         while let Some((message, body)) = next_message(&mut rest)? {
@@ -35,6 +35,9 @@ pub(super) fn count_rows(stream: &[u8]) -> Result<usize, Error> {
             }
             let rows_of = message.header_as_record_batch();
             let Some(batch) = rows_of.or_else(|| dictionary?.data()) else { continue };
+            if batch.compression().is_some() {
+                return Err(invalid_stream("it is compressed, so its size is unknown: send it without compression"));
+            }
             let parts = batch.buffers().into_iter().flatten();
             if parts.map(|part| u128::from(part.length().cast_unsigned())).sum::<u128>() > body as u128 {
                 return Err(invalid_stream("its columns have bytes in common"));
@@ -261,7 +264,8 @@ mod tests {
         TimestampMillisecondArray, UInt64Array,
     };
     use arrow::datatypes::{Int32Type, Schema};
-    use arrow::ipc::writer::StreamWriter;
+    use arrow::ipc::CompressionType;
+    use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 
     use super::*;
 
@@ -377,6 +381,18 @@ mod tests {
             damaged[at] ^= 0xff;
             drop((columns_of(damaged.into()), columns_of(whole.slice(..at))));
         }
+    }
+
+    #[test]
+    fn compressed_stream_must_be_refused_before_decoding() {
+        let batch =
+            RecordBatch::try_from_iter([("x", Arc::new(Int64Array::from(vec![1])) as ArrayRef)]).expect("a batch");
+        let options =
+            IpcWriteOptions::default().try_with_compression(Some(CompressionType::LZ4_FRAME)).expect("options");
+        let mut writer = StreamWriter::try_new_with_options(Vec::new(), batch.schema_ref(), options).expect("a stream");
+        writer.write(&batch).expect("written");
+        let refused = count_rows(&writer.into_inner().expect("a stream")).expect_err("compressed");
+        assert!(refused.message.contains("without compression"), "{refused}");
     }
 
     #[test]

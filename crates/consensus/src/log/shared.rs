@@ -22,7 +22,7 @@ use crate::log::files;
 use crate::log::index::{Counters, ReplicaIndex, ReplicaKey};
 use crate::log::recovery_point::RecoveryPoint;
 use crate::log::sync::{SyncCallback, SyncState, SyncWaiter};
-use crate::log::wal::Wal;
+use crate::log::wal::{PADDING_KEY, Wal};
 use crate::{Error, Settings};
 
 /// The Raft log of a node. Cheap to clone; it is closed when the last clone is dropped.
@@ -101,6 +101,30 @@ impl SharedLog {
     pub fn import(&self, group: ShardId, replica: ReplicaId, dir: &Path, settings: &Settings) -> Result<(), Error> {
         let (key, (former, _)) = ((group.0, replica.0), files::open(dir, settings)?);
         self.write_blocking(key, |wal| wal.import(key, &former)).map_err(Error::io("import raft log", dir))
+    }
+
+    /// Deletes all present files, after their needed records were written again. Then nothing is left on disk of entries
+    /// that were purged or truncated. Blocks, while replicas continue to write.
+    ///
+    /// # Errors
+    /// If the log has failed or is closed.
+    pub fn rewrite(&self) -> io::Result<()> {
+        let files = || self.read(|wal| Ok(wal.file_range()));
+        let (_, last) = files()?;
+        // `raft-log` only closes a file that is full.
+        while files()?.1 == last {
+            self.write_blocking(PADDING_KEY, |wal| wal.pad(usize::MAX))?;
+        }
+        self.read(|wal| {
+            wal.rewrite_before = wal.index.records.next();
+            Ok(())
+        })?;
+        // Each sync follows a step of the garbage collection.
+        while files()?.0 <= last {
+            self.write_blocking(PADDING_KEY, |wal| wal.pad(0))?;
+        }
+        // Files are deleted after the sync that follows their release, and before the next one.
+        (0..2).try_for_each(|_| self.write_blocking(PADDING_KEY, |wal| wal.pad(0)))
     }
 
     /// Why the log accepts no more writes, if it does not. The process must restart.

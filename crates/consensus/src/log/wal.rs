@@ -32,6 +32,8 @@ const SLACK_FILES: u64 = 4;
 /// The most that is rewritten at a time, while all replicas wait.
 const REWRITE_BYTES_MAX: usize = 1 << 20;
 const REWRITE_RECORDS_MAX: usize = 256;
+/// The owner of records that only fill a file. No replica has this key.
+pub(crate) const PADDING_KEY: ReplicaKey = (u32::MAX, 0);
 
 #[derive(Debug)]
 pub(crate) struct Wal {
@@ -40,6 +42,8 @@ pub(crate) struct Wal {
     /// The position in the files after the last record.
     pub(crate) end: u64,
     slack_bytes: u64,
+    /// The needed records before this number are written again, however little is obsolete.
+    pub(crate) rewrite_before: u64,
 }
 
 impl Wal {
@@ -54,7 +58,7 @@ impl Wal {
             None => _ = files.save_user_data(Some(FORMAT.to_owned())).map_err(Error::io("write raft log", dir))?,
         }
         let (end, slack_bytes) = (files::end_position(&files), SLACK_FILES * settings.log_chunk_bytes as u64);
-        let mut wal = Self { files, index: Index::default(), end, slack_bytes };
+        let mut wal = Self { files, index: Index::default(), end, slack_bytes, rewrite_before: 0 };
         wal.replay().map_err(|error| files::unreadable(dir, error))?;
         if !wal.index.replicas.values().all(ReplicaIndex::is_complete) {
             return Err(Error::LogFileMisplaced { path: dir.to_owned() });
@@ -94,11 +98,33 @@ impl Wal {
     fn append(&mut self, key: ReplicaKey, kind: Kind) -> io::Result<()> {
         let replica = self.replica(key);
         let (position, committed) = (replica.position, replica.committed.as_ref().map(log_id_to_wire));
-        let record = LogRecord { group: key.0, replica: key.1, position, committed, kind: Some(kind) };
+        let (group, replica, kind) = (key.0, key.1, Some(kind));
+        self.append_record(&LogRecord { group, replica, position, committed, kind, ..LogRecord::default() })
+    }
+
+    /// Appends a record of about `len` bytes, at most a megabyte, that is obsolete at once.
+    pub(crate) fn pad(&mut self, len: usize) -> io::Result<()> {
+        let ((group, replica), padding) = (PADDING_KEY, vec![0; len.min(REWRITE_BYTES_MAX)].into());
+        self.append_record(&LogRecord {
+            group,
+            replica,
+            kind: Some(Kind::Removed(true)),
+            padding,
+            ..Default::default()
+        })
+    }
+
+    /// The positions at which the first and the last file begin.
+    pub(crate) fn file_range(&self) -> (u64, u64) {
+        let stat = self.files.stat();
+        (stat.closed_chunks.first().unwrap_or(&stat.open_chunk).chunk_id.offset(), stat.open_chunk.chunk_id.offset())
+    }
+
+    fn append_record(&mut self, record: &LogRecord) -> io::Result<()> {
         let bytes = record.encode_to_vec();
         let (len, payload) = (bytes.len(), StoredPayload(EntryPayload::Normal(Command(bytes.into()))));
         self.end = self.files.append([(record_id(self.index.records.next()), payload)])?.end().0;
-        Ok(self.index.apply(&record, len)?)
+        Ok(self.index.apply(record, len)?)
     }
 
     /// The record with this number, and its length in bytes.
@@ -135,7 +161,7 @@ impl Wal {
     }
 
     pub(crate) fn needs_rewrite(&self) -> bool {
-        self.index.records.is_mostly_obsolete(self.slack_bytes)
+        self.index.records.is_mostly_obsolete(self.slack_bytes) || self.index.records.first < self.rewrite_before
     }
 
     /// One bounded step of garbage collection. Files are removed after the next sync.

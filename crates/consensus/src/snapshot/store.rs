@@ -391,6 +391,15 @@ impl SnapshotStore {
         Ok(file)
     }
 
+    /// Removes every file but the newest snapshot and those that are being written. Blocks.
+    pub(crate) fn keep_only_newest(&self) -> Result<(), SnapshotError> {
+        self.prune(1)?;
+        for path in self.files(SUFFIX_DAMAGED)? {
+            fs::remove_file(&path).map_err(io_error(&path))?;
+        }
+        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(io_error(&self.dir))
+    }
+
     /// Removes all but the newest `kept` snapshots. Also removes partial files, and damaged ones if a snapshot was
     /// removed.
     fn prune(&self, kept: usize) -> Result<(), SnapshotError> {

@@ -52,3 +52,21 @@ async fn a_replica_at_rest_keeps_no_old_files() {
     assert!(dir.path().join("log").read_dir().unwrap().count() <= 4, "ten files were written");
     assert_eq!(State::read(&mut open(dir.path(), 1).1[0]).await, state);
 }
+
+#[tokio::test]
+async fn a_rewrite_deletes_every_file_and_keeps_the_log_of_each_replica() {
+    let dir = TempDir::new().unwrap();
+    let files = || -> Vec<_> {
+        let paths = std::fs::read_dir(dir.path().join("log")).unwrap().map(|entry| entry.unwrap().path());
+        paths.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).collect()
+    };
+    let (shared, mut logs) = open(dir.path(), 8);
+    let states = join_all(logs.iter_mut().zip(1..).map(|(log, n)| run(log, 1_000 * n..1_005 * n))).await;
+    let before = files();
+    shared.rewrite().unwrap();
+    assert!(!before.is_empty() && files().iter().all(|path| !before.contains(path)), "{before:?} {:?}", files());
+    shared.close();
+
+    let (_shared, mut logs) = open(dir.path(), 8);
+    assert_eq!(join_all(logs.iter_mut().map(State::read)).await, states);
+}

@@ -11,7 +11,10 @@ use super::bench::args::BenchArgs;
 use super::cluster::args::ClusterArgs;
 use super::consistency::ConsistencyArg;
 use super::feature::FeatureArg;
+use super::load::LoadArgs;
+use super::purge::PurgeArgs;
 use super::selection::{SelectionArg, ServiceArg};
+use super::training_set::args::TrainingSetArgs;
 use crate::client::Options;
 use crate::config::units::parse_duration;
 use crate::output::OutputFormat;
@@ -69,7 +72,7 @@ pub(crate) struct Global {
     /// Format of results and errors
     #[arg(long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     pub(crate) output: OutputFormat,
-    /// Timeout of the client commands
+    /// Timeout of the client commands; `training-set`, `load` and `purge` may take 30 minutes in any case
     #[arg(long, global = true, value_parser = parse_duration, default_value = "30s", value_name = "TIME")]
     pub(crate) timeout: Duration,
     /// Let a server listen on other addresses than loopback without authentication
@@ -123,6 +126,8 @@ pub(crate) enum Command {
     Put(PutArgs),
     /// Write the records of a file or of standard input as fast as the cluster accepts them
     Ingest(IngestArgs),
+    /// Write the rows of files directly into the offline store, all or none
+    Load(LoadArgs),
     /// Get the latest values of a record
     Get(GetArgs),
     /// Get many records, of one or several feature groups
@@ -131,6 +136,8 @@ pub(crate) enum Command {
     GetFeatures(GetFeaturesArgs),
     /// Delete a record
     Delete(DeleteArgs),
+    /// Erase records with their whole history from every file, and print a receipt
+    Purge(PurgeArgs),
     /// Run a SELECT over the offline store
     Sql(SqlArgs),
     /// Build a training set: join features to the rows of a query or a file, as they were at each row's cut-off
@@ -636,45 +643,6 @@ pub(crate) struct SqlArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Examples:
-  granary training-set --spine \"SELECT flight_id, origin, time_hour FROM flights WHERE carrier = 'UA'\" \\
-    --cut-off time_hour --with weather:temp,visib --key weather=origin --look-back 6h
-  granary training-set --spine-file labels.csv --cut-off decided_at --service fraud@3 --to train.parquet --timeout 30m")]
-pub(crate) struct TrainingSetArgs {
-    /// A SELECT for the rows to join features to, or @FILE to read it from a file, @- from standard input
-    #[arg(long, required_unless_present = "spine_file", value_name = "SQL")]
-    pub(crate) spine: Option<String>,
-    /// A file with the rows to join features to: .parquet, .arrow or .csv
-    #[arg(long, conflicts_with = "spine", value_name = "FILE")]
-    pub(crate) spine_file: Option<PathBuf>,
-    /// Column of the spine that holds the cut-off
-    #[arg(long, value_name = "COLUMN")]
-    pub(crate) cut_off: String,
-    /// A feature group to join, and the features to take from it (default: all); can be repeated
-    #[arg(long = "with", required_unless_present = "service", value_name = "GROUP[:FEATURE,…]")]
-    pub(crate) with: Vec<String>,
-    /// Join the features of this feature service, whose keys are columns of --spine-file [default: its newest version]
-    #[arg(long, conflicts_with_all = ["spine", "with", "keys", "look_back"], value_name = "NAME[@VERSION]")]
-    pub(crate) service: Option<ServiceArg>,
-    /// Column of the spine that holds a group's record identifiers [default: the one with that feature's name]
-    #[arg(long = "key", value_name = "GROUP=COLUMN")]
-    pub(crate) keys: Vec<Assignment>,
-    /// Ignore records whose event time is longer than this before the cut-off
-    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
-    pub(crate) look_back: Option<Duration>,
-    /// Also ignore records that were written after the cut-off
-    #[arg(long)]
-    pub(crate) known_then: bool,
-    /// Write the rows to this file instead of printing them: .parquet, .arrow or .csv
-    #[arg(long, value_name = "FILE")]
-    pub(crate) to: Option<PathBuf>,
-    /// First wait until the offline store has all writes that were acknowledged before
-    #[arg(long)]
-    pub(crate) wait: bool,
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "\
 Example, before a node is restarted:
   granary status --seeds 127.0.0.1:7461 --can-stop 2")]
 pub(crate) struct StatusArgs {
@@ -688,7 +656,7 @@ pub(crate) struct StatusArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OfflineCommand {
-    /// Show which files of other programs were imported into the tables, and which were refused and why
+    /// Show the files and sizes of the tables, and which files of other programs were imported or refused
     #[command(after_help = "\
 Parquet files that other programs write into the directory of a feature group's table are imported into the table. Files
 that cannot be imported are listed with the reason.
@@ -699,7 +667,22 @@ Example:
         /// Feature group [default: all]
         group: Option<String>,
     },
-    /// Combine the small files of a table into large, sorted ones
+    /// Set for how long after their event time rows stay in a table
+    #[command(after_help = "\
+The compactor removes a time directory when all of its period is older than that. Online values are not affected, so a
+record that has not changed for longer is missing from training sets.
+
+Examples:
+  granary offline retention users 400d
+  granary offline retention users forever")]
+    Retention {
+        /// Name of the feature group
+        group: String,
+        /// A time of at least an hour, or `forever`
+        #[arg(value_parser = parse_retention, value_name = "TIME")]
+        retention: Duration,
+    },
+    /// Combine the small files of a table, and those of other programs, into large, sorted ones
     #[command(after_help = "\
 Safe while records are put and queries run. The old files stay until a vacuum. Until then, programs that read the table's
 directory, and not its Delta log or Iceberg metadata, see their rows more than once.
@@ -713,7 +696,7 @@ Example:
         #[arg(long)]
         dry_run: bool,
     },
-    /// Delete files of Granary that are no longer part of a table
+    /// Delete replaced files and orphans
     #[command(after_help = "\
 Versions of the table that have a deleted file can no longer be read, so the grace must be longer than any query takes.
 
@@ -775,6 +758,16 @@ pub(crate) struct ConfigArgs {
     /// Print the reference of all configuration keys as Markdown
     #[arg(long)]
     pub(crate) reference: bool,
+}
+
+/// Parses a retention. Zero stands for forever.
+fn parse_retention(text: &str) -> Result<Duration, String> {
+    if text == "forever" {
+        return Ok(Duration::ZERO);
+    }
+    Some(parse_duration(text)?)
+        .filter(|time| time.as_secs() > 0)
+        .ok_or_else(|| "write `forever` to keep all rows".to_owned())
 }
 
 #[cfg(test)]

@@ -4,14 +4,16 @@
 mod maintenance;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use granary_catalog::CatalogView;
 use granary_compactor::{LostEvents, find_data_loss};
 use granary_offline_store::{OfflineTable, Warehouse};
-use granary_proto::v1::{ImportedFile, OfflineStatusRequest, OfflineTableStatus, OutsideFile};
+use granary_proto::v1::{ImportedFile, OfflineStatusRequest, OfflineTableStatus, OutsideFile, SetRetentionRequest};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroup};
+use indicatif::HumanBytes;
 use serde_json::json;
 
 use super::args::{AcceptDataLossArgs, Global, OfflineCommand, TableArgs};
@@ -31,6 +33,7 @@ pub(super) async fn run(
     let output = Output::new(global.output);
     match command {
         OfflineCommand::Status { group } => show_status(group.unwrap_or_default(), global).await,
+        OfflineCommand::Retention { group, retention } => set_retention(group, retention, global).await,
         OfflineCommand::Rewrite { table, dry_run } => {
             maintenance::rewrite(open_intact(&table, config, runtime, global).await?, dry_run, output).await
         }
@@ -41,6 +44,24 @@ pub(super) async fn run(
             accept_data_loss(&args, config, runtime, global).await
         }
     }
+}
+
+fn retention_text(seconds: u64) -> String {
+    match seconds {
+        0 => "forever".to_owned(),
+        _ if seconds.is_multiple_of(86_400) => format!("for {}d", seconds / 86_400),
+        _ => format!("for {}", humantime::format_duration(Duration::from_secs(seconds))),
+    }
+}
+
+async fn set_retention(feature_group: String, retention: Duration, global: &Global) -> anyhow::Result<()> {
+    let (client, retention_seconds) = (Client::new(&global.endpoint, &global.client)?, retention.as_secs());
+    let request = SetRetentionRequest { feature_group: feature_group.clone(), retention_seconds };
+    client.query.clone().set_retention(request).await.map_err(|status| client.error(&status))?;
+    Output::new(global.output).write_result(
+        || format!("{feature_group}: rows are kept {}", retention_text(retention_seconds)),
+        || json!({"feature_group": feature_group, "retention_seconds": retention_seconds}),
+    )
 }
 
 async fn show_status(feature_group: String, global: &Global) -> anyhow::Result<()> {
@@ -54,7 +75,13 @@ async fn show_status(feature_group: String, global: &Global) -> anyhow::Result<(
 }
 
 fn status_text(table: &OfflineTableStatus) -> String {
-    let mut text = format!("{}: {} files of other programs", table.feature_group, table.imported_files);
+    let OfflineTableStatus { feature_group, version, rows, files, small_files, rewritten_files, .. } = table;
+    let (bytes, kept) = (HumanBytes(table.bytes), retention_text(table.retention_seconds));
+    let mut text = format!("{feature_group}: {rows} rows in {files} files ({bytes}), version {version}, kept {kept}\n");
+    if *small_files > 0 {
+        text += &format!("a rewrite would replace {small_files} files by about {rewritten_files}\n");
+    }
+    text += &format!("{} files of other programs", table.imported_files);
     if table.imported_files > 0 {
         text += &format!(" with {} rows", table.imported_rows);
     }
@@ -68,7 +95,7 @@ fn status_text(table: &OfflineTableStatus) -> String {
     if table.old_files > 0 {
         text += &format!(
             "{} files are so old that they may have been removed from the table before; \
-             to import them, copy them to new names\n",
+             to import them, copy them to new names, unless a rewrite has replaced them\n",
             table.old_files
         );
     }
@@ -100,6 +127,13 @@ fn status_json(table: &OfflineTableStatus) -> serde_json::Value {
         "feature_group": table.feature_group,
         "location": table.location,
         "error": some(&table.error),
+        "version": table.version,
+        "files": table.files,
+        "bytes": table.bytes,
+        "rows": table.rows,
+        "small_files": table.small_files,
+        "files_after_rewrite": table.files - table.small_files + table.rewritten_files,
+        "retention_seconds": (table.retention_seconds > 0).then_some(table.retention_seconds),
         "imported_files": table.imported_files,
         "imported_rows": table.imported_rows,
         "imported": table.imported.iter().map(imported).collect::<Vec<_>>(),

@@ -1,72 +1,108 @@
 //! `granary training-set`: builds a training set by a point-in-time join.
 
+pub(super) mod args;
 mod csv_schema;
-mod format;
 mod result_file;
+mod saved;
 mod spine_file;
 
 use std::path::Path;
 use std::time::Duration;
 
+use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::training_set_request::Part;
 use granary_proto::v1::{
-    ArrowBatch, JoinedFeatureGroup, PointInTimeJoinRequest, TrainingSetOptions, TrainingSetRequest,
+    ArrowBatch, JoinedFeatureGroup, PointInTimeJoinRequest, SaveOptions, TrainingSetName, TrainingSetOptions,
+    TrainingSetRequest,
 };
-use granary_types::Error;
+use granary_types::{Error, EventTime};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
-use super::args::TrainingSetArgs;
+use super::assignment::Assignment;
 use super::{Context, sql, statement};
 use crate::client::arrow_batches;
-use crate::progress::{Progress, Step};
+use crate::config::Config;
+use crate::progress::Progress;
+use args::{ResultArgs, SavedCommand, TrainingSetArgs};
 use result_file::ResultFile;
 use spine_file::SpineFile;
 
 /// The start of a response with joined rows.
 type Joined = Result<Response<Streaming<ArrowBatch>>, Status>;
 
-pub(super) async fn run(context: &Context, args: TrainingSetArgs, timeout: Duration) -> anyhow::Result<()> {
-    let file = args.to.as_deref().map(|path| ResultFile::create(path).map(|file| (path, file))).transpose()?;
-    if args.wait {
-        sql::wait_for_offline(context, timeout).await?;
+/// `wait_timeout` limits `--wait`.
+pub(super) async fn run(
+    context: &Context,
+    mut args: TrainingSetArgs,
+    config: &Config,
+    wait_timeout: Duration,
+) -> anyhow::Result<()> {
+    match args.saved.take() {
+        None => write(context, &args.result, config, async || build(context, &args, wait_timeout).await).await,
+        Some(SavedCommand::Rebuild { name, result }) => {
+            let rebuild =
+                async || Ok((context.client.query.clone().rebuild_training_set(TrainingSetName { name }).await, None));
+            write(context, &result, config, rebuild).await
+        }
+        Some(SavedCommand::List) => saved::list(context).await,
+        Some(SavedCommand::Pin { name }) => saved::pin(context, name, true).await,
+        Some(SavedCommand::Unpin { name }) => saved::pin(context, name, false).await,
+        Some(SavedCommand::Delete { name }) => saved::delete(context, name).await,
     }
-    let (joined, rows) = match (&args.spine, &args.spine_file) {
-        (Some(spine), _) => (join_to_query(context, &args, spine).await?, None),
-        (None, Some(path)) => join_to_file(context, &args, path).await.map(|(joined, rows)| (joined, Some(rows)))?,
-        (None, None) => unreachable!("clap requires one of them"),
-    };
-    let Some((path, file)) = file else { return sql::write(context.output, &context.client.batches(joined).await?) };
-    let progress = Progress::new();
-    let step = rows.map_or_else(|| progress.wait("join"), |rows| progress.count("join", rows, "rows"));
-    let rows = save(context, joined, file, &step).await?;
-    step.finish("done");
-    let text = || format!("wrote {rows} row{} to {}", if rows == 1 { "" } else { "s" }, path.display());
-    context.output.write_result(text, || json!({ "file": path.to_string_lossy(), "rows": rows }))
 }
 
-async fn join_to_query(context: &Context, args: &TrainingSetArgs, spine: &str) -> anyhow::Result<Joined> {
-    let request = PointInTimeJoinRequest {
-        joins: joins(args)?,
-        spine_sql: statement::read(spine).await?,
-        cut_off_column: args.cut_off.clone(),
-        only_written_by_cut_off: args.known_then,
-    };
-    Ok(context.client.query.clone().point_in_time_join(request).await)
-}
-
-/// Sends the rows of a file. Returns the response and the number of rows.
-async fn join_to_file(context: &Context, args: &TrainingSetArgs, path: &Path) -> anyhow::Result<(Joined, usize)> {
+/// Starts the join. Returns the response, and the number of rows if it is known.
+async fn build(
+    context: &Context,
+    args: &TrainingSetArgs,
+    wait_timeout: Duration,
+) -> anyhow::Result<(Joined, Option<usize>)> {
+    let labels = args.spine_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
     let options = TrainingSetOptions {
         joins: joins(args)?,
-        cut_off_column: args.cut_off.clone(),
+        cut_off_column: args.cut_off.clone().unwrap_or_default(),
         only_written_by_cut_off: args.known_then,
         feature_service: args.service.as_ref().map(|service| service.name.clone()).unwrap_or_default(),
         feature_service_version: args.service.as_ref().map_or(0, |service| service.version),
+        save: args.name.clone().map(|name| SaveOptions { name, pin: args.pin, labels }),
     };
-    let spine = SpineFile::open(path, &args.cut_off)?;
+    if args.wait {
+        sql::wait_for_offline(context, wait_timeout).await?;
+    }
+    match (&args.spine, &args.spine_file) {
+        (Some(spine), _) => Ok((join_to_query(context, options, statement::read(spine).await?).await, None)),
+        (None, Some(path)) => join_to_file(context, options, path).await.map(|(joined, rows)| (joined, Some(rows))),
+        (None, None) => unreachable!("clap requires one of them"),
+    }
+}
+
+async fn join_to_query(context: &Context, options: TrainingSetOptions, spine_sql: String) -> Joined {
+    let TrainingSetOptions {
+        cut_off_column,
+        joins,
+        only_written_by_cut_off,
+        feature_service,
+        feature_service_version,
+        save,
+    } = options;
+    let request = PointInTimeJoinRequest {
+        spine_sql,
+        cut_off_column,
+        joins,
+        only_written_by_cut_off,
+        feature_service,
+        feature_service_version,
+        save,
+    };
+    context.client.query.clone().point_in_time_join(request).await
+}
+
+/// Sends the rows of a file. Returns the response and the number of rows.
+async fn join_to_file(context: &Context, options: TrainingSetOptions, path: &Path) -> anyhow::Result<(Joined, usize)> {
+    let spine = SpineFile::open(path, &options.cut_off_column)?;
     let (sender, messages) = mpsc::channel(1);
     sender.try_send(TrainingSetRequest { part: Some(Part::Options(options)) }).expect("the channel is empty");
     let mut client = context.client.query.clone();
@@ -74,10 +110,20 @@ async fn join_to_file(context: &Context, args: &TrainingSetArgs, path: &Path) ->
     Ok((joined, rows?))
 }
 
-/// Writes the rows of a response as they arrive, and returns their number.
-async fn save(context: &Context, joined: Joined, mut file: ResultFile<'_>, step: &Step) -> anyhow::Result<usize> {
-    let mut messages = joined.map_err(|status| context.client.error(&status))?.into_inner();
-    let mut rows = 0;
+/// Prints the rows of a join, or writes them to files as they arrive. `start` is called when these can be written.
+async fn write(
+    context: &Context,
+    args: &ResultArgs,
+    config: &Config,
+    start: impl AsyncFnOnce() -> anyhow::Result<(Joined, Option<usize>)>,
+) -> anyhow::Result<()> {
+    let Some(path) = &args.to else {
+        return sql::write(context.output, &context.client.batches(start().await?.0).await?);
+    };
+    let mut file = ResultFile::create(path, args.rows_per_file, config).await?;
+    let ((joined, rows), progress) = (start().await?, Progress::new());
+    let step = rows.map_or_else(|| progress.wait("join"), |rows| progress.count("join", rows, "rows"));
+    let (mut messages, mut rows) = (joined.map_err(|status| context.client.error(&status))?.into_inner(), 0);
     while let Some(message) = messages.message().await.map_err(|status| context.client.error(&status))? {
         for batch in arrow_batches(&message.ipc)? {
             file.write(&batch)?;
@@ -85,8 +131,14 @@ async fn save(context: &Context, joined: Joined, mut file: ResultFile<'_>, step:
             rows += batch.num_rows();
         }
     }
-    file.finish()?;
-    Ok(rows)
+    let files = file.finish().await?;
+    step.finish("done");
+    let text = || format!("wrote {rows} row{} to {}", if rows == 1 { "" } else { "s" }, path.display());
+    let mut json = json!({ "file": path.to_string_lossy(), "rows": rows });
+    if args.rows_per_file.is_some() {
+        json["files"] = files.into();
+    }
+    context.output.write_result(text, || json)
 }
 
 fn joins(args: &TrainingSetArgs) -> Result<Vec<JoinedFeatureGroup>, Error> {
@@ -95,13 +147,34 @@ fn joins(args: &TrainingSetArgs) -> Result<Vec<JoinedFeatureGroup>, Error> {
         join.look_back_seconds = args.look_back.map_or(0, |look_back| look_back.as_secs());
     }
     for key in &args.keys {
-        let column = key.text().map_err(Error::invalid)?;
-        let join = joins.iter_mut().find(|join| join.feature_group == key.name);
-        let join =
-            join.ok_or_else(|| Error::invalid(format!("--key {}: no --with has this feature group", key.name)))?;
-        join.spine_key_column = column.to_owned();
+        let (mut named, column) = joins_named(&mut joins, "--key", key)?;
+        named[0].spine_key_column = column.to_owned();
+    }
+    for as_of in &args.as_of {
+        let (named, text) = joins_named(&mut joins, "--as-of", as_of)?;
+        let as_of = text
+            .parse()
+            .map(AsOf::Version)
+            .or_else(|_| EventTime::parse_iso(text).map(|time| AsOf::TimestampUs(time.micros())));
+        let invalid =
+            |_| Error::invalid(format!("--as-of takes a version or a time such as 2026-01-31T08:30:00Z, got {text:?}"));
+        let as_of = as_of.map_err(invalid)?;
+        named.into_iter().for_each(|join| join.as_of = Some(as_of));
     }
     Ok(joins)
+}
+
+/// The joins of the group that `GROUP=VALUE` names, at least one, and the value.
+fn joins_named<'a, 'b>(
+    joins: &'a mut [JoinedFeatureGroup],
+    flag: &str,
+    assignment: &'b Assignment,
+) -> Result<(Vec<&'a mut JoinedFeatureGroup>, &'b str), Error> {
+    let named: Vec<_> = joins.iter_mut().filter(|join| join.feature_group == assignment.name).collect();
+    if named.is_empty() {
+        return Err(Error::invalid(format!("{flag} {}: no --with has this feature group", assignment.name)));
+    }
+    Ok((named, assignment.text().map_err(Error::invalid)?))
 }
 
 /// Parses `GROUP[:FEATURE,…]`.

@@ -146,6 +146,9 @@ keys! {
     compactor.external_files_scan_interval:
         "How often each feature group's directory is scanned for Parquet files that other programs wrote there, to \
          import them into its table; 0s disables it.",
+    compactor.maintenance_interval:
+        "How often the compactor combines small files and applies retention; it vacuums every 36th time. Tables with a \
+         directory per hour, as SageMaker's API creates them, are not combined. 0s disables all of it.",
     compactor.iceberg_interval: "Shortest time between two Iceberg metadata files of one table.",
     compactor.iceberg_snapshots_max:
         "Number of snapshots of an Iceberg table that can be read, and of its metadata files that are kept. Each \
@@ -156,6 +159,9 @@ keys! {
          budget.",
     query.spill_limit: "Size of the temporary files of all queries together.",
     query.max_in_flight: "Limit of concurrent queries. Further queries are refused as overloaded.",
+    query.workers:
+        "Addresses (host:port) of the query services that share large point-in-time joins, including this one. A name \
+         stands for all its IP addresses. Without any, each service joins alone.",
     object_store.url:
         "URL of the offline store: file:///absolute/path or s3://bucket/prefix. Defaults to a directory in \
          `node.data_dir`.",

@@ -45,7 +45,8 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
         ("metrics.listen", Some(&config.metrics.listen)),
     ];
     let seeds = cluster.seeds.iter().map(|seed| ("cluster.seeds", Some(seed)));
-    for (key, address) in addresses.into_iter().chain(seeds) {
+    let workers = config.query.workers.iter().map(|worker| ("query.workers", Some(worker)));
+    for (key, address) in addresses.into_iter().chain(seeds).chain(workers) {
         let Some(address) = address else { continue };
         rule(is_address(address), format!("{key}: {address:?} is not host:port"));
     }

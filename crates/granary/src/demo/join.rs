@@ -34,9 +34,11 @@ pub(super) async fn weather_at_departure(demo: &Demo, before: &Before, summary: 
             spine_key_column: "origin".to_owned(),
             feature_names: JOINED.map(str::to_owned).to_vec(),
             look_back_seconds: 0,
+            ..Default::default()
         }],
         // The demo wrote the weather today, long after the cut-offs.
         only_written_by_cut_off: false,
+        ..Default::default()
     };
     let step = demo.progress.wait("joining weather to flights");
     let started = demo.runtime.instant();

@@ -120,6 +120,7 @@ impl<'a> ServiceSettings<'a> {
             flush_bytes: size(self.config.compactor.flush_bytes.map_or(flush_bytes, |bytes| bytes.0)),
             poll_interval: self.config.compactor.poll_interval,
             external_files_scan_interval: self.config.compactor.external_files_scan_interval,
+            maintenance_interval: self.config.compactor.maintenance_interval,
             iceberg_interval: self.config.compactor.iceberg_interval,
             ..granary_compactor::Settings::default()
         }
@@ -133,6 +134,7 @@ impl<'a> ServiceSettings<'a> {
             memory: self.memory_use.clone(),
             spill_bytes_max: self.config.query.spill_limit.0,
             queries_max: self.config.query.max_in_flight as usize,
+            workers: self.config.query.workers.clone(),
             ..granary_query::Settings::default()
         }
     }
@@ -166,6 +168,8 @@ impl<'a> ServiceSettings<'a> {
         let settings = granary_offline_store::Settings {
             iceberg_snapshots_max: self.config.compactor.iceberg_snapshots_max as usize,
             event_time_ahead_max: self.config.router.event_time_ahead_max,
+            // A rewrite needs about two and a half times as much.
+            rewrite_memory_bytes: size(self.memory.data(15)).min(REWRITE_BYTES_MAX),
             kms_exempt_groups: self.config.object_store.kms_exempt_groups.clone(),
             ..granary_offline_store::Settings::default()
         };
@@ -175,6 +179,8 @@ impl<'a> ServiceSettings<'a> {
     }
 }
 
+/// More would only make the files of a rewrite larger than they should be.
+const REWRITE_BYTES_MAX: usize = 1 << 30;
 /// Enough for 3 to about 20 nodes.
 const DEFAULT_SHARDS: u32 = 64;
 

@@ -14,6 +14,7 @@ use parquet::file::metadata::ParquetMetaData;
 
 use super::check_rows::{TimeLimits, check_rows, example_event_time};
 use super::rejection::Rejection;
+use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::read_footer;
 use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, arrow_schema};
 
@@ -76,7 +77,11 @@ pub(super) async fn check_file(
 
 /// Whether the footer says that rows have Granary's sequence numbers. If it does not say, the rows themselves are
 /// checked.
-pub(crate) fn is_own_file(footer: &ParquetMetaData) -> bool {
+fn is_own_file(footer: &ParquetMetaData) -> bool {
+    // Files of loads have no sequence numbers.
+    if is_written_by_granary(footer) {
+        return true;
+    }
     let chunks = footer.row_groups().iter().flat_map(|group| group.columns().iter().map(move |chunk| (group, chunk)));
     let mut sequence_chunks = chunks.filter(|(_, chunk)| chunk.column_path().string() == SEQUENCE);
     sequence_chunks.any(|(group, chunk)| {

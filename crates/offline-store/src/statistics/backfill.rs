@@ -16,7 +16,7 @@ use parquet::errors::ParquetError;
 use serde_json::Value;
 
 use crate::import::only_counts;
-use crate::parquet_file::CREATOR;
+use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{open_committed, read_columns};
 use crate::statistics::{PROPERTY, Statistics, column_list, covers, indexed_columns};
 use crate::table::file_tags::{FileTags, latest_stamp_of, modified_at};
@@ -173,8 +173,7 @@ async fn measure(
     import_stamp: Option<WriteStamp>,
 ) -> Result<Option<FileStatistics>, Error> {
     let Some((meta, footer)) = open_committed(store, &file.object_store_path()).await? else { return Ok(None) };
-    let creator = footer.metadata().file_metadata().created_by().unwrap_or_default();
-    let (is_own, tags) = (creator.starts_with(CREATOR), FileTags::of(file));
+    let (is_own, tags) = (is_written_by_granary(footer.metadata()), FileTags::of(file));
     let (stats, latest_stamp) = (parse(file.stats().as_deref()), latest_stamp_of(&footer)?);
     let tags = match tags {
         FileTags { latest_stamp: Some(_), .. } => tags,

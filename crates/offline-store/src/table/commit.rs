@@ -20,7 +20,7 @@ use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
 
 use crate::table::{append_operation, commit_properties};
-use crate::{Error, OfflineTable, WrittenFile};
+use crate::{Error, OfflineTable, WrittenFile, erasure};
 
 /// The commit info of a commit that moves offsets without adding files: the events that it skips.
 const HISTORY_LOST: &str = "granary.historyLost";
@@ -197,6 +197,10 @@ impl OffsetCache {
     }
 
     fn apply(&mut self, transaction: &Transaction) -> Result<(), Error> {
+        if transaction.app_id == erasure::TRANSACTION {
+            // The commits before were deleted, and a writer that was behind may have created one of them again.
+            self.by_stream.clear();
+        }
         let Some((stream, before)) =
             self.by_stream.iter_mut().find(|(stream, _)| stream.to_string() == transaction.app_id)
         else {

@@ -23,6 +23,14 @@ pub(super) struct Bucket {
     pub(super) kms: Option<KmsClients>,
 }
 
+/// Opens the bucket of any `s3://`, `gs://` or `az://` URL, with the environment and `options` as for a warehouse.
+///
+/// # Errors
+/// If the URL or an option is invalid.
+pub fn open_bucket(url: &Url, options: BTreeMap<String, String>) -> Result<Arc<dyn ObjectStore>> {
+    open(url, options).map(|bucket| bucket.store)
+}
+
 /// Opens the bucket at `url`. Makes no request.
 ///
 /// # Errors

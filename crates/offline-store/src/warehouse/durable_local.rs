@@ -268,6 +268,23 @@ impl Drop for StagedUpload {
     }
 }
 
+/// Removes what puts that were killed before `before` have left below a directory. Listings do not show these files.
+pub(crate) fn remove_staged_files(directory: &std::path::Path, before: std::time::SystemTime) -> std::io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let is_staged =
+            name.to_string_lossy().rsplit_once('#').is_some_and(|(_, number)| number.parse::<u128>().is_ok());
+        let removed = entry.metadata().and_then(|file| match file.is_dir() {
+            true => remove_staged_files(&entry.path(), before),
+            false if is_staged && file.modified()? < before => fs::remove_file(entry.path()),
+            false => Ok(()),
+        });
+        removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use object_store::ObjectStoreExt;

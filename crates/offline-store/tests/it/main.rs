@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests run in real time")]
 
 mod commits;
+mod erasure;
 mod external_files;
 mod faulty_store;
 mod iceberg;

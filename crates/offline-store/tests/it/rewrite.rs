@@ -8,7 +8,7 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use futures::TryStreamExt;
 use granary_offline_store::{
-    Error, OfflineTable, Options, RejectedFiles, RewriteSummary, Settings, Warehouse, is_data_file,
+    Error, OfflineTable, Options, RejectedFiles, RewriteScope, RewriteSummary, Settings, Warehouse, is_data_file,
 };
 use granary_runtime::{Clock, Rng, Runtime};
 use granary_types::{FeatureGroup, FeatureType};
@@ -56,14 +56,14 @@ async fn warehouse_with_time() -> (Warehouse, Arc<TestTime>) {
 }
 
 /// Flushes the next two events after `offset`: one into the directory of 8 o'clock, and one into that of 9.
-async fn flush(table: &mut OfflineTable, offset: u64) {
+pub(crate) async fn flush(table: &mut OfflineTable, offset: u64) {
     let (group, id) = (Arc::clone(table.group()), format!("r{}", 99 - offset));
     let rows = vec![simple(&group, stream(1), offset + 1, &id, 8), simple(&group, stream(1), offset + 2, &id, 9)];
     append(table, offset, rows).await.expect("a commit");
 }
 
 /// A table with the events 1 to 6, in three files in each of two directories.
-async fn six_files(warehouse: &Warehouse) -> OfflineTable {
+pub(crate) async fn six_files(warehouse: &Warehouse) -> OfflineTable {
     let mut table = warehouse.table(&group()).await.expect("a table");
     for offset in [0, 2, 4] {
         flush(&mut table, offset).await;
@@ -72,8 +72,8 @@ async fn six_files(warehouse: &Warehouse) -> OfflineTable {
     table
 }
 
-async fn rewrite(table: &mut OfflineTable) -> Result<RewriteSummary, Error> {
-    let plan = table.plan_rewrite()?;
+pub(crate) async fn rewrite(table: &mut OfflineTable) -> Result<RewriteSummary, Error> {
+    let plan = table.plan_rewrite(RewriteScope::SmallFiles)?;
     table.rewrite(&plan, &|_| {}).await
 }
 
@@ -102,7 +102,7 @@ fn with_format(mut group: FeatureGroup, format: Option<&str>) -> Arc<FeatureGrou
 }
 
 #[tokio::test]
-async fn rewrite_must_keep_all_values_and_sort_them() {
+pub(crate) async fn rewrite_must_keep_all_values_and_sort_them() {
     use FeatureType::{Integral, String};
     let features = [("id", String, false), ("at", String, false), ("tags", String, true), ("added", Integral, false)];
     for format in [None, Some("Iceberg")] {
@@ -125,7 +125,7 @@ async fn rewrite_must_keep_all_values_and_sort_them() {
         assert_eq!(all_rows(&mut table).await, before);
         assert_eq!(table.offsets(&[stream(1)]).await.expect("offsets")[&stream(1)], 4);
         assert_eq!(table.import_stamps().await.expect("stamps").keys().collect::<Vec<_>>(), ["other.parquet"]);
-        assert_eq!(table.plan_rewrite().expect("a plan").small_files(), 0);
+        assert_eq!(table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan").small_files(), 0);
 
         let paths =
             table.delta().snapshot().expect("loaded").log_data().into_iter().map(|file| file.object_store_path());
@@ -144,7 +144,7 @@ async fn rewrite_must_keep_all_values_and_sort_them() {
 }
 
 #[tokio::test]
-async fn rewrites_and_flushes_at_the_same_time_must_keep_each_event_once() {
+pub(crate) async fn rewrites_and_flushes_at_the_same_time_must_keep_each_event_once() {
     let warehouse = memory_warehouse().await;
     let mut writer = six_files(&warehouse).await;
     let (mut one, mut other) = (writer.clone(), writer.clone());
@@ -154,11 +154,15 @@ async fn rewrites_and_flushes_at_the_same_time_must_keep_each_event_once() {
         assert_eq!(sequences(&mut writer).await, (1..=offset.cast_signed() + 2).collect::<Vec<_>>());
         one.refresh().await.expect("the newest version");
     }
-    assert_eq!(one.plan_rewrite().expect("a plan").table_files, 4, "in each directory, a rewritten file and a new one");
+    assert_eq!(
+        one.plan_rewrite(RewriteScope::SmallFiles).expect("a plan").table_files,
+        4,
+        "in each directory, a rewritten file and a new one"
+    );
 }
 
 #[tokio::test]
-async fn rewrite_and_optimize_of_delta_rs_must_not_both_add_the_rows() {
+pub(crate) async fn rewrite_and_optimize_of_delta_rs_must_not_both_add_the_rows() {
     let mut table = six_files(&memory_warehouse().await).await;
     let stale = table.delta().clone();
     rewrite(&mut table).await.expect("a rewrite");
@@ -172,7 +176,7 @@ async fn rewrite_and_optimize_of_delta_rs_must_not_both_add_the_rows() {
 }
 
 #[tokio::test]
-async fn rewrite_must_not_bring_back_rows_that_were_deleted_meanwhile() {
+pub(crate) async fn rewrite_must_not_bring_back_rows_that_were_deleted_meanwhile() {
     let mut table = six_files(&memory_warehouse().await).await;
     table.delta().clone().delete().with_predicate("granary_sequence = 3").await.expect("a commit");
     assert_eq!(rewrite(&mut table).await.expect("a rewrite"), RewriteSummary { removed_files: 3, added_files: 1 });
@@ -190,17 +194,17 @@ async fn commit_with_a_lost_request_or_response_must_keep_each_event_once() {
         assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
         rewrite(&mut table).await.expect("a second rewrite");
         assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
-        assert_eq!(table.plan_rewrite().expect("a plan").table_files, 2);
+        assert_eq!(table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan").table_files, 2);
     }
 }
 
 #[tokio::test]
-async fn rewrite_that_was_paused_must_not_commit_files_that_a_vacuum_may_delete() {
+pub(crate) async fn rewrite_that_was_paused_must_not_commit_files_that_a_vacuum_may_delete() {
     let (warehouse, time) = warehouse_with_time().await;
     let mut table = six_files(&warehouse).await;
-    let plan = table.plan_rewrite().expect("a plan");
+    let plan = table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan");
     assert_eq!(table.rewrite(&plan, &|_| time.skip(2 * HOUR)).await.expect("no commit"), RewriteSummary::default());
-    assert_eq!(table.plan_rewrite().expect("a plan").table_files, 6);
+    assert_eq!(table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan").table_files, 6);
 }
 
 #[tokio::test]

@@ -159,6 +159,9 @@ impl<'a> ListPage<'a> {
     fn add(&mut self, key: &Bytes, stored: &Bytes) -> Result<(), Error> {
         self.work += 1;
         self.position.record = key.slice(PREFIX_LEN..);
+        if cell::is_tombstone(stored) {
+            return Ok(());
+        }
         let Some(latest) = StoredCell::decode(key, stored)?.cell.latest else { return Ok(()) };
         let Some(row) = latest.value else {
             if self.request.soft_deleted {

@@ -10,7 +10,7 @@
 //! - If a key was not written since the pin, the tree still has the cell of the pin.
 //! - If it was, the old cell was saved before the new one could be read, and stays saved until the scan has passed the
 //!   key.
-//! - Cells are never removed, so the scan finds every key of the pin.
+//! - The scan may miss the key of a cell that was erased since the pin, so the overlay lists these keys.
 //!
 //! The saved values in memory are bounded. Beyond [`crate::Settings::snapshot_overlay_bytes`] they are moved into the
 //! tree itself, in small batches, under keys after all rows: `0xfe`, number of the pin (u64 BE), the row's key. These
@@ -19,7 +19,7 @@
 
 pub(crate) mod copy_on_write;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes};
 use granary_store::Tree;
@@ -50,11 +50,13 @@ pub(crate) struct SnapshotOverlay {
     spilled: bool,
     /// The last key that the scan has visited.
     visited: Option<Bytes>,
+    /// The keys that were erased since the pin. Only an operator erases, so they are few.
+    erased: BTreeSet<Bytes>,
 }
 
 impl SnapshotOverlay {
     pub(crate) fn new(pin: u64, stamp: WriteStamp) -> Self {
-        Self { pin, stamp, cells: BTreeMap::new(), bytes: 0, spilled: false, visited: None }
+        Self { pin, stamp, cells: BTreeMap::new(), bytes: 0, spilled: false, visited: None, erased: BTreeSet::new() }
     }
 
     pub(crate) fn belongs_to(&self, pin: u64) -> bool {

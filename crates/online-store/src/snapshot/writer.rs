@@ -102,8 +102,8 @@ impl ShardStore {
 
     /// Replaces the state by the body of a snapshot at `index`.
     ///
-    /// With `local`, the snapshot is this replica's own. If the rows in the tree are at least as new, they are kept,
-    /// and those of the body are not read. Reads return `WRONG_SHARD` until the restore is finished. Must not be called
+    /// With `local`, the snapshot is this replica's own. If the rows in the tree are at least as new and contain no
+    /// later erasure, they are kept, and those of the body are not read. Reads return `WRONG_SHARD` until the restore is finished. Must not be called
     /// while an entry is applied.
     ///
     /// # Errors
@@ -115,7 +115,7 @@ impl ShardStore {
         // The snapshot also covers blank and membership entries after the last command.
         control.applied_index = control.applied_index.max(index);
         let kept = self.inner.control.lock().rows;
-        if local && kept.index > 0 && kept.index >= control.rows.index {
+        if local && kept.index > 0 && kept.index >= control.rows.index && kept.erased_at <= control.applied_index {
             control.rows = kept;
             self.inner.publish(control);
             return Ok(());
@@ -150,8 +150,7 @@ impl PinnedSnapshot {
             self.store.fail(error.clone());
             return Err(error);
         }
-        let end = [&END.to_le_bytes()[..], &written.cells().to_le_bytes(), &written.value().to_le_bytes()].concat();
-        out.write_all(&end).and_then(|()| out.flush()).map_err(Error::writing)
+        out.write_all(&end_of_body(written)).and_then(|()| out.flush()).map_err(Error::writing)
     }
 
     /// Waits until the tree contains everything up to the pinned index. The overlay has the old values of later
@@ -187,37 +186,45 @@ impl PinnedSnapshot {
     }
 
     fn write_cells(&self, out: &mut impl Write) -> Result<StateHash, Error> {
-        let mut hash = StateHash::default();
+        let (mut hash, mut previous) = (StateHash::default(), Bytes::new());
+        let failing = |error: &Error| self.store.fail(error.clone());
         for (position, pair) in (0_u64..).zip(yielding(self.store.rows.tree.scan(&[]))) {
             if position % CELLS_PER_CHECK == 0 {
                 self.check_not_abandoned()?;
             }
-            let pinned = pair.map_err(Error::from).and_then(|(key, read)| self.cell_at_pin(key, read));
-            let Some(PinnedCell { key, cell, digest }) = pinned.inspect_err(|error| self.store.fail(error.clone()))?
-            else {
-                continue;
-            };
-            hash.add(digest);
-            for bytes in [&key, &cell] {
-                let len = u32::try_from(bytes.len()).expect("a cell is far below 4 GiB");
-                out.write_all(&len.to_le_bytes()).map_err(Error::writing)?;
-                out.write_all(bytes).map_err(Error::writing)?;
+            let (key, read) = pair.map_err(Error::from).inspect_err(failing)?;
+            if overlay::is_spilled(&key) {
+                break;
+            }
+            let erased = self.erased_cells(&previous, &key).inspect_err(failing)?;
+            for cell in erased.into_iter().chain(self.cell_at_pin(&key, read).inspect_err(failing)?) {
+                cell.write_to(out, &mut hash)?;
             }
             if position % CELLS_PER_POSITION == 0 {
-                self.store.mark_visited(self.pin, key);
+                self.store.mark_visited(self.pin, key.clone());
             }
+            previous = key;
+        }
+        for cell in self.erased_cells(&previous, &[u8::MAX]).inspect_err(failing)? {
+            cell.write_to(out, &mut hash)?;
         }
         Ok(hash)
     }
 
     /// The cell that belongs into the snapshot for a pair that the scan has read, if there is one.
-    fn cell_at_pin(&self, key: Bytes, read: Bytes) -> Result<Option<PinnedCell>, Error> {
-        if overlay::is_spilled(&key) {
-            return Ok(None);
+    fn cell_at_pin(&self, key: &Bytes, read: Bytes) -> Result<Option<PinnedCell>, Error> {
+        self.store.cell_at_pin(self.pin, key, read)?.map(|cell| PinnedCell::verified(key.clone(), cell)).transpose()
+    }
+
+    /// The cells of the pin between two neighbours in the scan, which were erased since.
+    fn erased_cells(&self, after: &[u8], before: &[u8]) -> Result<Vec<PinnedCell>, Error> {
+        let mut cells = Vec::new();
+        for key in self.store.erased_between(after, before) {
+            if let Some(cell) = self.store.erased_cell(self.pin, &key)? {
+                cells.push(PinnedCell::verified(key, cell)?);
+            }
         }
-        let Some(cell) = self.store.cell_at_pin(self.pin, &key, read)? else { return Ok(None) };
-        let digest = cell::verify(&key, &cell)?;
-        Ok(Some(PinnedCell { key, cell, digest }))
+        Ok(cells)
     }
 }
 
@@ -226,6 +233,22 @@ struct PinnedCell {
     key: Bytes,
     cell: Bytes,
     digest: u128,
+}
+
+impl PinnedCell {
+    fn verified(key: Bytes, cell: Bytes) -> Result<Self, Error> {
+        Ok(Self { digest: cell::verify(&key, &cell)?, key, cell })
+    }
+
+    fn write_to(&self, out: &mut impl Write, hash: &mut StateHash) -> Result<(), Error> {
+        hash.add(self.digest);
+        for bytes in [&self.key, &self.cell] {
+            let len = u32::try_from(bytes.len()).expect("a cell is far below 4 GiB");
+            out.write_all(&len.to_le_bytes()).map_err(Error::writing)?;
+            out.write_all(bytes).map_err(Error::writing)?;
+        }
+        Ok(())
+    }
 }
 
 impl Drop for PinnedSnapshot {
@@ -242,6 +265,11 @@ impl Drop for PinnedSnapshot {
 }
 
 impl Inner {
+    /// Returns to the state of a shard that has never applied anything.
+    pub(crate) fn clear_rows(&self) -> Result<(), Error> {
+        self.replace_rows(Control::default(), &mut end_of_body(StateHash::default()).as_slice())
+    }
+
     /// Replaces all rows by those of a body.
     fn replace_rows(&self, control: Control, body: &mut impl Read) -> Result<(), Error> {
         // Held until the end, so that the checkpointer does not run.
@@ -291,6 +319,10 @@ impl Inner {
         *current = control;
         self.digests.lock().clear();
     }
+}
+
+fn end_of_body(hash: StateHash) -> Vec<u8> {
+    [&END.to_le_bytes()[..], &hash.cells().to_le_bytes(), &hash.value().to_le_bytes()].concat()
 }
 
 fn read_control(body: &mut impl Read) -> Result<Control, Error> {

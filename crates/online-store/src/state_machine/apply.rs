@@ -53,6 +53,7 @@ impl Apply<'_> {
             Some(Command::Trim(trim)) => self.control.change_log.trim(trim.sequence),
             Some(Command::OpenSlots(open)) => self.open_slots(&open)?,
             Some(Command::ForgetWriteIds(it)) => self.control.recent.forget(it.keep, WriteStamp(it.before_stamp)),
+            Some(Command::Erase(erase)) => reply.outcomes = vec![self.erase(&erase)?],
             // Skipping it would make this replica diverge from the others.
             None => {
                 let detail =
@@ -191,6 +192,24 @@ impl Apply<'_> {
         }
         self.rows.put(key, encoded);
         Ok((Status::Applied, None))
+    }
+
+    /// Removes cells. All earlier writes have earlier stamps than the outcome.
+    fn erase(&mut self, erase: &wire::EraseRecords) -> Result<WriteOutcome, Error> {
+        let stamp = self.control.last_stamp.next(WriteStamp(erase.stamp), StampUnit::Microsecond);
+        self.control.last_stamp = stamp;
+        self.control.rows.erased_at = self.index;
+        for record in &erase.keys {
+            let slot = Slot(u16::try_from(record.slot).unwrap_or_default());
+            let key = cell::key(slot, FeatureGroupId(record.feature_group), &record.record);
+            // An update that was merged before must not bring the values back.
+            self.control.write_timestamps.record(&key, stamp);
+            if let Some(stored) = self.rows.get(&key)? {
+                self.control.rows.hash.remove(cell::verify(&key, &stored)?);
+                self.rows.put(key, cell::tombstone(stamp));
+            }
+        }
+        Ok(outcome(Status::Applied, 0, stamp.0))
     }
 
     fn seal(&mut self, proposed: WriteStamp) {

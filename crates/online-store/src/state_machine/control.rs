@@ -40,6 +40,11 @@ impl Control {
         self.rows.index.max(self.rows.comparable_from)
     }
 
+    /// Whether the rows may contain an erasure that has not been applied yet, so that they must be rebuilt.
+    pub(crate) fn has_later_erasure(&self) -> bool {
+        self.rows.erased_at > self.applied_index
+    }
+
     /// Whether the rows and their state hash belong to the applied index, and can be compared with other replicas.
     pub(crate) fn is_comparable(&self) -> bool {
         self.applied_index >= self.rows_ahead_to()
@@ -79,7 +84,7 @@ impl Control {
             },
             write_timestamps: WriteTimestamps::from_wire(state.write_timestamps)
                 .ok_or_else(|| wrong("write timestamps"))?,
-            rows: Marker { index: state.applied_index, comparable_from, hash },
+            rows: Marker { index: state.applied_index, comparable_from, hash, erased_at: state.erased_at },
         })
     }
 }
@@ -110,6 +115,7 @@ impl ControlSnapshot {
             last_stamp: self.last_stamp.0,
             state_hash: self.rows.hash.value().to_be_bytes().to_vec().into(),
             cell_count: self.rows.hash.cells(),
+            erased_at: self.rows.erased_at,
             ..Default::default()
         };
         self.change_log.scalars_to_wire(&mut scalars);

@@ -18,7 +18,8 @@
 //! The digest is both a checksum and an identity. It verifies that the cell is intact and stored under its own key. And
 //! the state hash is a sum of digests, so that replacing a cell does not require hashing the old one.
 //!
-//! A cell is never removed: a hard delete leaves a reset, which a slot move needs.
+//! A hard delete leaves a cell with a reset. Only an erasure removes a cell. In the memtable a tombstone then takes its
+//! place, which consists of the erasure's stamp.
 
 use bytes::{Buf, BufMut, Bytes};
 use granary_types::{Cell, EventTime, FeatureGroupId, Slot, Version, Versioned, WriteStamp};
@@ -48,6 +49,16 @@ pub(crate) fn key(slot: Slot, group: FeatureGroupId, record: &[u8]) -> Bytes {
     key.into()
 }
 
+/// The tombstone of an erasure.
+pub(crate) fn tombstone(stamp: WriteStamp) -> Bytes {
+    Bytes::copy_from_slice(&stamp.0.to_le_bytes())
+}
+
+/// Whether a value of the memtable is a tombstone. Cells are longer.
+pub(crate) fn is_tombstone(value: &[u8]) -> bool {
+    value.len() == size_of::<u64>()
+}
+
 /// The digest in an encoded cell, which is the cell's part of the state hash. Zero for bytes that are too short for a
 /// cell.
 pub(crate) fn digest(cell: &[u8]) -> u128 {
@@ -57,7 +68,10 @@ pub(crate) fn digest(cell: &[u8]) -> u128 {
 /// The stamp of the last change of an encoded cell: each change leaves its stamp, which is later than all earlier ones.
 /// Zero for bytes that are not a cell.
 pub(crate) fn changed_at(cell: &[u8]) -> WriteStamp {
-    read_changed_at(cell).unwrap_or_default()
+    match cell.try_into() {
+        Ok(tombstone) => WriteStamp(u64::from_le_bytes(tombstone)),
+        Err(_) => read_changed_at(cell).unwrap_or_default(),
+    }
 }
 
 fn read_changed_at(cell: &[u8]) -> Option<WriteStamp> {

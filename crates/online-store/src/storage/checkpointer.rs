@@ -28,6 +28,7 @@ use crate::inner::Inner;
 use crate::snapshot::overlay::copy_on_write::copy_on_write;
 use crate::storage::marker::WriteIntent;
 use crate::storage::memtable;
+use crate::storage::rows::unless_erased;
 use crate::storage::yielding::yielding;
 use state::{CheckpointerState, Driver, Flush, Stop, Worker};
 
@@ -209,6 +210,7 @@ impl Inner {
         // Set before any cell of the batch is written: after a crash, some cells may contain entries up to this index,
         // and nothing else would show that, because the end of the Raft log may be lost too.
         worker.marker.comparable_from = worker.marker.comparable_from.max(flush.marker.index);
+        worker.marker.erased_at = worker.marker.erased_at.max(flush.marker.erased_at);
         self.rows.tree.write(&mut std::iter::empty(), &worker.marker.with_intent(&intent))?;
         worker.marker.hash = intent.applied_to(worker.marker.hash);
         if next.is_none() {
@@ -219,11 +221,14 @@ impl Inner {
             worker.marker = flush.marker;
         }
         batch.iter().for_each(|(key, _)| self.rows.keys.insert(key));
-        let pair = |(key, cell): &(Bytes, Bytes)| (key.clone(), Some(cell.clone()));
+        let pair = |(key, cell): &(Bytes, Bytes)| (key.clone(), unless_erased(cell.clone()));
         self.rows.tree.write(&mut yielding(batch.iter()).map(pair), &worker.marker.encode())?;
         // The row cache must get the cells before the memtable drops them: see `row_cache`.
         for (key, cell) in yielding(batch.into_iter()) {
-            self.rows.cache.put(key, cell);
+            match unless_erased(cell) {
+                Some(cell) => self.rows.cache.put(key, cell),
+                None => self.rows.cache.remove(&key),
+            }
         }
         if let Some((next, _)) = next {
             let released = self.rows.memory.write().release_before(next);

@@ -10,9 +10,10 @@
 //!
 //! | what | layout |
 //! |---|---|
-//! | head | format version (u8, 2), kind (u8: 0 complete, 1 loading, 2 a batch is being written) |
+//! | head | format version (u8: 2, or 3 after an erasure), kind (u8: 0 complete, 1 loading, 2 a batch is being written) |
 //! | rows | applied index (u64), comparable from (u64), cells (u64), state hash (u128) |
-//! | write intent, for kind 2 | for each cell: length of key (u32), key, digest before (u128, 0 for no cell), digest after (u128) |
+//! | in format 3 | index of the last erasure (u64) |
+//! | write intent, for kind 2 | for each cell: length of key (u32), key, digest before and digest after (u128 each, 0 for no cell) |
 //! | end | xxh3-64 of everything before it (u64) |
 
 use bytes::{Buf, BufMut, Bytes};
@@ -23,6 +24,7 @@ use crate::state_hash::StateHash;
 use crate::storage::cell;
 
 const FORMAT: u8 = 2;
+const FORMAT_WITH_ERASURE: u8 = 3;
 const ROWS_LEN: usize = 1 + 1 + 8 + 8 + 8 + 16;
 const SUM_LEN: usize = 8;
 
@@ -40,6 +42,9 @@ pub(crate) struct Marker {
     pub(crate) comparable_from: u64,
     /// The hash of the current rows.
     pub(crate) hash: StateHash,
+    /// The last erasure that the rows may contain, or 0. Earlier entries cannot be replayed on them, because the erased
+    /// cells no longer say what those entries did.
+    pub(crate) erased_at: u64,
 }
 
 /// The cells that a batch is about to change.
@@ -90,7 +95,12 @@ impl WriteIntent {
 
 impl Change {
     fn apply_to(&self, hash: &mut StateHash) {
-        if self.before == 0 { hash.add(self.after) } else { hash.replace(self.before, self.after) }
+        match (self.before, self.after) {
+            (0, 0) => {}
+            (0, after) => hash.add(after),
+            (before, 0) => hash.remove(before),
+            (before, after) => hash.replace(before, after),
+        }
     }
 }
 
@@ -104,7 +114,10 @@ pub(crate) struct IntentVerifier<'a> {
 
 impl<'a> IntentVerifier<'a> {
     pub(crate) fn new(marker: &Marker, intent: &'a WriteIntent) -> Self {
-        Self { intent, found: StateHash::default(), expected: marker.hash }
+        // A removal counts as done until the scan finds its cell.
+        let mut expected = marker.hash;
+        intent.cells.iter().filter(|change| change.after == 0).for_each(|change| change.apply_to(&mut expected));
+        Self { intent, found: StateHash::default(), expected }
     }
 
     /// Adds a row. Each row must be added once.
@@ -116,6 +129,7 @@ impl<'a> IntentVerifier<'a> {
         self.found.add(digest);
         match self.intent.find(key) {
             Some(change) if digest == change.after && digest != change.before => change.apply_to(&mut self.expected),
+            Some(change) if change.after == 0 && digest == change.before => self.expected.add(digest),
             _ => {}
         }
         Ok(())
@@ -151,12 +165,15 @@ impl Marker {
     fn encode_as(&self, kind: u8, intent: &WriteIntent) -> Vec<u8> {
         let intent_len = intent.cells.iter().map(|change| 4 + change.key.len() + 32).sum::<usize>();
         let mut out = Vec::with_capacity(ROWS_LEN + intent_len + SUM_LEN);
-        out.put_u8(FORMAT);
+        out.put_u8(if self.erased_at == 0 { FORMAT } else { FORMAT_WITH_ERASURE });
         out.put_u8(kind);
         out.put_u64_le(self.index);
         out.put_u64_le(self.comparable_from);
         out.put_u64_le(self.hash.cells());
         out.put_u128_le(self.hash.value());
+        if self.erased_at > 0 {
+            out.put_u64_le(self.erased_at);
+        }
         for change in &intent.cells {
             out.put_u32_le(u32::try_from(change.key.len()).expect("a key is far below 4 GiB"));
             out.put_slice(&change.key);
@@ -179,11 +196,12 @@ impl Marker {
         }
         let mut rest = stored.slice(..body);
         let (format, kind) = (rest.get_u8(), rest.get_u8());
-        if format != FORMAT || kind > WRITING {
+        if ![FORMAT, FORMAT_WITH_ERASURE].contains(&format) || kind > WRITING {
             return Err(Error::corrupt("marker is of an unknown format", &[]));
         }
         let (index, comparable_from, cells) = (rest.get_u64_le(), rest.get_u64_le(), rest.get_u64_le());
         let hash = StateHash::from_parts(rest.get_u128_le(), cells);
+        let erased_at = if format == FORMAT { 0 } else { rest.try_get_u64_le().map_err(|_| corrupt())? };
         let mut intent = WriteIntent::default();
         while rest.has_remaining() {
             let key_len = rest.try_get_u32_le().map_err(|_| corrupt())? as usize;
@@ -193,7 +211,7 @@ impl Marker {
             let key = rest.split_to(key_len);
             intent.cells.push(Change { key, before: rest.get_u128_le(), after: rest.get_u128_le() });
         }
-        Ok((kind != LOADING).then_some((Self { index, comparable_from, hash }, intent)))
+        Ok((kind != LOADING).then_some((Self { index, comparable_from, hash, erased_at }, intent)))
     }
 }
 
@@ -208,7 +226,9 @@ mod tests {
 
     #[test]
     fn marker_survives_encoding_and_damage_is_found() {
-        let marker = Marker { index: 7, comparable_from: 9, hash: StateHash::from_parts(1 << 100, 3) };
+        let marker = Marker { index: 7, comparable_from: 9, hash: StateHash::from_parts(1 << 100, 3), erased_at: 0 };
+        let erased = Marker { erased_at: 5, ..marker };
+        assert_eq!(Marker::decode(&erased.encode().into()).expect("own bytes"), Some((erased, WriteIntent::default())));
         let stored = Bytes::from(marker.encode());
         assert_eq!(Marker::decode(&stored).expect("own bytes"), Some((marker, WriteIntent::default())));
         assert_eq!(Marker::decode(&Marker::loading().into()).expect("own bytes"), None);

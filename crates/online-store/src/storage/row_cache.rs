@@ -102,6 +102,16 @@ impl RowCache {
         }
     }
 
+    /// Forgets a cell that was just removed from the tree.
+    pub(crate) fn remove(&self, key: &[u8]) {
+        let index = Self::shard_index(key);
+        let mut shard = self.shards[index].write();
+        self.generations[index].fetch_add(1, Ordering::Release);
+        if let Some(position) = shard.positions.get(key).copied() {
+            shard.remove(position);
+        }
+    }
+
     /// Caches a cell that was just written to the tree.
     pub(crate) fn put(&self, key: Bytes, cell: Bytes) {
         let position = Self::shard_index(&key);

@@ -12,6 +12,7 @@ use parking_lot::RwLock;
 
 use crate::Error;
 use crate::storage::bloom_filter::BloomFilter;
+use crate::storage::cell;
 use crate::storage::memtable::Memtable;
 use crate::storage::row_cache::RowCache;
 
@@ -45,7 +46,7 @@ impl Rows {
         let mut found = Vec::with_capacity(keys.len());
         for (cell, key) in cells.into_iter().zip(keys) {
             found.push(match cell {
-                Some(cell) => Ok(Some(cell)),
+                Some(cell) => Ok(unless_erased(cell)),
                 None if !self.keys.may_contain(key) => Ok(None),
                 None if *tree_reads_left == 0 => return found,
                 None => {
@@ -65,7 +66,7 @@ impl Rows {
         // The ticket must be taken before the lookup in the memtable: see `row_cache`.
         let ticket = self.cache.ticket(key);
         if let Some(cell) = self.memory.read().get(key) {
-            return Ok(Some(cell));
+            return Ok(unless_erased(cell));
         }
         if let Some(cell) = self.cache.get(key) {
             return Ok(Some(cell));
@@ -103,6 +104,11 @@ impl Rows {
     pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         if self.keys.may_contain(key) { Ok(self.tree.get(key)?) } else { Ok(None) }
     }
+}
+
+/// The value of the memtable, if it is a cell.
+pub(crate) fn unless_erased(value: Bytes) -> Option<Bytes> {
+    (!cell::is_tombstone(&value)).then_some(value)
 }
 
 /// Loads cells into the processor's cache, all at the same time.

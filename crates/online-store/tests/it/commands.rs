@@ -7,8 +7,8 @@ use bytes::Bytes;
 use granary_online_store::{CheckpointerThread, DedupWindow, Recovery, Settings, ShardStore};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
-    OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand, ShardReply, StreamId, TrimChangeLog, Write, WriteBatch,
-    WriteKind, WriteOutcome, row_result, shard_command::Command,
+    EraseRecords, OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand, ShardReply, StreamId, TrimChangeLog,
+    Write, WriteBatch, WriteKind, WriteOutcome, row_result, shard_command::Command,
 };
 use granary_types::{
     EventTime, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, SchemaVersion, Ttl, TtlUnit, Value,
@@ -61,6 +61,10 @@ pub(crate) fn batch_within(change_log_budget: u64, stamp: u64, writes: Vec<Write
 
 pub(crate) fn seal(stamp: u64) -> Bytes {
     encode(Command::Seal(SealSegment { stamp }))
+}
+
+pub(crate) fn erase(stamp: u64, record: &str) -> Bytes {
+    encode(Command::Erase(EraseRecords { stamp, keys: vec![key(record)] }))
 }
 
 pub(crate) fn trim(sequence: u64) -> Bytes {
@@ -140,8 +144,9 @@ fn any_command() -> impl Strategy<Value = Bytes> {
                 encode(if in_micros { Command::WriteInMicros(batch) } else { Command::Write(batch) })
             },
         ),
-        2 => stamp.prop_map(seal),
+        2 => stamp.clone().prop_map(seal),
         1 => (0_u64..60).prop_map(trim),
+        1 => (stamp, 0..RECORDS).prop_map(|(stamp, record)| erase(stamp, &record_name(record))),
     ]
 }
 
@@ -214,6 +219,9 @@ impl Oracle {
     pub(crate) fn take(&mut self, command: &Bytes, outcomes: &[WriteOutcome]) {
         let batch = match ShardCommand::decode(command.clone()).expect("own bytes").command {
             Some(Command::Write(batch) | Command::WriteInMicros(batch)) => batch,
+            Some(Command::Erase(erase)) => {
+                return erase.keys.iter().for_each(|key| drop(self.accepted.remove(&key.record)));
+            }
             _ => return,
         };
         for (write, outcome) in batch.writes.into_iter().zip(outcomes) {

@@ -13,14 +13,14 @@ use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
 use datafusion::execution::memory_pool::MemoryReservation;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use granary_offline_store::OfflineTable;
+use granary_proto::v1::{JoinedFeatureGroup, joined_feature_group};
 use granary_types::{Error as Refusal, ErrorKind, EventTime};
 
 use super::group_join::{GroupJoin, JoinedFeatures};
 use super::history::History;
-use super::lookups::Lookups;
-use super::resets::ResetsBuilder;
 use super::spine::{Spine, batch_bytes};
-use super::{JoinedGroup, output_names};
+use super::{JoinedGroup, Workers, output_names};
 use crate::Error;
 use crate::sql::Session;
 
@@ -50,6 +50,7 @@ pub(crate) struct Join<'a> {
     /// Rows that were read from the spine, and belong to the next blocks.
     unjoined: VecDeque<RecordBatch>,
     histories: Vec<History>,
+    workers: &'a Workers,
     schema: SchemaRef,
     block_rows: usize,
     memory: JoinMemory,
@@ -65,6 +66,7 @@ impl<'a> Join<'a> {
         session: &'a Session,
         spine: SpineStream<'a>,
         mut groups: Vec<JoinedGroup>,
+        workers: &'a Workers,
         reservation: MemoryReservation,
         budget_bytes: usize,
     ) -> Result<Self, Error> {
@@ -83,12 +85,28 @@ impl<'a> Join<'a> {
         let memory = JoinMemory { reservation, budget_bytes, peak_bytes: 0 };
         // The end of the spine is read again for the next block.
         let spine = SpineStream { batches: spine.batches.fuse().boxed(), ..spine };
-        Ok(Self { session, spine, unjoined: VecDeque::new(), histories, schema, block_rows, memory })
+        Ok(Self { session, spine, unjoined: VecDeque::new(), histories, workers, schema, block_rows, memory })
     }
 
     /// The columns of the spine, followed by the features of each group.
     pub(crate) fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
+    }
+
+    /// The joins with all their features and table versions, and the tables, from which this join can be repeated. `None`
+    /// for a group that has no table yet.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = Option<(JoinedFeatureGroup, &OfflineTable)>> {
+        self.histories.iter().map(|History { version, spec, .. }| {
+            let table = version.as_ref()?;
+            let join = JoinedFeatureGroup {
+                feature_group: table.group().name.clone(),
+                spine_key_column: spec.key_column.clone(),
+                feature_names: spec.features.iter().map(|feature| feature.feature.clone()).collect(),
+                look_back_seconds: spec.look_back_seconds.unwrap_or(0),
+                as_of: Some(joined_feature_group::AsOf::Version(table.version())),
+            };
+            Some((join, table))
+        })
     }
 
     /// Joins the next rows of the spine; `None` after the last. The previous block must have been dropped.
@@ -103,7 +121,7 @@ impl<'a> Join<'a> {
             let held_bytes = spine.memory_bytes() + self.unjoined.iter().map(batch_bytes).sum::<usize>();
             let mut block = JoinedBlock { schema: self.schema(), spine, features: Vec::new(), events: 0 };
             self.memory.peak_bytes = 0;
-            match block.join(self.session, &self.histories, held_bytes, &mut self.memory).await {
+            match block.join(self.session, self.workers, &self.histories, held_bytes, &mut self.memory).await {
                 Ok(()) => {
                     // A fifth of the budget is left for rows that are wider. The limit of twice the size keeps a join
                     // from starting most blocks in vain while other queries have the memory.
@@ -203,6 +221,7 @@ impl JoinedBlock {
     async fn join(
         &mut self,
         session: &Session,
+        workers: &Workers,
         histories: &[History],
         mut held_bytes: usize,
         memory: &mut JoinMemory,
@@ -210,19 +229,19 @@ impl JoinedBlock {
         // Without a cut-off, no row sees an event.
         let cut_offs = self.spine.cut_off_range().unwrap_or((EventTime::MIN, EventTime::MIN));
         for history in histories {
-            let lookups = Lookups::new(&self.spine, &history.spec, &history.identifier)?;
-            memory.try_resize(held_bytes + lookups.memory_bytes())?;
-            let mut resets = ResetsBuilder::new(lookups);
-            let mut batches = history.resets(session, cut_offs.1).await?;
-            while let Some(batch) = batches.next().await {
-                resets.push(&batch?)?;
-            }
-
+            let resets = history.read_resets(session, &self.spine, cut_offs.1).await?;
             let mut join = GroupJoin::new(&history.spec, Arc::clone(&history.schema), resets);
-            let mut batches = history.events(session, cut_offs).await?;
-            while let Some(batch) = batches.next().await {
-                self.events += join.push(&batch?)?;
-                memory.try_resize(held_bytes + join.memory_bytes())?;
+            memory.try_resize(held_bytes + join.memory_bytes())?;
+            let mut push = |batch: &RecordBatch| {
+                self.events += join.push(batch)?;
+                Ok(memory.try_resize(held_bytes + join.memory_bytes())?)
+            };
+            // An event that is pushed twice changes nothing, so it does not matter how far the workers came.
+            if !workers.scan(history, &self.spine, &mut push).await? {
+                let mut batches = history.events(session, cut_offs).await?;
+                while let Some(batch) = batches.next().await {
+                    push(&batch?)?;
+                }
             }
             let features = join.finish()?;
             held_bytes += features.memory_bytes();

@@ -16,7 +16,6 @@ use arrow::datatypes::{
 use granary_types::EventTime;
 
 use super::Error;
-use crate::unix_seconds::event_time_of;
 
 /// Numbers may be at most ten years in the future.
 const AHEAD_MAX_SECONDS: i64 = 10 * 31_557_600;
@@ -127,7 +126,7 @@ impl NumberParser {
         if value == f64::INFINITY {
             return Ok(Some(EventTime::MAX));
         }
-        self.checked(event_time_of(value), &value).map(Some)
+        self.checked(EventTime::from_seconds(value), &value).map(Some)
     }
 
     fn decimal(self, text: &str) -> Result<EventTime, String> {

@@ -70,6 +70,11 @@ impl<'a> GroupJoin<'a> {
         self.lookups.memory_bytes() + self.resets.memory_bytes() + self.candidates.memory_bytes()
     }
 
+    /// The features of the events that are the newest for some lookup, including soft deletes, each once.
+    pub(super) fn into_winners(self) -> Result<Vec<RecordBatch>, Error> {
+        Ok(self.candidates.finish()?.batches)
+    }
+
     /// The features for all rows of the spine, after all batches were added.
     pub(super) fn finish(self) -> Result<JoinedFeatures, Error> {
         let newest = self.candidates.finish()?;

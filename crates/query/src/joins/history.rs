@@ -1,24 +1,33 @@
 //! The history, which is the right side of the join: the scans of a feature group's offline table.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::TableProvider;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Expr;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{ident, lit};
+use futures::StreamExt;
+use granary_offline_store::OfflineTable;
 use granary_types::EventTime;
 
 use super::group_join::output_schema;
-use super::spine::column_index;
+use super::lookups::Lookups;
+use super::resets::ResetsBuilder;
+use super::spine::{Spine, column_index};
 use super::{HISTORY, JoinSpec, JoinedGroup, provenance};
 use crate::Error;
 use crate::sql::Session;
+use crate::sql::tables::open_tables::Scannable;
 
 /// A feature group's table at one version, and how it is joined.
+#[derive(Clone)]
 pub(super) struct History {
     table: Arc<dyn TableProvider>,
+    /// `None` if the group has no table yet.
+    pub(super) version: Option<OfflineTable>,
     pub(super) spec: JoinSpec,
     /// The type of the record identifiers.
     pub(super) identifier: DataType,
@@ -27,17 +36,65 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) async fn open(session: &Session, JoinedGroup { group, spec }: JoinedGroup) -> Result<Self, Error> {
-        let table = session.table(&group).await?;
+    pub(super) async fn open(
+        session: &Session,
+        JoinedGroup { group, as_of, spec }: JoinedGroup,
+    ) -> Result<Self, Error> {
+        let Scannable { provider: table, table: version } = session.table(&group, as_of).await?;
         let columns = table.schema();
         let identifier = columns.field(column_index(HISTORY, &columns, &spec.identifier)?).data_type().clone();
-        Ok(Self { schema: output_schema(&spec, &columns)?, table, spec, identifier })
+        Ok(Self { schema: output_schema(&spec, &columns)?, table, version, spec, identifier })
     }
 
-    /// Reads the resets up to the last cut-off, without features. They count whatever the look-back is.
-    pub(super) async fn resets(&self, session: &Session, last: EventTime) -> Result<SendableRecordBatchStream, Error> {
+    /// The same history in one of `count` shares of its files, which are about equally large. `None` if it gets no file.
+    pub(super) async fn share(&self, session: &Session, index: usize, count: usize) -> Result<Option<Self>, Error> {
+        let Some(version) = &self.version else { return Ok(None) };
+        let mut files = version.file_sizes()?;
+        files.sort_unstable_by(|one, other| (other.1, &other.0).cmp(&(one.1, &one.0)));
+        let (mut share_bytes, mut paths) = (vec![0; count], Vec::new());
+        for (path, bytes) in files {
+            let smallest = (0..count).min_by_key(|share| share_bytes[*share]).unwrap_or(0);
+            share_bytes[smallest] += bytes;
+            paths.extend((smallest == index).then_some(path));
+        }
+        if paths.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Self { table: session.files(version, &paths).await?, ..self.clone() }))
+    }
+
+    /// The columns of an event, as the scans return them: the features, and then those that say what the event is.
+    pub(super) fn event_columns(&self) -> Vec<&str> {
+        let features = self.spec.features.iter().map(|feature| feature.feature.as_str());
+        let mut seen = HashSet::new();
+        features
+            .chain([self.spec.identifier.as_str()])
+            .chain(provenance::ALL)
+            .filter(|name| seen.insert(*name))
+            .collect()
+    }
+
+    /// The schema of [`Self::event_columns`].
+    pub(super) fn event_schema(&self) -> Result<SchemaRef, Error> {
+        let columns = self.table.schema();
+        let field = |name| Ok::<_, Error>(Field::new(name, columns.field_with_name(name)?.data_type().clone(), true));
+        Ok(Arc::new(Schema::new(self.event_columns().into_iter().map(field).collect::<Result<Vec<_>, _>>()?)))
+    }
+
+    /// Finds the lookups of a spine, and reads their resets up to the last cut-off. These count whatever the look-back is.
+    pub(super) async fn read_resets(
+        &self,
+        session: &Session,
+        spine: &Spine,
+        last: EventTime,
+    ) -> Result<ResetsBuilder, Error> {
+        let mut resets = ResetsBuilder::new(Lookups::new(spine, &self.spec, &self.identifier)?);
         let is_reset = ident(provenance::OPERATION).eq(lit("reset"));
-        self.scan(session, is_reset.and(self.is_not_after(last)?), Vec::new()).await
+        let mut batches = self.scan(session, is_reset.and(self.is_not_after(last)?), Vec::new()).await?;
+        while let Some(batch) = batches.next().await {
+            resets.push(&batch?)?;
+        }
+        Ok(resets)
     }
 
     /// Reads the events that a cut-off from `first` to `last` may see, with their features. It may return others, too.

@@ -21,7 +21,7 @@ pub(super) fn assign(spine: &Schema, groups: &mut [JoinedGroup]) {
     for JoinedGroup { group, .. } in groups.iter() {
         *joined.entry(group.name.clone()).or_default() += 1;
     }
-    for JoinedGroup { group, spec } in groups {
+    for JoinedGroup { group, spec, .. } in groups {
         let prefix = match joined[&group.name] {
             1 => group.name.clone(),
             _ => format!("{}__{}", group.name, spec.key_column),

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use granary_auth::Action;
-use granary_proto::v1::JoinedFeatureGroup;
+use granary_offline_store::AsOf;
+use granary_proto::v1::{JoinedFeatureGroup, joined_feature_group};
 
 use super::{JoinSpec, JoinedFeature, JoinedGroup};
 use crate::GroupAccess;
@@ -55,5 +56,9 @@ fn joined_group(
         look_back_seconds: (join.look_back_seconds > 0).then_some(join.look_back_seconds),
         only_written_by_cut_off,
     };
-    Ok(JoinedGroup { group: Arc::clone(group), spec })
+    let as_of = join.as_of.map(|as_of| match as_of {
+        joined_feature_group::AsOf::Version(version) => AsOf::Version(version),
+        joined_feature_group::AsOf::TimestampUs(micros) => AsOf::TimeMicros(micros),
+    });
+    Ok(JoinedGroup { group: Arc::clone(group), as_of, spec })
 }

@@ -16,6 +16,9 @@ pub(super) struct Spine {
     batches: Vec<RecordBatch>,
     /// The cut-off of each row. A row without one gets no features.
     cut_offs: Vec<Option<EventTime>>,
+    /// The index of their column, and the time against which they were checked.
+    pub(super) cut_off_column: usize,
+    pub(super) now: EventTime,
 }
 
 impl Spine {
@@ -42,7 +45,7 @@ impl Spine {
         if batches.is_empty() {
             cut_off::check_type(name, schema.field(index).data_type())?;
         }
-        Ok(Self { schema, batches, cut_offs })
+        Ok(Self { schema, batches, cut_offs, cut_off_column: index, now })
     }
 
     pub(super) fn batches(&self) -> &[RecordBatch] {

@@ -1,4 +1,4 @@
-//! `OfflineStatus`: which files of other programs were imported into the offline tables, refused or removed.
+//! `OfflineStatus`: the sizes of the offline tables, and which files of other programs were imported, refused or removed.
 //!
 //! The information is in the log of each table, and in the import report that the compactor stores next to it.
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::{StreamExt, stream};
 use granary_auth::{Action, Caller};
 use granary_catalog::CatalogView;
-use granary_offline_store::{ImportReport, ImportedFile, OfflineTable, OutsideFile, Warehouse};
+use granary_offline_store::{ImportReport, ImportedFile, OfflineTable, OutsideFile, RewriteScope, Warehouse};
 use granary_proto::v1::{self, OfflineStatusResponse, OfflineTableStatus};
 use granary_types::{Error, FeatureGroup, FeatureGroupStatus, with_causes};
 
@@ -74,7 +74,16 @@ async fn status_of_table(table: &OfflineTable) -> Result<OfflineTableStatus, gra
     let (imported_files, imported_rows) = (imported.len() as u64, imported.iter().map(|file| file.rows).sum());
     imported.sort_by_key(|file| std::cmp::Reverse(file.imported_at));
     imported.truncate(FILES_MAX);
+    let [own, foreign] = [RewriteScope::SmallFiles, RewriteScope::ImportedFiles].map(|scope| table.plan_rewrite(scope));
+    let (own, foreign) = (own?, foreign?);
     Ok(OfflineTableStatus {
+        version: table.version(),
+        files: own.table_files as u64,
+        bytes: own.table_bytes,
+        rows: own.table_rows,
+        small_files: (own.small_files() + foreign.small_files()) as u64,
+        rewritten_files: (own.new_files() + foreign.new_files()) as u64,
+        retention_seconds: table.retention()?.unwrap_or_default().as_secs(),
         imported_files,
         imported_rows,
         imported: imported.into_iter().map(imported_file).collect(),

@@ -23,7 +23,7 @@ use granary_proto::v1::{PendingShard, WaitForOfflineRequest, WaitForOfflineRespo
 use granary_runtime::Runtime;
 use granary_shard_client::{Deadline, Hedging, Metrics, ReplicaCallError, ReplicaClient, ReplicaPolicy, not_leader};
 use granary_transport::Channel;
-use granary_types::{Error, ErrorKind, ShardId};
+use granary_types::{Error, ErrorKind, FeatureGroupId, ShardId, StreamId};
 use tokio::sync::watch;
 
 use crate::{GroupAccess, Settings};
@@ -31,13 +31,16 @@ use crate::{GroupAccess, Settings};
 /// The response is sent this long before the caller's deadline, so that it arrives in time.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
+/// No event comes after this number, so a read from here on returns the sequence numbers without events.
+const AFTER_ALL_EVENTS: u64 = i64::MAX.cast_unsigned();
+
 /// Waits for the offline store by polling the shards' replicas.
 #[derive(Debug)]
 pub(crate) struct OfflineWaiter {
     runtime: Runtime,
     catalog: watch::Receiver<Arc<CatalogView>>,
     catalog_sync: Arc<CatalogSync>,
-    replicas: ReplicaClient,
+    pub(super) replicas: ReplicaClient,
     wait_default: Duration,
     poll_interval: Duration,
     call_timeout: Duration,
@@ -144,6 +147,27 @@ impl OfflineWaiter {
         }
     }
 
+    /// The last trimmed event of a group in each stream that has one. Its table must have reached them.
+    ///
+    /// # Errors
+    /// `Unavailable` if a shard does not respond.
+    pub(super) async fn trimmed_events(&self, group: FeatureGroupId) -> Result<Vec<(StreamId, u64)>, Error> {
+        let (catalog, deadline) =
+            (Arc::clone(&self.catalog.borrow()), Deadline(self.runtime.instant() + 3 * self.call_timeout));
+        let mut trimmed = Vec::new();
+        for shard in catalog.shards() {
+            let read = self
+                .replicas
+                .call(shard.id, ReplicaPolicy::Any, deadline, |channel| read_change_log(channel, shard.id, 0));
+            let unavailable = |_| Error::new(ErrorKind::Unavailable, format!("shard {} does not respond", shard.id));
+            let groups = read.await.map_err(unavailable)?.response.trimmed_groups;
+            trimmed.extend(
+                groups.iter().find(|last| last.feature_group == group.0).map(|last| (shard.stream, last.sequence)),
+            );
+        }
+        Ok(trimmed)
+    }
+
     fn timeout(&self, request: &WaitForOfflineRequest, call_timeout: Option<Duration>) -> Duration {
         let requested = match request.timeout_ms {
             0 => self.wait_default,
@@ -169,7 +193,7 @@ impl OfflineWaiter {
             if linearizable {
                 confirm_leader(&channel, shard).await?;
             }
-            read_change_log(channel, shard).await
+            read_change_log(channel, shard, AFTER_ALL_EVENTS).await
         });
         match response.await {
             Ok(response) => {
@@ -192,14 +216,16 @@ async fn confirm_leader(channel: &Channel, shard: ShardId) -> Result<(), Replica
     }
 }
 
-async fn read_change_log(channel: Channel, shard: ShardId) -> Result<ReadSegmentsResponse, ReplicaCallError> {
-    // No event comes after this number, so the response has the sequence numbers without events.
-    let after_sequence = i64::MAX.cast_unsigned();
+async fn read_change_log(
+    channel: Channel,
+    shard: ShardId,
+    trimmed_groups_after: u64,
+) -> Result<ReadSegmentsResponse, ReplicaCallError> {
     let request = ReadSegmentsRequest {
         shard: shard.0,
-        after_sequence,
-        trimmed_groups_after: after_sequence,
-        ..ReadSegmentsRequest::default()
+        after_sequence: AFTER_ALL_EVENTS,
+        trimmed_groups_after,
+        ..Default::default()
     };
     let mut client = ChangeLogClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
     Ok(client.read_segments(request).await?.into_inner())

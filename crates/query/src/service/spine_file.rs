@@ -4,7 +4,7 @@
 //! removed when the [`SpineFile`] is dropped, and counts as a temporary file of queries, whose total size is limited.
 
 use std::fs::File;
-use std::io::BufWriter;
+use std::io::{BufReader, BufWriter};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -18,6 +18,7 @@ use arrow::ipc::reader::{StreamDecoder, StreamReader};
 use arrow::ipc::writer::StreamWriter;
 use bytes::Bytes;
 use datafusion::execution::{SpillFile, SpillWriter};
+use granary_api::grpc::count_rows;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_types::{Error as Refusal, ErrorKind};
 
@@ -50,11 +51,6 @@ impl SpineFile {
         Ok(Self { file, writer, sent, schema })
     }
 
-    /// The columns of the rows.
-    pub(super) fn schema(&self) -> &SchemaRef {
-        &self.schema
-    }
-
     /// Refuses rows whose columns have other names or types than those of the first rows.
     pub(super) fn check_schema(&self, schema: &Schema) -> Result<(), Refusal> {
         let describe = |field: &Arc<Field>| format!("column {:?} of type {}", field.name(), field.data_type());
@@ -83,11 +79,23 @@ impl SpineFile {
         Ok(())
     }
 
-    /// Ends the file, and reads its batches.
-    pub(super) fn read(&mut self) -> Result<impl Iterator<Item = Result<RecordBatch, ArrowError>> + Send, Error> {
+    /// Ends the file.
+    pub(super) fn finish(mut self) -> Result<ReceivedRows, Error> {
         self.writer.finish().map_err(|error| no_space(&error))?;
-        let path = self.file.path().expect("temporary files are local");
-        Ok(StreamReader::try_new_buffered(File::open(path).map_err(ArrowError::from)?, None)?)
+        Ok(ReceivedRows(self.file))
+    }
+}
+
+/// A complete temporary file with an Arrow stream. It is removed when this is dropped.
+pub(super) struct ReceivedRows(pub(super) Arc<dyn SpillFile>);
+
+impl ReceivedRows {
+    pub(super) fn open(&self) -> Result<File, Error> {
+        Ok(File::open(self.0.path().expect("temporary files are local")).map_err(ArrowError::from)?)
+    }
+
+    pub(super) fn read(&self) -> Result<StreamReader<BufReader<File>>, Error> {
+        Ok(StreamReader::try_new_buffered(self.open()?, None)?)
     }
 }
 
@@ -95,18 +103,26 @@ impl SpineFile {
 ///
 /// # Errors
 /// `Invalid` for bytes that are no complete stream.
-pub(super) fn decode(stream: Bytes) -> Result<(SchemaRef, Vec<RecordBatch>), Refusal> {
+pub(super) fn decode(stream: Bytes, of: &str) -> Result<(SchemaRef, Vec<RecordBatch>), Refusal> {
     let len = stream.len();
+    let rows = count_rows(&stream)
+        .map_err(|error| Refusal::invalid(error.message.replacen("stream", &format!("stream of {of}"), 1)))?;
+    // Columns of nulls take no bytes, so a stream could state any number of rows.
+    if rows > 8 * len {
+        return Err(Refusal::invalid(format!("the Arrow stream of {of} has more rows than bits: rows={rows}")));
+    }
     // Up to version 59, Arrow panics for some invalid streams (apache/arrow-rs#10647).
     let decoded = catch_unwind(AssertUnwindSafe(|| decode_batches(stream)))
         .unwrap_or_else(|_| Err(ArrowError::IpcError("it is damaged".to_owned())));
     let (schema, batches) =
-        decoded.map_err(|error| Refusal::invalid(format!("the Arrow stream of the spine cannot be read: {error}")))?;
+        decoded.map_err(|error| Refusal::invalid(format!("the Arrow stream of {of} cannot be read: {error}")))?;
     // If columns had bytes in common, a small stream could need any amount of memory later. Up to twice the length is
     // allowed, because the decoder adds some bytes to empty columns.
     let bytes_of = |batch: &RecordBatch| batch.columns().iter().map(|column| buffer_bytes(&column.to_data())).sum();
     if batches.iter().map(bytes_of).any(|bytes: usize| bytes > 2 * len) {
-        return Err(Refusal::invalid("the Arrow stream of the spine cannot be read: its columns have bytes in common"));
+        return Err(Refusal::invalid(format!(
+            "the Arrow stream of {of} cannot be read: its columns have bytes in common"
+        )));
     }
     Ok((schema, batches))
 }
@@ -180,6 +196,6 @@ fn plain(column: &ArrayRef, field: &Field) -> Result<ArrayRef, Error> {
 
 fn no_space(error: &ArrowError) -> Refusal {
     tracing::warn!(%error, "cannot write a spine to its temporary file");
-    let message = "the spine does not fit in the space for temporary files of all queries (query.spill_limit)";
+    let message = "the rows do not fit in the space for temporary files of all queries (query.spill_limit)";
     Refusal::new(ErrorKind::Overloaded, message)
 }

@@ -15,11 +15,12 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use granary_auth::{Action, Resource};
+use granary_offline_store::{AsOf, OfflineTable};
 use granary_types::{FeatureGroup, suggest};
 
 use super::limits::check_size;
 use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, time_travel};
-use super::tables::open_tables::QueryTables;
+use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
 use super::{CATALOG, SCHEMA};
 use crate::{Error, GroupAccess};
@@ -89,8 +90,13 @@ impl Session {
     }
 
     /// Opens a feature group's table, for queries without SQL.
-    pub(crate) async fn table(&self, group: &Arc<FeatureGroup>) -> Result<Arc<dyn TableProvider>, Error> {
-        self.tables.open(group).await
+    pub(crate) async fn table(&self, group: &Arc<FeatureGroup>, as_of: Option<AsOf>) -> Result<Scannable, Error> {
+        self.tables.open_scannable(group, as_of).await
+    }
+
+    /// Opens some files of a table that [`Self::table`] has returned, with all their columns.
+    pub(crate) async fn files(&self, table: &OfflineTable, paths: &[String]) -> Result<Arc<dyn TableProvider>, Error> {
+        self.tables.open_files(table, paths).await
     }
 
     /// Creates a query over a table, without SQL.

@@ -39,6 +39,7 @@ async fn as_of(fixture: &mut Fixture, id: &str, times: &[&str], only_written_by_
         cut_off_column: "at".to_owned(),
         joins: vec![joined("customers", "")],
         only_written_by_cut_off,
+        ..Default::default()
     };
     texts(&fixture.join(request).await.expect("a join")).into_iter().map(|row| row[2].clone()).collect()
 }
@@ -146,6 +147,7 @@ async fn event_times_of_imported_rows_may_be_numbers() {
         cut_off_column: "at".to_owned(),
         joins: vec![joined("readings", "")],
         only_written_by_cut_off: false,
+        ..Default::default()
     };
     let rows = texts(&fixture.join(request).await.expect("a join"));
     assert_eq!(rows.iter().map(|row| row[2].as_str()).collect::<Vec<_>>(), ["-", "1.5"]);

@@ -10,3 +10,4 @@ mod sql;
 mod time_travel;
 mod training_set;
 mod trino;
+mod unix_seconds;

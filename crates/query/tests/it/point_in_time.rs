@@ -40,6 +40,7 @@ fn request(spine: &str, joins: Vec<JoinedFeatureGroup>) -> PointInTimeJoinReques
         cut_off_column: "at".to_owned(),
         joins,
         only_written_by_cut_off: false,
+        ..Default::default()
     }
 }
 

@@ -98,6 +98,7 @@ async fn result_must_be_that_of_a_spine_from_sql_in_the_same_order() {
         cut_off_column: "at".to_owned(),
         joins: vec![joined("customers", "")],
         only_written_by_cut_off: true,
+        ..Default::default()
     };
     let expected = fixture.join(request).await.expect("a join");
 

@@ -3,6 +3,7 @@
 //! ```text
 //! <parent>/<name>.lock           locked while the engine is open
 //! <parent>/<name>/db-<n>/        the engine's files
+//! <parent>/<name>/incomplete     exists while the trees are copied into the newest database, and has its number
 //! <parent>/<name>/clean          exists between a clean shutdown and the next open
 //! <parent>/<name>/boot_id        the machine's boot id when the database was last opened
 //! <parent>/<name>/condemned      exists if the database is corrupt, and says why
@@ -23,6 +24,7 @@ use super::Error;
 const CLEAN: &str = "clean";
 const BOOT_ID: &str = "boot_id";
 const CORRUPT: &str = "condemned";
+const INCOMPLETE: &str = "incomplete";
 const STARTS: &str = "starts";
 /// After this many processes have opened the database and ended before writing to it, it is quarantined. An engine may
 /// abort the process when it meets damage, which cannot be caught, and the next process would abort in the same way.
@@ -98,7 +100,9 @@ impl DatabaseDir {
         if let Ok(reason) = fs::read_to_string(self.dir.join(CORRUPT)) {
             return Ok(PreviousRun::Unusable(format!("its data was found to be corrupt: {reason}")));
         }
-        let Some(number) = names.iter().filter_map(|name| parse_number(name, DATABASE)).max() else {
+        let incomplete = self.incomplete_copy();
+        let numbers = names.iter().filter_map(|name| parse_number(name, DATABASE));
+        let Some(number) = numbers.filter(|number| Some(*number) != incomplete).max() else {
             return Ok(PreviousRun::Unusable("it contains no database".into()));
         };
         if self.start_count() >= STARTS_MAX {
@@ -148,6 +152,51 @@ impl DatabaseDir {
         self.mark_in_use()?;
         sync_dir(&self.parent)?;
         Ok(database)
+    }
+
+    /// Creates the directory of a database that will replace the present one. Until [`Self::complete_copy`], the next
+    /// process deletes it and opens the present one.
+    pub(super) fn begin_copy(&self) -> Result<PathBuf, Error> {
+        let number = self.next_number()?;
+        self.write_file(INCOMPLETE, number.to_string().as_bytes())?;
+        let database = self.database_path(number);
+        fs::create_dir_all(&database).map_err(io_error("create directory", &database))?;
+        Ok(database)
+    }
+
+    fn incomplete_copy(&self) -> Option<u64> {
+        fs::read_to_string(self.dir.join(INCOMPLETE)).ok()?.parse().ok()
+    }
+
+    /// Deletes a copy that was not completed.
+    pub(super) fn remove_incomplete_copy(&self) -> Result<(), Error> {
+        if let Some(path) = self.incomplete_copy().map(|number| self.database_path(number)).filter(|path| path.exists())
+        {
+            fs::remove_dir_all(&path).map_err(io_error("remove", &path))?;
+            sync_dir(&self.dir)?;
+        }
+        remove_if_there(&self.dir.join(INCOMPLETE))
+    }
+
+    /// Makes the copy the database. Deletes the old one, which must be closed, and what was quarantined.
+    pub(super) fn complete_copy(&self, copy: &Path) -> Result<(), Error> {
+        remove_if_there(&self.dir.join(INCOMPLETE))?;
+        sync_dir(&self.dir)?;
+        self.remove_other_databases(copy)?;
+        for (_, path) in self.quarantined()? {
+            fs::remove_dir_all(&path).map_err(io_error("remove", &path))?;
+        }
+        sync_dir(&self.parent)
+    }
+
+    /// Deletes all databases but one, which an interrupted copy has left.
+    pub(super) fn remove_other_databases(&self, kept: &Path) -> Result<(), Error> {
+        let numbers = file_names(&self.dir)?.into_iter().filter_map(|name| parse_number(&name, DATABASE));
+        for path in numbers.map(|number| self.database_path(number)).filter(|path| path != kept) {
+            fs::remove_dir_all(&path).map_err(io_error("remove", &path))?;
+            sync_dir(&self.dir)?;
+        }
+        remove_if_there(&self.dir.join(INCOMPLETE))
     }
 
     /// Renames the directory as quarantined and removes the one quarantined before it.

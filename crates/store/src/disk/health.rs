@@ -37,6 +37,11 @@ impl Health {
         }
     }
 
+    /// The directory of the database.
+    pub(super) fn dir(&self) -> &DatabaseDir {
+        &self.dir
+    }
+
     /// Records that a tree was written.
     ///
     /// # Errors

@@ -1,99 +1,13 @@
-//! Maps the columns of a file to features of a group, and converts texts to their values.
+//! The conversions of columns that the readers of files use, and a feature group for their tests.
 
-use std::collections::HashSet;
-
-use arrow::array::timezone::Tz;
-use arrow::compute::kernels::cast_utils::string_to_datetime;
-use granary_client::RawValue;
-use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType};
-use serde_json::Value as Json;
-
-use super::json_lines;
-
-/// The number of names in an error message.
-const NAMES_LISTED_MAX: usize = 10;
-
-/// Returns the feature of each column.
-///
-/// # Errors
-/// `Invalid` if the group has no feature for a column, if a column occurs twice, or if the record identifier or the
-/// event time is missing.
-pub(super) fn features_of(group: &FeatureGroup, columns: &[&str]) -> Result<Vec<Feature>, Error> {
-    let unknown: Vec<&str> = columns.iter().copied().filter(|name| group.schema.by_name(name).is_none()).collect();
-    if !unknown.is_empty() {
-        let is_index = unknown.iter().any(|name| name.is_empty() || name.starts_with("__index_level_"));
-        let hint = match is_index {
-            true => "to leave out the index of a pandas frame, write it with index=False",
-            false => "remove them, or add the features by `granary feature-group update`",
-        };
-        let (names, group) = (listed(&unknown), &group.name);
-        return Err(Error::invalid(format!("feature group {group:?} has no features for columns {names}: {hint}")));
-    }
-    let mut seen = HashSet::new();
-    if let Some(twice) = columns.iter().find(|name| !seen.insert(**name)) {
-        return Err(Error::invalid(format!("column {twice:?} occurs twice")));
-    }
-    for needed in [group.record_identifier_feature(), group.event_time_feature()] {
-        if !columns.contains(&needed.name.as_str()) {
-            let message =
-                format!("there is no column {:?}, which every record needs; columns: {}", needed.name, listed(columns));
-            return Err(Error::invalid(message));
-        }
-    }
-    Ok(columns.iter().filter_map(|name| group.schema.by_name(name).cloned()).collect())
-}
-
-fn listed(names: &[&str]) -> String {
-    let quoted: Vec<String> = names.iter().take(NAMES_LISTED_MAX).map(|name| format!("{name:?}")).collect();
-    let more = names.len().saturating_sub(NAMES_LISTED_MAX);
-    if more > 0 { format!("{} and {more} more", quoted.join(", ")) } else { quoted.join(", ") }
-}
-
-/// Converts the text of a field to a value of the feature. A text that does not match the type is not changed; the
-/// router refuses it.
-pub(super) fn value_of(group: &FeatureGroup, feature: &Feature, text: &str) -> RawValue {
-    if feature.collection.is_some() {
-        let elements = serde_json::from_str::<Vec<Json>>(text).ok();
-        let texts = elements.and_then(|elements| json_lines::texts(&feature.name, &elements).ok());
-        return texts.map_or_else(|| text.into(), RawValue::List);
-    }
-    if feature.ordinal == group.event_time {
-        return event_time(feature.kind, text).into();
-    }
-    match feature.kind {
-        FeatureType::Integral => integer(text).into(),
-        FeatureType::String | FeatureType::Fractional => text.into(),
-    }
-}
-
-/// Converts a usual timestamp such as `2024-01-31 08:30:00+01:00` to the format of the event time feature. Without a
-/// time zone it is in UTC.
-fn event_time(kind: FeatureType, text: &str) -> String {
-    if EventTime::parse(kind, text).is_ok() {
-        return text.to_owned();
-    }
-    let utc: Tz = "+00:00".parse().expect("an offset");
-    let time = string_to_datetime(&utc, text).ok();
-    let time = time.and_then(|time| EventTime::from_parts(time.timestamp(), time.timestamp_subsec_nanos()).ok());
-    time.map_or_else(|| text.to_owned(), |time| time.text(kind))
-}
-
-/// Converts what data frames write for integers: `True`, and `7.0` if the column has missing values.
-fn integer(text: &str) -> &str {
-    match text {
-        "true" | "True" | "TRUE" => "1",
-        "false" | "False" | "FALSE" => "0",
-        _ => match text.split_once('.') {
-            Some((whole, zeros)) if !zeros.is_empty() && zeros.bytes().all(|digit| digit == b'0') => whole,
-            _ => text,
-        },
-    }
-}
+pub(super) use granary_api::file_columns::{features_of, value_of, values_of};
 
 #[cfg(test)]
 pub(super) mod tests {
     use granary_proto::convert::feature_group_from_wire;
     use granary_proto::v1;
+    use granary_types::FeatureGroup;
+    use granary_types::record::RawValue;
 
     use super::*;
 

@@ -3,7 +3,6 @@
 use std::io::{BufRead, BufReader, Read};
 
 use granary_client::{Delete, Put, RawValue, Write};
-use granary_types::NumberText;
 use serde::Deserialize;
 use serde_json::{Map, Value as Json};
 
@@ -95,20 +94,12 @@ fn put(group: &str, record: Map<String, Json>) -> anyhow::Result<Put> {
 }
 
 /// The texts of a list's elements.
-pub(super) fn texts(name: &str, elements: &[Json]) -> anyhow::Result<Vec<String>> {
+fn texts(name: &str, elements: &[Json]) -> anyhow::Result<Vec<String>> {
     elements.iter().map(|element| text(name, element)).collect()
 }
 
 fn text(name: &str, value: &Json) -> anyhow::Result<String> {
-    match value {
-        Json::String(text) => Ok(text.clone()),
-        // Data frames write integers as 7.0 if the column has missing values.
-        Json::Number(number) if number.is_f64() => {
-            Ok(NumberText::default().fraction(number.as_f64().unwrap_or(f64::NAN)).to_owned())
-        }
-        Json::Number(_) | Json::Bool(_) => Ok(value.to_string()),
-        Json::Null | Json::Array(_) | Json::Object(_) => anyhow::bail!("feature {name:?} cannot take {value}"),
-    }
+    granary_api::file_columns::json_text(value).ok_or_else(|| anyhow::anyhow!("feature {name:?} cannot take {value}"))
 }
 
 #[cfg(test)]

@@ -7,13 +7,11 @@ use std::vec::IntoIter;
 
 use anyhow::Context as _;
 use arrow::array::RecordBatch;
-use granary_api::grpc::put_columns;
-use granary_client::{Put, RawValue, Write};
-use granary_router::{PutColumn, Values};
+use granary_client::{Put, Write};
 use granary_types::{Error, FeatureGroup};
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
 
-use super::columns::{features_of, value_of};
+use super::columns::{features_of, values_of};
 use super::reader::{Row, RowError, Rows};
 use super::source::{BytesRead, Source};
 
@@ -115,47 +113,12 @@ impl Records {
 
 /// Converts each row to a put. A null means that the feature has no value.
 fn to_puts(group: &FeatureGroup, batch: &RecordBatch) -> Result<Vec<Write>, Error> {
-    let feature_of = |name: &str| group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name));
-    let mut columns = Vec::with_capacity(batch.num_columns());
-    for PutColumn { feature, present, values } in put_columns(batch, |name| Ok(feature_of(name)?.kind))? {
-        columns.push((feature_of(&feature)?, present, raw_values(values).into_iter()));
-    }
+    let mut columns = values_of(group, batch)?;
     let puts = (0..batch.num_rows()).map(|row| {
-        let mut put = Put::new(group.name.as_str());
-        for (feature, present, values) in &mut columns {
-            let value = match values.next().filter(|_| present.get(row)) {
-                None => continue,
-                Some(RawValue::Text(text)) => value_of(group, feature, &text),
-                Some(value) => value,
-            };
-            put = put.value(feature.name.as_str(), value);
-        }
-        put.into()
+        let values = columns.iter_mut().filter_map(|(feature, values)| Some((&feature.name, values[row].take()?)));
+        values.fold(Put::new(group.name.as_str()), |put, (name, value)| put.value(name.as_str(), value)).into()
     });
     Ok(puts.collect())
-}
-
-/// The values of a column, by row.
-fn raw_values(values: Values) -> Vec<RawValue> {
-    match values {
-        Values::Doubles(numbers) => numbers.into_iter().map(RawValue::Fractional).collect(),
-        Values::Integers(numbers) => numbers.into_iter().map(RawValue::Integral).collect(),
-        Values::Texts(texts) => {
-            let mut rest = texts.data.as_str();
-            let next = |length: &u32| {
-                let (text, others) = rest.split_at(*length as usize);
-                rest = others;
-                RawValue::Text(text.to_owned())
-            };
-            texts.lengths.iter().map(next).collect()
-        }
-        Values::Lists(lengths, elements) => {
-            let mut elements = raw_values(*elements).into_iter();
-            let mut next =
-                |length: u32| elements.by_ref().take(length as usize).flat_map(RawValue::into_texts).collect();
-            lengths.into_iter().map(|length| RawValue::List(next(length))).collect()
-        }
-    }
 }
 
 #[cfg(test)]

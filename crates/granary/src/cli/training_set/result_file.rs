@@ -1,8 +1,10 @@
-//! Writes a training set to a file, which gets its name only when it is complete.
+//! Writes a training set to a file, or to a directory of files, on the local disk or in a bucket. Nothing has its name
+//! before all rows are written.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::BufWriter;
-use std::path::Path;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
@@ -10,24 +12,32 @@ use arrow::array::RecordBatch;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use arrow::ipc::writer::FileWriter;
-use granary_types::Error;
+use granary_types::{Error, ErrorKind};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
-use tempfile::NamedTempFile;
+use tempfile::TempDir;
 
-use super::format::Format;
+use crate::cli::files::{BucketPath, Format};
+use crate::config::Config;
 
 /// A row group of Parquet is in memory until it has this size.
 const ROW_GROUP_BYTES: usize = 128 << 20;
+/// The empty object that says that a prefix has all files, as Spark writes it.
+const SUCCESS: &str = "_SUCCESS";
 
-/// A file that is being written. If it is dropped, nothing remains, and an older file with its name is unchanged.
+/// A result that is being written. If it is dropped, nothing remains, and an older file with its name is unchanged.
 pub(super) struct ResultFile<'a> {
     path: &'a Path,
+    bucket: Option<BucketPath>,
     format: Format,
-    temporary: NamedTempFile,
-    /// Created for the first batch.
-    writer: Option<Writer>,
+    /// Set if the result is a directory.
+    rows_per_file: Option<NonZeroUsize>,
+    /// Has the directory `parts` with the files.
+    temporary: TempDir,
+    names: Vec<String>,
+    /// The writer of the last file, and the rows in it.
+    last: Option<(Writer, usize)>,
 }
 
 enum Writer {
@@ -38,15 +48,27 @@ enum Writer {
 
 impl<'a> ResultFile<'a> {
     /// # Errors
-    /// `Invalid` for an unknown extension, or if no file can be created in the directory.
-    pub(super) fn create(path: &'a Path) -> Result<Self, Error> {
-        let format = Format::of(path)?;
-        // Unlike the usual temporary file, this one has the permissions of any new file.
-        let temporary = tempfile::Builder::new()
-            .prefix(".training-set-")
-            .make_in(path.parent().unwrap_or(Path::new("")), |name| File::create_new(name))
-            .map_err(|error| Error::invalid(format!("create {}: {error}", path.display())))?;
-        Ok(Self { path, format, temporary, writer: None })
+    /// `Invalid` for an unknown extension, or if nothing can be created there; `InUse` for a directory with files.
+    pub(super) async fn create(
+        path: &'a Path,
+        rows_per_file: Option<NonZeroUsize>,
+        config: &Config,
+    ) -> anyhow::Result<Self> {
+        let (format, bucket) = (Format::of(path)?, BucketPath::parse(path, config)?);
+        let is_taken = match &bucket {
+            Some(bucket) => !bucket.list().await?.is_empty(),
+            None => path.is_dir() || (rows_per_file.is_some() && path.exists()),
+        };
+        if is_taken {
+            let message = format!("{} exists, and its files would be mixed with the new ones", path.display());
+            return Err(Error::new(ErrorKind::InUse, message).into());
+        }
+        let parent = if bucket.is_some() { std::env::temp_dir() } else { path.parent().unwrap_or(path).to_owned() };
+        let temporary = tempfile::Builder::new().prefix(".training-set-").tempdir_in(parent);
+        let temporary = temporary.map_err(|error| Error::invalid(format!("create {}: {error}", path.display())))?;
+        let result = Self { path, bucket, format, rows_per_file, temporary, names: Vec::new(), last: None };
+        fs::create_dir(result.parts())?;
+        Ok(result)
     }
 
     /// Adds rows. All batches must have the same columns.
@@ -55,34 +77,52 @@ impl<'a> ResultFile<'a> {
         self.write_batch(batch).with_context(|| format!("write {}", path.display()))
     }
 
-    /// Completes the file, syncs it and gives it its name.
-    pub(super) fn finish(self) -> anyhow::Result<()> {
-        let Self { path, temporary, writer, .. } = self;
-        let finish = || -> anyhow::Result<()> {
-            match writer.context("the response has no columns")? {
-                Writer::Parquet(writer) => writer.close().map(drop)?,
-                Writer::Arrow(mut writer) => writer.finish()?,
-                // It flushes after each batch.
-                Writer::Csv(_) => {}
+    /// Completes the files and gives them their names. Returns their number.
+    pub(super) async fn finish(mut self) -> anyhow::Result<usize> {
+        let path = self.path;
+        self.publish().await.with_context(|| format!("write {}", path.display()))?;
+        Ok(self.names.len())
+    }
+
+    async fn publish(&mut self) -> anyhow::Result<()> {
+        self.last.take().context("the response has no columns")?.0.finish()?;
+        let parts = self.parts();
+        match (&self.bucket, self.rows_per_file) {
+            (None, None) => fs::rename(parts.join(&self.names[0]), self.path)?,
+            (None, Some(_)) => fs::rename(parts, self.path)?,
+            (Some(object), None) => object.upload(File::open(parts.join(&self.names[0]))?).await?,
+            (Some(prefix), Some(_)) => {
+                for name in &self.names {
+                    prefix.join(name).upload(File::open(parts.join(name))?).await?;
+                }
+                prefix.join(SUCCESS).upload(std::io::empty()).await?;
             }
-            temporary.as_file().sync_all()?;
-            Ok(temporary.persist(path).map(drop)?)
-        };
-        finish().with_context(|| format!("write {}", path.display()))
+        }
+        Ok(())
+    }
+
+    /// Unlike the temporary directory itself, this one has the permissions of any new one.
+    fn parts(&self) -> PathBuf {
+        self.temporary.path().join("parts")
     }
 
     fn write_batch(&mut self, batch: &RecordBatch) -> anyhow::Result<()> {
-        let batch = if self.format == Format::Parquet { without_seconds(batch)? } else { batch.clone() };
-        let writer = match &mut self.writer {
-            Some(writer) => writer,
-            None => {
-                self.writer.insert(Writer::new(self.format, self.temporary.as_file().try_clone()?, batch.schema())?)
-            }
-        };
-        match writer {
-            Writer::Parquet(writer) => writer.write(&batch)?,
-            Writer::Arrow(writer) => writer.write(&batch)?,
-            Writer::Csv(writer) => writer.write(&batch)?,
+        let mut rest = if self.format == Format::Parquet { without_seconds(batch)? } else { batch.clone() };
+        let rows_max = self.rows_per_file.map_or(usize::MAX, NonZeroUsize::get);
+        while self.last.is_none() || rest.num_rows() > 0 {
+            let (mut writer, rows) = match self.last.take() {
+                Some((writer, rows)) if rows < rows_max => (writer, rows),
+                full => {
+                    full.map_or(Ok(()), |(writer, _)| writer.finish())?;
+                    let extension = self.path.extension().unwrap_or_default().to_string_lossy();
+                    self.names.push(format!("part-{:05}.{extension}", self.names.len()));
+                    let file = File::create_new(self.parts().join(&self.names[self.names.len() - 1]))?;
+                    (Writer::new(self.format, file, rest.schema())?, 0)
+                }
+            };
+            let taken = rest.num_rows().min(rows_max - rows);
+            writer.write(&rest.slice(0, taken))?;
+            (self.last, rest) = (Some((writer, rows + taken)), rest.slice(taken, rest.num_rows() - taken));
         }
         Ok(())
     }
@@ -106,6 +146,25 @@ impl Writer {
                 Self::Csv(arrow::csv::Writer::new(file))
             }
         })
+    }
+
+    fn write(&mut self, batch: &RecordBatch) -> anyhow::Result<()> {
+        match self {
+            Self::Parquet(writer) => writer.write(batch)?,
+            Self::Arrow(writer) => writer.write(batch)?,
+            Self::Csv(writer) => writer.write(batch)?,
+        }
+        Ok(())
+    }
+
+    /// Completes the file and syncs it.
+    fn finish(self) -> anyhow::Result<()> {
+        let file = match self {
+            Self::Parquet(writer) => writer.into_inner()?,
+            Self::Arrow(writer) => writer.into_inner()?.into_inner()?,
+            Self::Csv(writer) => writer.into_inner(),
+        };
+        Ok(file.sync_all()?)
     }
 }
 

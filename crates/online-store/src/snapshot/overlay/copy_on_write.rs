@@ -1,5 +1,7 @@
 //! Saves cells into the overlay before the checkpointer overwrites them, and returns them to the snapshot's scan.
 
+use std::ops::Bound::Excluded;
+
 use bytes::Bytes;
 
 use super::{remove_spilled, spill_key};
@@ -15,11 +17,15 @@ use crate::storage::yielding::yielding;
 /// The engine's.
 pub(crate) fn copy_on_write(store: &Inner, worker: &mut Worker, batch: &[(Bytes, Bytes)]) -> Result<(), Error> {
     for (key, new) in batch {
-        match &*store.overlay.lock() {
-            Some(overlay) if overlay.needs_old_value(key, new) => {}
-            Some(_) => continue,
-            None => return Ok(()),
+        let mut locked = store.overlay.lock();
+        let Some(overlay) = locked.as_mut() else { return Ok(()) };
+        if cell::is_tombstone(new) && !overlay.is_as_pinned(new) {
+            overlay.erased.insert(key.clone());
         }
+        if !overlay.needs_old_value(key, new) {
+            continue;
+        }
+        drop(locked);
         let Some(cell) = store.rows.stored(key)? else { continue };
         // Checked again, because another pin may have replaced this one in the meantime.
         if let Some(overlay) = store.overlay.lock().as_mut()
@@ -68,6 +74,22 @@ impl Inner {
         };
         cell::verify(key, &read)?;
         if spilled { Ok(self.rows.tree.get(&spill_key(pin, key))?) } else { Ok(None) }
+    }
+
+    /// The keys after `after` and before `before` that were erased since the pin, in order.
+    pub(crate) fn erased_between(&self, after: &[u8], before: &[u8]) -> Vec<Bytes> {
+        let overlay = self.overlay.lock();
+        let Some(overlay) = overlay.as_ref().filter(|_| after < before) else { return Vec::new() };
+        overlay.erased.range::<[u8], _>((Excluded(after), Excluded(before))).cloned().collect()
+    }
+
+    /// The cell as of the pin of a key that the scan has missed because it was erased; `None` if it had none.
+    ///
+    /// # Errors
+    /// The engine's.
+    pub(crate) fn erased_cell(&self, pin: u64, key: &Bytes) -> Result<Option<Bytes>, Error> {
+        let saved = self.overlay.lock().as_ref().and_then(|overlay| overlay.cells.get(key).cloned());
+        if saved.is_some() { Ok(saved) } else { Ok(self.rows.tree.get(&spill_key(pin, key))?) }
     }
 
     /// Records that the scan has visited the key and all keys before it.

@@ -85,7 +85,10 @@ fn placeholders(sql: &str) -> Result<Vec<Placeholder>, Error> {
         let Some(number) = number.filter(|number| (1..=PARAMETERS_MAX).contains(number) && !is_mixed) else {
             return Err(Error::invalid(format!("parameters are either all ?, or all of $1 to ${PARAMETERS_MAX}")));
         };
-        let (_, start) = offsets.find(|(at, _)| *at == token.span.start).expect("a token begins at a character");
+        // The tokenizer's locations are wrong inside of `/*! … */`.
+        let start =
+            offsets.find(|(at, _)| *at == token.span.start).filter(|(_, start)| sql[*start..].starts_with(&text));
+        let (_, start) = start.ok_or_else(|| Error::invalid("a parameter must not be inside of a comment"))?;
         found.push(Placeholder { bytes: start..start + text.len(), parameter: number - 1 });
     }
     Ok(found)

@@ -48,7 +48,7 @@ impl FileMetadata {
         let files = table.delta().snapshot().map_err(granary_offline_store::Error::from)?.log_data();
         let file = |path: &str, size, modified_ms: i64| {
             let url = table.url().join(path).map_err(|error| DataFusionError::External(Box::new(error)))?;
-            let decoded = datafusion::object_store::path::Path::from_url_path(path)
+            let decoded = object_store::path::Path::from_url_path(path)
                 .map_err(|error| DataFusionError::External(Box::new(error)))?;
             let file = FileEntry {
                 path: format!("{location}/{decoded}"),

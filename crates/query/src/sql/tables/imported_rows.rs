@@ -35,7 +35,6 @@ use granary_types::{EventTime, Feature, FeatureType, WriteStamp};
 use super::computed_column::{FILE, derive, timestamp};
 use super::file_columns::FileMetadata;
 use crate::Error;
-use crate::unix_seconds::event_time_of;
 
 /// When files of other programs were imported into a table, in microseconds since the Unix epoch, by the files' URLs.
 #[derive(Debug, Default)]
@@ -62,19 +61,27 @@ impl ImportTimes {
     }
 }
 
-/// A provider for the loaded version of `table`. With `files`, it also has the hidden columns. A table without imported
+/// A provider for the loaded version of `table`, or for the files of it in `only_files`. With `files`, it also has the hidden columns. A table without imported
 /// rows and hidden columns is read directly, without a view.
 pub(crate) async fn provider(
     table: &OfflineTable,
     times: &Arc<ImportTimes>,
     files: Option<&Arc<FileMetadata>>,
     state: &Arc<SessionState>,
+    only_files: Option<&[String]>,
 ) -> Result<Arc<dyn TableProvider>, Error> {
-    let plain = table.delta().table_provider().with_session(Arc::clone(state)).await?;
+    let builder = || {
+        let all = table.delta().table_provider().with_session(Arc::clone(state));
+        match only_files {
+            Some(paths) => all.with_file_paths(paths),
+            None => all,
+        }
+    };
+    let plain = builder().await?;
     if times.0.is_empty() && files.is_none() {
         return Ok(plain);
     }
-    let with_file = table.delta().table_provider().with_session(Arc::clone(state)).with_file_column(FILE).await?;
+    let with_file = builder().with_file_column(FILE).await?;
     let Some(files) = files else { return Ok(with_filled_columns(table, times, plain, with_file, &[])?) };
     let hidden = files.columns();
     if times.0.is_empty() {
@@ -159,7 +166,7 @@ fn is_deleted() -> Expr {
 
 fn event_times(column: &ArrayRef, kind: FeatureType) -> Result<Vec<Option<EventTime>>> {
     if let Some(seconds) = column.as_primitive_opt::<Float64Type>() {
-        return Ok(seconds.iter().map(|seconds| event_time_of(seconds?)).collect());
+        return Ok(seconds.iter().map(|seconds| EventTime::from_seconds(seconds?)).collect());
     }
     let texts = cast(column, &DataType::Utf8)?;
     Ok(texts.as_string::<i32>().iter().map(|text| EventTime::parse(kind, text?).ok()).collect())

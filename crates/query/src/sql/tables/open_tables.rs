@@ -40,6 +40,14 @@ struct OpenTable {
     imported: Arc<ImportTimes>,
 }
 
+/// A table at one version, ready for scans.
+#[derive(Debug, Clone)]
+pub(crate) struct Scannable {
+    pub(crate) provider: Arc<dyn TableProvider>,
+    /// `None` if the provider reads no version of an offline table.
+    pub(crate) table: Option<OfflineTable>,
+}
+
 /// The open tables, which all queries share.
 #[derive(Debug)]
 pub(crate) struct OpenTables {
@@ -53,8 +61,7 @@ impl OpenTables {
         Self { warehouse, open: Mutex::new(HashMap::new()), open_max: open_max.max(1) }
     }
 
-    /// The newest version of the group's table, if it exists. Only the compactor creates tables, because it can detect
-    /// whether a missing table was lost.
+    /// The newest version of the group's table, if it exists. Queries create none, because it may have been lost.
     async fn newest_version<'a>(
         &self,
         handle: &'a Handle,
@@ -87,11 +94,11 @@ impl OpenTables {
         catalog: &CatalogView,
         state: &Arc<SessionState>,
         with_file_columns: bool,
-    ) -> Result<Arc<dyn TableProvider>, Error> {
+    ) -> Result<Scannable, Error> {
         let handle = self.handle(group.id, catalog);
         let open = self.newest_version(&handle, group).await?;
         match (open.as_ref(), as_of) {
-            (None, None) => Ok(Arc::new(EmptyTable::new(arrow_schema(group)))),
+            (None, None) => Ok(Scannable { provider: Arc::new(EmptyTable::new(arrow_schema(group))), table: None }),
             (None, Some(as_of)) => Err(no_versions(group, as_of)),
             (Some(newest), None) => newest.provider(state, with_file_columns).await,
             (Some(newest), Some(as_of)) => {
@@ -138,13 +145,10 @@ impl OpenTable {
         Ok(Self { imported: Arc::new(ImportTimes::of(&table).await?), table })
     }
 
-    async fn provider(
-        &self,
-        state: &Arc<SessionState>,
-        with_file_columns: bool,
-    ) -> Result<Arc<dyn TableProvider>, Error> {
+    async fn provider(&self, state: &Arc<SessionState>, with_file_columns: bool) -> Result<Scannable, Error> {
         let files = if with_file_columns { Some(Arc::new(FileMetadata::of(&self.table)?)) } else { None };
-        imported_rows::provider(&self.table, &self.imported, files.as_ref(), state).await
+        let provider = imported_rows::provider(&self.table, &self.imported, files.as_ref(), state, None).await?;
+        Ok(Scannable { provider, table: Some(self.table.clone()) })
     }
 
     async fn refresh(&mut self, group: &Arc<FeatureGroup>) -> Result<(), Error> {
@@ -160,7 +164,7 @@ impl OpenTable {
 
 /// The tables of one query. Each stays at the version that it had when the query first used it.
 ///
-/// Every query reads feature groups through [`Self::open_as_of`], which enforces the caller's permissions.
+/// Every query reads feature groups through [`Self::open_scannable`], which enforces the caller's permissions.
 pub(crate) struct QueryTables {
     tables: Arc<OpenTables>,
     access: GroupAccess,
@@ -173,7 +177,7 @@ pub(crate) struct QueryTables {
     opened: AsyncMutex<Opened>,
 }
 
-type Opened = HashMap<TableKey, Arc<dyn TableProvider>>;
+type Opened = HashMap<TableKey, Scannable>;
 
 type TableFuture<'a> = BoxFuture<'a, Result<Arc<dyn TableProvider>, Error>>;
 
@@ -206,20 +210,22 @@ impl QueryTables {
         self.with_file_columns.store(may_use_file_columns(sql), Ordering::Relaxed);
     }
 
-    /// Opens the group's table, without the features that are hidden from the caller.
+    /// Opens the group's table, without the features that are hidden from the caller, at the version that `as_of` selects
+    /// or the newest. It has the columns that the table had then, and the caller's present permissions apply.
     ///
     /// # Errors
-    /// `Forbidden`; `Invalid` for a group without an offline store; the errors of opening a table.
-    pub(crate) fn open<'a>(&'a self, group: &'a Arc<FeatureGroup>) -> TableFuture<'a> {
-        self.open_as_of(group, None)
+    /// `Forbidden`; `Invalid` for a group without an offline store or a future time; `NotFound` for a version that does not
+    /// exist or cannot be read any more; the errors of opening a table.
+    pub(crate) fn open_as_of<'a>(&'a self, group: &'a Arc<FeatureGroup>, as_of: Option<AsOf>) -> TableFuture<'a> {
+        Box::pin(async move { Ok(self.open_scannable(group, as_of).await?.provider) })
     }
 
-    /// Like [`Self::open`], at the version that `as_of` selects. It has the columns that the table had then, and the
-    /// caller's present permissions apply.
-    ///
-    /// # Errors
-    /// Also `NotFound` for a version that does not exist or cannot be read any more, and `Invalid` for a future time.
-    pub(crate) fn open_as_of<'a>(&'a self, group: &'a Arc<FeatureGroup>, as_of: Option<AsOf>) -> TableFuture<'a> {
+    /// Like [`Self::open_as_of`], and also returns the table.
+    pub(crate) fn open_scannable<'a>(
+        &'a self,
+        group: &'a Arc<FeatureGroup>,
+        as_of: Option<AsOf>,
+    ) -> BoxFuture<'a, Result<Scannable, Error>> {
         Box::pin(async move {
             let (caller, hidden) = (self.access.caller(), self.authorize(group)?);
             let (mut opened, key) = (self.opened.lock().await, TableKey { group: group.id, as_of, is_history: false });
@@ -233,14 +239,24 @@ impl QueryTables {
             let catalog = self.access.visible();
             let mut table = self.tables.provider(group, as_of, catalog, &self.state, with_file_columns).await?;
             if !caller.is_unrestricted()
-                && let Some(permitted) = PermittedColumns::of(&table, group, &hidden)?
+                && let Some(permitted) = PermittedColumns::of(&table.provider, group, &hidden)?
             {
-                table = Arc::new(permitted);
+                table.provider = Arc::new(permitted);
                 self.restricted.lock().push((Arc::clone(group), hidden));
             }
-            opened.insert(key, Arc::clone(&table));
+            opened.insert(key, table.clone());
             Ok(table)
         })
+    }
+
+    /// A provider for some files of a table. It checks no permission.
+    pub(crate) async fn open_files(
+        &self,
+        table: &OfflineTable,
+        paths: &[String],
+    ) -> Result<Arc<dyn TableProvider>, Error> {
+        let imported = Arc::new(ImportTimes::of(table).await?);
+        imported_rows::provider(table, &imported, None, &self.state, Some(paths)).await
     }
 
     /// Opens what the suffixes of a name in SQL select: a version of the group's table, or the list of its versions.
@@ -256,10 +272,10 @@ impl QueryTables {
             self.authorize(group)?;
             let (mut opened, key) = (self.opened.lock().await, TableKey { group: group.id, as_of, is_history });
             if let Some(table) = look_up(&opened, key)? {
-                return Ok(table);
+                return Ok(table.provider);
             }
             let table = version_list::provider(&self.tables.versions(group, as_of, self.access.visible()).await?)?;
-            opened.insert(key, Arc::clone(&table));
+            opened.insert(key, Scannable { provider: Arc::clone(&table), table: None });
             Ok(table)
         })
     }
@@ -304,7 +320,7 @@ impl QueryTables {
 ///
 /// # Errors
 /// `Invalid` if it has not, and may not open another version.
-fn look_up(opened: &Opened, key: TableKey) -> Result<Option<Arc<dyn TableProvider>>, Refusal> {
+fn look_up(opened: &Opened, key: TableKey) -> Result<Option<Scannable>, Refusal> {
     let table = opened.get(&key).cloned();
     let versions = || opened.keys().filter(|key| key.as_of.is_some()).count();
     if table.is_none() && key.as_of.is_some() && versions() >= EARLIER_VERSIONS_MAX {

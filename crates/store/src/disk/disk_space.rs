@@ -6,7 +6,7 @@ use std::path::Path;
 /// or the system is not Linux.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "there is no safe wrapper for the system call")]
-pub(super) fn disk_space(directory: &Path) -> Option<(i64, i64)> {
+pub fn disk_space(directory: &Path) -> Option<(i64, i64)> {
     use std::os::unix::ffi::OsStrExt;
     let path = std::ffi::CString::new(directory.as_os_str().as_bytes()).ok()?;
     let mut space = std::mem::MaybeUninit::<libc::statvfs>::uninit();
@@ -16,8 +16,9 @@ pub(super) fn disk_space(directory: &Path) -> Option<(i64, i64)> {
     Some((bytes(space.f_blocks), bytes(space.f_bavail)))
 }
 
+/// Always `None`, because only Linux is asked.
 #[cfg(not(target_os = "linux"))]
-pub(super) fn disk_space(_: &Path) -> Option<(i64, i64)> {
+pub fn disk_space(_: &Path) -> Option<(i64, i64)> {
     None
 }
 

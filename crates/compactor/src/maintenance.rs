@@ -1,0 +1,96 @@
+//! Table maintenance in the background: applies retention, combines small files, and deletes replaced ones.
+//!
+//! It works on one table at a time, with handles of its own, and delays no flush. Each step is fenced by its commit, so
+//! several compactors and the `granary offline` commands may do the same work at once.
+
+use std::future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use granary_catalog::CatalogView;
+use granary_offline_store::{OfflineTable, RewriteScope, Warehouse};
+use granary_runtime::Runtime;
+use granary_types::{FeatureGroup, FeatureGroupStatus, Granularity, with_causes};
+use tokio::sync::watch;
+
+use crate::audit::check_history;
+use crate::data_loss::read_watermarks;
+use crate::iceberg::IcebergPublisher;
+use crate::metrics::Metrics;
+use crate::trim_watermarks::TrimWatermarks;
+use crate::{Error, Settings};
+
+/// A vacuum lists all files of a table, so only the first of this many rounds has one.
+const ROUNDS_PER_VACUUM: u64 = 36;
+
+/// The task that maintains all tables.
+#[derive(Debug)]
+pub(crate) struct TableMaintainer {
+    pub(crate) runtime: Runtime,
+    pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
+    pub(crate) warehouse: Arc<Warehouse>,
+    pub(crate) publisher: Arc<IcebergPublisher>,
+    pub(crate) metrics: Metrics,
+    pub(crate) settings: Settings,
+}
+
+impl TableMaintainer {
+    /// Maintains all tables, again and again. Never ends.
+    pub(crate) async fn run(&self) {
+        if self.settings.maintenance_interval == Duration::ZERO {
+            return future::pending().await;
+        }
+        for round in 0.. {
+            self.runtime.sleep(self.settings.maintenance_interval).await;
+            let catalog = self.catalog.borrow().clone();
+            // Without them, a table that has lost history would not be recognised.
+            let watermarks = match read_watermarks(&self.runtime, &catalog, self.settings.call_timeout).await {
+                Ok(watermarks) => watermarks,
+                Err(error) => {
+                    self.failed("all", &error);
+                    continue;
+                }
+            };
+            let live =
+                |group: &&Arc<FeatureGroup>| group.offline.is_some() && group.status == FeatureGroupStatus::Created;
+            for group in catalog.groups().filter(live).cloned().collect::<Vec<_>>() {
+                let maintained = self.maintain(&group, &watermarks, round % ROUNDS_PER_VACUUM == 0);
+                if let Err(error) = self.runtime.run_outside_simulation(maintained).await {
+                    self.failed(&group.name, &error);
+                }
+            }
+        }
+    }
+
+    fn failed(&self, group: &str, error: &Error) {
+        self.metrics.maintenance_failures.inc();
+        tracing::warn!(group, error = with_causes(error), "maintain offline table, retrying in the next round");
+    }
+
+    async fn maintain(&self, group: &FeatureGroup, watermarks: &TrimWatermarks, vacuums: bool) -> Result<(), Error> {
+        let failed = |source| Error::Table { group: group.id, source };
+        let Some(mut table) = self.warehouse.existing_table(group).await.map_err(failed)? else { return Ok(()) };
+        check_history(&mut table, &watermarks.of_group(group.id)).await?;
+        let maintained = self.change(&mut table, vacuums).await;
+        self.publisher.queue(&table);
+        maintained.map_err(failed)
+    }
+
+    async fn change(&self, table: &mut OfflineTable, vacuums: bool) -> Result<(), granary_offline_store::Error> {
+        // Directories by the hour are SageMaker's layout. Its users read them without the log, and would see the rows of
+        // replaced files twice.
+        if table.group().offline.as_ref().is_some_and(|offline| offline.granularity != Granularity::Hour) {
+            let plan = table.plan_rewrite(RewriteScope::SizeTiered)?;
+            self.metrics.rewritten_files.inc_by(table.rewrite(&plan, &|_| ()).await?.removed_files as u64);
+        }
+        let expired = table.apply_retention().await;
+        self.metrics.expired_files.inc_by(expired.as_ref().map_or(0, |files| *files as u64));
+        if vacuums {
+            let plan = table.plan_vacuum(None).await?;
+            let files = plan.file_count() as u64;
+            table.vacuum(plan).await?;
+            self.metrics.vacuumed_files.inc_by(files);
+        }
+        expired.map(drop)
+    }
+}

@@ -1,0 +1,81 @@
+//! `granary purge`: erases records, and prints the receipt.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use granary_proto::v1::{PurgeReceipt, PurgeRequest};
+use granary_types::Error;
+use serde_json::json;
+
+use super::{Context, time_text};
+use crate::progress::Progress;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+This cannot be undone. It deletes all earlier versions of the group's table, including pinned ones, and every node
+rewrites its files. So erase many records with one command. All nodes must be up; if the command fails, repeat it.
+
+Examples:
+  granary purge users --record 42 43
+  granary purge users --records-from requests.txt --output json >receipt.json")]
+pub(crate) struct PurgeArgs {
+    /// Name of the feature group
+    group: String,
+    /// Record identifiers
+    #[arg(long = "record", num_args = 1.., required_unless_present = "records_from", value_name = "ID")]
+    records: Vec<String>,
+    /// A file with one record identifier per line, which keeps them out of the shell's history
+    #[arg(long, value_name = "FILE")]
+    records_from: Option<PathBuf>,
+}
+
+pub(super) async fn run(
+    context: &Context,
+    PurgeArgs { group, mut records, records_from }: PurgeArgs,
+) -> anyhow::Result<()> {
+    if let Some(path) = records_from {
+        let text = std::fs::read_to_string(&path)
+            .map_err(|error| Error::invalid(format!("read {}: {error}", path.display())))?;
+        // Excel and PowerShell begin a file with a byte order mark.
+        records.extend(text.trim_start_matches('\u{feff}').lines().filter(|line| !line.is_empty()).map(str::to_owned));
+    }
+    let step = Progress::new().wait("purge");
+    let receipt = context.client.query.clone().purge(PurgeRequest { feature_group: group, records }).await;
+    let receipt = receipt.map_err(|status| context.client.error(&status))?.into_inner();
+    step.finish("done");
+    context.output.write_result(|| to_text(&receipt), || to_json(&receipt))
+}
+
+fn to_text(receipt: &PurgeReceipt) -> String {
+    let PurgeReceipt { feature_group, erased_rows, rewritten_files, deleted_files, oldest_version, .. } = receipt;
+    let list = |title: &str, items: &[String]| match items {
+        [] => String::new(),
+        _ => format!("\n{title}:\n  {}\n", items.join("\n  ")),
+    };
+    let nodes: Vec<_> = receipt.nodes.iter().map(u64::to_string).collect();
+    [
+        format!("{feature_group}: the last copy was deleted at {}\n", time_text(receipt.completed_at_ms)),
+        format!("nodes {} have rewritten their Raft logs, snapshots and storage engines\n", nodes.join(", ")),
+        format!("history: {erased_rows} rows erased, {rewritten_files} files rewritten, {deleted_files} deleted; "),
+        format!("the oldest version is now {oldest_version}\n"),
+        list("records (SHA-256 of the group's name, a zero byte and the identifier)", &receipt.record_hashes),
+        list("pinned training sets that can no longer be rebuilt", &receipt.lost_pins),
+        list("not reached", &receipt.not_reached),
+    ]
+    .concat()
+}
+
+fn to_json(receipt: &PurgeReceipt) -> serde_json::Value {
+    json!({
+        "feature_group": receipt.feature_group,
+        "record_hashes": receipt.record_hashes,
+        "completed_at_ms": receipt.completed_at_ms,
+        "nodes": receipt.nodes,
+        "erased_rows": receipt.erased_rows,
+        "rewritten_files": receipt.rewritten_files,
+        "deleted_files": receipt.deleted_files,
+        "oldest_version": receipt.oldest_version,
+        "lost_pins": receipt.lost_pins,
+        "not_reached": receipt.not_reached,
+    })
+}

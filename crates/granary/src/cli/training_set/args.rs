@@ -1,0 +1,104 @@
+//! The arguments of `granary training-set`.
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::cli::assignment::Assignment;
+use crate::cli::selection::ServiceArg;
+use crate::config::units::parse_duration;
+
+#[derive(Debug, Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    after_help = "\
+Examples:
+  granary training-set --spine \"SELECT flight_id, origin, time_hour FROM flights WHERE carrier = 'UA'\" \\
+    --cut-off time_hour --with weather:temp,visib --key weather=origin --look-back 6h
+  granary training-set --spine-file labels.csv --cut-off decided_at --service fraud@3 --to train.parquet --name fraud-q1 --pin
+  granary training-set rebuild fraud-q1 --to s3://lake/train.parquet --rows-per-file 1000000"
+)]
+pub(crate) struct TrainingSetArgs {
+    #[command(subcommand)]
+    pub(super) saved: Option<SavedCommand>,
+    /// A SELECT for the rows to join features to, or @FILE to read it from a file, @- from standard input
+    #[arg(long, required_unless_present = "spine_file", value_name = "SQL")]
+    pub(super) spine: Option<String>,
+    /// A file with the rows to join features to: .parquet, .arrow or .csv
+    #[arg(long, conflicts_with = "spine", value_name = "FILE")]
+    pub(super) spine_file: Option<PathBuf>,
+    /// Column of the spine that holds the cut-off
+    #[arg(long, required = true, value_name = "COLUMN")]
+    pub(super) cut_off: Option<String>,
+    /// A feature group to join, and the features to take from it (default: all); can be repeated
+    #[arg(long = "with", required_unless_present = "service", value_name = "GROUP[:FEATURE,…]")]
+    pub(super) with: Vec<String>,
+    /// Join the features of this feature service, whose keys are columns of the spine [default: its newest version]
+    #[arg(long, conflicts_with_all = ["with", "keys", "look_back", "as_of"], value_name = "NAME[@VERSION]")]
+    pub(super) service: Option<ServiceArg>,
+    /// Column of the spine that holds a group's record identifiers [default: the one with that feature's name]
+    #[arg(long = "key", value_name = "GROUP=COLUMN")]
+    pub(super) keys: Vec<Assignment>,
+    /// Read a group's table at this version, or as it was at a time such as 2026-01-31T08:30:00Z; can be repeated
+    #[arg(long, value_name = "GROUP=VERSION|TIME")]
+    pub(super) as_of: Vec<Assignment>,
+    /// Ignore records whose event time is longer than this before the cut-off
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    pub(super) look_back: Option<Duration>,
+    /// Also ignore records that were written after the cut-off
+    #[arg(long)]
+    pub(super) known_then: bool,
+    /// Save the labels and table versions under this name, so that the set is listed and can be rebuilt
+    #[arg(long)]
+    pub(super) name: Option<String>,
+    /// Keep these table versions until the set is deleted or unpinned, or a record is erased
+    #[arg(long, requires = "name")]
+    pub(super) pin: bool,
+    #[command(flatten)]
+    pub(super) result: ResultArgs,
+    /// First wait until the offline store has all writes that were acknowledged before
+    #[arg(long)]
+    pub(super) wait: bool,
+}
+
+/// Where the rows go.
+#[derive(Debug, Args)]
+pub(super) struct ResultArgs {
+    /// Write the rows to this file or s3:// URL instead of printing them: .parquet, .arrow or .csv
+    #[arg(long, value_name = "FILE")]
+    pub(super) to: Option<PathBuf>,
+    /// Make --to a new directory of files with at most this many rows each
+    #[arg(long, requires = "to", value_name = "ROWS")]
+    pub(super) rows_per_file: Option<NonZeroUsize>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(super) enum SavedCommand {
+    /// List the saved training sets
+    List,
+    /// Build a saved training set again: the same rows in the same order
+    Rebuild {
+        /// Name of the training set
+        name: String,
+        #[command(flatten)]
+        result: ResultArgs,
+    },
+    /// Keep the table versions of a saved training set
+    Pin {
+        /// Name of the training set
+        name: String,
+    },
+    /// Let a vacuum delete the table versions of a saved training set
+    Unpin {
+        /// Name of the training set
+        name: String,
+    },
+    /// Delete a saved training set with its labels
+    Delete {
+        /// Name of the training set
+        name: String,
+    },
+}

@@ -1,0 +1,271 @@
+//! Erases records from a table: from its files, from files that have left it, and from the statistics in its log
+//! (`docs/adr/0030-erasure.md`).
+//!
+//! Events that were written after the erasure in their shard stay, because they belong to a new record. So a flush never
+//! commits a file with an erased row. Rewrites and loads that are under way are fenced by a commit. After it, every file
+//! with such a row that is not in the table can be deleted.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use arrow::array::{Array, AsArray, BooleanArray, RecordBatch};
+use arrow::compute::{cast, filter_record_batch, not};
+use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use deltalake_core::DeltaTable;
+use deltalake_core::kernel::{Action, Transaction};
+use deltalake_core::protocol::DeltaOperation;
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
+use granary_types::{FeatureGroup, FeatureType, WriteStamp};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStoreExt};
+use parquet::errors::ParquetError;
+
+use crate::blocking::run_blocking;
+use crate::parquet_file::is_written_by_granary;
+use crate::parquet_reader::{open_committed, read_columns};
+use crate::table::schema::{SEQUENCE, WRITE_STAMP, feature_type};
+use crate::table_file::TableFile;
+use crate::time_travel::LOG_DIRECTORY;
+use crate::warehouse::durable_local::remove_staged_files;
+use crate::{Error, OfflineTable};
+
+/// The application transaction whose version is the table version of the last erasure.
+pub(crate) const TRANSACTION: &str = "granary.erasure";
+/// The number of files that are searched at the same time.
+const FILES_IN_FLIGHT: usize = 8;
+
+/// The result of [`OfflineTable::erase`].
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct ErasureSummary {
+    /// The rows that left the table.
+    pub rows: u64,
+    /// The files of the table that had such rows.
+    pub rewritten_files: u64,
+    /// Those, and the replaced files and orphans with such rows.
+    pub deleted_files: u64,
+    /// The oldest version that the table has now.
+    pub version: u64,
+    /// The names of the pins of earlier versions.
+    pub lost_pins: Vec<String>,
+    /// Parquet files of other programs below the table that are no part of it, and have such rows or cannot be read.
+    pub foreign_files: Vec<String>,
+}
+
+/// The erased records, each with the stamp before which its events are erased. Numbers are compared by value.
+#[derive(Debug)]
+struct ErasedRecords {
+    group: Arc<FeatureGroup>,
+    stamps: HashMap<Vec<u8>, WriteStamp>,
+}
+
+/// What a search has found in a file.
+struct Matches {
+    rows: u64,
+    is_written_by_granary: bool,
+}
+
+impl OfflineTable {
+    /// Erases the rows of these records that have an earlier stamp than the given one, or are from no change log. All of
+    /// these events must be in the table. Deletes all earlier versions. Can be repeated after any failure.
+    ///
+    /// # Errors
+    /// Those of [`Self::rewrite`].
+    pub fn erase<'a>(
+        &'a mut self,
+        records: &'a [(String, WriteStamp)],
+    ) -> BoxFuture<'a, Result<ErasureSummary, Error>> {
+        Box::pin(async move {
+            let (records, mut summary) =
+                (Arc::new(ErasedRecords::new(&self.group, records)), ErasureSummary::default());
+            let began = UNIX_EPOCH + Duration::from_nanos(self.warehouse.runtime().now_nanos());
+            let clean = self.rewrite_without(&records, &mut summary).await?;
+            let unnamed = self.find_outside_files(&records, &clean, &mut summary).await?;
+            summary.version = self.commit_erasure().await?;
+            self.publish_iceberg().await?;
+            // A load may have been committed since the search. It is a write that came after the erasure.
+            let named: HashSet<Path> = self.files()?.into_iter().map(|file| file.location).collect();
+            let unnamed: Vec<Path> = unnamed.into_iter().filter(|path| !named.contains(path)).collect();
+            summary.deleted_files = unnamed.len() as u64;
+            self.delete_all(unnamed).await?;
+            self.truncate_log(summary.version).await?;
+            if let Some(directory) = self.warehouse.local_directory(self.url()) {
+                run_blocking(move || Ok(remove_staged_files(&directory, began)?)).await?;
+            }
+            for (name, versions) in self.pins().await? {
+                if versions.iter().any(|version| *version < summary.version) {
+                    self.unpin(&name).await?;
+                    summary.lost_pins.push(name);
+                }
+            }
+            Ok(summary)
+        })
+    }
+
+    /// The version of the last erasure up to the loaded version. No earlier one can be read.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn last_erasure(&self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+        Box::pin(async move { Ok(self.transaction_version(TRANSACTION).await?.map(i64::cast_unsigned)) })
+    }
+
+    /// Replaces files until the loaded version has no erased row. Returns the files that are known to have none.
+    async fn rewrite_without(
+        &mut self,
+        records: &Arc<ErasedRecords>,
+        summary: &mut ErasureSummary,
+    ) -> Result<HashSet<(Path, u64)>, Error> {
+        let (attempts, mut clean) = (self.warehouse.settings().commit_attempts_max, HashSet::new());
+        let key = |file: &TableFile| (file.location.clone(), file.bytes);
+        for _ in 0..attempts {
+            self.refresh().await?;
+            let (searched, mut files) = (self.clone(), self.files()?);
+            files.retain(|file| !clean.contains(&key(file)));
+            let searches: Vec<_> = files.iter().map(|file| searched.search(&file.location, records)).collect();
+            let found: Vec<_> = stream::iter(searches).buffered(FILES_IN_FLIGHT).try_collect().await?;
+            let mut is_clean = true;
+            for (file, matches) in files.into_iter().zip(found) {
+                let rows = matches.ok_or_else(|| Error::FileMissing { path: file.path.clone() })?.rows;
+                if rows == 0 {
+                    clean.insert(key(&file));
+                    continue;
+                }
+                is_clean = false;
+                let erased = Arc::clone(records);
+                let others = move |batch: RecordBatch| Ok(filter_record_batch(&batch, &not(&erased.mask(&batch)?)?)?);
+                let replacement = searched.copy_rows(vec![file], Arc::new(others)).await?;
+                for committed in self.commit_replacements(vec![replacement]).await? {
+                    clean.extend(committed.new.into_iter().map(|new| (Path::from(new.path), new.size)));
+                    (summary.rows, summary.rewritten_files) = (summary.rows + rows, summary.rewritten_files + 1);
+                }
+            }
+            if is_clean {
+                return Ok(clean);
+            }
+        }
+        Err(Error::Busy { attempts })
+    }
+
+    /// Searches all other Parquet files below the table. Returns those with erased rows that Granary may delete.
+    async fn find_outside_files(
+        &self,
+        records: &Arc<ErasedRecords>,
+        clean: &HashSet<(Path, u64)>,
+        summary: &mut ErasureSummary,
+    ) -> Result<Vec<Path>, Error> {
+        let is_unknown = |file: &ObjectMeta| {
+            file.location.extension() == Some("parquet")
+                && !file.location.as_ref().starts_with(LOG_DIRECTORY)
+                && !clean.contains(&(file.location.clone(), file.size))
+        };
+        let listing = self.delta.object_store().list(None).try_filter(|file| std::future::ready(is_unknown(file)));
+        let files: Vec<ObjectMeta> = listing.try_collect().await?;
+        let (replaced, mut deletable) = (self.replaced_imports().await?, Vec::new());
+        let searches: Vec<_> = files.iter().map(|file| self.search(&file.location, records)).collect();
+        let found: Vec<_> = stream::iter(searches).buffered(FILES_IN_FLIGHT).collect().await;
+        for (file, matches) in files.into_iter().zip(found) {
+            match matches {
+                Ok(None | Some(Matches { rows: 0, .. })) => {}
+                Ok(Some(Matches { is_written_by_granary: true, .. })) => deletable.push(file.location),
+                Ok(Some(_)) if replaced.noted_at_ms(&file).is_some() => deletable.push(file.location),
+                Err(error @ (Error::ObjectStore(_) | Error::Parquet(ParquetError::External(_)))) => return Err(error),
+                Ok(Some(_)) | Err(_) => summary.foreign_files.push(file.location.into()),
+            }
+        }
+        Ok(deletable)
+    }
+
+    /// Counts the erased rows in a file. `None` if it does not exist.
+    async fn search(&self, path: &Path, records: &Arc<ErasedRecords>) -> Result<Option<Matches>, Error> {
+        let store = self.delta.object_store();
+        let identifier = self.group.record_identifier_feature().name.as_str();
+        let opened = open_committed(&store, path).await?;
+        let Some((meta, footer)) = opened.filter(|(_, footer)| footer.schema().index_of(identifier).is_ok()) else {
+            let reason = format!("file {path} cannot be searched for record identifiers");
+            return match store.head(path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                Err(error) => Err(error.into()),
+                Ok(_) => Err(Error::TableMismatch { group: self.group.id, reason }),
+            };
+        };
+        let mut matches = Matches { rows: 0, is_written_by_granary: is_written_by_granary(footer.metadata()) };
+        let wanted = [identifier, SEQUENCE, WRITE_STAMP];
+        let mut batches = read_columns(&store, &meta, footer, |name| wanted.contains(&name))?;
+        while let Some(batch) = batches.try_next().await? {
+            let records = Arc::clone(records);
+            matches.rows += run_blocking(move || Ok(records.mask(&batch)?.true_count() as u64)).await?;
+        }
+        Ok(Some(matches))
+    }
+
+    /// Makes a commit after which no load that has already begun can be committed. Returns its version.
+    async fn commit_erasure(&mut self) -> Result<u64, Error> {
+        self.refresh().await?;
+        let (attempts, before) = (self.warehouse.settings().commit_attempts_max, self.version());
+        for _ in 0..attempts {
+            let fence = Action::Txn(Transaction::new(TRANSACTION, (self.version() + 1).cast_signed()));
+            self.try_commit(vec![fence], DeltaOperation::Delete { predicate: None }).await?;
+            if let Some(version) = self.last_erasure().await?.filter(|version| *version > before) {
+                return Ok(version);
+            }
+        }
+        Err(Error::Busy { attempts })
+    }
+
+    /// Writes a checkpoint of `version` and deletes all earlier files of the log, whose statistics have identifiers.
+    async fn truncate_log(&self, version: u64) -> Result<(), Error> {
+        let mut delta = DeltaTable::new(self.delta.log_store());
+        delta.load_version(version).await?;
+        deltalake_core::checkpoints::create_checkpoint(&delta, None).await?;
+        let listing = self.delta.object_store().list(Some(&Path::from(LOG_DIRECTORY)));
+        let mut old: Vec<Path> = listing.map_ok(|file| file.location).try_collect().await?;
+        let number = |path: &Path| path.filename()?.split_once('.')?.0.parse::<u64>().ok();
+        old.retain(|path| number(path).is_some_and(|number| number < version));
+        self.delete_all(old).await
+    }
+}
+
+impl ErasedRecords {
+    fn new(group: &Arc<FeatureGroup>, records: &[(String, WriteStamp)]) -> Self {
+        let mut stamps: HashMap<Vec<u8>, WriteStamp> = HashMap::new();
+        for (text, stamp) in records {
+            let key = match group.record_identifier_feature().kind {
+                FeatureType::String => Some(text.as_bytes().to_vec()),
+                FeatureType::Integral => text.parse().ok().map(|number: i64| number.to_le_bytes().to_vec()),
+                FeatureType::Fractional => text.parse().ok().map(|number: f64| number.to_le_bytes().to_vec()),
+            };
+            let Some(key) = key else { continue };
+            let latest = stamps.entry(key).or_default();
+            *latest = *stamp.max(latest);
+        }
+        Self { group: Arc::clone(group), stamps }
+    }
+
+    /// Which rows are erased.
+    fn mask(&self, batch: &RecordBatch) -> Result<BooleanArray, Error> {
+        let feature = self.group.record_identifier_feature();
+        let identifiers = batch.column(batch.schema_ref().index_of(&feature.name)?);
+        let (identifiers, find) = (cast(identifiers, &feature_type(feature))?, |key: &[u8]| self.stamps.get(key));
+        let erased_at: Vec<Option<&WriteStamp>> = match feature.kind {
+            FeatureType::String => identifiers.as_string::<i32>().iter().map(|id| find(id?.as_bytes())).collect(),
+            FeatureType::Integral => {
+                identifiers.as_primitive::<Int64Type>().iter().map(|id| find(&id?.to_le_bytes())).collect()
+            }
+            FeatureType::Fractional => {
+                identifiers.as_primitive::<Float64Type>().iter().map(|id| find(&id?.to_le_bytes())).collect()
+            }
+        };
+        let numbers = |name| batch.column_by_name(name).map(|column| cast(column, &DataType::Int64)).transpose();
+        let (sequences, stamps) = (numbers(SEQUENCE)?, numbers(WRITE_STAMP)?);
+        let is_later = |row: usize, erased_at: WriteStamp| match (&sequences, &stamps) {
+            (Some(sequences), Some(stamps)) if sequences.is_valid(row) && stamps.is_valid(row) => {
+                stamps.as_primitive::<Int64Type>().value(row).cast_unsigned() > erased_at.0
+            }
+            _ => false,
+        };
+        let erased = erased_at.iter().enumerate().map(|(row, stamp)| stamp.is_some_and(|stamp| !is_later(row, *stamp)));
+        Ok(erased.collect::<Vec<_>>().into())
+    }
+}

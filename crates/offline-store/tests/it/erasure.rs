@@ -1,0 +1,73 @@
+//! An erasure meets other writers of the table: flushes, rewrites and loads that began before it.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, StringArray, new_null_array};
+use granary_offline_store::{AsOf, Error, Load, LoadState, OfflineTable, RewriteScope};
+use granary_types::WriteStamp;
+
+use crate::rewrite::{flush, six_files};
+use crate::support::{append, at, group, memory_warehouse, sequences, simple, stream};
+
+/// The record of the events 3 and 4 in [`six_files`].
+const ERASED: &str = "r97";
+
+async fn erase(table: &mut OfflineTable, before: WriteStamp) -> u64 {
+    table.erase(&[(ERASED.to_owned(), before)]).await.expect("an erasure").rows
+}
+
+async fn load_of_the_record(table: &OfflineTable) -> Load {
+    const TIME: &str = "2024-01-31T08:00:00Z";
+    let (group, schema) = (table.group(), table.schema());
+    let column = |index: usize| -> ArrayRef {
+        match index {
+            _ if index == usize::from(group.record_identifier.0) => Arc::new(StringArray::from(vec![ERASED])),
+            _ if index == usize::from(group.event_time.0) => Arc::new(StringArray::from(vec![TIME])),
+            _ => new_null_array(schema.field(index).data_type(), 1),
+        }
+    };
+    let mut load = table.begin_load("one", None, 0).await.expect("a load");
+    load.write(&(0..group.schema.features().len()).map(column).collect::<Vec<_>>(), &[at(TIME)]).await.expect("rows");
+    load
+}
+
+#[tokio::test]
+async fn events_after_the_erasure_stay() {
+    let mut table = six_files(&memory_warehouse().await).await;
+    let mut later = simple(&group(), stream(1), 7, ERASED, 8);
+    later.stamp = WriteStamp(u64::MAX / 4 + 1);
+    append(&mut table, 6, vec![later]).await.expect("a commit");
+    assert_eq!(erase(&mut table, WriteStamp(u64::MAX / 4)).await, 2);
+    assert_eq!(sequences(&mut table).await, [1, 2, 5, 6, 7]);
+    assert_eq!(erase(&mut table, WriteStamp(u64::MAX / 4)).await, 0);
+}
+
+#[tokio::test]
+async fn a_rewrite_that_began_before_cannot_bring_the_record_back() {
+    let warehouse = memory_warehouse().await;
+    let mut table = six_files(&warehouse).await;
+    let (mut rewriter, plan) = (table.clone(), table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan"));
+    assert_eq!(erase(&mut table, WriteStamp(u64::MAX)).await, 2);
+    rewriter.rewrite(&plan, &|_| ()).await.expect_err("its files are gone");
+
+    let mut table = warehouse.table(&group()).await.expect("the table");
+    flush(&mut table, 6).await;
+    assert_eq!(sequences(&mut table).await, [1, 2, 5, 6, 7, 8], "the offsets have survived the log");
+    let earlier = table.as_of(AsOf::Version(1)).await;
+    assert!(matches!(earlier, Err(Error::VersionErased { .. })), "{earlier:?}");
+}
+
+#[tokio::test]
+async fn a_load_is_committed_once_and_not_across_an_erasure() {
+    let warehouse = memory_warehouse().await;
+    let mut table = six_files(&warehouse).await;
+    let outdated = load_of_the_record(&table).await;
+    erase(&mut table, WriteStamp(u64::MAX)).await;
+    outdated.commit(LoadState::CompleteOffline).await.expect_err("its files may have been deleted");
+
+    let mut table = warehouse.table(&group()).await.expect("the table");
+    let (first, second) = (load_of_the_record(&table).await, load_of_the_record(&table).await);
+    assert_eq!(first.commit(LoadState::CompleteOffline).await.expect("a commit"), Some(1));
+    assert_eq!(second.commit(LoadState::CompleteOffline).await.expect("no commit"), None);
+    assert_eq!(erase(&mut table, WriteStamp(0)).await, 1, "loaded rows are erased whatever their stamp is");
+}

@@ -1,0 +1,261 @@
+//! The part of a load that goes to the online store: finds the newest row of each record, and puts it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, RecordBatch, StringArray};
+use arrow::compute::{cast, filter_record_batch};
+use arrow::datatypes::{DataType, Decimal128Type, Field, Schema, SchemaRef};
+use datafusion::execution::SpillFile;
+use datafusion::execution::memory_pool::MemoryReservation;
+use datafusion::prelude::{ident, lit};
+use futures::TryStreamExt;
+use granary_api::grpc::put_columns;
+use granary_auth::Caller;
+use granary_offline_store::{Load, WRITE_ID, arrow_schema};
+use granary_router::{GuardedRouter, PutRecordsCommand, Router};
+use granary_runtime::Backoff;
+use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, WriteId};
+use ring::digest::{SHA256, digest};
+
+use super::check::CheckedRows;
+use crate::Error;
+use crate::service::Inner;
+use crate::service::spine_file::{ReceivedRows, SpineFile};
+use crate::sql::Cancellation;
+
+/// The memory for a record in addition to its identifier.
+const RECORD_BYTES: usize = 128;
+/// The most records of one batch of puts. One batch at a time leaves room for other requests.
+const PUT_ROWS: usize = 1_000;
+/// How often a batch of puts is sent while the cluster is overloaded or unavailable, which takes about a minute.
+const PUT_ATTEMPTS: usize = 40;
+/// The low bits of a write id count the records of a load.
+const COUNTER_BITS: u32 = 48;
+
+/// Collects rows in a temporary file, and remembers the newest of each record.
+pub(super) struct NewestRows {
+    group: Arc<FeatureGroup>,
+    /// The features, and then the event time in nanoseconds.
+    schema: SchemaRef,
+    file: SpineFile,
+    rows: usize,
+    /// The event time and the number of the row, by identifier.
+    newest: HashMap<Box<str>, (EventTime, usize), ahash::RandomState>,
+    memory: MemoryReservation,
+    /// A checksum of all identifiers and event times, in their order.
+    checksum: crc32fast::Hasher,
+}
+
+/// All rows of a load, and which of them are the newest of their records.
+pub(super) struct SplitRows {
+    group: Arc<FeatureGroup>,
+    file: ReceivedRows,
+    is_newest: BooleanArray,
+    /// Equal for loads whose rows get the same write ids.
+    pub(super) fingerprint: u32,
+}
+
+impl NewestRows {
+    pub(super) fn new(
+        group: &Arc<FeatureGroup>,
+        file: Arc<dyn SpillFile>,
+        memory: MemoryReservation,
+    ) -> Result<Self, Error> {
+        let mut fields = arrow_schema(group).fields()[..group.schema.features().len()].to_vec();
+        fields.push(Arc::new(Field::new("granary_nanos", DataType::Decimal128(38, 0), false)));
+        let schema = Arc::new(Schema::new(fields));
+        let file = SpineFile::create(file, Arc::clone(&schema))?;
+        Ok(Self {
+            group: Arc::clone(group),
+            schema,
+            file,
+            rows: 0,
+            newest: HashMap::default(),
+            memory,
+            checksum: Default::default(),
+        })
+    }
+
+    /// Of rows with the same event time, the later one is newer.
+    pub(super) fn add(&mut self, CheckedRows { mut features, event_times }: CheckedRows) -> Result<(), Error> {
+        let identifiers = cast(&features[usize::from(self.group.record_identifier.0)], &DataType::Utf8)?;
+        let mut new_bytes = 0;
+        for (identifier, version) in
+            identifiers.as_string::<i32>().iter().flatten().zip(event_times.iter().copied().zip(self.rows..))
+        {
+            self.checksum.update(identifier.as_bytes());
+            self.checksum.update(&version.0.nanos().to_le_bytes());
+            match self.newest.get_mut(identifier) {
+                Some(newest) => *newest = version.max(*newest),
+                None => {
+                    new_bytes += identifier.len() + RECORD_BYTES;
+                    self.newest.insert(identifier.into(), version);
+                }
+            }
+        }
+        self.rows += event_times.len();
+        let message = "the load has too many records for the memory of queries: split it, or raise query.memory_limit";
+        self.memory.try_grow(new_bytes).map_err(|_| Refusal::new(ErrorKind::Overloaded, message))?;
+        let nanos = Decimal128Array::from_iter_values(event_times.iter().map(|time| time.nanos()));
+        features.push(Arc::new(nanos.with_precision_and_scale(38, 0)?));
+        self.file.write(&RecordBatch::try_new(Arc::clone(&self.schema), features)?)
+    }
+
+    pub(super) fn finish(self) -> Result<SplitRows, Error> {
+        let mut is_newest = vec![false; self.rows];
+        self.newest.values().for_each(|(_, row)| is_newest[*row] = true);
+        Ok(SplitRows {
+            group: self.group,
+            file: self.file.finish()?,
+            is_newest: is_newest.into(),
+            fingerprint: self.checksum.finalize(),
+        })
+    }
+}
+
+impl SplitRows {
+    /// The newest rows or all others, in the order in which they came.
+    fn read(&self, newest: bool) -> Result<impl Iterator<Item = Result<CheckedRows, Error>> + Send, Error> {
+        let mut first = 0;
+        let wanted = if newest { self.is_newest.clone() } else { arrow::compute::not(&self.is_newest)? };
+        Ok(self.file.read()?.map(move |batch| {
+            let batch = batch?;
+            first += batch.num_rows();
+            let mut features = filter_record_batch(&batch, &wanted.slice(first - batch.num_rows(), batch.num_rows()))?
+                .columns()
+                .to_vec();
+            let nanos = features.pop().expect("the last column has the event times");
+            let event_times =
+                nanos.as_primitive::<Decimal128Type>().values().iter().map(|nanos| EventTime::from_nanos(*nanos));
+            Ok(CheckedRows { features, event_times: event_times.collect::<Result<_, _>>()? })
+        }))
+    }
+
+    pub(super) async fn write_older(&self, load: &mut Load) -> Result<(), Error> {
+        for rows in self.read(false)? {
+            let CheckedRows { features, event_times } = rows?;
+            load.write(&features, &event_times).await?;
+        }
+        Ok(())
+    }
+
+    /// The rows as a batch to put. The event time becomes a text, because a double cannot hold its nanoseconds.
+    fn to_batch(&self, CheckedRows { mut features, event_times }: CheckedRows) -> Result<RecordBatch, Error> {
+        let feature = self.group.event_time_feature();
+        let index = usize::from(feature.ordinal.0);
+        if features[index].data_type() != &DataType::Utf8 {
+            features[index] =
+                Arc::new(StringArray::from_iter_values(event_times.iter().map(|time| time.text(feature.kind))));
+        }
+        let names = self.group.schema.features().iter().map(|feature| &feature.name);
+        Ok(RecordBatch::try_from_iter(names.zip::<Vec<ArrayRef>>(features))?)
+    }
+}
+
+impl Inner {
+    /// Puts the newest rows, but for those that an earlier call has put. Returns the number of all of them.
+    pub(super) async fn put_newest(
+        &self,
+        caller: &Caller,
+        rows: &SplitRows,
+        id: &str,
+        is_first_call: bool,
+    ) -> Result<u64, Error> {
+        let (group, first_id) = (&rows.group, first_write_id(&rows.group, id));
+        let mut is_put = vec![false; rows.is_newest.true_count()];
+        if !is_first_call {
+            self.find_puts(group, first_id, &mut is_put).await?;
+        }
+        let new_router = || {
+            let settings = granary_router::Settings {
+                event_time_ahead_max: self.warehouse.settings().event_time_ahead_max,
+                ..Default::default()
+            };
+            GuardedRouter::new(Router::new(
+                self.runtime.clone(),
+                self.catalog.clone(),
+                settings,
+                &prometheus::Registry::new(),
+            ))
+        };
+        let (router, mut first) = (self.router.get_or_init(new_router).for_caller(caller.clone()), 0);
+        for batch in rows.read(true)? {
+            let (batch, mut offset) = (rows.to_batch(batch?)?, 0);
+            let runs: Vec<&[bool]> = is_put[first..][..batch.num_rows()]
+                .chunk_by(|one, other| one == other)
+                .flat_map(|run| run.chunks(PUT_ROWS))
+                .collect();
+            for run in runs {
+                if !run[0] {
+                    self.put(
+                        &router,
+                        group,
+                        &batch.slice(offset, run.len()),
+                        WriteId(first_id + (first + offset) as u128),
+                    )
+                    .await?;
+                }
+                offset += run.len();
+            }
+            first += offset;
+        }
+        Ok(first as u64)
+    }
+
+    /// Marks the records whose puts are in the history. Shards remember write ids only for minutes.
+    async fn find_puts(&self, group: &Arc<FeatureGroup>, first_id: u128, is_put: &mut [bool]) -> Result<(), Error> {
+        self.wait_until_flushed().await?;
+        let session = self.session(&Caller::trusted(), Cancellation::default())?;
+        let [from, until] = [first_id, first_id + is_put.len() as u128].map(|id| lit(format!("{id:032x}")));
+        let history = session.read(session.table(group, None).await?.provider)?;
+        let ids =
+            history.filter(ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until)))?.select([ident(WRITE_ID)])?;
+        let mut batches = ids.execute_stream().await?;
+        while let Some(batch) = batches.try_next().await? {
+            let ids = cast(batch.column(0), &DataType::Utf8)?;
+            for id in ids.as_string::<i32>().iter().filter_map(|id| u128::from_str_radix(id?, 16).ok()) {
+                is_put.get_mut(id.wrapping_sub(first_id) as usize).into_iter().for_each(|is_put| *is_put = true);
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts rows with consecutive write ids, and repeats that until all are acknowledged.
+    async fn put(
+        &self,
+        router: &Router,
+        group: &FeatureGroup,
+        rows: &RecordBatch,
+        first_id: WriteId,
+    ) -> Result<(), Refusal> {
+        let columns =
+            put_columns(rows, |name| Ok(group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name))?.kind))?;
+        let command =
+            PutRecordsCommand { group: group.name.clone(), columns, write_id: Some(first_id), ..Default::default() };
+        let (mut backoff, mut attempts) =
+            (Backoff::new(Duration::from_millis(50), Duration::from_secs(2)), 1..PUT_ATTEMPTS);
+        loop {
+            let acknowledged = router
+                .put_records(command.clone())
+                .await
+                .and_then(|acks| acks.into_iter().try_for_each(|ack| ack.map(drop)));
+            match acknowledged.as_ref().map_err(|error| error.kind) {
+                Err(ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown)
+                    if attempts.next().is_some() =>
+                {
+                    self.runtime.sleep(backoff.next_pause(&self.runtime)).await;
+                }
+                _ => return acknowledged,
+            }
+        }
+    }
+}
+
+/// The write id of the first newest row of a load.
+fn first_write_id(group: &FeatureGroup, load_id: &str) -> u128 {
+    let hash = digest(&SHA256, format!("{}/{load_id}", group.id).as_bytes());
+    let bits = u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a hash has 32 bytes"));
+    bits >> COUNTER_BITS << COUNTER_BITS
+}

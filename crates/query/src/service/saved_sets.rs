@@ -1,0 +1,327 @@
+//! Saved training sets: what is needed to build one again, stored in the warehouse, so that every query service has it.
+//!
+//! A set is a `SavedTrainingSet` message in `_granary/training-sets/<name>.pb`, and its labels are an Arrow stream in
+//! `labels/<id>.arrows` there. The labels may be the result of a query, so only the creator and administrators get them.
+
+use std::io::{Read, Write};
+use std::sync::Arc;
+
+use arrow::error::ArrowError;
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use granary_auth::{Action, Caller, Resource};
+use granary_offline_store::OfflineTable;
+use granary_proto::v1::joined_feature_group::AsOf;
+use granary_proto::v1::{
+    ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet, TrainingSetOptions,
+};
+use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId};
+use object_store::path::Path;
+use object_store::{ObjectStoreExt, PutMode, WriteMultipart};
+use prost::Message;
+
+use super::spine_file::ReceivedRows;
+use super::tables::check_name;
+use super::{Inner, QueryFuture, ResponseSender};
+use crate::Error;
+use crate::joins::Join;
+use crate::sql::{Cancellation, Session};
+
+const DIRECTORY: &str = "training-sets";
+/// The most saved sets.
+const SETS_MAX: usize = 1_000;
+/// The most bytes of one, so that a list of all fits into a message.
+const SET_BYTES_MAX: usize = 60 << 10;
+/// The longest description of labels that is kept, in bytes.
+const LABELS_LEN_MAX: usize = 8 << 10;
+/// Labels are uploaded in parts of this size.
+const PART_BYTES: usize = 8 << 20;
+
+impl Inner {
+    /// Refuses a set that cannot be saved, before it is computed.
+    pub(super) async fn check_new_set(&self, save: &SaveOptions) -> Result<(), Error> {
+        check_name("the name of a training set", &save.name)?;
+        let paths = self.set_paths().await?;
+        if paths.contains(&self.set_path(&save.name)?) {
+            return Err(name_in_use(&save.name));
+        }
+        if paths.len() >= SETS_MAX {
+            let message = format!("there are {SETS_MAX} saved training sets: delete some");
+            return Err(Refusal::new(ErrorKind::LimitExceeded, message).into());
+        }
+        Ok(())
+    }
+
+    /// The set that a join is to be saved as, if it is.
+    pub(super) fn new_set(
+        &self,
+        caller: &Caller,
+        options: &TrainingSetOptions,
+        join: &Join<'_>,
+    ) -> Result<Option<SavedTrainingSet>, Error> {
+        let Some(save) = &options.save else { return Ok(None) };
+        let no_table = || Refusal::invalid("a training set can only be saved if all its feature groups have history");
+        let sources = join.sources().collect::<Option<Vec<_>>>().ok_or_else(no_table)?;
+        let set = SavedTrainingSet {
+            id: format!("{:032x}", self.runtime.random_id()),
+            name: save.name.clone(),
+            labels: save.labels[..save.labels.floor_char_boundary(LABELS_LEN_MAX)].to_owned(),
+            cut_off_column: options.cut_off_column.clone(),
+            feature_group_ids: sources.iter().map(|(_, table)| table.group().id.0).collect(),
+            joins: sources.into_iter().map(|(join, _)| join).collect(),
+            only_written_by_cut_off: options.only_written_by_cut_off,
+            feature_service: options.feature_service.clone(),
+            feature_service_version: options.feature_service_version,
+            created_by: principal_of(caller).to_owned(),
+            created_at_ms: self.runtime.now_millis(),
+            pinned: save.pin,
+            ..SavedTrainingSet::default()
+        };
+        if set.encoded_len() > SET_BYTES_MAX {
+            return Err(Refusal::invalid(format!(
+                "the names in a saved training set have at most {SET_BYTES_MAX} bytes"
+            ))
+            .into());
+        }
+        Ok(Some(set))
+    }
+
+    /// Stores the labels, the set and then its pins. So whatever a failure leaves pinned can be listed and deleted.
+    pub(super) async fn save_set(&self, set: SavedTrainingSet, labels: &ReceivedRows, rows: u64) -> Result<(), Error> {
+        let (store, unpinned) =
+            (self.warehouse.object_store(), SavedTrainingSet { rows, pinned: false, ..set.clone() });
+        let mut upload = WriteMultipart::new_with_chunk_size(
+            store.put_multipart(&self.labels_path(&set)?).await.map_err(stored)?,
+            PART_BYTES,
+        );
+        let (mut file, mut part) = (labels.open()?, vec![0; PART_BYTES]);
+        while let len @ 1.. = file.read(&mut part).map_err(ArrowError::from)? {
+            upload.wait_for_capacity(2).await.map_err(stored)?;
+            upload.write(&part[..len]);
+        }
+        upload.finish().await.map_err(stored)?;
+        match store.put_opts(&self.set_path(&set.name)?, unpinned.encode_to_vec().into(), PutMode::Create.into()).await
+        {
+            // The store's client may have repeated this very request.
+            Err(object_store::Error::AlreadyExists { .. }) if self.read_set(&set.name).await?.id != set.id => {
+                store.delete(&self.labels_path(&set)?).await.map_err(stored)?;
+                return Err(name_in_use(&set.name));
+            }
+            Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => {}
+            Err(error) => return Err(stored(error)),
+        }
+        if set.pinned { self.set_pinned(unpinned, true).await.map(drop) } else { Ok(()) }
+    }
+
+    /// The sets that the caller created, and those of whose groups it may read the history.
+    pub(super) fn list_training_sets(
+        self: Arc<Self>,
+        caller: Caller,
+    ) -> BoxFuture<'static, Result<ListTrainingSetsResponse, Error>> {
+        Box::pin(async move {
+            let (mut training_sets, session) = (Vec::new(), self.session(&Caller::trusted(), Cancellation::default())?);
+            for path in self.set_paths().await? {
+                let Some(mut set) = self.read_document(&path).await? else { continue };
+                if !is_owner(&caller, &set)? {
+                    let may_read = |group: Arc<FeatureGroup>| crate::may_read_files(&caller, &group).unwrap_or(false);
+                    if !self.groups_of(&set).into_iter().all(|group| group.is_some_and(may_read)) {
+                        continue;
+                    }
+                    set.labels.clear();
+                }
+                if let Some(reason) = self.why_lost(&session, &set).await? {
+                    (set.lost_because, set.pinned) = (reason, false);
+                }
+                training_sets.push(set);
+            }
+            training_sets.sort_by_key(|set| std::cmp::Reverse(set.created_at_ms));
+            Ok(ListTrainingSetsResponse { training_sets })
+        })
+    }
+
+    /// Joins the stored labels with the stored versions. The caller's present permissions apply.
+    pub(super) fn rebuild(
+        self: Arc<Self>,
+        caller: Caller,
+        name: String,
+        cancellation: Cancellation,
+        response: ResponseSender,
+    ) -> QueryFuture {
+        Box::pin(async move {
+            let set = self.own_set(&caller, &name).await?;
+            self.check_not_lost(&set).await?;
+            let options = TrainingSetOptions {
+                cut_off_column: set.cut_off_column.clone(),
+                joins: set.joins.clone(),
+                only_written_by_cut_off: set.only_written_by_cut_off,
+                ..TrainingSetOptions::default()
+            };
+            let join = self.prepare_join("rebuild_training_set", &caller, options, cancellation).await?;
+            let labels = ReceivedRows(self.engine.temporary_file()?);
+            let mut file = labels.0.open_writer()?;
+            let mut parts =
+                self.warehouse.object_store().get(&self.labels_path(&set)?).await.map_err(stored)?.into_stream();
+            while let Some(part) = parts.try_next().await.map_err(stored)? {
+                file.write_all(&part).map_err(ArrowError::from)?;
+            }
+            file.flush().map_err(ArrowError::from)?;
+            self.join_received(join, &labels, response).await
+        })
+    }
+
+    pub(super) fn pin_training_set(
+        self: Arc<Self>,
+        caller: Caller,
+        request: PinTrainingSetRequest,
+    ) -> BoxFuture<'static, Result<SavedTrainingSet, Error>> {
+        Box::pin(async move {
+            let set = self.own_set(&caller, &request.name).await?;
+            if request.pinned {
+                self.check_not_lost(&set).await?;
+            }
+            self.set_pinned(set, request.pinned).await
+        })
+    }
+
+    pub(super) fn delete_training_set(
+        self: Arc<Self>,
+        caller: Caller,
+        name: String,
+    ) -> BoxFuture<'static, Result<SavedTrainingSet, Error>> {
+        Box::pin(async move {
+            let set = self.set_pinned(self.own_set(&caller, &name).await?, false).await?;
+            for path in [self.labels_path(&set)?, self.set_path(&name)?] {
+                match self.warehouse.object_store().delete(&path).await {
+                    Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+                    Err(error) => return Err(stored(error)),
+                }
+            }
+            Ok(set)
+        })
+    }
+
+    /// Pins or releases the versions in all tables. The stored set only says that it is pinned while all of them are.
+    async fn set_pinned(&self, set: SavedTrainingSet, pinned: bool) -> Result<SavedTrainingSet, Error> {
+        let (set, store) = (SavedTrainingSet { pinned, ..set }, self.warehouse.object_store());
+        let write = async || store.put(&self.set_path(&set.name)?, set.encode_to_vec().into()).await.map_err(stored);
+        if !pinned {
+            write().await?;
+        }
+        for group in self.groups_of(&set).into_iter().flatten() {
+            let Some(table) = self.warehouse.existing_table(&group).await? else { continue };
+            match pinned {
+                true => table.pin(&set.name, &versions_of(&set, &table)).await?,
+                false => table.unpin(&set.name).await?,
+            }
+        }
+        if pinned {
+            write().await?;
+        }
+        Ok(set)
+    }
+
+    /// The feature group of each join; `None` if it was deleted.
+    fn groups_of(&self, set: &SavedTrainingSet) -> Vec<Option<Arc<FeatureGroup>>> {
+        let catalog = self.catalog.borrow();
+        let joins = set.joins.iter().zip(&set.feature_group_ids);
+        joins
+            .map(|(join, id)| {
+                catalog.group(&join.feature_group).filter(|group| group.id == FeatureGroupId(*id)).cloned()
+            })
+            .collect()
+    }
+
+    async fn check_not_lost(&self, set: &SavedTrainingSet) -> Result<(), Error> {
+        let session = self.session(&Caller::trusted(), Cancellation::default())?;
+        let Some(reason) = self.why_lost(&session, set).await? else { return Ok(()) };
+        Err(Refusal::new(ErrorKind::NotFound, format!("training set {:?} cannot be rebuilt: {reason}", set.name))
+            .into())
+    }
+
+    /// Does not find versions that a vacuum has made unreadable, because that takes long.
+    async fn why_lost(&self, session: &Session, set: &SavedTrainingSet) -> Result<Option<String>, Error> {
+        for (group, join) in self.groups_of(set).into_iter().zip(&set.joins) {
+            let name = &join.feature_group;
+            let Some(group) = group else { return Ok(Some(format!("feature group {name:?} was deleted"))) };
+            let Some(table) = session.table(&group, None).await?.table else { continue };
+            let erasure = table.last_erasure().await?;
+            if versions_of(set, &table).into_iter().any(|version| Some(version) < erasure) {
+                return Ok(Some(format!(
+                    "a record was erased from {name:?}, which deletes earlier versions, pinned or not"
+                )));
+            }
+        }
+        Ok(None)
+    }
+
+    /// A set that the caller may rebuild and change.
+    async fn own_set(&self, caller: &Caller, name: &str) -> Result<SavedTrainingSet, Error> {
+        check_name("the name of a training set", name)?;
+        let set = self.read_set(name).await?;
+        if !is_owner(caller, &set)? {
+            let reason = "only its creator and administrators may rebuild or change a training set";
+            return Err(caller.refuse(Action::ChangePolicies, Resource::Cluster, reason).into());
+        }
+        Ok(set)
+    }
+
+    async fn read_set(&self, name: &str) -> Result<SavedTrainingSet, Error> {
+        let missing = || Refusal::new(ErrorKind::NotFound, format!("training set {name:?} does not exist")).into();
+        self.read_document(&self.set_path(name)?).await?.ok_or_else(missing)
+    }
+
+    async fn read_document(&self, path: &Path) -> Result<Option<SavedTrainingSet>, Error> {
+        let bytes = match self.warehouse.object_store().get(path).await {
+            Err(object_store::Error::NotFound { .. }) => return Ok(None),
+            found => found.map_err(stored)?.bytes().await.map_err(stored)?,
+        };
+        let damaged = |error| Refusal::new(ErrorKind::Corrupt, format!("decode training set: {error} path={path}"));
+        Ok(Some(SavedTrainingSet::decode(bytes).map_err(damaged)?))
+    }
+
+    async fn set_paths(&self) -> Result<Vec<Path>, Error> {
+        let listed =
+            self.warehouse.object_store().list_with_delimiter(Some(&self.sets_directory()?)).await.map_err(stored)?;
+        Ok(listed
+            .objects
+            .into_iter()
+            .map(|object| object.location)
+            .filter(|path| path.extension() == Some("pb"))
+            .collect())
+    }
+
+    fn sets_directory(&self) -> Result<Path, Error> {
+        Ok(self.warehouse.private_directory()?.join(DIRECTORY))
+    }
+
+    fn set_path(&self, name: &str) -> Result<Path, Error> {
+        Ok(self.sets_directory()?.join(format!("{name}.pb")))
+    }
+
+    fn labels_path(&self, set: &SavedTrainingSet) -> Result<Path, Error> {
+        Ok(self.sets_directory()?.join("labels").join(format!("{}.arrows", set.id)))
+    }
+}
+
+/// The versions of a table that a set reads.
+fn versions_of(set: &SavedTrainingSet, table: &OfflineTable) -> Vec<u64> {
+    let joins = set.joins.iter().filter(|join| join.feature_group == table.group().name);
+    joins.filter_map(|join| if let Some(AsOf::Version(version)) = join.as_of { Some(version) } else { None }).collect()
+}
+
+fn principal_of(caller: &Caller) -> &str {
+    caller.principal().map_or("", |principal| principal.name())
+}
+
+fn is_owner(caller: &Caller, set: &SavedTrainingSet) -> Result<bool, Refusal> {
+    Ok(set.created_by == principal_of(caller) || caller.may(Action::ChangePolicies, Resource::Cluster)?)
+}
+
+fn name_in_use(name: &str) -> Error {
+    Refusal::new(ErrorKind::InUse, format!("training set {name:?} exists: rebuild it, delete it, or use another name"))
+        .into()
+}
+
+fn stored(error: object_store::Error) -> Error {
+    granary_offline_store::Error::from(error).into()
+}

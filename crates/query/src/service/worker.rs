@@ -1,0 +1,75 @@
+//! The query service as a worker of distributed joins.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use futures::stream::BoxStream;
+use futures::{StreamExt, stream};
+use granary_auth::{AccessControl, Caller};
+use granary_proto::convert::status_of;
+use granary_proto::internal::PartialJoin;
+use granary_types::{Error as Refusal, ErrorKind};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Request;
+use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
+
+use super::{Inner, Outcome, QueryContext, QueryService};
+use crate::Error;
+use crate::joins::{PartialJoinRunner, run_partial, worker};
+use crate::sql::Cancellation;
+
+const METHOD: &str = "partial_join";
+
+impl QueryService {
+    /// Adds the gRPC service of a worker to `routes`, if the settings name workers. Only Granary's own processes may call
+    /// it, because it checks no permission.
+    ///
+    /// # Errors
+    /// [`Error::Query`], which is a bug.
+    pub fn add_worker(&self, routes: Routes, access: AccessControl) -> Result<Routes, Error> {
+        if self.inner.settings.workers.is_empty() {
+            return Ok(routes);
+        }
+        let only_peers = move |request: Request<()>| {
+            let authorized = Caller::of(request.extensions()).and_then(|caller| access.authorize_peer(&caller));
+            authorized.map(|()| request).map_err(|error| status_of(&error))
+        };
+        Ok(routes
+            .add_service(InterceptedService::new(worker(Arc::new(self.clone()))?.into_worker_server(), only_peers)))
+    }
+}
+
+impl PartialJoinRunner for QueryService {
+    fn start(&self, join: PartialJoin, index: usize, count: usize) -> BoxStream<'static, Result<RecordBatch, Error>> {
+        let permit = match self.inner.try_acquire_permit(METHOD) {
+            Ok(permit) => permit,
+            Err(status) => {
+                return stream::iter([Err(Refusal::new(ErrorKind::Overloaded, status.message()).into())]).boxed();
+            }
+        };
+        let (inner, cancellation) = (Arc::clone(&self.inner), Cancellation::default());
+        let (sender, batches) = mpsc::channel(1);
+        let timeout = inner.settings.query_time_max;
+        let context = QueryContext {
+            method: METHOD,
+            permit,
+            timeout,
+            cancellation: cancellation.clone(),
+            sender: sender.clone(),
+        };
+        let query = Box::pin(async move {
+            let (session, memory) =
+                (Inner::session(&inner, &Caller::trusted(), cancellation)?, inner.engine.reserve_memory(METHOD));
+            for batch in run_partial(&session, &join, (index, count), &memory).await? {
+                if sender.send(Ok(batch)).await.is_err() {
+                    return Ok(Outcome::Disconnected);
+                }
+            }
+            Ok(Outcome::Completed)
+        });
+        self.inner.spawn_query(context, query, Err);
+        ReceiverStream::new(batches).boxed()
+    }
+}

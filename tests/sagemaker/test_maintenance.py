@@ -1,0 +1,120 @@
+"""Saved training sets, pins, retention, and the maintenance that the compactor does by itself."""
+
+import datetime as dt
+
+import polars
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+
+from conftest import running, wait_until
+from test_iceberg import Books
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    intervals = {"compactor__maintenance_interval": "300ms", "compactor__external_files_scan_interval": "200ms"}
+    with running(tmp_path_factory.mktemp("maintenance"), **intervals) as server:
+        yield server
+
+
+def create_group(server, name, *more):
+    server.granary("feature-group", "create", name, "--record-identifier=id", "--event-time=at", "--feature=n:Integral", *more)
+
+
+def load(server, name, directory, n, at="2024-01-01T00:00:00Z", ids="ab"):
+    pq.write_table(pa.table({"id": list(ids), "at": [at] * len(ids), "n": [n] * len(ids)}), directory / "rows.parquet")
+    server.granary("load", name, directory / "rows.parquet")
+
+
+def import_file(server, name, file, **columns):
+    table = Books(server, name).directory / "data"
+    pq.write_table(pa.table(columns), table / ".writing")
+    (table / ".writing").rename(table / file)
+    return table / file
+
+
+def offline(server, *arguments):
+    return server.granary("offline", *arguments, "--data-dir", server.data_dir)
+
+
+def status(server, name):
+    return server.granary("offline", "status", name)["tables"][0]
+
+
+def numbers(server, name):
+    return [row["n"] for row in server.rows("sql", f'SELECT n FROM "{name}" ORDER BY n', "--wait")]
+
+
+def test_a_pinned_set_is_rebuilt_after_corrections_rewrites_and_vacuums(server, name, tmp_path):
+    create_group(server, name)
+    load(server, name, tmp_path, 1)
+    spine = "SELECT id, random() AS label, now() AS cut FROM (VALUES ('a'), ('b'), ('c')) t(id) ORDER BY label"
+    join = ["training-set", "--spine", spine, "--cut-off=cut", f"--with={name}:n"]
+    first = server.rows(*join, "--name", name, "--pin")
+    assert server.run(*join, "--name", name).returncode == 5
+    load(server, name, tmp_path, 2)
+    assert {row.get("n") for row in server.rows(*join)} == {2, None}
+    assert {row.get("n") for row in server.rows(*join, f"--as-of={name}=1")} == {1, None}
+    offline(server, "rewrite", name)
+    vacuumed = offline(server, "vacuum", name, "--grace=0s")
+    assert (vacuumed["files"], vacuumed["pinned_files"]) == (1, 1)
+    assert server.rows("training-set", "rebuild", name) == first
+
+    [listed] = [it for it in server.granary("training-set", "list")["training_sets"] if it["name"] == name]
+    assert (listed["rows"], listed["labels"], listed["pinned"], listed["joins"][0]["version"]) == (3, spine, True, 1)
+    result = server.granary("training-set", "rebuild", name, "--to", tmp_path / "set.parquet", "--rows-per-file=2")
+    assert result["files"] == 2 and polars.read_parquet(tmp_path / "set.parquet")["id"].to_list() == [it["id"] for it in first]
+
+    server.granary("training-set", "unpin", name)
+    assert offline(server, "vacuum", name, "--grace=0s")["files"] == 1
+    assert server.run("training-set", "rebuild", name).returncode == server.run("training-set", "pin", name).returncode == 3
+    server.granary("training-set", "delete", name)
+    assert not [path for path in server.data_dir.rglob("training-sets/**/*") if path.is_file()]
+
+
+def test_a_rewrite_of_imported_files_changes_no_row_that_queries_see(server, name, tmp_path):
+    create_group(server, name)
+    load(server, name, tmp_path, 1)
+    times = ["2024-01-01T00:00:00Z", "2023-06-01T00:00:00.123456789Z"]
+    files = [import_file(server, name, "plain.parquet", id=["a", "c"], at=times, n=pa.array([2, 3], pa.int8())),
+             import_file(server, name, "wider.parquet", id=["b"], at=times[:1], is_deleted=[True], later=["kept"])]
+    wait_until(lambda: status(server, name)["imported_files"] == 2, 60, "the import")
+    everything = ["sql", f'SELECT * FROM "{name}" ORDER BY id, n']
+    before = server.rows(*everything)
+    offline(server, "rewrite", name)
+    assert server.rows(*everything) == before and status(server, name)["imported_files"] == 0
+    table = polars.read_delta(str(files[0].parent))
+    assert table["is_deleted"].null_count() == table["write_time"].null_count() == 0
+    offline(server, "vacuum", name, "--grace=0s")
+    assert not any(file.exists() for file in files) and server.rows(*everything) == before
+    server.granary("feature-group", "update", name, "--feature=later:String")
+    assert server.rows("sql", f'SELECT later FROM "{name}" WHERE is_deleted') == [{"later": "kept"}]
+
+
+def test_small_files_are_combined_by_themselves_except_in_sagemakers_layout(server, name, tmp_path):
+    hourly = f"{name}-h"
+    create_group(server, hourly, "--granularity=hour")
+    create_group(server, name)
+    for group in (hourly, name):
+        for n in range(16):
+            load(server, group, tmp_path, n, ids="a")
+    wait_until(lambda: status(server, name)["files"] == 1, 60, "the rewrite")
+    assert numbers(server, name) == list(range(16))
+    unchanged = status(server, hourly)
+    assert (unchanged["files"], unchanged["small_files"], unchanged["files_after_rewrite"], unchanged["rows"]) == (16, 16, 1, 16)
+
+
+def test_retention_removes_whole_periods_also_from_imported_files(server, name, tmp_path):
+    create_group(server, name, "--granularity=day")
+    ago = lambda days: (dt.datetime.now(dt.UTC) - dt.timedelta(days=days)).strftime("%Y-%m-%dT%H:%M:%SZ")
+    for days in (1, 9, 12):
+        load(server, name, tmp_path, days, ago(days), ids="a")
+    import_file(server, name, "both.parquet", id=["b", "b"], at=[ago(2), ago(400)], n=[2, 400])
+    wait_until(lambda: numbers(server, name) == [1, 2, 9, 12, 400], 60, "the import")
+    assert server.run("offline", "retention", name, "10s").returncode == 2
+    server.granary("offline", "retention", name, "10d")
+    wait_until(lambda: numbers(server, name) == [1, 2, 9], 60, "the retention")
+    assert status(server, name)["retention_seconds"] == 864_000
+    server.granary("offline", "retention", name, "forever")
+    assert status(server, name)["retention_seconds"] is None
