@@ -54,7 +54,10 @@ metrics: {listen: "0.0.0.0:7463"}
 {{- if eq $role "node" }}
 node: {data_dir: /data, listen: "0.0.0.0:7461", advertise: "$(POD_NAME).{{ include "granary.nodeDomain" . }}:7461"}
 {{- else if eq $role "query" }}
-query: {listen: "0.0.0.0:7462", spill_limit: {{ .Values.query.spill.sizeGi }}GiB}
+query:
+  listen: "0.0.0.0:7462"
+  spill_limit: {{ .Values.query.spill.sizeGi }}GiB
+  workers: ["{{ include "granary.fullname" . }}-workers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:7462"]
 {{- end }}
 {{- if has $role (list "router" "compactor" "query") }}
 {{- $store := .Values.objectStore }}

@@ -38,3 +38,12 @@ spec:
 {{- end }}
 {{- end }}
 {{- end }}
+---
+# Its name has the address of each query service that is ready. These share large joins.
+apiVersion: v1
+kind: Service
+metadata: {{- include "granary.metadata" (list . "workers") | nindent 2 }}
+spec:
+  clusterIP: None
+  selector: {{- include "granary.componentLabels" (list . "query") | nindent 4 }}
+  ports: [{name: query, port: 7462}]
