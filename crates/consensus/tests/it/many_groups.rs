@@ -99,7 +99,8 @@ async fn groups_that_wake_together_on_busy_nodes_all_take_their_write() {
     // One heartbeat of each group to each follower takes 2 s in all, which is much longer than their timeout.
     *bottleneck.time_per_append.lock() = Duration::from_millis(8);
     let written = join_all(leaders.iter().map(|leader| leader.propose(SMALL))).await;
-    assert_eq!(written.iter().filter(|result| result.is_err()).count(), 0);
+    let errors: Vec<_> = written.into_iter().filter_map(Result::err).collect();
+    assert!(errors.is_empty(), "{errors:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
