@@ -1,4 +1,4 @@
-"""A random history and a server for it, for `joins` and `tables`."""
+"""A random history and a server for it, for `joins`, `tables` and `data-quality`."""
 
 import json
 import pathlib

@@ -166,6 +166,7 @@ fn group_of_50() -> FeatureGroup {
         offline: None,
         throughput: None,
         role_arn: None,
+        expectations: granary_types::Expectations::default(),
         description: None,
         tags: BTreeMap::new(),
         created_at_ms: 0,

@@ -26,6 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/internal/v1/catalog.proto",
         "granary/internal/v1/admin.proto",
         "granary/internal/v1/join.proto",
+        "granary/internal/v1/statistics.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={}", root.join(file).display());
@@ -36,6 +37,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let messages = tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".feast")
+        .btree_map(".granary.internal.v1.StatisticsManifest")
         .build_server(false)
         .codec_path("crate::codec::Codec")
         .extern_path(".granary.v1.Doubles", "crate::PackedFixed64<f64>")

@@ -33,6 +33,7 @@ from .errors import (
 from .features import AsyncFeatureQuery, FeatureMatrix, FeatureQuery
 from .ingest import PutResult, RefusedRow, RefusedRowsWarning
 from .load import LoadResult
+from .profile import Distribution, Drift, ExpectationResult, FeatureProfile, Profile
 from .schema import Schema
 from .selection import ServiceVersion
 from .store import DevStore, FeatureGroup, Store, connect, dev
@@ -50,8 +51,12 @@ __all__ = [
     "DeadlineExceeded",
     "DevServerError",
     "DevStore",
+    "Distribution",
+    "Drift",
+    "ExpectationResult",
     "FeatureGroup",
     "FeatureMatrix",
+    "FeatureProfile",
     "FeatureQuery",
     "FrameError",
     "GranaryError",
@@ -62,6 +67,7 @@ __all__ = [
     "NotFound",
     "Overloaded",
     "PermissionDenied",
+    "Profile",
     "PutInterrupted",
     "PutResult",
     "RefusedRow",

@@ -17,6 +17,7 @@ _SERVICE = "/granary.v1.FeatureStore/"
 _CREATE_GROUP = Method(_SERVICE + "CreateFeatureGroup", wire.FeatureGroup, is_repeatable=False)
 _DESCRIBE_GROUP = Method(_SERVICE + "DescribeFeatureGroup", wire.FeatureGroup)
 _LIST_GROUPS = Method(_SERVICE + "ListFeatureGroups", wire.ListFeatureGroupsResponse)
+_UPDATE_GROUP = Method(_SERVICE + "UpdateFeatureGroup", wire.FeatureGroup)
 _DELETE_GROUP = Method(_SERVICE + "DeleteFeatureGroup", wire.DeleteFeatureGroupResponse, is_repeatable=False)
 _CREATE_SERVICE = Method(_SERVICE + "CreateFeatureService", wire.FeatureService, is_repeatable=False)
 # The same list again creates no version.
@@ -31,6 +32,14 @@ _TTL_UNITS = [
     (60, wire.TTL_UNIT_MINUTES),
     (1, wire.TTL_UNIT_SECONDS),
 ]
+
+
+def set_expectations(name: str, rules: Sequence[str]) -> Call[None]:
+    """Replaces the expectations of a feature group. It can be repeated."""
+    if not all(isinstance(rule, str) for rule in rules):
+        raise InvalidRequest("each expectation is a text, and an argument of its own")
+    request = wire.UpdateFeatureGroupRequest(name=name, expectations=wire.Expectations(rules=rules))
+    return Call(_UPDATE_GROUP, request, lambda _: None)
 
 
 def choose_types(data: Any, record_identifier: str, event_time: str, given: Mapping[str, str]) -> dict[str, str]:

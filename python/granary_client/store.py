@@ -18,6 +18,7 @@ from .features import FeatureQuery, FeatureRead, ServiceGroups, get_many, join_t
 from .frames import check_dicts, check_keys, is_frame, prepare_put, to_arrow
 from .ingest import PutResult, put_many, put_one
 from .load import LoadResult, load
+from .profile import Profile, profile
 from .schema import Schema
 from .selection import Selection, ServiceVersion, identifier, is_single, parse_features, parse_service
 from .table import Table
@@ -493,6 +494,37 @@ class FeatureGroup:
         versions = versions.select([name for name in versions.column_names if not name.startswith("granary_")])
         types = [self.schema.types.get(name) for name in versions.column_names]
         return Table(offline.parse_numbers(versions, types))
+
+    def expect(self, *rules: str) -> None:
+        """Replaces the expectations of the group. Without any rule, it removes them.
+
+        Args:
+            rules: Such as `amount is not null else refuse`, `nulls(city) <= 5%` and `freshness <= 10m`.
+
+        Raises:
+            InvalidRequest: For a rule that cannot be parsed. Its message lists all forms.
+        """
+        self._connection.run(control.set_expectations(self.name, rules))
+
+    def profile(
+        self,
+        *,
+        training_set: str | None = None,
+        written_since: dt.datetime | None = None,
+        wait: bool = True,
+        timeout: float = BULK_TIMEOUT,
+    ) -> Profile:
+        """Returns the statistics of the features, their drift since training, and the results of the expectations.
+
+        Args:
+            training_set: The name of a saved one. By default each feature is compared with the newest that has it.
+            written_since: Judges the rows written from then on. By default those of the 24 hours up to the last write.
+            wait: First waits until the offline store has all writes from before this call, which takes seconds.
+        """
+        call = profile(self.name, training_set, written_since, timeout)
+        if wait:
+            self._store.wait_for_offline(self.name)
+        return self._connection.run(call)
 
     def __repr__(self) -> str:
         features = ", ".join(f"{name}: {kind}" for name, kind in self.schema.types.items())

@@ -87,6 +87,8 @@ GRPC = {
     "DeleteTrainingSet": ("ChangePolicies", {"name": "spare"}),
     "PinTrainingSet": ("ChangePolicies", {"name": "kept", "pinned": True}),
     "Load": ("WriteHistory", {"options": {**GROUP, "load_id": "new"}}, {"commit": True}),
+    "Profile": ("ReadHistory", GROUP),
+    "Revert": ("WriteHistory", {**GROUP, "written_until_us": 1, "apply": True}),
     "Purge": ("PurgeRecord", {**GROUP, "records": ["1"]}),
     "SetRetention": ("PurgeRecord", {**GROUP, "retention_seconds": 86_400}),
     "ChangeCluster": ("ChangeCluster", {"set_paused": True}),
@@ -94,7 +96,8 @@ GRPC = {
     **dict.fromkeys(
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read List
-        ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces""".split(), (PEER, {})),
+        ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
+        ReadServedSample""".split(), (PEER, {})),
 }
 
 
@@ -263,8 +266,8 @@ def unchanged(cluster):
 
     def state():
         lists = [admin.call(method) for method in ("ListFeatureGroups", "ListFeatureServices", "ListPolicies")]
-        # The compactor maintains the groups' own files at any time.
-        files = [path for path in (cluster.directory / "lake").rglob("*") if "offline-store" not in path.parts]
+        # The compactor maintains the groups' own files and their statistics at any time.
+        files = [path for path in (cluster.directory / "lake").rglob("*") if not {"offline-store", "statistics"} & {*path.parts}]
         files = {path: path.is_file() and path.read_bytes() for path in files}
         return lists, files, list(admin.stream("ScanRecords", [GROUP])), node.call("DescribeCluster").get("paused")
 

@@ -1,6 +1,7 @@
 //! The middleware in front of every HTTP port: authenticates each request, and puts its [`Caller`] into the extensions.
 //!
-//! Only probes pass without one. A handler that needs a caller and finds none refuses the request.
+//! Only probes pass without one, and requests for the console, which also accepts the sessions of browsers and therefore
+//! authenticates them itself. A handler that needs a caller and finds none refuses the request.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -24,6 +25,9 @@ use crate::aws::{self, Call, Service};
 use crate::request_id::{REQUEST_ID, request_id};
 use crate::rest::is_record_operation;
 use crate::routes::is_grpc;
+
+/// The path of the console. No bucket can have such a name.
+pub const CONSOLE_PATH: &str = "/-/console";
 
 type Refusal = Box<Response<Body>>;
 
@@ -97,6 +101,9 @@ async fn authenticate(
         // Boxed, so that the futures of other requests stay small.
         Box::pin(verify_signature(access, connection, parts, body)).await?
     } else if is_probe(parts) {
+        return Ok(());
+    } else if parts.uri.path().starts_with(CONSOLE_PATH) && !is_grpc(&parts.headers) {
+        parts.extensions.insert(connection.clone());
         return Ok(());
     } else {
         access.authenticate(&parts.headers, connection).await.map_err(|error| unauthenticated(parts, &error))?

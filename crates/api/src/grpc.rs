@@ -3,7 +3,7 @@
 //! The kind of an error determines its status (`granary_proto::convert::status_of`). A deadline sent by the caller
 //! (`grpc-timeout`) applies if it is shorter than the router's own.
 
-mod access;
+pub(crate) mod access;
 mod arrow;
 mod features;
 mod from_arrow;

@@ -52,7 +52,8 @@ use grpc::{AccessService, FeatureStoreService};
 use metrics::Metrics;
 use server::{RequestHandler, Services};
 
-pub use authentication::{Authenticated, authorize_route};
+pub use authentication::{Authenticated, CONSOLE_PATH, authorize_route};
+pub use grpc::access::explain_decision;
 pub use oversized::ExplainOversized;
 pub use request_id::with_request_id;
 pub use routes::is_grpc;

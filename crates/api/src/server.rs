@@ -23,7 +23,7 @@ use http::{Extensions, Method, Request, Response, StatusCode};
 use prometheus::{Encoder, Registry, TextEncoder};
 use tonic::server::NamedService;
 
-use crate::authentication::authorize_route;
+use crate::authentication::{CONSOLE_PATH, authorize_route};
 use crate::aws::{self, AwsHandler, Service};
 use crate::feast::{FeastApi, Operation};
 use crate::grpc::FeatureStoreService;
@@ -116,6 +116,10 @@ impl RequestHandler {
                 Ok(()) => plain(StatusCode::OK, "ok\n"),
                 Err(reason) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
             },
+            (_, path) if path.starts_with(CONSOLE_PATH) => plain(
+                StatusCode::NOT_FOUND,
+                format!("the console is at {CONSOLE_PATH} on the port of a query service\n"),
+            ),
             _ => match Operation::of(&request) {
                 Some(operation) => self.feast.handle(operation, request).await,
                 None => self.handle_aws(request).await,

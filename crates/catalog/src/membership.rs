@@ -15,7 +15,11 @@ use crate::{Error, ReplicaEntry};
 /// | 1 | moves of replicas, draining and forgotten nodes, `ForgetWriteIds` |
 /// | 2 | policies; the principal of a write |
 /// | 3 | `EraseRecords` |
-pub const CLUSTER_VERSION: u32 = 3;
+/// | 4 | expectations; conditional puts and deletes |
+pub const CLUSTER_VERSION: u32 = 4;
+
+/// The cluster version from which on there are expectations and reverts.
+pub const DATA_QUALITY_VERSION: u32 = 4;
 
 /// The cluster version from which on records can be erased.
 pub const ERASURE_VERSION: u32 = 3;

@@ -24,9 +24,9 @@
 //! ([`Error::DataLoss`]) until it is restored, or an operator accepts the loss ([`accept_data_loss`]). Tables without
 //! new events are checked in turn.
 //!
-//! Four tasks run next to the rounds and do not delay them. One publishes Iceberg metadata for the groups that ask for
+//! Five tasks run next to the rounds and do not delay them. One publishes Iceberg metadata for the groups that ask for
 //! it, one creates the tables of new groups of that kind, one imports files that other programs wrote into the tables'
-//! directories, and one maintains the tables.
+//! directories, one maintains the tables, and one keeps the statistics of their features.
 //!
 //! This is not the compaction of an LSM tree: the storage engines do that themselves. Also not here: the format of the
 //! tables (`granary-offline-store`).
@@ -48,6 +48,7 @@ mod maintenance;
 mod metrics;
 mod run;
 mod settings;
+mod statistics;
 mod table_creator;
 mod tables;
 mod trim_watermarks;

@@ -10,11 +10,12 @@ use futures::{StreamExt, stream};
 use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
 use granary_proto::internal::{self, ReadSegmentsRequest, ReadSegmentsResponse};
-use granary_runtime::Runtime;
+use granary_runtime::{Runtime, TaskKind};
 use granary_types::{FeatureGroup, FeatureGroupStatus, ShardId, StreamId, with_causes};
 use prometheus::Registry;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::Error;
 use crate::audit::{AuditSchedule, audit};
@@ -28,6 +29,7 @@ use crate::iceberg::IcebergPublisher;
 use crate::maintenance::TableMaintainer;
 use crate::metrics::Metrics;
 use crate::settings::Settings;
+use crate::statistics::StatisticsCollector;
 use crate::table_creator::TableCreator;
 use crate::tables::Tables;
 
@@ -59,6 +61,8 @@ pub struct Compactor {
     importer: Arc<FileImporter>,
     creator: Arc<TableCreator>,
     maintainer: Arc<TableMaintainer>,
+    /// Until it is started.
+    statistics: Option<StatisticsCollector>,
     read_warnings: WarningLimiter,
     acknowledge_warnings: WarningLimiter,
 }
@@ -111,6 +115,7 @@ impl Compactor {
             metrics: metrics.clone(),
             settings: settings.clone(),
         };
+        let statistics = Some(StatisticsCollector::new(&runtime, &catalog, &warehouse, &settings, registry)?);
         let writer =
             TableWriter { warehouse, runtime: runtime.clone(), settings: settings.clone(), metrics: metrics.clone() };
         Ok(Self {
@@ -123,6 +128,7 @@ impl Compactor {
             importer: Arc::new(importer),
             creator: Arc::new(creator),
             maintainer: Arc::new(maintainer),
+            statistics,
             read_warnings: WarningLimiter::default(),
             acknowledge_warnings: WarningLimiter::default(),
             metrics,
@@ -138,6 +144,9 @@ impl Compactor {
             let (runtime, publisher) = (self.runtime.clone(), self.publisher.clone());
             let (importer, creator, maintainer) =
                 (self.importer.clone(), self.creator.clone(), self.maintainer.clone());
+            // In a task of its own, because it computes between its waits. It ends with this future.
+            let statistics = self.statistics.take().map(|it| runtime.spawn(TaskKind::Request, "statistics", it.run()));
+            let _statistics = statistics.map(AbortOnDropHandle::new);
             tokio::select! {
                 () = runtime.shutdown_begun() => {}
                 () = self.run_rounds() => {}

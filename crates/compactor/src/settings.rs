@@ -29,6 +29,8 @@ pub struct Settings {
     pub external_files_scan_interval: Duration,
     /// The interval at which tables are rewritten and vacuumed, and their retention is applied. Zero means never.
     pub maintenance_interval: Duration,
+    /// The shortest time between two updates of the statistics of features. Zero means that there are none.
+    pub statistics_interval: Duration,
     /// The shortest time between two Iceberg metadata documents of one table.
     pub iceberg_interval: Duration,
     /// The first pause after a failure. It doubles with each further failure, up to `backoff_max`, and is shortened by
@@ -52,6 +54,7 @@ impl Default for Settings {
             audit_interval: Duration::from_secs(5),
             external_files_scan_interval: Duration::from_secs(30),
             maintenance_interval: Duration::from_mins(10),
+            statistics_interval: Duration::from_secs(30),
             iceberg_interval: Duration::from_secs(5),
             backoff_min: Duration::from_millis(100),
             backoff_max: Duration::from_secs(10),

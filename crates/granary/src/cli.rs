@@ -21,7 +21,9 @@ mod load;
 mod offline;
 mod purge;
 mod put;
+mod quality;
 mod record;
+mod revert;
 mod selection;
 mod settings;
 mod sql;
@@ -33,7 +35,7 @@ mod ttl;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use args::{Cli, Command, Global};
+use args::{Cli, Command, FeatureGroupCommand, Global};
 use clap::Parser;
 use granary_runtime::{Background, Runtime};
 use tokio::runtime::Builder;
@@ -162,6 +164,12 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Ingest(args) => Box::pin(ingest::run(args, &global)).await,
         Command::Load(args) => Box::pin(load::run(&Context::for_long_calls(&global)?, args, &config, &runtime)).await,
         Command::Purge(args) => purge::run(&Context::for_long_calls(&global)?, args).await,
+        Command::FeatureGroup(FeatureGroupCommand::Check(args)) => {
+            quality::check(&Context::for_long_calls(&global)?, args, &runtime, global.timeout).await
+        }
+        Command::FeatureGroup(FeatureGroupCommand::Revert(args)) => {
+            revert::run(&Context::for_long_calls(&global)?, args, &runtime).await
+        }
         Command::TrainingSet(args) | Command::Join(args) => {
             Box::pin(training_set::run(&Context::for_long_calls(&global)?, args, &config, global.timeout)).await
         }

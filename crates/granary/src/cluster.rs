@@ -28,6 +28,8 @@ pub(crate) struct NodeStatus {
     pub(crate) id: u64,
     pub(crate) address: String,
     pub(crate) report: NodeReport,
+    /// What its process uses and may use; 0 if that is not known.
+    pub(crate) memory_bytes: (u64, u64),
 }
 
 /// The result of asking the node's address for its status.
@@ -114,12 +116,15 @@ async fn node_status(id: u64, address: &str, options: &Options) -> NodeStatus {
         let response = meta.status(StatusRequest {}).await;
         response.map(tonic::Response::into_inner).map_err(|status| errors::of_node_status(address, &status))
     };
-    let report = match request.await {
+    let response = request.await;
+    let own = response.as_ref().ok().filter(|status| status.node == id);
+    let memory_bytes = own.map_or((0, 0), |status| (status.memory_used_bytes, status.memory_limit_bytes));
+    let report = match response {
         Ok(status) if status.node != id => NodeReport::ReplacedBy(status.node),
         Ok(status) => NodeReport::Replicas(status.replicas),
         Err(error) => NodeReport::Failed(error),
     };
-    NodeStatus { id, address: address.to_owned(), report }
+    NodeStatus { id, address: address.to_owned(), report, memory_bytes }
 }
 
 /// The members of the meta group, which each of them knows.

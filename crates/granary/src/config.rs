@@ -68,6 +68,7 @@ pub(crate) struct Node {
     pub(crate) change_log_seal_bytes: ByteCount,
     pub(crate) expiry_interval: Duration,
     pub(crate) expiry_grace: Duration,
+    pub(crate) served_sample_percent: u32,
     pub(crate) snapshot_after_entries: u64,
     pub(crate) raft_heartbeat_interval: Duration,
     pub(crate) raft_election_timeout_min: Duration,
@@ -94,6 +95,7 @@ pub(crate) struct Compactor {
     pub(crate) poll_interval: Duration,
     pub(crate) external_files_scan_interval: Duration,
     pub(crate) maintenance_interval: Duration,
+    pub(crate) statistics_interval: Duration,
     pub(crate) iceberg_interval: Duration,
     pub(crate) iceberg_snapshots_max: u32,
 }
@@ -221,6 +223,7 @@ impl Default for Node {
             change_log_seal_bytes: ByteCount::mib(1),
             expiry_interval: Duration::from_secs(60),
             expiry_grace: Duration::from_secs(60),
+            served_sample_percent: 1,
             snapshot_after_entries: 20_000,
             // At least five heartbeats, so that no election starts if two busy cores schedule a leader only after a
             // second.
@@ -253,6 +256,7 @@ impl Default for Compactor {
             poll_interval: Duration::from_millis(200),
             external_files_scan_interval: Duration::from_secs(30),
             maintenance_interval: Duration::from_mins(10),
+            statistics_interval: Duration::from_secs(30),
             iceberg_interval: Duration::from_secs(5),
             iceberg_snapshots_max: 500,
         }

@@ -8,6 +8,25 @@ use tonic::{Code, Status, TimeoutExpired};
 
 use crate::config::Mistakes;
 
+/// The exit code of [`CheckFailed`].
+const CHECK_FAILED: u8 = 9;
+/// The most problems that its message names.
+const PROBLEMS_NAMED_MAX: usize = 10;
+
+/// A check of a feature group has run, and has found these problems in its data.
+#[derive(Debug)]
+pub(crate) struct CheckFailed(pub(crate) Vec<String>);
+
+impl std::fmt::Display for CheckFailed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (named, others) = self.0.split_at(self.0.len().min(PROBLEMS_NAMED_MAX));
+        write!(f, "{}", named.join("; "))?;
+        if others.is_empty() { Ok(()) } else { write!(f, "; and {} more", others.len()) }
+    }
+}
+
+impl std::error::Error for CheckFailed {}
+
 /// The exit code of an error kind. Users rely on these codes, which `granary --help` lists.
 pub(crate) fn exit_code(kind: ErrorKind) -> u8 {
     match kind {
@@ -43,7 +62,7 @@ pub(crate) fn of_status(endpoint: &str, status: &Status) -> Error {
         Code::Unauthenticated => format!("{}; `granary --help` lists the variables for credentials", status.message()),
         Code::Unimplemented => {
             format!(
-                "{endpoint} does not serve this command: use a router, or a query service for `sql` and `training-set`"
+                "{endpoint} does not serve this command: use a router, or a query service for commands on the history"
             )
         }
         _ if std::error::Error::source(status).is_some() => {
@@ -117,7 +136,7 @@ pub(crate) fn kind_of(error: &anyhow::Error) -> ErrorKind {
 pub(crate) fn render(error: &anyhow::Error, json: bool) -> String {
     let message = format!("{error:#}");
     if json {
-        let code = kind_code(kind_of(error));
+        let code = if error.is::<CheckFailed>() { "check_failed" } else { kind_code(kind_of(error)) };
         serde_json::json!({ "error": { "kind": code, "message": message } }).to_string()
     } else {
         format!("error: {message}")
@@ -126,7 +145,7 @@ pub(crate) fn render(error: &anyhow::Error, json: bool) -> String {
 
 /// The exit code of the process for an error.
 pub(crate) fn exit(error: &anyhow::Error) -> ExitCode {
-    ExitCode::from(exit_code(kind_of(error)))
+    ExitCode::from(if error.is::<CheckFailed>() { CHECK_FAILED } else { exit_code(kind_of(error)) })
 }
 
 #[cfg(test)]

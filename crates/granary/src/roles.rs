@@ -5,11 +5,12 @@
 //! | `node` | the internal port: Raft, shards, change log, meta group | a disk, the seeds |
 //! | `router` | the public API on one port | the seeds |
 //! | `compactor` | metrics | the seeds, the object store |
-//! | `query` | SQL, joins, Athena, Glue and S3 on one port | the seeds, the object store |
+//! | `query` | SQL, joins, Athena, Glue, S3 and the console on one port | the seeds, the object store |
 //! | `dev` | all of these in one process | a disk |
 //! | `controller` | metrics | the seeds, Kubernetes |
 
 mod advertise;
+mod console;
 pub(crate) mod dev;
 mod http;
 mod offline;
@@ -187,7 +188,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let lake = parts.lake(&warehouse, false);
     let lake = AwsServices::new(runtime.clone(), service.clone(), warehouse, lake)?;
     let service = Arc::new(service);
-    let routes = http::routes(&service);
+    let routes = http::routes(&service).merge(console::routes(&service, &security, config.cluster.seeds.clone()));
     let flight = Routes::new(QueryService::flight_server(Arc::clone(&service)));
     let others = service.add_worker(flight, security.access.clone())?;
     let (health, grpc) = ports::grpc_service(QueryService::server(service), others).await?;

@@ -32,6 +32,7 @@ mod node;
 mod orchestrator;
 mod raft_log;
 pub mod replica;
+mod served_sample;
 pub mod services;
 mod settings;
 mod state_digest;

@@ -37,6 +37,7 @@ use crate::membership::registration::Registration;
 use crate::node::readiness::CatchUpCheck;
 use crate::orchestrator::Orchestrator;
 use crate::replica::registry::Replicas;
+use crate::served_sample::ServedRecords;
 use crate::services::authorization::Authorized;
 use crate::services::change_log::ChangeLogService;
 use crate::services::erasure::ErasureService;
@@ -46,6 +47,7 @@ use crate::services::shard::ShardService;
 use crate::supervisor::Supervisor;
 use crate::{Metrics, Settings, engine, raft_log};
 use granary_proto::internal::erasure_server::ErasureServer;
+use granary_proto::internal::served_sample_server::ServedSampleServer;
 
 /// How long after its start a node that cannot reach a majority of the meta group withholds its catalog. After that it
 /// serves the catalog that it has, which is at most slightly out of date.
@@ -168,6 +170,7 @@ impl Node {
                 peers: Arc::clone(&peers),
                 catalog: catalog.watch(),
                 metrics: Arc::clone(&metrics),
+                served: Arc::new(ServedRecords::new(settings.served_sample_percent)),
             };
             let meta = MetaService {
                 identity: Arc::clone(&opened.identity),
@@ -178,7 +181,7 @@ impl Node {
                 replicas,
                 peers: Arc::clone(&peers),
             };
-            let erasure = ErasureService::new(&meta, &opened.engine.engine, &opened.logs);
+            let erasure = ErasureService::new(&meta, &opened.engine.engine, &opened.logs, &shards.served);
             let routes = routes(&runtime, meta.clone(), shards.clone(), consensus.clone(), erasure).await;
             let server = serve(&runtime, port, routes);
 
@@ -296,6 +299,7 @@ async fn routes(
     let replica = ReplicaService { replicas: Arc::clone(&shard.replicas) };
     Services::default()
         .with(AdminServer::new(meta.clone()))
+        .with(ServedSampleServer::from_arc(Arc::clone(&shard.served)).max_encoding_message_size(MESSAGE_LEN_MAX))
         .with(NodeHealthServer::new(meta.clone()).max_decoding_message_size(MESSAGE_LEN_MAX))
         .with(MetaServer::new(meta).max_decoding_message_size(MESSAGE_LEN_MAX))
         .with(

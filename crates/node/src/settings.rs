@@ -87,6 +87,8 @@ pub struct Settings {
     pub expiry_interval: Duration,
     /// How long an expired record is kept at least. Must be longer than the clocks of the cluster differ.
     pub expiry_grace: Duration,
+    /// The percentage of read keys whose records are kept as a sample of what was served.
+    pub served_sample_percent: u32,
     /// How many scans a leader skips after one that found no record with a time to live.
     pub expiry_idle_rounds: u32,
     /// How often a leader checks that the other replicas have the same state (RG-2).
@@ -130,6 +132,7 @@ impl Settings {
             queued_bytes_max: 64 << 20,
             expiry_interval: Duration::from_secs(60),
             expiry_grace: Duration::from_secs(60),
+            served_sample_percent: 1,
             expiry_idle_rounds: 10,
             compare_interval: Duration::from_secs(10),
             // Longer than a sync takes on a busy disk, and as long as followers wait for a dead leader.

@@ -130,12 +130,22 @@ pub(crate) fn read_columns(
     metadata: ArrowReaderMetadata,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<ParquetRecordBatchStream<FileReader>, ParquetError> {
+    reader_of(store, meta, metadata, is_wanted).build()
+}
+
+/// The reader of [`read_columns`], which can still be given other options.
+pub(crate) fn reader_of(
+    store: &ObjectStoreRef,
+    meta: &ObjectMeta,
+    metadata: ArrowReaderMetadata,
+    is_wanted: impl Fn(&str) -> bool,
+) -> ParquetRecordBatchStreamBuilder<FileReader> {
     let fields = metadata.schema().fields().iter().enumerate();
     let indexes: Vec<usize> = fields.filter(|(_, field)| is_wanted(field.name())).map(|(index, _)| index).collect();
     let columns = ProjectionMask::roots(metadata.metadata().file_metadata().schema_descr(), indexes);
     let file = FileReader { store: store.clone(), meta: meta.clone(), footer: metadata.metadata().clone() };
     let builder = ParquetRecordBatchStreamBuilder::new_with_metadata(file, metadata);
-    builder.with_projection(columns).with_batch_size(BATCH_ROWS).build()
+    builder.with_projection(columns).with_batch_size(BATCH_ROWS)
 }
 
 /// A reader for a file whose footer has been read.

@@ -74,16 +74,24 @@ impl OfflineTable {
         let (group, imported_at) = (Arc::clone(&self.group), stamps.get(path).copied());
         let completed = read_columns(&store, &meta, footer, |_| true)?.then(move |batch| {
             let group = Arc::clone(&group);
-            run_blocking(move || complete(&group, &batch?, imported_at))
+            run_blocking(move || complete(&group, &batch?, imported_at, |_| true))
         });
         Ok(completed.boxed())
     }
 }
 
-fn complete(group: &FeatureGroup, batch: &RecordBatch, imported_at: Option<WriteStamp>) -> Result<RecordBatch, Error> {
+/// Gives a batch the wanted features and all columns of provenance, with the types of the table.
+pub(crate) fn complete(
+    group: &FeatureGroup,
+    batch: &RecordBatch,
+    imported_at: Option<WriteStamp>,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<RecordBatch, Error> {
     let (own, strict) = (arrow_schema(group), CastOptions { safe: false, ..CastOptions::default() });
     let others = batch.schema_ref().fields().iter().filter(|field| own.index_of(field.name()).is_err());
-    let schema = Arc::new(Schema::new(own.fields().iter().chain(others).cloned().collect::<Vec<_>>()));
+    let (features, provenance) = own.fields().split_at(group.schema.features().len());
+    let fields = features.iter().filter(|field| is_wanted(field.name())).chain(provenance);
+    let schema = Arc::new(Schema::new(fields.chain(others).cloned().collect::<Vec<_>>()));
     let column = |field: &FieldRef| match batch.column_by_name(field.name()) {
         Some(column) => cast_with_options(column, field.data_type(), &strict),
         None => Ok(new_null_array(field.data_type(), batch.num_rows())),

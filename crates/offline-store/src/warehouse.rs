@@ -186,7 +186,8 @@ impl Warehouse {
         Ok(builder.with_storage_backend(self.group_store(group)?, self.root.clone()).build_storage()?)
     }
 
-    pub(crate) fn runtime(&self) -> &Runtime {
+    /// The clock and the source of randomness.
+    pub fn runtime(&self) -> &Runtime {
         &self.runtime
     }
 

@@ -8,6 +8,7 @@ mod codec;
 pub mod convert;
 mod encoded_message;
 mod packed_fixed64;
+mod profile;
 mod raw_message;
 
 pub use codec::decoder;

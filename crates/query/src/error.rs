@@ -46,6 +46,12 @@ impl From<DataFusionError> for Error {
     }
 }
 
+impl From<granary_statistics::Error> for Error {
+    fn from(error: granary_statistics::Error) -> Self {
+        Self::Refused(error.into())
+    }
+}
+
 impl From<Error> for granary_types::Error {
     /// The error for callers. For a bad query it keeps DataFusion's message, which has the line and column.
     fn from(error: Error) -> Self {

@@ -21,6 +21,7 @@
 //!
 //! * `request` finds the feature groups of a request, and `history` scans their tables.
 //! * `blocks` splits a spine that does not fit into memory, and runs the join.
+//! * `baselines` samples the result of a training set that is saved.
 //! * `distributed` lets other query services scan shares of a history, for which they run `partial`.
 //! * `lookups`, `resets`, `candidates` and `group_join` are the algorithm: pure computation over Arrow batches.
 
@@ -31,6 +32,7 @@ use granary_offline_store::AsOf;
 use granary_types::FeatureGroup;
 use thiserror::Error as ThisError;
 
+mod baselines;
 mod blocks;
 mod candidates;
 mod cut_off;

@@ -18,14 +18,16 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::{Query, QueryServer};
 use granary_proto::v1::{
-    ListTrainingSetsRequest, ListTrainingSetsResponse, LoadRequest, LoadResponse, OfflineStatusRequest,
-    OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, PurgeReceipt, PurgeRequest, SavedTrainingSet,
-    SetRetentionRequest, SetRetentionResponse, SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest,
+    FeatureGroupProfile, ListTrainingSetsRequest, ListTrainingSetsResponse, LoadRequest, LoadResponse,
+    OfflineStatusRequest, OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest,
+    PurgeReceipt, PurgeRequest, RevertRequest, RevertResponse, SavedTrainingSet, SetRetentionRequest,
+    SetRetentionResponse, SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest,
     WaitForOfflineResponse,
 };
-use granary_router::GuardedRouter;
+use granary_router::{GuardedRouter, Router};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
-use granary_types::ErrorKind;
+use granary_statistics::{Profiler, StatisticsStore};
+use granary_types::{ErrorKind, FeatureGroup};
 use prometheus::IntGauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio_stream::StreamExt;
@@ -46,13 +48,17 @@ mod flight;
 mod load;
 mod offline_status;
 mod offline_wait;
+mod profile;
 mod purge;
 mod response_sender;
+mod revert;
 mod saved_sets;
 mod spine_file;
 mod tables;
 mod training_set;
 mod worker;
+
+pub use profile::hide_features;
 
 /// The number of rows in a batch of a join. Large batches are then split into messages by size.
 const JOINED_BATCH_ROWS: usize = 8_192;
@@ -72,7 +78,8 @@ struct Inner {
     offline_waiter: OfflineWaiter,
     catalog_sync: Arc<CatalogSync>,
     workers: Workers,
-    /// Puts the newest rows of loads. Created for the first of them.
+    profiler: Profiler,
+    /// Writes for loads and reverts, and reads for the console. Created when it is first needed.
     router: OnceLock<GuardedRouter>,
     permits: Arc<Semaphore>,
     metrics: Metrics,
@@ -139,6 +146,7 @@ impl QueryService {
         let metrics = Metrics::register(registry, settings.memory_bytes_max)?;
         let inner = Inner {
             engine: Engine::new(runtime.clone(), warehouse.clone(), &settings, metrics.memory.clone())?,
+            profiler: Profiler::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse)),
             warehouse,
             offline_waiter: OfflineWaiter::new(runtime.clone(), catalog.clone(), catalog_sync.clone(), &settings),
             catalog_sync,
@@ -204,9 +212,45 @@ impl QueryService {
     pub fn catalog(&self) -> Arc<CatalogView> {
         Arc::clone(&self.inner.catalog.borrow())
     }
+
+    /// A router with the permissions of a caller.
+    pub fn router(&self, caller: &Caller) -> Router {
+        self.inner.router(caller)
+    }
+
+    /// The stored statistics of a group. The caller must check the permission to read them.
+    ///
+    /// # Errors
+    /// If the warehouse has no place for them.
+    pub fn statistics(&self, group: &FeatureGroup) -> Result<StatisticsStore, granary_types::Error> {
+        Ok(StatisticsStore::new(&self.inner.warehouse, group)?)
+    }
+
+    /// The saved training sets that a caller sees. Unlike `ListTrainingSets` it opens no table, so it does not say which
+    /// of them are lost.
+    ///
+    /// # Errors
+    /// Those of the object store.
+    pub async fn saved_training_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, granary_types::Error> {
+        Ok(self.inner.visible_sets(caller).await?)
+    }
 }
 
 impl Inner {
+    fn router(&self, caller: &Caller) -> Router {
+        let create = || {
+            let event_time_ahead_max = self.warehouse.settings().event_time_ahead_max;
+            let settings = granary_router::Settings { event_time_ahead_max, ..Default::default() };
+            GuardedRouter::new(Router::new(
+                self.runtime.clone(),
+                self.catalog.clone(),
+                settings,
+                &prometheus::Registry::new(),
+            ))
+        };
+        self.router.get_or_init(create).for_caller(caller.clone())
+    }
+
     fn try_acquire_permit(&self, method: &'static str) -> Result<OwnedSemaphorePermit, Status> {
         let overloaded = |message: String| {
             self.metrics.calls.with_label_values(&[method, "overloaded"]).inc();
@@ -489,6 +533,16 @@ impl Query for QueryService {
     ) -> Result<Response<SetRetentionResponse>, Status> {
         let (metadata, caller, request) = parts(request)?;
         self.inner.call("set_retention", &metadata, Arc::clone(&self.inner).set_retention(caller, request)).await
+    }
+
+    async fn profile(&self, request: Request<ProfileRequest>) -> Result<Response<FeatureGroupProfile>, Status> {
+        let (metadata, caller, request) = parts(request)?;
+        self.inner.call("profile", &metadata, Arc::clone(&self.inner).profile(caller, request)).await
+    }
+
+    async fn revert(&self, request: Request<RevertRequest>) -> Result<Response<RevertResponse>, Status> {
+        let (metadata, caller, request) = parts(request)?;
+        self.inner.call("revert", &metadata, Arc::clone(&self.inner).revert(caller, request)).await
     }
 
     async fn wait_for_offline(

@@ -6,6 +6,7 @@ pub(crate) mod encoded_record;
 pub(crate) mod key_order;
 pub(crate) mod outcome;
 pub(crate) mod put_records;
+pub(crate) mod restore;
 pub(crate) mod stream;
 pub(crate) mod update;
 pub(crate) mod validate;

@@ -2,6 +2,7 @@
 
 use std::{fmt, slice};
 
+use granary_types::expectation::Observed;
 use granary_types::record::RawValue;
 use granary_types::{FeatureOrdinal, FeatureValue, NumberText, SchemaVersion, Value};
 use rkyv::rancor;
@@ -280,6 +281,16 @@ pub enum ValueRef<'a> {
 }
 
 impl<'a> ValueRef<'a> {
+    /// The value as expectations and statistics see it.
+    pub fn observed(&self) -> Observed<'a> {
+        match self {
+            Self::String(text) => Observed::Text(text),
+            Self::Integral { value, .. } => Observed::Number(*value as f64),
+            Self::Fractional { value, .. } => Observed::Number(*value),
+            Self::Collection(_) => Observed::Collection,
+        }
+    }
+
     /// The text that was put, byte for byte. `None` for a collection, whose elements have texts but which has none
     /// itself.
     pub fn text_in<'b>(&self, buffer: &'b mut NumberText) -> Option<&'b str>

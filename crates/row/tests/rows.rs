@@ -199,6 +199,7 @@ fn group(identifier: u16, event_time: u16, event_kind: FeatureType) -> FeatureGr
         offline: None,
         throughput: None,
         role_arn: None,
+        expectations: granary_types::Expectations::default(),
         description: None,
         tags: Default::default(),
         created_at_ms: 0,

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    CollectionType, Error, ErrorKind, FeatureGroupId, FeatureOrdinal, FeatureType, SchemaVersion, Ttl, suggest,
+    CollectionType, Error, ErrorKind, Expectations, FeatureGroupId, FeatureOrdinal, FeatureType, SchemaVersion, Ttl,
+    suggest,
 };
 
 /// The longest name of a feature group or a feature, in characters.
@@ -301,6 +302,8 @@ pub struct FeatureGroup {
     pub description: Option<String>,
     /// Free keys and values.
     pub tags: BTreeMap<String, String>,
+    /// The rules that its data should satisfy.
+    pub expectations: Expectations,
     /// When the group was created, in milliseconds since the Unix epoch.
     pub created_at_ms: u64,
     /// When the group was last created, updated or deleted, in milliseconds since the Unix epoch. Every update

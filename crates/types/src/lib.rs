@@ -6,6 +6,8 @@
 
 pub mod error;
 pub mod event_time;
+pub mod expectation;
+mod expectation_syntax;
 pub mod feature_group;
 pub mod feature_type;
 pub mod ids;
@@ -21,6 +23,7 @@ pub mod write;
 
 pub use error::{Error, ErrorKind, Subject, with_causes};
 pub use event_time::EventTime;
+pub use expectation::Expectations;
 pub use feature_group::{
     Feature, FeatureGroup, FeatureGroupStatus, Granularity, OfflineConfig, OnlineConfig, Schema, ThroughputConfig,
 };

@@ -239,7 +239,7 @@ class Throughput(_message.Message):
     def __init__(self, mode: _Optional[str] = ..., read_units: _Optional[int] = ..., write_units: _Optional[int] = ...) -> None: ...
 
 class FeatureGroup(_message.Message):
-    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status")
+    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status", "expectations", "expectations_set_at_ms")
     class TagsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -262,6 +262,8 @@ class FeatureGroup(_message.Message):
     UPDATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     SCHEMA_VERSION_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
+    EXPECTATIONS_FIELD_NUMBER: _ClassVar[int]
+    EXPECTATIONS_SET_AT_MS_FIELD_NUMBER: _ClassVar[int]
     id: int
     name: str
     features: _containers.RepeatedCompositeFieldContainer[Feature]
@@ -277,7 +279,9 @@ class FeatureGroup(_message.Message):
     updated_at_ms: int
     schema_version: int
     status: FeatureGroupStatus
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ...) -> None: ...
+    expectations: _containers.RepeatedScalarFieldContainer[str]
+    expectations_set_at_ms: int
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ...) -> None: ...
 
 class CreateFeatureGroupRequest(_message.Message):
     __slots__ = ("name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags")
@@ -345,16 +349,24 @@ class DeleteFeatureGroupResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class UpdateFeatureGroupRequest(_message.Message):
-    __slots__ = ("name", "additions", "online", "throughput")
+    __slots__ = ("name", "additions", "online", "throughput", "expectations")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ADDITIONS_FIELD_NUMBER: _ClassVar[int]
     ONLINE_FIELD_NUMBER: _ClassVar[int]
     THROUGHPUT_FIELD_NUMBER: _ClassVar[int]
+    EXPECTATIONS_FIELD_NUMBER: _ClassVar[int]
     name: str
     additions: FeatureAdditions
     online: OnlineChange
     throughput: Throughput
-    def __init__(self, name: _Optional[str] = ..., additions: _Optional[_Union[FeatureAdditions, _Mapping]] = ..., online: _Optional[_Union[OnlineChange, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ...) -> None: ...
+    expectations: Expectations
+    def __init__(self, name: _Optional[str] = ..., additions: _Optional[_Union[FeatureAdditions, _Mapping]] = ..., online: _Optional[_Union[OnlineChange, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., expectations: _Optional[_Union[Expectations, _Mapping]] = ...) -> None: ...
+
+class Expectations(_message.Message):
+    __slots__ = ("rules",)
+    RULES_FIELD_NUMBER: _ClassVar[int]
+    rules: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, rules: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class FeatureAdditions(_message.Message):
     __slots__ = ("features",)

@@ -1,10 +1,20 @@
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
 from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class ExpectationState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    EXPECTATION_STATE_UNKNOWN: _ClassVar[ExpectationState]
+    EXPECTATION_STATE_PASSED: _ClassVar[ExpectationState]
+    EXPECTATION_STATE_FAILED: _ClassVar[ExpectationState]
+EXPECTATION_STATE_UNKNOWN: ExpectationState
+EXPECTATION_STATE_PASSED: ExpectationState
+EXPECTATION_STATE_FAILED: ExpectationState
 
 class SqlRequest(_message.Message):
     __slots__ = ("sql",)
@@ -329,3 +339,167 @@ class OutsideFile(_message.Message):
     reason: str
     found_at_ms: int
     def __init__(self, path: _Optional[str] = ..., reason: _Optional[str] = ..., found_at_ms: _Optional[int] = ...) -> None: ...
+
+class ProfileRequest(_message.Message):
+    __slots__ = ("feature_group", "training_set", "written_since_us")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    TRAINING_SET_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_SINCE_US_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    training_set: str
+    written_since_us: int
+    def __init__(self, feature_group: _Optional[str] = ..., training_set: _Optional[str] = ..., written_since_us: _Optional[int] = ...) -> None: ...
+
+class FeatureGroupProfile(_message.Message):
+    __slots__ = ("feature_group", "computed_at_us", "table_version", "rows", "recent_rows", "newest_event_us", "last_write_us", "features", "expectations", "unreachable_nodes")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    COMPUTED_AT_US_FIELD_NUMBER: _ClassVar[int]
+    TABLE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    RECENT_ROWS_FIELD_NUMBER: _ClassVar[int]
+    NEWEST_EVENT_US_FIELD_NUMBER: _ClassVar[int]
+    LAST_WRITE_US_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
+    EXPECTATIONS_FIELD_NUMBER: _ClassVar[int]
+    UNREACHABLE_NODES_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    computed_at_us: int
+    table_version: int
+    rows: int
+    recent_rows: int
+    newest_event_us: int
+    last_write_us: int
+    features: _containers.RepeatedCompositeFieldContainer[FeatureProfile]
+    expectations: _containers.RepeatedCompositeFieldContainer[ExpectationResult]
+    unreachable_nodes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, feature_group: _Optional[str] = ..., computed_at_us: _Optional[int] = ..., table_version: _Optional[int] = ..., rows: _Optional[int] = ..., recent_rows: _Optional[int] = ..., newest_event_us: _Optional[int] = ..., last_write_us: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureProfile, _Mapping]]] = ..., expectations: _Optional[_Iterable[_Union[ExpectationResult, _Mapping]]] = ..., unreachable_nodes: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class FeatureProfile(_message.Message):
+    __slots__ = ("name", "written", "served", "training", "training_set", "written_drift", "served_drift")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_FIELD_NUMBER: _ClassVar[int]
+    SERVED_FIELD_NUMBER: _ClassVar[int]
+    TRAINING_FIELD_NUMBER: _ClassVar[int]
+    TRAINING_SET_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_DRIFT_FIELD_NUMBER: _ClassVar[int]
+    SERVED_DRIFT_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    written: Distribution
+    served: Distribution
+    training: Distribution
+    training_set: str
+    written_drift: Drift
+    served_drift: Drift
+    def __init__(self, name: _Optional[str] = ..., written: _Optional[_Union[Distribution, _Mapping]] = ..., served: _Optional[_Union[Distribution, _Mapping]] = ..., training: _Optional[_Union[Distribution, _Mapping]] = ..., training_set: _Optional[str] = ..., written_drift: _Optional[_Union[Drift, _Mapping]] = ..., served_drift: _Optional[_Union[Drift, _Mapping]] = ...) -> None: ...
+
+class Distribution(_message.Message):
+    __slots__ = ("rows", "sampled_rows", "null_share", "distinct_values", "quantiles", "frequent_values")
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    SAMPLED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    NULL_SHARE_FIELD_NUMBER: _ClassVar[int]
+    DISTINCT_VALUES_FIELD_NUMBER: _ClassVar[int]
+    QUANTILES_FIELD_NUMBER: _ClassVar[int]
+    FREQUENT_VALUES_FIELD_NUMBER: _ClassVar[int]
+    rows: int
+    sampled_rows: int
+    null_share: float
+    distinct_values: int
+    quantiles: _containers.RepeatedScalarFieldContainer[float]
+    frequent_values: _containers.RepeatedCompositeFieldContainer[FrequentValue]
+    def __init__(self, rows: _Optional[int] = ..., sampled_rows: _Optional[int] = ..., null_share: _Optional[float] = ..., distinct_values: _Optional[int] = ..., quantiles: _Optional[_Iterable[float]] = ..., frequent_values: _Optional[_Iterable[_Union[FrequentValue, _Mapping]]] = ...) -> None: ...
+
+class FrequentValue(_message.Message):
+    __slots__ = ("value", "share")
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    SHARE_FIELD_NUMBER: _ClassVar[int]
+    value: str
+    share: float
+    def __init__(self, value: _Optional[str] = ..., share: _Optional[float] = ...) -> None: ...
+
+class Drift(_message.Message):
+    __slots__ = ("drifted", "psi", "distance", "null_increase")
+    DRIFTED_FIELD_NUMBER: _ClassVar[int]
+    PSI_FIELD_NUMBER: _ClassVar[int]
+    DISTANCE_FIELD_NUMBER: _ClassVar[int]
+    NULL_INCREASE_FIELD_NUMBER: _ClassVar[int]
+    drifted: bool
+    psi: DriftMeasure
+    distance: DriftMeasure
+    null_increase: DriftMeasure
+    def __init__(self, drifted: bool = ..., psi: _Optional[_Union[DriftMeasure, _Mapping]] = ..., distance: _Optional[_Union[DriftMeasure, _Mapping]] = ..., null_increase: _Optional[_Union[DriftMeasure, _Mapping]] = ...) -> None: ...
+
+class DriftMeasure(_message.Message):
+    __slots__ = ("value", "threshold")
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    THRESHOLD_FIELD_NUMBER: _ClassVar[int]
+    value: float
+    threshold: float
+    def __init__(self, value: _Optional[float] = ..., threshold: _Optional[float] = ...) -> None: ...
+
+class ExpectationResult(_message.Message):
+    __slots__ = ("expectation", "state", "observed")
+    EXPECTATION_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    OBSERVED_FIELD_NUMBER: _ClassVar[int]
+    expectation: str
+    state: ExpectationState
+    observed: str
+    def __init__(self, expectation: _Optional[str] = ..., state: _Optional[_Union[ExpectationState, str]] = ..., observed: _Optional[str] = ...) -> None: ...
+
+class RevertRequest(_message.Message):
+    __slots__ = ("feature_group", "written_from_us", "written_until_us", "principal", "apply")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_FROM_US_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_UNTIL_US_FIELD_NUMBER: _ClassVar[int]
+    PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
+    APPLY_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    written_from_us: int
+    written_until_us: int
+    principal: str
+    apply: bool
+    def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: bool = ...) -> None: ...
+
+class RevertResponse(_message.Message):
+    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "unrestored_records", "examples", "unrestored_examples")
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    PUTS_FIELD_NUMBER: _ClassVar[int]
+    DELETES_FIELD_NUMBER: _ClassVar[int]
+    CORRECTED_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    REVERTED_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    UNRESTORED_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    UNRESTORED_EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    events: int
+    records: int
+    puts: int
+    deletes: int
+    corrected_events: int
+    reverted_events: int
+    unrestored_records: int
+    examples: _containers.RepeatedCompositeFieldContainer[RevertChange]
+    unrestored_examples: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class RevertChange(_message.Message):
+    __slots__ = ("record", "event_time", "values", "deletes")
+    RECORD_FIELD_NUMBER: _ClassVar[int]
+    EVENT_TIME_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    DELETES_FIELD_NUMBER: _ClassVar[int]
+    record: str
+    event_time: str
+    values: _containers.RepeatedCompositeFieldContainer[ValueChange]
+    deletes: bool
+    def __init__(self, record: _Optional[str] = ..., event_time: _Optional[str] = ..., values: _Optional[_Iterable[_Union[ValueChange, _Mapping]]] = ..., deletes: bool = ...) -> None: ...
+
+class ValueChange(_message.Message):
+    __slots__ = ("feature", "present", "restored")
+    FEATURE_FIELD_NUMBER: _ClassVar[int]
+    PRESENT_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
+    feature: str
+    present: str
+    restored: str
+    def __init__(self, feature: _Optional[str] = ..., present: _Optional[str] = ..., restored: _Optional[str] = ...) -> None: ...

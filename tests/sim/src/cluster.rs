@@ -112,6 +112,8 @@ impl Cluster {
         let settings = granary_compactor::Settings {
             flush_interval: Duration::from_millis(900),
             hook: Some(hook),
+            // Sketches use random numbers that a simulation cannot repeat.
+            statistics_interval: Duration::ZERO,
             ..granary_compactor::Settings::default()
         };
         let compactor = Compactor::new(runtime, catalog, Arc::clone(&self.warehouse), settings, &Registry::new());

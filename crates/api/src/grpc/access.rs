@@ -64,7 +64,7 @@ impl Access for AccessService {
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Reply<v1::ExplainResponse> {
         let router = router_for(&self.router, &request)?;
-        self.explain_decision(&router, request.into_inner()).map(Response::new).map_err(|error| status_of(&error))
+        explain_decision(&self.access, &router, request.get_ref()).map(Response::new).map_err(|error| status_of(&error))
     }
 }
 
@@ -74,48 +74,55 @@ impl AccessService {
         let late = |_| Status::deadline_exceeded("the change is stored, but this router has not applied it yet");
         tokio::time::timeout(APPLY_TIMEOUT, applied).await.map_err(late)
     }
+}
 
-    fn explain_decision(&self, router: &Router, request: v1::ExplainRequest) -> Result<v1::ExplainResponse, Error> {
-        router.caller().authorize(Action::ReadPolicies, Resource::Cluster)?;
-        let action = Action::find(&request.action).ok_or_else(|| Action::unknown(&request.action))?;
-        let caller = self.impersonate(router, &request)?;
-        let (catalog, name) = (router.catalog(), request.resource.as_str());
-        let resource = match action.resource_type() {
-            ResourceType::Cluster => Resource::Cluster,
-            kind if name.is_empty() => return Err(Error::invalid(format!("{action} needs a resource: type={kind:?}"))),
-            ResourceType::FeatureGroup => catalog.group(name).map_or(Resource::group_named(name), Resource::Group),
-            ResourceType::FeatureService => Resource::Service(name),
-            ResourceType::AwsResource => Resource::Aws(name),
-            ResourceType::Feature => {
-                return Err(Error::invalid("explain GetRecord on the group: it lists hidden features"));
-            }
-        };
-        let explanation = caller.explain(action, resource)?;
-        let features =
-            catalog.group(name).filter(|_| explanation.is_allowed).map_or(&[][..], |it| it.schema.features());
-        let hidden = features.iter().filter_map(|feature| {
-            let statement_id = explanation.hidden.forbidden_by(feature.ordinal)?.to_string();
-            Some(v1::HiddenFeature { name: feature.name.clone(), statement_id })
-        });
-        let hidden_features = hidden.collect();
-        let (statement_id, statement) = explanation.statement.unwrap_or_default();
-        let is_unknown = matches!(resource, Resource::NewGroup(..));
-        let reason =
-            explanation.reason + if is_unknown { " (no such group exists; it was judged without tags)" } else { "" };
-        let (allowed, roles) = (explanation.is_allowed, roles(&caller));
-        Ok(v1::ExplainResponse { allowed, reason, statement_id, statement, roles, hidden_features })
-    }
-
-    fn impersonate(&self, router: &Router, request: &v1::ExplainRequest) -> Result<Caller, Error> {
-        let mut connection = router.caller().connection().cloned().unwrap_or_default();
-        if !request.source_ip.is_empty() {
-            let invalid = |_| Error::new(ErrorKind::Invalid, format!("{:?} is not an IP address", request.source_ip));
-            connection.source_ip = request.source_ip.parse().map_err(invalid)?;
+/// Says whether a principal may do something, and why.
+///
+/// # Errors
+/// `Forbidden` unless the router's caller may read the policies; `Invalid`.
+pub fn explain_decision(
+    access: &AccessControl,
+    router: &Router,
+    request: &v1::ExplainRequest,
+) -> Result<v1::ExplainResponse, Error> {
+    router.caller().authorize(Action::ReadPolicies, Resource::Cluster)?;
+    let action = Action::find(&request.action).ok_or_else(|| Action::unknown(&request.action))?;
+    let caller = impersonate(access, router, request)?;
+    let (catalog, name) = (router.catalog(), request.resource.as_str());
+    let resource = match action.resource_type() {
+        ResourceType::Cluster => Resource::Cluster,
+        kind if name.is_empty() => return Err(Error::invalid(format!("{action} needs a resource: type={kind:?}"))),
+        ResourceType::FeatureGroup => catalog.group(name).map_or(Resource::group_named(name), Resource::Group),
+        ResourceType::FeatureService => Resource::Service(name),
+        ResourceType::AwsResource => Resource::Aws(name),
+        ResourceType::Feature => {
+            return Err(Error::invalid("explain GetRecord on the group: it lists hidden features"));
         }
-        let keys = self.access.keys();
-        let roles = keys.roles_of(&request.principal).chain(request.roles.iter().cloned());
-        Ok(self.access.impersonate(Principal::new(&request.principal, roles)?, &connection))
+    };
+    let explanation = caller.explain(action, resource)?;
+    let features = catalog.group(name).filter(|_| explanation.is_allowed).map_or(&[][..], |it| it.schema.features());
+    let hidden = features.iter().filter_map(|feature| {
+        let statement_id = explanation.hidden.forbidden_by(feature.ordinal)?.to_string();
+        Some(v1::HiddenFeature { name: feature.name.clone(), statement_id })
+    });
+    let hidden_features = hidden.collect();
+    let (statement_id, statement) = explanation.statement.unwrap_or_default();
+    let is_unknown = matches!(resource, Resource::NewGroup(..));
+    let reason =
+        explanation.reason + if is_unknown { " (no such group exists; it was judged without tags)" } else { "" };
+    let (allowed, roles) = (explanation.is_allowed, roles(&caller));
+    Ok(v1::ExplainResponse { allowed, reason, statement_id, statement, roles, hidden_features })
+}
+
+fn impersonate(access: &AccessControl, router: &Router, request: &v1::ExplainRequest) -> Result<Caller, Error> {
+    let mut connection = router.caller().connection().cloned().unwrap_or_default();
+    if !request.source_ip.is_empty() {
+        let invalid = |_| Error::new(ErrorKind::Invalid, format!("{:?} is not an IP address", request.source_ip));
+        connection.source_ip = request.source_ip.parse().map_err(invalid)?;
     }
+    let keys = access.keys();
+    let roles = keys.roles_of(&request.principal).chain(request.roles.iter().cloned());
+    Ok(access.impersonate(Principal::new(&request.principal, roles)?, &connection))
 }
 
 fn roles(caller: &Caller) -> Vec<String> {

@@ -157,6 +157,8 @@ fn new_group(id: u32, command: &CreateGroup) -> Result<FeatureGroup, Error> {
         tags: request.tags,
         created_at_ms: command.now_ms,
         updated_at_ms: command.now_ms,
+        expectations: Vec::new(),
+        expectations_set_at_ms: 0,
         schema_version: 1,
         status: v1::FeatureGroupStatus::Created.into(),
     })

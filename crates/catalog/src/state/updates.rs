@@ -8,7 +8,7 @@ use granary_proto::internal::{UpdateFeature, UpdateGroup};
 use granary_proto::v1;
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_types::feature_group::{ADDITION_COUNT_MAX, PARAMETER_COUNT_MAX};
-use granary_types::{Error, ErrorKind, Feature, FeatureGroup, OnlineConfig, Subject, ThroughputConfig};
+use granary_types::{Error, ErrorKind, Expectations, Feature, FeatureGroup, OnlineConfig, Subject, ThroughputConfig};
 
 use super::feature_groups::without_times;
 use crate::CatalogState;
@@ -20,7 +20,7 @@ const ON_DEMAND: &str = "OnDemand";
 const PROVISIONED: &str = "Provisioned";
 
 impl CatalogState {
-    /// Adds features, or changes the settings of the online store or the throughput. Update times rise with every
+    /// Adds features, or changes the settings of the online store, the throughput or the expectations. Update times rise with every
     /// update, whatever the clocks of the routers say.
     pub(super) fn update_group(&mut self, command: &UpdateGroup) -> Result<Arc<FeatureGroup>, Error> {
         let request = command.request.as_ref().ok_or_else(|| Error::invalid("an update needs a feature group"))?;
@@ -30,6 +30,10 @@ impl CatalogState {
             Some(Change::Additions(additions)) => add_features(&mut group, &additions.features, command.now_ms)?,
             Some(Change::Online(online)) => change_online(&mut group, online)?,
             Some(Change::Throughput(asked)) => group.throughput = Some(changed_throughput(&group, asked)?),
+            Some(Change::Expectations(asked)) if asked.rules == group.expectations.texts() => {}
+            Some(Change::Expectations(asked)) => {
+                group.expectations = Expectations::parse(&group, &asked.rules, command.now_ms)?;
+            }
         }
         group.updated_at_ms = command.now_ms.max(group.updated_at_ms + 1);
         self.change_group(group)

@@ -525,6 +525,7 @@ pub(crate) fn group(id: u32, name: &str, version: u32) -> FeatureGroup {
         }),
         throughput: None,
         role_arn: None,
+        expectations: granary_types::Expectations::default(),
         description: None,
         tags: BTreeMap::new(),
         created_at_ms: 1,

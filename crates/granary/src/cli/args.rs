@@ -13,7 +13,10 @@ use super::consistency::ConsistencyArg;
 use super::feature::FeatureArg;
 use super::load::LoadArgs;
 use super::purge::PurgeArgs;
+use super::quality::{CheckArgs, ExpectArgs};
+use super::revert::RevertArgs;
 use super::selection::{SelectionArg, ServiceArg};
+use super::sql::SqlArgs;
 use super::training_set::args::TrainingSetArgs;
 use crate::client::Options;
 use crate::config::units::parse_duration;
@@ -32,6 +35,7 @@ Exit codes:
   6  not authenticated, or not permitted
   7  a limit is reached
   8  the stored version is newer than the request
+  9  `feature-group check`: an expectation has failed, or a feature has drifted
 
 Credentials:
   GRANARY_ACCESS_KEY_ID and GRANARY_SECRET_ACCESS_KEY, or GRANARY_TOKEN, or GRANARY_TOKEN_FILE
@@ -319,6 +323,12 @@ pub(crate) enum FeatureGroupCommand {
     Update(UpdateArgs),
     /// Set and remove tags
     Tag(TagArgs),
+    /// Set or list the expectations: rules that the data should satisfy
+    Expect(ExpectArgs),
+    /// Show the statistics of the features, and fail if one has drifted or an expectation has failed
+    Check(CheckArgs),
+    /// Take back a bad batch of writes, online and in the history
+    Revert(RevertArgs),
     /// Delete a feature group. Its records can no longer be read; its history is kept
     Delete {
         /// Name of the feature group
@@ -624,21 +634,6 @@ pub(crate) struct DeleteArgs {
     /// Delete from this store only [default: all stores of the group]
     #[arg(long, value_enum, value_name = "STORE")]
     pub(crate) target: Option<TargetArg>,
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Each feature group is a table with its features, write_time, api_invocation_time, is_deleted, and the origin of the row
-(granary_…). Every accepted version is a row.
-
-Example:
-  granary sql 'SELECT origin, avg(dep_delay) FROM flights GROUP BY origin' --wait")]
-pub(crate) struct SqlArgs {
-    /// A SELECT, or @FILE to read it from a file, @- from standard input
-    pub(crate) sql: String,
-    /// First wait until the offline store has all writes that were acknowledged before
-    #[arg(long)]
-    pub(crate) wait: bool,
 }
 
 #[derive(Debug, Args)]

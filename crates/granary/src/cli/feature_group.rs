@@ -25,7 +25,9 @@ pub(super) async fn run(context: &Context, command: FeatureGroupCommand) -> anyh
         FeatureGroupCommand::List { contains } => list(context, contains.unwrap_or_default()).await,
         FeatureGroupCommand::Update(args) => update(context, args).await,
         FeatureGroupCommand::Tag(args) => tag(context, args).await,
+        FeatureGroupCommand::Expect(args) => super::quality::expect(context, args).await,
         FeatureGroupCommand::Delete { name } => delete(context, name).await,
+        FeatureGroupCommand::Check(_) | FeatureGroupCommand::Revert(_) => unreachable!("they run as long calls"),
     }
 }
 
@@ -152,6 +154,7 @@ fn to_text(group: &FeatureGroup) -> String {
     if !group.description.is_empty() {
         rows.push(vec!["description".to_owned(), group.description.clone()]);
     }
+    rows.extend(group.expectations.iter().map(|rule| vec!["expectation".to_owned(), rule.clone()]));
     let features: Vec<_> =
         group.features.iter().map(|feature| vec![feature.name.clone(), type_name(feature)]).collect();
     let about: String = rows.iter().map(|row| format!("{:<18} {}\n", row[0], row[1])).collect();
@@ -210,6 +213,7 @@ fn to_json(group: &FeatureGroup) -> serde_json::Value {
         })),
         "description": group.description,
         "tags": group.tags,
+        "expectations": group.expectations,
         "created_at_ms": group.created_at_ms,
         "schema_version": group.schema_version,
     })

@@ -9,16 +9,31 @@ use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use arrow::error::ArrowError;
+use clap::Args;
 use granary_proto::v1::WaitForOfflineRequest;
 use granary_query::interval_texts;
 use granary_types::{Error, ErrorKind};
 
-use super::args::SqlArgs;
 use super::{Context, statement};
 use crate::output::Output;
 
 /// Part of the timeout that is reserved for the network.
 const ANSWER_MARGIN: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Each feature group is a table with its features, write_time, api_invocation_time, is_deleted, and the origin of the row
+(granary_…). Every accepted version is a row.
+
+Example:
+  granary sql 'SELECT origin, avg(dep_delay) FROM flights GROUP BY origin' --wait")]
+pub(crate) struct SqlArgs {
+    /// A SELECT, or @FILE to read it from a file, @- from standard input
+    sql: String,
+    /// First wait until the offline store has all writes that were acknowledged before
+    #[arg(long)]
+    wait: bool,
+}
 
 pub(super) async fn run(context: &Context, args: SqlArgs, timeout: Duration) -> anyhow::Result<()> {
     if args.wait {

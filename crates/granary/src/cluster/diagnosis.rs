@@ -189,6 +189,7 @@ mod tests {
             id,
             address: format!("node-{id}:7461"),
             report: NodeReport::Replicas(vec![replica(META, id), replica(1, id)]),
+            memory_bytes: (0, 0),
         };
         let replicas = (1..=3).map(|node| ReplicaInfo { replica: node, node }).collect();
         let shards = vec![ShardInfo { id: 1, replicas, ..ShardInfo::default() }];

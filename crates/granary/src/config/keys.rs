@@ -108,6 +108,9 @@ keys! {
     node.expiry_grace:
         "Time between a record's expiry and its removal. Must be longer than the largest difference between the \
          clocks of nodes and routers.",
+    node.served_sample_percent:
+        "Percentage of read records, 0 to 100, that the node keeps in memory as a sample, by which served values are \
+         compared with training sets.",
     node.snapshot_after_entries:
         "Number of Raft entries after which a replica takes a snapshot. The Raft log is then purged up to it. With \
          more than four replicas on a node, it is divided by a quarter of their number, down to 200.",
@@ -149,6 +152,9 @@ keys! {
     compactor.maintenance_interval:
         "How often the compactor combines small files and applies retention; it vacuums every 36th time. Tables with a \
          directory per hour, as SageMaker's API creates them, are not combined. 0s disables all of it.",
+    compactor.statistics_interval:
+        "Shortest time between two updates of the statistics, drift and expectations of all groups. With 0s they are \
+         only updated on request.",
     compactor.iceberg_interval: "Shortest time between two Iceberg metadata files of one table.",
     compactor.iceberg_snapshots_max:
         "Number of snapshots of an Iceberg table that can be read, and of its metadata files that are kept. Each \

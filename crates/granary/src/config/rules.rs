@@ -37,6 +37,7 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
         node.snapshot_bytes_per_second.0 >= 1 << 20,
         "node.snapshot_bytes_per_second: must be at least 1MiB".to_owned(),
     );
+    rule(node.served_sample_percent <= 100, "node.served_sample_percent: must be 0 to 100".to_owned());
     let addresses = [
         ("node.advertise", node.advertise.as_ref()),
         ("node.listen", Some(&config.node.listen)),

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use granary_api::Readiness;
 use granary_api::aws::AwsHandler;
+use granary_api::{CONSOLE_PATH, Readiness};
 use granary_auth::{AccessKey, CLUSTER};
 use granary_aws_compat::AwsServices;
 use granary_compactor::Compactor;
@@ -28,11 +28,11 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, Runtime as TokioRuntime};
 use tokio::task::JoinHandle;
 
-use super::http;
 use super::ports::{serve, wait_for_stop};
 use super::security::{Port, Security};
 use super::service_settings::{ServiceSettings, query_runtime};
 use super::shutdown::StopSignals;
+use super::{console, http};
 use crate::config::Config;
 use crate::telemetry;
 
@@ -183,6 +183,7 @@ impl Cluster {
         let service = granary_api::Api::new(router, parts.api(), registry, Arc::clone(&ready))
             .with_policies(security.access.clone())
             .with_routes(http::routes(&query))
+            .with_routes(console::routes(&query, &security, addresses.clone()))
             .with_grpc(QueryService::flight_server(Arc::clone(&query)))
             .with_grpc(QueryService::server(query))
             .with_aws(&granary_aws_compat::SERVICES, &lake)
@@ -248,6 +249,7 @@ impl Cluster {
         let text = format!(
             "Granary is running.\n\
              \x20 API (SageMaker, gRPC, /metrics, /readyz)  {endpoint}\n\
+             \x20 console                                   {endpoint}{CONSOLE_PATH}\n\
              \x20 nodes                                     {nodes}\n\
              \x20 data                                      {data}\n\
              \x20 access                                    {access}\n\

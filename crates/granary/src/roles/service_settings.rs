@@ -59,6 +59,7 @@ impl<'a> ServiceSettings<'a> {
         settings.seal_bytes = node.change_log_seal_bytes.0;
         settings.expiry_interval = node.expiry_interval;
         settings.expiry_grace = node.expiry_grace;
+        settings.served_sample_percent = node.served_sample_percent;
         self.set_node_memory(&mut settings);
         settings.consensus.snapshot_after_entries = node.snapshot_after_entries;
         // The log is kept back to the previous snapshot, so that a replica can use it if the newest one is damaged.
@@ -121,6 +122,7 @@ impl<'a> ServiceSettings<'a> {
             poll_interval: self.config.compactor.poll_interval,
             external_files_scan_interval: self.config.compactor.external_files_scan_interval,
             maintenance_interval: self.config.compactor.maintenance_interval,
+            statistics_interval: self.config.compactor.statistics_interval,
             iceberg_interval: self.config.compactor.iceberg_interval,
             ..granary_compactor::Settings::default()
         }

@@ -13,13 +13,14 @@ use prost::Message;
 use crate::replica::TREE_READS_INLINE_MAX;
 use crate::replica::error::{ReplicaError, store_error};
 
+/// Whether the leader must read the record first: for an update, and for a write of a revert.
 pub(crate) fn is_update(write: &Write) -> bool {
-    write.kind() == WriteKind::Update
+    write.kind() == WriteKind::Update || write.restore.is_some()
 }
 
 /// Whether a write is valid only if its record was not written to since it was read.
 fn is_conditional(write: &Write) -> bool {
-    matches!(write.kind(), WriteKind::Update | WriteKind::Expiry)
+    is_update(write) || write.kind() == WriteKind::Expiry
 }
 
 /// Whether this is an update as its router sent it. Stamp 0 says so, because no write ever has it.

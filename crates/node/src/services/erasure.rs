@@ -28,6 +28,7 @@ use crate::raft_log::{DAMAGED_DIR, remove_dir};
 use crate::replica::Replica;
 use crate::replica::error::{ReplicaError, propose_error};
 use crate::replica::registry::Replicas;
+use crate::served_sample::ServedRecords;
 
 /// The longest time for the replicas of this node to catch up and to take their snapshots.
 const COMPACTION_TIMEOUT: Duration = Duration::from_mins(30);
@@ -41,6 +42,7 @@ pub(crate) struct ErasureService {
     engine: Arc<dyn Engine>,
     logs: LogBackend,
     data_dir: PathBuf,
+    served: Arc<ServedRecords>,
     /// Held while files are rewritten, also if the caller has gone.
     rewriting: Arc<Mutex<()>>,
 }
@@ -79,13 +81,19 @@ impl Erasure for ErasureService {
             }
         };
         compacted.map_err(|error| status_of(&error))?;
+        self.served.clear();
         self.rewrite_files().await.map_err(|error| status_of(&unavailable("rewrite files", error)))?;
         Ok(Response::new(RemoveTracesResponse {}))
     }
 }
 
 impl ErasureService {
-    pub(crate) fn new(meta: &MetaService, engine: &Arc<dyn Engine>, logs: &LogBackend) -> Self {
+    pub(crate) fn new(
+        meta: &MetaService,
+        engine: &Arc<dyn Engine>,
+        logs: &LogBackend,
+        served: &Arc<ServedRecords>,
+    ) -> Self {
         Self {
             runtime: meta.runtime.clone(),
             catalog: meta.catalog.watch(),
@@ -93,6 +101,7 @@ impl ErasureService {
             engine: Arc::clone(engine),
             logs: logs.clone(),
             data_dir: meta.settings.data_dir.clone(),
+            served: Arc::clone(served),
             rewriting: Arc::default(),
         }
     }

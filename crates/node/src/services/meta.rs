@@ -314,7 +314,12 @@ impl Meta for MetaService {
                 });
             }
         }
-        Ok(Response::new(internal::StatusResponse { node: context.node.0, replicas }))
+        Ok(Response::new(internal::StatusResponse {
+            node: context.node.0,
+            replicas,
+            memory_used_bytes: self.settings.memory.used_bytes(),
+            memory_limit_bytes: self.settings.memory.limit_bytes(),
+        }))
     }
 }
 

@@ -17,6 +17,7 @@ use crate::replica::Replica;
 use crate::replica::error::ReplicaError;
 use crate::replica::merge_updates::check_from_router;
 use crate::replica::registry::Replicas;
+use crate::served_sample::ServedRecords;
 
 /// The most keys of one call.
 const KEYS_MAX: usize = 10_000;
@@ -34,6 +35,7 @@ pub struct ShardService {
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) catalog: watch::Receiver<Arc<granary_catalog::CatalogView>>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) served: Arc<ServedRecords>,
 }
 
 impl ShardService {
@@ -86,7 +88,18 @@ impl ShardService {
         let counted = self.metrics.reads.with_label_values(&[&shard.to_string(), level_label(level)]);
         counted.inc_by(request.keys.len() as u64);
         let votes = self.votes(&request.leader_check_shards);
-        Ok(internal::ShardRows { read_under, votes, ..replica.read(request).await? })
+        let sampled = self.served.choose(&request.keys);
+        let rows = replica.read(request).await?;
+        if !sampled.is_empty() {
+            self.sample(&replica, &sampled);
+        }
+        Ok(internal::ShardRows { read_under, votes, ..rows })
+    }
+
+    /// Adds whole records to the sample. They were just read, so they are in a cache.
+    fn sample(&self, replica: &Replica, keys: &[internal::RecordKey]) {
+        let now_us = replica.runtime().now_micros();
+        keys.iter().for_each(|key| self.served.add(key, &replica.store().read(key, &[]), now_us));
     }
 
     /// The votes of this node's replicas for the leaders of these shards.

@@ -54,7 +54,7 @@ impl FileTags {
         tags.into_iter().filter_map(|(name, stamp)| Some((name.to_owned(), Some(stamp?.to_string())))).collect()
     }
 
-    fn from_map(tags: &HashMap<String, Option<String>>) -> Self {
+    pub(crate) fn from_map(tags: &HashMap<String, Option<String>>) -> Self {
         let stamp = |name: &str| tags.get(name)?.as_deref()?.parse().ok().map(WriteStamp);
         Self {
             imported_at: stamp(IMPORTED_AT),

@@ -39,6 +39,7 @@ pub(crate) fn group_of(version: u32, features: &[(&str, FeatureType, bool)]) -> 
         }),
         throughput: None,
         role_arn: None,
+        expectations: granary_types::Expectations::default(),
         description: None,
         tags: Default::default(),
         created_at_ms: 1_000,

@@ -119,7 +119,9 @@ impl Apply<'_> {
             return Ok(outcome(Status::ChangeLogFull, 0, 0));
         }
         let key = write.targets.online.then_some(key);
-        if let (Some(based_on), Some(key)) = (write.kind.based_on(), &key)
+        // A put or a delete is conditional if it belongs to a revert.
+        let based_on = write.kind.based_on().or((message.based_on != 0).then_some(WriteStamp(message.based_on)));
+        if let (Some(based_on), Some(key)) = (based_on, &key)
             && self.control.write_timestamps.last(key) > based_on
             && !is_planted(Mutant::UpdatesBlindly)
         {

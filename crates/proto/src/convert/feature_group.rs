@@ -2,8 +2,8 @@
 
 use granary_types::feature_group::DataCatalog;
 use granary_types::{
-    CollectionType, Error, Feature, FeatureGroup, FeatureGroupId, FeatureGroupStatus, FeatureOrdinal, FeatureType,
-    Granularity, OfflineConfig, OnlineConfig, Schema, SchemaVersion, ThroughputConfig, Ttl, TtlUnit,
+    CollectionType, Error, Expectations, Feature, FeatureGroup, FeatureGroupId, FeatureGroupStatus, FeatureOrdinal,
+    FeatureType, Granularity, OfflineConfig, OnlineConfig, Schema, SchemaVersion, ThroughputConfig, Ttl, TtlUnit,
 };
 
 use crate::v1 as wire;
@@ -62,6 +62,8 @@ pub fn feature_group_to_wire(group: &FeatureGroup) -> wire::FeatureGroup {
         role_arn: group.role_arn.clone().unwrap_or_default(),
         description: group.description.clone().unwrap_or_default(),
         tags: group.tags.clone().into_iter().collect(),
+        expectations: group.expectations.texts(),
+        expectations_set_at_ms: group.expectations.set_at_ms,
         created_at_ms: group.created_at_ms,
         updated_at_ms: group.updated_at_ms,
         schema_version: group.schema.version.0,
@@ -97,7 +99,8 @@ pub fn feature_group_from_wire(group: &wire::FeatureGroup) -> Result<FeatureGrou
     };
     let record_identifier = ordinal_of("record identifier", &group.record_identifier_feature)?;
     let event_time = ordinal_of("event time", &group.event_time_feature)?;
-    let group = FeatureGroup {
+    let mut parsed = FeatureGroup {
+        expectations: Expectations::default(),
         id: FeatureGroupId(group.id),
         name: group.name.clone(),
         record_identifier,
@@ -120,8 +123,9 @@ pub fn feature_group_from_wire(group: &wire::FeatureGroup) -> Result<FeatureGrou
         },
         schema,
     };
-    group.check()?;
-    Ok(group)
+    parsed.check()?;
+    parsed.expectations = Expectations::parse(&parsed, &group.expectations, group.expectations_set_at_ms)?;
+    Ok(parsed)
 }
 
 fn feature_from_wire(index: usize, feature: &wire::Feature) -> Result<Feature, Error> {

@@ -17,6 +17,7 @@ use granary_offline_store::OfflineTable;
 use granary_proto::v1::{JoinedFeatureGroup, joined_feature_group};
 use granary_types::{Error as Refusal, ErrorKind, EventTime};
 
+use super::baselines::Baselines;
 use super::group_join::{GroupJoin, JoinedFeatures};
 use super::history::History;
 use super::spine::{Spine, batch_bytes};
@@ -107,6 +108,11 @@ impl<'a> Join<'a> {
             };
             Some((join, table))
         })
+    }
+
+    /// Empty samples for the joined rows.
+    pub(crate) fn baselines(&self) -> Result<Baselines, Error> {
+        Baselines::new(&self.spine.schema, &self.histories)
     }
 
     /// Joins the next rows of the spine; `None` after the last. The previous block must have been dropped.
@@ -249,6 +255,11 @@ impl JoinedBlock {
             self.features.push(features);
         }
         Ok(())
+    }
+
+    /// The cut-off of each row.
+    pub(crate) fn cut_offs(&self) -> &[Option<EventTime>] {
+        self.spine.cut_offs()
     }
 
     /// The joined rows in the order of the spine, in batches of at most `rows_max` rows.

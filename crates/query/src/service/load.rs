@@ -77,7 +77,7 @@ impl Inner {
     }
 
     async fn group_to_load(&self, caller: &Caller, options: &LoadOptions) -> Result<Arc<FeatureGroup>, Error> {
-        let group = self.group_to_change(caller, Action::WriteHistory, &options.feature_group).await?;
+        let group = self.current_group(caller, Action::WriteHistory, &options.feature_group).await?;
         check_name("the id of a load", &options.load_id)?;
         if options.online {
             caller.authorize(Action::PutRecord, Resource::Group(&group))?;

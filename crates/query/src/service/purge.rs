@@ -15,6 +15,7 @@ use granary_proto::internal::{EraseRequest, ErasurePoint, RecordKey, RemoveTrace
 use granary_proto::v1::{PurgeReceipt, PurgeRequest, WaitForOfflineRequest};
 use granary_runtime::Backoff;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, not_leader};
+use granary_statistics::StatisticsStore;
 use granary_transport::{Channel, ChannelPool};
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureValue, RecordIdentifier, ShardId, WriteStamp};
 use ring::digest::{SHA256, digest};
@@ -45,7 +46,7 @@ impl Inner {
         request: PurgeRequest,
     ) -> BoxFuture<'static, Result<PurgeReceipt, Error>> {
         Box::pin(async move {
-            let group = self.group_to_change(&caller, Action::PurgeRecord, &request.feature_group).await?;
+            let group = self.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
             check_records(&group, &request.records)?;
             let record_hashes: Vec<_> = request.records.iter().map(|record| hash(&group.name, record)).collect();
             let details = json!({ "record_hashes": record_hashes });
@@ -68,6 +69,7 @@ impl Inner {
             Some(_) => self.intact_table(group).await?.erase(&stamped).await?,
             None => ErasureSummary::default(),
         };
+        StatisticsStore::new(&self.warehouse, group)?.delete_computed().await?;
         // One after the other, because a node's writes slow down meanwhile.
         for node in before.nodes() {
             self.remove_traces(node, &erasures).await?;

@@ -7,14 +7,15 @@ use std::io::{Read, Write};
 use std::sync::Arc;
 
 use arrow::error::ArrowError;
-use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
 use granary_offline_store::OfflineTable;
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::{
     ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet, TrainingSetOptions,
 };
+use granary_statistics::StatisticsStore;
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode, WriteMultipart};
@@ -34,6 +35,8 @@ const SETS_MAX: usize = 1_000;
 const SET_BYTES_MAX: usize = 60 << 10;
 /// The longest description of labels that is kept, in bytes.
 const LABELS_LEN_MAX: usize = 8 << 10;
+/// The number of sets that are read at the same time.
+const READS_IN_FLIGHT: usize = 16;
 /// Labels are uploaded in parts of this size.
 const PART_BYTES: usize = 8 << 20;
 
@@ -113,30 +116,40 @@ impl Inner {
         if set.pinned { self.set_pinned(unpinned, true).await.map(drop) } else { Ok(()) }
     }
 
-    /// The sets that the caller created, and those of whose groups it may read the history.
+    /// The sets of [`Self::visible_sets`], which say whether they can be rebuilt.
     pub(super) fn list_training_sets(
         self: Arc<Self>,
         caller: Caller,
     ) -> BoxFuture<'static, Result<ListTrainingSetsResponse, Error>> {
         Box::pin(async move {
-            let (mut training_sets, session) = (Vec::new(), self.session(&Caller::trusted(), Cancellation::default())?);
-            for path in self.set_paths().await? {
-                let Some(mut set) = self.read_document(&path).await? else { continue };
-                if !is_owner(&caller, &set)? {
-                    let may_read = |group: Arc<FeatureGroup>| crate::may_read_files(&caller, &group).unwrap_or(false);
-                    if !self.groups_of(&set).into_iter().all(|group| group.is_some_and(may_read)) {
-                        continue;
-                    }
-                    set.labels.clear();
-                }
-                if let Some(reason) = self.why_lost(&session, &set).await? {
+            let (mut training_sets, session) =
+                (self.visible_sets(&caller).await?, self.session(&Caller::trusted(), Cancellation::default())?);
+            for set in &mut training_sets {
+                if let Some(reason) = self.why_lost(&session, set).await? {
                     (set.lost_because, set.pinned) = (reason, false);
                 }
-                training_sets.push(set);
             }
-            training_sets.sort_by_key(|set| std::cmp::Reverse(set.created_at_ms));
             Ok(ListTrainingSetsResponse { training_sets })
         })
+    }
+
+    /// The sets that the caller created, and those of whose groups it may read the history, the newest first.
+    pub(super) async fn visible_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, Error> {
+        let (paths, mut sets) = (self.set_paths().await?, Vec::new());
+        let reads: Vec<_> = paths.iter().map(|path| self.read_document(path)).collect();
+        let stored: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
+        for mut set in stored.into_iter().flatten() {
+            if !is_owner(caller, &set)? {
+                let may_read = |group: Arc<FeatureGroup>| crate::may_read_files(caller, &group).unwrap_or(false);
+                if !self.groups_of(&set).into_iter().all(|group| group.is_some_and(may_read)) {
+                    continue;
+                }
+                set.labels.clear();
+            }
+            sets.push(set);
+        }
+        sets.sort_by_key(|set| std::cmp::Reverse(set.created_at_ms));
+        Ok(sets)
     }
 
     /// Joins the stored labels with the stored versions. The caller's present permissions apply.
@@ -190,6 +203,9 @@ impl Inner {
     ) -> BoxFuture<'static, Result<SavedTrainingSet, Error>> {
         Box::pin(async move {
             let set = self.set_pinned(self.own_set(&caller, &name).await?, false).await?;
+            for group in self.groups_of(&set).into_iter().flatten() {
+                StatisticsStore::new(&self.warehouse, &group)?.delete_baseline(&name).await?;
+            }
             for path in [self.labels_path(&set)?, self.set_path(&name)?] {
                 match self.warehouse.object_store().delete(&path).await {
                     Ok(()) | Err(object_store::Error::NotFound { .. }) => {}

@@ -20,7 +20,7 @@ const RETENTION_MIN: Duration = Duration::from_hours(1);
 
 impl Inner {
     /// Finds a group with all features that it has now, on which the caller may take `action`.
-    pub(super) async fn group_to_change(
+    pub(super) async fn current_group(
         &self,
         caller: &Caller,
         action: Action,
@@ -61,7 +61,7 @@ impl Inner {
         request: SetRetentionRequest,
     ) -> BoxFuture<'static, Result<SetRetentionResponse, Error>> {
         Box::pin(async move {
-            let group = self.group_to_change(&caller, Action::PurgeRecord, &request.feature_group).await?;
+            let group = self.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
             let retention = Duration::from_secs(request.retention_seconds);
             if !retention.is_zero() && retention < RETENTION_MIN {
                 return Err(Refusal::invalid(format!(

@@ -162,17 +162,25 @@ impl Inner {
             let (memory, budget_bytes) = (self.engine.reserve_memory(method), self.settings.memory_bytes_max / 2);
             let mut join = Join::open(&session, spine, groups, &self.workers, memory, budget_bytes).await?;
             let new_set = self.new_set(session.access().caller(), &options, &join)?;
+            let mut baselines = new_set.as_ref().map(|_| join.baselines()).transpose()?;
             while let Some(block) = join.next_block().await? {
                 self.metrics.joined_blocks.with_label_values(&[method]).inc();
                 self.metrics.joined_events.with_label_values(&[method]).inc_by(block.events as u64);
+                let mut cut_offs = block.cut_offs();
                 for batch in block.batches(JOINED_BATCH_ROWS) {
-                    if response.send(&batch?).await?.is_err() {
+                    let batch = batch?;
+                    let of_batch = cut_offs.split_off(..batch.num_rows()).expect("each row has a cut-off");
+                    baselines.iter_mut().try_for_each(|baselines| baselines.push(&batch, of_batch))?;
+                    if response.send(&batch).await?.is_err() {
                         return Ok(Outcome::Disconnected);
                     }
                 }
             }
-            if let Some((set, labels)) = new_set.zip(received) {
-                self.save_set(set, labels, response.rows).await?;
+            if let Some(((set, labels), baselines)) = new_set.zip(received).zip(baselines) {
+                let baselines =
+                    self.runtime.blocking(move || baselines.finish()).await.map_err(|_| Error::Panicked)??;
+                self.save_set(set.clone(), labels, response.rows).await?;
+                self.save_baselines(&set, baselines).await?;
             }
             let finished = response.finish(join.schema()).await?;
             Ok(self.count_response(method, &response, finished))

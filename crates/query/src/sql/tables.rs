@@ -12,5 +12,6 @@ mod imported_rows;
 pub(crate) mod information_schema;
 pub(crate) mod open_tables;
 mod permitted_columns;
+mod statistics;
 pub(crate) mod table_name;
 mod version_list;

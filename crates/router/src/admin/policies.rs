@@ -23,7 +23,7 @@ impl Router {
         let v1::PutPolicyRequest { name, text, allow_unknown, dry_run } = request;
         self.caller.authorize(Action::ChangePolicies, Resource::Cluster)?;
         check_name("policy", &name)?;
-        let view = self.catalog_with_policies().await?;
+        let view = self.catalog_of_version(ACCESS_CONTROL_VERSION, "policies").await?;
         let updated_by = self.caller.principal().map(|principal| principal.name().to_string()).unwrap_or_default();
         let stored = v1::Policy { name, text, updated_by, updated_at_ms: self.context.runtime.now_millis() };
         let validate =
@@ -45,7 +45,7 @@ impl Router {
     /// `NotFound`; otherwise as [`Router::put_policy`].
     pub async fn delete_policy(&self, name: &str) -> Result<(), Error> {
         self.caller.authorize(Action::ChangePolicies, Resource::Cluster)?;
-        let view = self.catalog_with_policies().await?;
+        let view = self.catalog_of_version(ACCESS_CONTROL_VERSION, "policies").await?;
         let details = json!({ "delete": name, "text": view.policies().get(name)?.text });
         let audit = self.caller.authorize_change(Action::ChangePolicies, Resource::Cluster, details)?;
         let find_applied = |view: &CatalogView| view.policies().get(name).is_err().then_some(());
@@ -60,17 +60,5 @@ impl Router {
         self.caller.authorize(Action::ReadPolicies, Resource::Cluster)?;
         self.ready()?;
         Ok(Arc::clone(self.context.view().policies()))
-    }
-
-    /// The current catalog, if all nodes know the commands for policies.
-    async fn catalog_with_policies(&self) -> Result<Arc<CatalogView>, Error> {
-        self.sync_catalog(None).await?;
-        let view = self.context.view();
-        if view.membership().cluster_version < ACCESS_CONTROL_VERSION {
-            let message =
-                format!("policies need cluster version {ACCESS_CONTROL_VERSION}: finish the upgrade of all nodes");
-            return Err(Error::new(ErrorKind::Unavailable, message));
-        }
-        Ok(view)
     }
 }

@@ -82,6 +82,10 @@ fn write_result(shard: ShardId, raft_index: u64, outcome: &internal::WriteOutcom
             let error = Error::new(ErrorKind::Unavailable, "too many writes to the record at the same time");
             return Err(AttemptError::retryable("raced", error));
         }
+        Status::Changed => {
+            let error = Error::new(ErrorKind::Conflict, "the record was written to in the meantime");
+            return Err(AttemptError::permanent("changed", error));
+        }
         Status::RecordTooLong => {
             let message = format!("with the update the record would have more than {RECORD_LEN_MAX} bytes");
             return Err(AttemptError::permanent("record_too_long", Error::invalid(message)));

@@ -2,6 +2,8 @@
 
 use granary_auth::{Action, Resource};
 use granary_placement::slot_of;
+use granary_row::RowView;
+use granary_types::expectation::Observed;
 use granary_types::{
     Epoch, Error, EventTime, FeatureGroup, FeatureValue, RecordIdentifier, Targets, Ttl, Write, WriteId, WriteKind,
 };
@@ -42,11 +44,11 @@ impl Router {
         self.complete(group, record, targets, command.write_id)
     }
 
-    /// Completes a write with its id, its slot and the time of the call.
+    /// Checks what does not depend on the schema, and completes a write.
     ///
     /// # Errors
-    /// `Invalid` for an event time too far ahead of this router's clock. A hard delete may have any event time: it
-    /// prevents no later write, and it repairs a record that already has such an event time.
+    /// `Invalid` for a violated expectation, and for an event time too far ahead of this router's clock. A hard delete
+    /// may have any event time: it prevents no later write, and it repairs a record that already has such an event time.
     pub(crate) fn complete(
         &self,
         group: &FeatureGroup,
@@ -54,11 +56,27 @@ impl Router {
         targets: Targets,
         id: Option<WriteId>,
     ) -> Result<Write, Error> {
-        let invoked_at_us = self.context.runtime.now_micros();
-        if record.kind != WriteKind::HardDelete {
-            record.event_time.check_ahead(invoked_at_us, self.context.settings.event_time_ahead_max)?;
+        let write = self.complete_unchecked(group, record, targets, id);
+        if write.kind != WriteKind::HardDelete {
+            write.event_time.check_ahead(write.invoked_at_us, self.context.settings.event_time_ahead_max)?;
         }
-        Ok(Write {
+        if !group.expectations.list.is_empty() && matches!(write.kind, WriteKind::Put | WriteKind::Update { .. }) {
+            // An update leaves the features that it does not name as they are.
+            let (row, absent) = (RowView::open(&write.row)?, (write.kind == WriteKind::Put).then_some(Observed::Null));
+            group.expectations.enforce(|feature| row.value(feature).map(|value| value.observed()).or(absent))?;
+        }
+        Ok(write)
+    }
+
+    /// Completes a write with its id, its slot and the time of the call.
+    pub(crate) fn complete_unchecked(
+        &self,
+        group: &FeatureGroup,
+        record: EncodedRecord,
+        targets: Targets,
+        id: Option<WriteId>,
+    ) -> Write {
+        Write {
             id: id.unwrap_or_else(|| WriteId(self.context.runtime.random_id())),
             slot: slot_of(record.identifier.as_bytes()),
             // Each attempt sets it from the catalog.
@@ -68,10 +86,10 @@ impl Router {
             event_time: record.event_time,
             kind: record.kind,
             targets,
-            invoked_at_us,
+            invoked_at_us: self.context.runtime.now_micros(),
             principal: self.writer(),
             row: record.row,
-        })
+        }
     }
 }
 

@@ -16,6 +16,7 @@ use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef};
 use granary_api::file_columns::{features_of, values_of};
 use granary_offline_store::arrow_schema;
 use granary_proto::MESSAGE_LEN_MAX;
+use granary_statistics::observed;
 use granary_types::record::{RECORD_LEN_MAX, RawValue, check_len};
 use granary_types::{
     Error as Refusal, EventTime, Feature, FeatureGroup, FeatureValue, NumberText, RecordIdentifier, Value,
@@ -141,6 +142,7 @@ impl RowChecker {
                 if latest.is_err() {
                     time.check_ahead(self.now_us, self.ahead_max)?;
                 }
+                self.group.expectations.enforce(|feature| Some(observed(&features[usize::from(feature.0)], row)))?;
                 if may_be_long { check_len(features.iter().map(|column| text_len(column, row)).sum()) } else { Ok(()) }
             };
             note(invalid, row, check());

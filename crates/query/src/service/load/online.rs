@@ -14,7 +14,7 @@ use futures::TryStreamExt;
 use granary_api::grpc::put_columns;
 use granary_auth::Caller;
 use granary_offline_store::{Load, WRITE_ID, arrow_schema};
-use granary_router::{GuardedRouter, PutRecordsCommand, Router};
+use granary_router::{PutRecordsCommand, Router};
 use granary_runtime::Backoff;
 use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, WriteId};
 use ring::digest::{SHA256, digest};
@@ -168,19 +168,7 @@ impl Inner {
         if !is_first_call {
             self.find_puts(group, first_id, &mut is_put).await?;
         }
-        let new_router = || {
-            let settings = granary_router::Settings {
-                event_time_ahead_max: self.warehouse.settings().event_time_ahead_max,
-                ..Default::default()
-            };
-            GuardedRouter::new(Router::new(
-                self.runtime.clone(),
-                self.catalog.clone(),
-                settings,
-                &prometheus::Registry::new(),
-            ))
-        };
-        let (router, mut first) = (self.router.get_or_init(new_router).for_caller(caller.clone()), 0);
+        let (router, mut first) = (self.router(caller), 0);
         for batch in rows.read(true)? {
             let (batch, mut offset) = (rows.to_batch(batch?)?, 0);
             let runs: Vec<&[bool]> = is_put[first..][..batch.num_rows()]

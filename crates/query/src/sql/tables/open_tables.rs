@@ -15,6 +15,7 @@ use futures::future::BoxFuture;
 use granary_auth::{Action, HiddenFeatures, Resource};
 use granary_catalog::CatalogView;
 use granary_offline_store::{AsOf, OfflineTable, TableVersion, Warehouse, arrow_schema};
+use granary_statistics::StatisticsStore;
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, with_causes};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard};
@@ -22,7 +23,8 @@ use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard};
 use super::file_columns::{FileMetadata, may_use_file_columns};
 use super::imported_rows::{self, ImportTimes};
 use super::permitted_columns::PermittedColumns;
-use super::table_name::TableName;
+use super::statistics::StatisticsTable;
+use super::table_name::{Content, TableName};
 use super::version_list;
 use crate::sql::type_erased::TypeErased;
 use crate::{Error, GroupAccess, authorize_files};
@@ -186,7 +188,7 @@ type TableFuture<'a> = BoxFuture<'a, Result<Arc<dyn TableProvider>, Error>>;
 struct TableKey {
     group: FeatureGroupId,
     as_of: Option<AsOf>,
-    is_history: bool,
+    content: Content,
 }
 
 impl fmt::Debug for QueryTables {
@@ -228,7 +230,8 @@ impl QueryTables {
     ) -> BoxFuture<'a, Result<Scannable, Error>> {
         Box::pin(async move {
             let (caller, hidden) = (self.access.caller(), self.authorize(group)?);
-            let (mut opened, key) = (self.opened.lock().await, TableKey { group: group.id, as_of, is_history: false });
+            let (mut opened, key) =
+                (self.opened.lock().await, TableKey { group: group.id, as_of, content: Content::Rows });
             if let Some(table) = look_up(&opened, key)? {
                 return Ok(table);
             }
@@ -259,18 +262,27 @@ impl QueryTables {
         imported_rows::provider(table, &imported, None, &self.state, Some(paths)).await
     }
 
-    /// Opens what the suffixes of a name in SQL select: a version of the group's table, or the list of its versions.
+    /// Opens what the suffixes of a name in SQL select: a version of the group's table, the list of its versions, or its
+    /// statistics.
     ///
     /// # Errors
     /// Those of [`Self::open_as_of`].
     pub(crate) fn open_named<'a>(&'a self, group: &'a Arc<FeatureGroup>, name: TableName<'_>) -> TableFuture<'a> {
-        let TableName { is_history, as_of, .. } = name;
-        if !is_history {
+        let TableName { content, as_of, .. } = name;
+        if content == Content::Rows {
             return self.open_as_of(group, as_of);
         }
         Box::pin(async move {
-            self.authorize(group)?;
-            let (mut opened, key) = (self.opened.lock().await, TableKey { group: group.id, as_of, is_history });
+            let hidden = self.authorize(group)?;
+            match (content, as_of) {
+                (Content::Statistics, Some(_)) => return Err(Refusal::invalid("statistics have no versions").into()),
+                (Content::Statistics, None) => {
+                    let store = StatisticsStore::new(&self.tables.warehouse, group)?;
+                    return Ok(Arc::new(StatisticsTable::new(store, group, &hidden)) as _);
+                }
+                (Content::Rows | Content::Versions, _) => {}
+            }
+            let (mut opened, key) = (self.opened.lock().await, TableKey { group: group.id, as_of, content });
             if let Some(table) = look_up(&opened, key)? {
                 return Ok(table.provider);
             }

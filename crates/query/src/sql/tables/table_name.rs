@@ -1,19 +1,27 @@
-//! The names under which DataFusion looks up the versions and the history of a feature group's table.
+//! The names under which DataFusion looks up the versions, the history and the statistics of a feature group's table.
 //!
 //! DataFusion identifies a table by its name alone. So each version that a statement asks for gets a name of its own,
 //! `users@v3` or `users@t1700000000000000`. `users$history` lists the versions, and can have such a suffix too.
+//! `users$statistics` has the statistics of its features.
 
 use granary_offline_store::AsOf;
 
-const HISTORY: &str = "$history";
+/// What a name means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Content {
+    Rows,
+    Versions,
+    Statistics,
+}
+
+const SUFFIXES: [(&str, Content); 2] = [("$history", Content::Versions), ("$statistics", Content::Statistics)];
 
 /// The parts of a table's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TableName<'a> {
     /// The name without suffixes.
     pub(crate) base: &'a str,
-    /// Whether the list of versions is meant, and not the rows.
-    pub(crate) is_history: bool,
+    pub(crate) content: Content,
     /// `None` for the newest version.
     pub(crate) as_of: Option<AsOf>,
 }
@@ -21,12 +29,13 @@ pub(crate) struct TableName<'a> {
 impl<'a> TableName<'a> {
     pub(crate) fn parse(name: &'a str) -> Self {
         let (name, as_of) = split_version(name).map_or((name, None), |(name, as_of)| (name, Some(as_of)));
-        let base = name.strip_suffix(HISTORY);
-        Self { base: base.unwrap_or(name), is_history: base.is_some(), as_of }
+        let suffixed = SUFFIXES.iter().find_map(|(suffix, content)| Some((name.strip_suffix(suffix)?, *content)));
+        let (base, content) = suffixed.unwrap_or((name, Content::Rows));
+        Self { base, content, as_of }
     }
 
     pub(crate) fn has_suffix(&self) -> bool {
-        self.is_history || self.as_of.is_some()
+        self.content != Content::Rows || self.as_of.is_some()
     }
 }
 
@@ -54,13 +63,13 @@ mod tests {
     #[test]
     fn suffixes_must_be_split_from_a_name() {
         for as_of in [AsOf::Version(0), AsOf::Version(u64::MAX), AsOf::TimeMicros(-1)] {
-            for (name, is_history) in [("a@b", false), ("a@b$history", true)] {
-                let expected = TableName { base: "a@b", is_history, as_of: Some(as_of) };
+            for (name, content) in [("a@b", Content::Rows), ("a@b$history", Content::Versions)] {
+                let expected = TableName { base: "a@b", content, as_of: Some(as_of) };
                 assert_eq!(TableName::parse(&with_version(name, as_of)), expected);
             }
         }
         for name in ["a", "a@", "a@v", "a@value", "a@é", "a$history_"] {
-            assert_eq!(TableName::parse(name), TableName { base: name, is_history: false, as_of: None });
+            assert_eq!(TableName::parse(name), TableName { base: name, content: Content::Rows, as_of: None });
         }
     }
 }

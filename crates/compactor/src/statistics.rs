@@ -1,0 +1,159 @@
+//! Keeps the statistics and profiles of all feature groups up to date, and exports drift and expectations as metrics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use granary_catalog::CatalogView;
+use granary_offline_store::{OfflineTable, Warehouse};
+use granary_proto::v1::{ExpectationState, FeatureGroupProfile};
+use granary_runtime::Runtime;
+use granary_statistics::{Profiler, judge_freshness};
+use granary_types::{FeatureGroup, FeatureGroupId, with_causes};
+use prometheus::{Counter, GaugeVec, IntCounter, Opts, Registry};
+use tokio::sync::watch;
+
+use crate::Settings;
+use crate::metrics::registered;
+use crate::tables::refreshed;
+
+/// The pause after a round is at least this many times as long as the round, which bounds its share of a processor.
+const PAUSE_PER_WORK: u32 = 10;
+/// But a round that has read a long history is not followed by a longer pause than this.
+const PAUSE_MAX: Duration = Duration::from_mins(10);
+/// The number of features of a group whose drift has a series: those nearest to their thresholds, or furthest above.
+const DRIFT_SERIES_MAX: usize = 10;
+
+/// The task that profiles all groups.
+#[derive(Debug)]
+pub(crate) struct StatisticsCollector {
+    runtime: Runtime,
+    catalog: watch::Receiver<Arc<CatalogView>>,
+    warehouse: Arc<Warehouse>,
+    profiler: Profiler,
+    interval: Duration,
+    open_max: usize,
+    groups: BTreeMap<FeatureGroupId, GroupState>,
+    drift: GaugeVec,
+    failed_expectations: GaugeVec,
+    seconds: Counter,
+    failures: IntCounter,
+}
+
+/// What is remembered of a group between rounds.
+#[derive(Debug, Default)]
+struct GroupState {
+    table: Option<OfflineTable>,
+    fingerprint: u64,
+    /// Only with the expectations.
+    profile: FeatureGroupProfile,
+    /// The labels and values of its series of drift.
+    drift: Vec<([String; 3], f64)>,
+    is_failing: bool,
+}
+
+impl StatisticsCollector {
+    pub(crate) fn new(
+        runtime: &Runtime,
+        catalog: &watch::Receiver<Arc<CatalogView>>,
+        warehouse: &Arc<Warehouse>,
+        settings: &Settings,
+        registry: &Registry,
+    ) -> Result<Self, prometheus::Error> {
+        let gauges = |name, help, labels: &[&str]| registered(registry, GaugeVec::new(Opts::new(name, help), labels)?);
+        let drift = "A feature's drift from its training set relative to the threshold; above 1 it has drifted";
+        let failed = "1 while an expectation fails, 0 while it passes";
+        let seconds =
+            Counter::new("granary_compactor_statistics_seconds_total", "Time spent on statistics of features")?;
+        let failures =
+            IntCounter::new("granary_compactor_statistics_failures_total", "Updates of statistics that failed")?;
+        Ok(Self {
+            profiler: Profiler::new(runtime.clone(), catalog.clone(), Arc::clone(warehouse)),
+            runtime: runtime.clone(),
+            catalog: catalog.clone(),
+            warehouse: Arc::clone(warehouse),
+            interval: settings.statistics_interval,
+            open_max: settings.tables_open_max,
+            groups: BTreeMap::new(),
+            drift: gauges("granary_feature_drift_ratio", drift, &["feature_group", "feature", "source"])?,
+            failed_expectations: gauges("granary_expectation_failed", failed, &["feature_group", "expectation"])?,
+            seconds: registered(registry, seconds)?,
+            failures: registered(registry, failures)?,
+        })
+    }
+
+    /// Profiles all groups, again and again. Ends at once if statistics are disabled, and otherwise never.
+    pub(crate) async fn run(mut self) {
+        let mut pause = self.interval;
+        while !self.interval.is_zero() {
+            self.runtime.sleep(pause).await;
+            let (catalog, began) = (Arc::clone(&self.catalog.borrow()), self.runtime.instant());
+            let mut before = std::mem::take(&mut self.groups);
+            for group in catalog.groups() {
+                let mut state = before.remove(&group.id).unwrap_or_default();
+                self.update(group, &mut state).await;
+                state.table.take_if(|_| self.groups.len() >= self.open_max);
+                self.groups.insert(group.id, state);
+            }
+            self.export(&catalog);
+            let work = self.runtime.instant() - began;
+            self.seconds.inc_by(work.as_secs_f64());
+            pause = (PAUSE_PER_WORK * work).min(PAUSE_MAX).max(self.interval);
+        }
+    }
+
+    async fn update(&self, group: &Arc<FeatureGroup>, state: &mut GroupState) {
+        let profile = async {
+            state.table = match refreshed(state.table.take()).await? {
+                None if group.offline.is_some() => self.warehouse.existing_table(group).await?,
+                table => table,
+            };
+            self.profiler.profile_if_changed(group, state.table.clone(), &mut state.fingerprint).await
+        };
+        let result = profile.await;
+        match (std::mem::replace(&mut state.is_failing, result.is_err()), result) {
+            (_, Ok(None)) => {}
+            (_, Ok(Some(profile))) => {
+                state.drift = drift_series(&profile);
+                state.profile = FeatureGroupProfile { features: Vec::new(), ..profile };
+            }
+            (was_failing, Err(error)) => {
+                self.failures.inc();
+                if !was_failing {
+                    tracing::warn!(
+                        group = group.name,
+                        error = with_causes(&error),
+                        "update statistics, retrying later"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Replaces all series.
+    fn export(&mut self, catalog: &CatalogView) {
+        self.drift.reset();
+        self.failed_expectations.reset();
+        for group in catalog.groups() {
+            let Some(GroupState { profile, drift, .. }) = self.groups.get_mut(&group.id) else { continue };
+            drift.iter().for_each(|(labels, ratio)| self.drift.with_label_values(labels).set(*ratio));
+            judge_freshness(group, profile, self.runtime.now_micros());
+            for result in profile.expectations.iter().filter(|result| result.state() != ExpectationState::Unknown) {
+                let series = self.failed_expectations.with_label_values(&[&group.name, &result.expectation]);
+                series.set((result.state() == ExpectationState::Failed).into());
+            }
+        }
+    }
+}
+
+fn drift_series(profile: &FeatureGroupProfile) -> Vec<([String; 3], f64)> {
+    let mut series = Vec::new();
+    for feature in &profile.features {
+        for (source, drift) in feature.comparisons() {
+            series.push(([&profile.feature_group, &feature.name, source].map(str::to_owned), drift.ratio()));
+        }
+    }
+    series.sort_by(|one, other| other.1.total_cmp(&one.1));
+    series.truncate(DRIFT_SERIES_MAX);
+    series
+}

@@ -1,0 +1,140 @@
+//! The console: web pages about feature groups, records, training sets, the cluster and permissions
+//! (`docs/operations/console.md`).
+//!
+//! Pages are rendered on the server, charts included, and change nothing. They call the router and the query service
+//! with the visitor's identity, so the permissions are those of every other API.
+//!
+//! * `session` finds out who the visitor is.
+//! * `pages` has a function for each page, which `layout` puts into the frame of all pages.
+//! * `profiles` caches the stored statistics, and `charts` draws them.
+
+mod charts;
+mod format;
+mod layout;
+mod pages;
+mod profiles;
+mod session;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::extract::{Query, Request, State};
+use axum::http::header::CONTENT_TYPE;
+use axum::http::request::Parts;
+use axum::http::{Extensions, Method};
+use axum::response::{IntoResponse, Redirect, Response};
+use axum::routing::any;
+use futures::future::BoxFuture;
+use granary_api::CONSOLE_PATH;
+use granary_auth::{AccessControl, Caller};
+use granary_query::QueryService;
+use granary_types::{Error, ErrorKind};
+
+pub use format::typical_values;
+pub use pages::cluster::{ClusterReport, NodeSummary};
+
+use layout::Page;
+use profiles::Profiles;
+
+/// Asks the nodes for their state. The error says why none has responded.
+pub type ClusterReporter = Arc<dyn Fn() -> BoxFuture<'static, Result<ClusterReport, String>> + Send + Sync>;
+
+/// What all pages use.
+pub struct Console {
+    query: QueryService,
+    access: AccessControl,
+    cluster: ClusterReporter,
+    profiles: Profiles,
+}
+
+impl std::fmt::Debug for Console {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Console").finish_non_exhaustive()
+    }
+}
+
+/// A request for a page by a known visitor.
+struct Visit {
+    console: Arc<Console>,
+    caller: Caller,
+    parameters: HashMap<String, String>,
+    /// Whether a page of another site has caused it.
+    is_cross_site: bool,
+}
+
+impl Console {
+    /// The routes below [`CONSOLE_PATH`]. They authenticate their requests themselves.
+    pub fn routes(query: QueryService, access: AccessControl, cluster: ClusterReporter) -> axum::Router {
+        let profiles = Profiles::new(query.clone(), access.runtime().clone());
+        let paths = ["", "/", "/{*page}"].map(|rest| format!("{CONSOLE_PATH}{rest}"));
+        let routes = paths.iter().fold(axum::Router::new(), |routes, path| routes.route(path, any(handle)));
+        routes.with_state(Arc::new(Self { query, access, cluster, profiles }))
+    }
+}
+
+async fn handle(State(console): State<Arc<Console>>, request: Request) -> Response {
+    let (parts, body) = request.into_parts();
+    let path = parts.uri.path().strip_prefix(CONSOLE_PATH).unwrap_or_default().trim_matches('/');
+    let asset = |kind: &'static str, content: &'static str| ([(CONTENT_TYPE, kind)], content).into_response();
+    let response = match (&parts.method, path) {
+        (&Method::GET, "console.css") => asset("text/css", include_str!("../assets/console.css")),
+        (&Method::GET, "console.js") => asset("text/javascript", include_str!("../assets/console.js")),
+        (&Method::GET, "icon.svg") => asset("image/svg+xml", include_str!("../assets/icon.svg")),
+        (&Method::POST, "sign-in") => session::sign_in(&console.access, &parts, body).await,
+        (&Method::POST, "sign-out") => session::sign_out(),
+        (&Method::GET, "sign-in" | "sign-out") => Redirect::to(CONSOLE_PATH).into_response(),
+        _ => match session::authenticate(&console.access, &parts).await {
+            Ok(caller) => show(console, caller, &parts, path).await,
+            Err(error) => session::sign_in_page(&error, &parts),
+        },
+    };
+    layout::with_security_headers(response)
+}
+
+async fn show(console: Arc<Console>, caller: Caller, parts: &Parts, path: &str) -> Response {
+    let parameters = Query::try_from_uri(&parts.uri).map(|Query(parameters)| parameters).unwrap_or_default();
+    let visit = Visit { console, caller, parameters, is_cross_site: session::is_cross_site(parts) };
+    let page = match parts.method {
+        Method::GET | Method::HEAD => page(&visit, &path.split('/').collect::<Vec<_>>()).await,
+        _ => Err(Error::invalid("the console only shows pages")),
+    };
+    page.unwrap_or_else(|error| Page::of_error(&error)).into_response(Some(&visit.caller))
+}
+
+fn page<'a>(visit: &'a Visit, path: &'a [&'a str]) -> BoxFuture<'a, Result<Page, Error>> {
+    match path {
+        [""] => Box::pin(pages::groups::list(visit)),
+        ["groups", group] => Box::pin(pages::group::show(visit, group)),
+        ["groups", group, "features", feature] => Box::pin(pages::feature::show(visit, group, feature)),
+        ["groups", group, "record"] => Box::pin(pages::record::show(visit, group)),
+        ["services"] => Box::pin(async { pages::services::list(visit) }),
+        ["services", service] => Box::pin(pages::services::show(visit, service)),
+        ["training-sets"] => Box::pin(pages::training_sets::list(visit)),
+        ["cluster"] => Box::pin(pages::cluster::show(visit)),
+        ["sql"] => Box::pin(pages::sql::show(visit)),
+        ["access"] => Box::pin(async { pages::access::show(visit) }),
+        _ => Box::pin(async { Err(Error::new(ErrorKind::NotFound, "there is no such page")) }),
+    }
+}
+
+impl Visit {
+    /// A parameter of the URL; empty if it is missing.
+    fn parameter(&self, name: &str) -> &str {
+        self.parameters.get(name).map_or("", String::as_str)
+    }
+
+    fn now_us(&self) -> i64 {
+        self.console.access.runtime().now_micros()
+    }
+
+    /// A call to the query service in the visitor's name.
+    fn request<T>(&self, message: T) -> tonic::Request<T> {
+        let mut extensions = Extensions::new();
+        extensions.insert(self.caller.clone());
+        tonic::Request::from_parts(tonic::metadata::MetadataMap::new(), extensions, message)
+    }
+}
+
+fn of_status(status: tonic::Status) -> Error {
+    Error::new(granary_proto::convert::kind_of_status(&status), status.message())
+}

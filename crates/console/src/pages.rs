@@ -1,0 +1,76 @@
+//! The pages, and how they get groups and profiles with the visitor's permissions.
+
+pub(crate) mod access;
+pub(crate) mod cluster;
+pub(crate) mod feature;
+pub(crate) mod group;
+pub(crate) mod groups;
+pub(crate) mod record;
+pub(crate) mod services;
+pub(crate) mod sql;
+pub(crate) mod training_sets;
+
+use std::sync::Arc;
+
+use granary_auth::Action;
+use granary_proto::v1::query_server::Query;
+use granary_proto::v1::{
+    Drift, ExpectationResult, ExpectationState, FeatureGroupProfile, FeatureProfile, ProfileRequest,
+};
+use granary_query::hide_features;
+use granary_statistics::judge_freshness;
+use granary_types::{Error, FeatureGroup};
+use maud::{Markup, html};
+
+use crate::layout::{badge, muted};
+use crate::{Visit, of_status};
+
+/// How long a page waits for statistics that it has computed, in the format of gRPC.
+const UPDATE_TIMEOUT: &str = "20S";
+
+impl Visit {
+    /// A group on which the visitor may take `action`.
+    async fn group(&self, action: Action, name: &str) -> Result<Arc<FeatureGroup>, Error> {
+        self.console.query.router(&self.caller).authorized_group(action, name).await
+    }
+
+    /// The stored profile of a group. It is computed if there is none, or if the visitor asks for it.
+    async fn profile(&self, group: &Arc<FeatureGroup>) -> Result<FeatureGroupProfile, Error> {
+        let hidden = self.caller.authorize_read(Action::ReadHistory, group)?;
+        let stored = self.console.profiles.read(group).await?;
+        let is_requested = self.parameters.contains_key("update") && !self.is_cross_site;
+        let Some(mut profile) = stored.filter(|_| !is_requested) else {
+            let mut request =
+                self.request(ProfileRequest { feature_group: group.name.clone(), ..ProfileRequest::default() });
+            request.metadata_mut().insert("grpc-timeout", tonic::metadata::MetadataValue::from_static(UPDATE_TIMEOUT));
+            let profile = self.console.query.profile(request).await.map_err(of_status)?.into_inner();
+            return self.console.profiles.read(group).await.map(|_| profile);
+        };
+        hide_features(&mut profile, group, &hidden);
+        judge_freshness(group, &mut profile, self.now_us());
+        Ok(profile)
+    }
+}
+
+fn find_feature<'a>(profile: &'a FeatureGroupProfile, name: &str) -> Option<&'a FeatureProfile> {
+    profile.features.iter().find(|feature| feature.name == name)
+}
+
+/// The result of comparing a feature with its training set.
+fn drift_badge(feature: &FeatureProfile, drift: Option<&Drift>) -> Markup {
+    match drift {
+        Some(drift) => {
+            html! { span title=(drift.summary()) { (badge(!drift.drifted, if drift.drifted { "drifted" } else { "stable" })) } }
+        }
+        None if feature.training.is_some() => html! { span.nowrap { (muted("too few rows")) } },
+        None => html! {},
+    }
+}
+
+fn expectation_badge(result: &ExpectationResult) -> Markup {
+    match result.state() {
+        ExpectationState::Unknown => html! { span.badge { "unknown" } },
+        ExpectationState::Passed => badge(true, "passed"),
+        ExpectationState::Failed => badge(false, "failed"),
+    }
+}

@@ -1,0 +1,106 @@
+//! The page of permissions: who may do what, and why.
+
+use granary_api::explain_decision;
+use granary_auth::{Action, ResourceType};
+use granary_catalog::Policies;
+use granary_proto::v1::{ExplainRequest, ExplainResponse};
+use granary_types::Error;
+use maud::{Markup, html};
+
+use crate::Visit;
+use crate::format::age;
+use crate::layout::{Page, Section, badge, muted, paginate, table};
+
+pub(crate) fn show(visit: &Visit) -> Result<Page, Error> {
+    let (caller, policies) = (&visit.caller, visit.console.query.router(&visit.caller).policies());
+    let body = html! {
+        h1 { "Access" }
+        @match caller.principal() {
+            None => p { "This server lets visitors without credentials do everything. No policy applies to them." },
+            Some(principal) => p {
+                "You are " strong { (principal.name()) } @if caller.is_unrestricted() { ", an administrator" }
+                @for role in principal.roles() { " " span.badge { "role " (role) } }
+            },
+        }
+        @match policies {
+            Ok(policies) => { (question(visit)) (list(visit, &policies)) },
+            Err(error) => section { p { "The policies cannot be shown: " (error) "." } },
+        }
+    };
+    Ok(Page::new(Section::Access, "Access", body))
+}
+
+fn question(visit: &Visit) -> Markup {
+    let [principal, roles, group] = ["principal", "roles", "group"].map(|name| visit.parameter(name).trim());
+    html! {
+        section {
+            h2 { "What may a principal do?" }
+            form {
+                label { "Principal" input name="principal" value=(principal) required; }
+                label { "Further roles, with commas" input name="roles" value=(roles); }
+                label { "Feature group, or none for the cluster" input name="group" value=(group); }
+                button { "Explain" }
+            }
+            @if !principal.is_empty() {
+                @match decisions(visit, principal, roles, group) {
+                    Ok(decisions) => (table("Decisions", &["Action", "Decision", "Why"], html! { @for (action, it) in &decisions { (decision_row(*action, it)) } })),
+                    Err(error) => p role="alert" { (badge(false, "invalid")) " " (error) },
+                }
+            }
+        }
+    }
+}
+
+fn decisions(
+    visit: &Visit,
+    principal: &str,
+    roles: &str,
+    group: &str,
+) -> Result<Vec<(Action, ExplainResponse)>, Error> {
+    let router = visit.console.query.router(&visit.caller);
+    let resource_type = if group.is_empty() { ResourceType::Cluster } else { ResourceType::FeatureGroup };
+    let explain = |action: &Action| {
+        let request = ExplainRequest {
+            principal: principal.to_owned(),
+            roles: roles.split(',').map(str::trim).filter(|role| !role.is_empty()).map(str::to_owned).collect(),
+            action: action.name().to_owned(),
+            resource: group.to_owned(),
+            source_ip: String::new(),
+        };
+        Ok((*action, explain_decision(&visit.console.access, &router, &request)?))
+    };
+    Action::ALL.iter().filter(|action| action.resource_type() == resource_type).map(explain).collect()
+}
+
+fn decision_row(action: Action, decision: &ExplainResponse) -> Markup {
+    html! {
+        tr {
+            th scope="row" { (action.name()) }
+            td { (badge(decision.allowed, if decision.allowed { "allowed" } else { "denied" })) }
+            td {
+                @if decision.statement.is_empty() { (decision.reason) } @else { details { summary { (decision.reason) } pre { (decision.statement) } } }
+                @for hidden in &decision.hidden_features { div { (muted(format!("{} is hidden by statement {}", hidden.name, hidden.statement_id))) } }
+            }
+        }
+    }
+}
+
+fn list(visit: &Visit, policies: &Policies) -> Markup {
+    let all: Vec<_> = policies.by_name.values().collect();
+    let (shown, pages) = paginate(visit, &all);
+    html! {
+        section {
+            h2 { "Policies" }
+            @if !policies.are_enforced() {
+                p { "No policy has been put yet. Everybody with credentials may do everything but change the cluster and its policies." }
+            } @else {
+                p.muted { "What no statement permits is denied, except to administrators." }
+            }
+            @for policy in shown {
+                p { strong { (policy.name) } (muted(html! { ", changed " (age(policy.updated_at_ms.cast_signed() * 1_000, visit.now_us())) @if !policy.updated_by.is_empty() { " by " (policy.updated_by) } })) }
+                pre { (policy.text) }
+            }
+            (pages)
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The page of a feature: its distribution now, in training and over time, and its drift.
+
+use granary_auth::Action;
+use granary_proto::internal::Timeline;
+use granary_proto::v1::{Distribution, Drift, DriftMeasure, FeatureProfile};
+use granary_types::{Error, Feature, FeatureGroup};
+use maud::{Markup, html};
+
+use super::{drift_badge, find_feature, group};
+use crate::Visit;
+use crate::charts::{distribution, over_time, series};
+use crate::format::{count, inner_quantiles, number, percent, type_name};
+use crate::layout::{Page, Section, badge, group_link, muted, sql_url, table, training_set_link};
+
+const HOUR_US: i64 = 3_600_000_000;
+/// A history of fewer days is shown by the hour.
+const DAYS_MIN: usize = 4;
+
+pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page, Error> {
+    let group = visit.group(Action::ReadHistory, group).await?;
+    let feature = group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name))?;
+    visit.caller.authorize_features(
+        &group,
+        &visit.caller.authorize_read(Action::ReadHistory, &group)?,
+        [feature.ordinal],
+    )?;
+    let (all, store) = (visit.profile(&group).await?, visit.console.query.statistics(&group)?);
+    let (timeline, users) = tokio::join!(store.timeline(), group::used_by(visit, &group, Some(feature)));
+    let profile = find_feature(&all, name).cloned().unwrap_or_default();
+    let body = html! {
+        h1 { (group_link(&group.name)) " / " (name) }
+        p.muted {
+            (type_name(feature)) @if let Some(description) = &feature.description { " · " (description) }
+            @for (key, value) in &feature.parameters { " " span.badge { (key) "=" (value) } }
+        }
+        (group::freshness(visit, &group, &all))
+        .columns {
+            section {
+                h2 { "Distribution" }
+                (distribution(&profile).unwrap_or_else(|| html! {
+                    p.muted { "There is none to show. Statistics have no identifiers, event times or collections, and no value that fewer than 20 records share." }
+                }))
+            }
+            section { h2 { "Drift" } (drift(&profile)) (figures(&profile)) }
+        }
+        (history(visit, &group, feature, &profile, &timeline?))
+        .columns { (group::expectations(&group, &all, Some(feature))) (users) }
+    };
+    Ok(Page::new(Section::Groups, &format!("{} / {name}", group.name), body))
+}
+
+fn drift(profile: &FeatureProfile) -> Markup {
+    if profile.training.is_none() {
+        return html! { p.muted { "No saved training set has this feature." } };
+    }
+    let sides = [profile.written_drift, profile.served_drift];
+    let measures: [(&str, fn(Drift) -> Option<DriftMeasure>); 3] =
+        [("PSI", |it| it.psi), ("Distance", |it| it.distance), ("Increase of nulls", |it| it.null_increase)];
+    let cell = |DriftMeasure { value, threshold }| {
+        let text = number((value * 100.0).round() / 100.0 + 0.0);
+        html! { @if value > threshold { (badge(false, &text)) } @else { (text) } (muted(format!(" {} {threshold:.2}", if value > threshold { ">" } else { "≤" }))) }
+    };
+    let rows = html! {
+        tr { th scope="row" { "Result" } @for side in &sides { td { (drift_badge(profile, side.as_ref())) } } }
+        @for (name, measure) in measures.into_iter().filter(|(_, measure)| sides.into_iter().flatten().any(|it| measure(it).is_some())) {
+            tr { th scope="row" { (name) } @for side in sides { td.nowrap { @if let Some(it) = side.and_then(measure) { (cell(it)) } } } }
+        }
+    };
+    html! {
+        p { "Compared with training set " (training_set_link(&profile.training_set)) ". Next to each measure is its threshold. The distance is in standard deviations." }
+        (table("Drift", &["Measure", "written", "served"], rows))
+    }
+}
+
+fn figures(profile: &FeatureProfile) -> Markup {
+    type Figure = fn(&Distribution) -> Option<String>;
+    let figures: [(&str, Figure); 7] = [
+        ("Rows", |it| Some(count(it.rows))),
+        ("Sampled", |it| Some(count(it.sampled_rows))),
+        ("Nulls", |it| Some(percent(it.null_share))),
+        ("Distinct in the sample", |it| (it.distinct_values > 0).then(|| count(it.distinct_values))),
+        ("Range", |it| Some(format!("{} to {}", number(*it.quantiles.first()?), number(*it.quantiles.last()?)))),
+        ("5% to 95%", |it| inner_quantiles(it).map(|[low, _, high]| format!("{} to {}", number(low), number(high)))),
+        ("Median", |it| inner_quantiles(it).map(|all| number(all[1]))),
+    ];
+    let header: Vec<&str> = ["Figure"].into_iter().chain(series(profile).map(|(name, _)| name)).collect();
+    let rows = html! {
+        @for (name, figure) in figures.into_iter().filter(|(_, figure)| series(profile).any(|(_, it)| figure(it).is_some())) {
+            tr { th scope="row" { (name) } @for (_, distribution) in series(profile) { td.nowrap { (figure(distribution).unwrap_or_default()) } } }
+        }
+    };
+    html! { @if header.len() > 1 { br; (table("Figures", &header, rows)) } }
+}
+
+fn history(
+    visit: &Visit,
+    group: &FeatureGroup,
+    feature: &Feature,
+    profile: &FeatureProfile,
+    timeline: &Timeline,
+) -> Markup {
+    let is_hourly = match visit.parameter("by") {
+        "" => timeline.days.len() < DAYS_MIN,
+        period => period == "hour",
+    };
+    let (points, period_us) = if is_hourly { (&timeline.hours, HOUR_US) } else { (&timeline.days, 24 * HOUR_US) };
+    let mut charts = over_time(points, period_us, feature.ordinal.0.into(), profile.training.as_ref());
+    if feature.ordinal == group.event_time {
+        charts.drain(..charts.len().saturating_sub(1));
+    }
+    let sql =
+        format!("SELECT * FROM \"{}$statistics\" WHERE feature = '{}' ORDER BY hour DESC", group.name, feature.name);
+    html! {
+        @if !charts.is_empty() {
+            section {
+                h2 { "Over event time, by " (if is_hourly { "hour" } else { "day" }) " in UTC" }
+                p {
+                    @if is_hourly { a href="?by=day" { "By day" } } @else { a href="?by=hour" { "By hour" } }
+                    " · " a href=(sql_url(&sql)) { "All hours in SQL" }
+                }
+                .columns { @for (title, chart) in charts { div { p.muted { (title) } (chart) } } }
+                p.legend { span.written { "written" } @if profile.training.is_some() { span.training { "training set" } } }
+            }
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! The page of a feature group: how fresh it is, its features, its expectations, and what uses it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use granary_auth::Action;
+use granary_proto::v1::{FeatureGroupProfile, FeatureProfile};
+use granary_types::{Error, Feature, FeatureGroup};
+use maud::{Markup, html};
+
+use super::services::visible_services;
+use super::{drift_badge, expectation_badge, record};
+use crate::Visit;
+use crate::charts::small_histogram;
+use crate::format::{age, count, duration, percent, type_name, typical_values};
+use crate::layout::{
+    Page, Section, facts, feature_link, matches, muted, paginate, search_form, sql_url, table, training_set_link, url,
+};
+
+/// A group with more features has a search.
+const FEATURES_WITHOUT_SEARCH: usize = 15;
+
+pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
+    let group = visit.group(Action::DescribeFeatureGroup, name).await?;
+    let (profile, users) = tokio::join!(visit.profile(&group), used_by(visit, &group, None));
+    let body = html! {
+        h1 { (group.name) }
+        p.muted {
+            @if let Some(description) = &group.description { (description) " " }
+            @for (key, value) in &group.tags { span.badge { (key) "=" (value) } " " }
+        }
+        @match &profile {
+            Ok(profile) => (freshness(visit, &group, profile)),
+            Err(error) => section.bad { p { "There are no statistics to show: " (error) "." } },
+        }
+        (record::form(&group, ""))
+        (features(visit, &group, profile.as_ref().ok()))
+        .columns {
+            @if let Ok(profile) = &profile { (expectations(&group, profile, None)) }
+            (users)
+        }
+    };
+    Ok(Page::new(Section::Groups, name, body))
+}
+
+pub(super) fn freshness(visit: &Visit, group: &FeatureGroup, profile: &FeatureGroupProfile) -> Markup {
+    let ago = |time_us: Option<i64>| time_us.map_or_else(|| muted("none"), |time_us| age(time_us, visit.now_us()));
+    let online = match group.online.as_ref().map(|online| online.ttl) {
+        Some(Some(ttl)) => format!("expire after {}", duration(ttl.seconds())),
+        Some(None) => "do not expire".to_owned(),
+        None => "no online store".to_owned(),
+    };
+    let events = match group.offline {
+        Some(_) => {
+            html! { a href=(sql_url(&format!("SELECT * FROM \"{}\" LIMIT 100", group.name))) { (count(profile.rows)) } }
+        }
+        None => html! { "no offline store" },
+    };
+    facts([
+        ("Newest event", ago(profile.newest_event_us)),
+        ("Last write", ago(profile.last_write_us)),
+        ("Events in the history", events),
+        ("Online records", html! { (online) }),
+        (
+            "Statistics computed",
+            html! { (age(profile.computed_at_us, visit.now_us())) " " a href="?update" { "Update" } },
+        ),
+    ])
+}
+
+/// Those that have drifted come first.
+fn features(visit: &Visit, group: &FeatureGroup, profile: Option<&FeatureGroupProfile>) -> Markup {
+    let profiles: HashMap<&str, &FeatureProfile> =
+        profile.iter().flat_map(|it| &it.features).map(|it| (it.name.as_str(), it)).collect();
+    let is_found = |feature: &&Feature| {
+        matches(visit.parameter("q"), [&feature.name].into_iter().chain(&feature.description).map(String::as_str))
+    };
+    let mut found: Vec<_> = group
+        .schema
+        .features()
+        .iter()
+        .filter(is_found)
+        .map(|it| (it, profiles.get(it.name.as_str()).copied()))
+        .collect();
+    found.sort_by_key(|(_, profile)| !profile.is_some_and(FeatureProfile::has_drifted));
+    let (shown, pages) = paginate(visit, &found);
+    let header =
+        ["Feature", "Type", "Nulls", "Distribution", "5% · median · 95%, or most frequent", "Written", "Served"];
+    html! {
+        section {
+            h2 { "Features" }
+            @if group.schema.features().len() > FEATURES_WITHOUT_SEARCH { (search_form("Name or description of a feature", visit)) }
+            (table("Features", &header, html! { @for (feature, profile) in shown { (feature_row(group, feature, *profile)) } }))
+            (pages)
+            @if profiles.values().any(|profile| profile.training.is_some()) {
+                p.legend { span.written { "written" } span.training { "training set" } }
+            } @else if profile.is_some() && group.offline.is_some() {
+                p.muted { "To see drift, save a training set of these features with " code { "granary training-set --name" } "." }
+            }
+        }
+    }
+}
+
+fn feature_row(group: &FeatureGroup, feature: &Feature, profile: Option<&FeatureProfile>) -> Markup {
+    let shown = profile.and_then(|profile| profile.written.as_ref().or(profile.served.as_ref()));
+    html! {
+        tr {
+            th scope="row" { (feature_link(&group.name, &feature.name)) }
+            td.muted { (type_name(feature)) }
+            td { @if let Some(shown) = shown { (percent(shown.null_share)) } }
+            td { @if let Some(profile) = profile { (small_histogram(profile)) } }
+            td.nowrap {
+                @if feature.ordinal == group.record_identifier { (muted("record identifier")) }
+                @else if feature.ordinal == group.event_time { (muted("event time")) }
+                @else if let Some(shown) = shown { (typical_values(shown)) }
+            }
+            td { @if let Some(profile) = profile { (drift_badge(profile, profile.written_drift.as_ref())) } }
+            td { @if let Some(profile) = profile { (drift_badge(profile, profile.served_drift.as_ref())) } }
+        }
+    }
+}
+
+/// The expectations of a group, or those that concern one of its features.
+pub(super) fn expectations(group: &FeatureGroup, profile: &FeatureGroupProfile, feature: Option<&Feature>) -> Markup {
+    let rule_of = |text: &str| group.expectations.list.iter().find(|it| it.text == text).map(|it| &it.rule);
+    let concerns = |text: &str| {
+        rule_of(text).is_some_and(|rule| feature.zip(rule.feature()).is_none_or(|(one, other)| one.ordinal == other))
+    };
+    let results: Vec<_> = profile.expectations.iter().filter(|result| concerns(&result.expectation)).collect();
+    let rows = html! { @for result in &results { tr { td { code { (result.expectation) } } td { (expectation_badge(result)) } td { (result.observed) } } } };
+    html! {
+        section {
+            h2 { "Expectations" }
+            @if results.is_empty() {
+                p.muted { "There are none. This sets them for the group:" }
+                pre { "granary feature-group expect " (group.name) " 'freshness <= 10m'" }
+            } @else {
+                (table("Expectations", &["Rule", "Result", "Observed"], rows))
+            }
+        }
+    }
+}
+
+/// The services and training sets that read a group, or one of its features.
+pub(super) async fn used_by(visit: &Visit, group: &Arc<FeatureGroup>, feature: Option<&Feature>) -> Markup {
+    let mut services = Vec::new();
+    for service in visible_services(visit).unwrap_or_default() {
+        let reads = |it: &granary_catalog::ServiceSelection| {
+            it.group == group.id && feature.is_none_or(|one| it.features.contains(&one.ordinal))
+        };
+        let versions = service.versions.iter().filter(|version| version.selections.iter().any(reads));
+        let versions: Vec<String> = versions.map(|version| version.version.to_string()).collect();
+        services.extend((!versions.is_empty()).then(|| (service.name.clone(), versions.join(", "))));
+    }
+    let sets = visit.console.query.saved_training_sets(&visit.caller).await.map(|mut sets| {
+        sets.retain(|set| {
+            let mut joins = set.joins.iter().zip(&set.feature_group_ids);
+            joins
+                .any(|(join, id)| *id == group.id.0 && feature.is_none_or(|one| join.feature_names.contains(&one.name)))
+        });
+        sets
+    });
+    html! {
+        section {
+            h2 { "Used by" }
+            ul {
+                @for (name, versions) in &services { li { "Service " a href=(url(&format!("services/{name}"))) { (name) } ", version " (versions) } }
+                @for set in sets.iter().flatten() { li { "Training set " (training_set_link(&set.name)) } }
+            }
+            @match &sets {
+                Err(error) => p { "The training sets cannot be read: " (error) "." },
+                Ok(sets) if sets.is_empty() && services.is_empty() => p { "No feature service or saved training set that you may see." },
+                Ok(_) if feature.is_some() => {},
+                Ok(_) => p.muted { "The group cannot be deleted while a service reads it. Without it, its training sets cannot be rebuilt." },
+            }
+            p.muted { "Clients that read it directly are not listed." }
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! The first page: what has drifted or failed, and all feature groups.
+
+use std::sync::Arc;
+
+use granary_auth::{Action, Resource};
+use granary_proto::v1::{ExpectationState, FeatureGroupProfile};
+use granary_query::hide_features;
+use granary_statistics::judge_freshness;
+use granary_types::{Error, FeatureGroup};
+use maud::{Markup, html};
+
+use crate::Visit;
+use crate::format::{age, count, counted, percent};
+use crate::layout::{
+    Page, Section, badge, feature_link, group_link, matches, muted, paginate, search_form, table, training_set_link,
+};
+
+/// The most findings, and the most matching features of a group, that are listed.
+const FINDINGS_MAX: usize = 20;
+const MATCHES_MAX: usize = 5;
+
+/// A group, with its profile if it has one and the visitor may read its history.
+struct Row {
+    group: Arc<FeatureGroup>,
+    profile: Option<Arc<FeatureGroupProfile>>,
+}
+
+pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
+    visit.caller.authorize(Action::ListFeatureGroups, Resource::Cluster)?;
+    let (catalog, search, mut groups) = (visit.console.query.catalog(), visit.parameter("q"), Vec::new());
+    for group in catalog.groups().filter(|group| is_found(search, group)) {
+        groups
+            .extend(visit.caller.may(Action::DescribeFeatureGroup, Resource::Group(group))?.then(|| Arc::clone(group)));
+    }
+    let profiles = visit.console.profiles.of(&groups).await;
+    let rows = groups
+        .into_iter()
+        .zip(profiles)
+        .map(|(group, profile)| row(visit, group, profile))
+        .collect::<Result<Vec<_>, _>>()?;
+    let (shown, pages) = paginate(visit, &rows);
+    let header = ["Feature group", "Features", "Newest event", "Events", "Most nulls", "Drift", "Expectations", "Tags"];
+    let body = html! {
+        h1 { "Feature groups" }
+        (search_form("Name of a group or feature, owner, or tag", visit))
+        #live {
+            (findings(&rows))
+            section {
+                @if !rows.is_empty() {
+                    (table("Feature groups", &header, html! { @for row in shown { (table_row(visit, row)) } }))
+                    (pages)
+                } @else if search.is_empty() {
+                    p { "There is no feature group that you may see. This creates one:" }
+                    pre { "granary feature-group create users --record-identifier user_id --event-time event_time --feature trips:Integral" }
+                } @else {
+                    p { "No feature group matches." }
+                }
+            }
+        }
+    };
+    Ok(Page::new(Section::Groups, "Feature groups", body))
+}
+
+fn is_found(search: &str, group: &FeatureGroup) -> bool {
+    let tags = group.tags.iter().flat_map(|(key, value)| [key, value]);
+    let features = group.schema.features().iter().map(|feature| &feature.name);
+    matches(search, [&group.name].into_iter().chain(&group.description).chain(tags).chain(features).map(String::as_str))
+}
+
+fn row(visit: &Visit, group: Arc<FeatureGroup>, profile: Option<Arc<FeatureGroupProfile>>) -> Result<Row, Error> {
+    let Some((mut profile, hidden)) = profile.zip(visit.caller.may_read(Action::ReadHistory, &group)?) else {
+        return Ok(Row { group, profile: None });
+    };
+    if !hidden.is_empty() || !profile.expectations.is_empty() {
+        hide_features(Arc::make_mut(&mut profile), &group, &hidden);
+        judge_freshness(&group, Arc::make_mut(&mut profile), visit.now_us());
+    }
+    Ok(Row { group, profile: Some(profile) })
+}
+
+/// The failed expectations and the drifted features of all groups.
+fn findings(rows: &[Row]) -> Markup {
+    let profiles = || rows.iter().filter_map(|row| row.profile.as_deref());
+    let failed = profiles().flat_map(|profile| {
+        let failed = profile.expectations.iter().filter(|result| result.state() == ExpectationState::Failed);
+        failed.map(|result| html! { (group_link(&profile.feature_group)) ": " code { (result.expectation) } " has failed: " (result.observed) })
+    });
+    let drifted = profiles().flat_map(|profile| {
+        profile.features.iter().filter(|feature| feature.has_drifted()).map(|feature| {
+            html! {
+                (group_link(&profile.feature_group)) ": " (feature_link(&profile.feature_group, &feature.name))
+                " has drifted since training set " (training_set_link(&feature.training_set))
+                @for (source, drift) in feature.comparisons().filter(|(_, drift)| drift.drifted) { " " (muted(format!("({source}: {})", drift.summary()))) }
+            }
+        })
+    });
+    let all: usize = profiles().map(|profile| profile.failed_count() + profile.drifted_count()).sum();
+    html! {
+        @if all > 0 {
+            section.bad {
+                h2 { (counted(all, "finding")) }
+                ul { @for finding in failed.chain(drifted).take(FINDINGS_MAX) { li { (finding) } } }
+                @if all > FINDINGS_MAX { p { "The others are on the pages of their groups." } }
+            }
+        }
+    }
+}
+
+fn table_row(visit: &Visit, Row { group, profile }: &Row) -> Markup {
+    let search = visit.parameter("q");
+    let found = group
+        .schema
+        .features()
+        .iter()
+        .filter(|it| !search.trim().is_empty() && matches(search, [it.name.as_str()].into_iter()));
+    html! {
+        tr {
+            th scope="row" { (group_link(&group.name)) }
+            td { (count(group.schema.features().len() as u64)) @for feature in found.take(MATCHES_MAX) { " · " (feature_link(&group.name, &feature.name)) } }
+            @match profile {
+                Some(profile) => (statistics_cells(visit, group, profile)),
+                None => td colspan="5" { (muted("no statistics to show")) },
+            }
+            td { @for (key, value) in group.tags.iter().take(MATCHES_MAX) { span.badge.nowrap { (key) "=" (value) } " " } }
+        }
+    }
+}
+
+fn statistics_cells(visit: &Visit, group: &FeatureGroup, profile: &FeatureGroupProfile) -> Markup {
+    let nulls = profile.features.iter().filter_map(|feature| Some((feature, feature.written.as_ref()?.null_share)));
+    let is_compared = profile.features.iter().any(|feature| feature.comparisons().next().is_some());
+    let passed = profile.expectations.iter().filter(|result| result.state() == ExpectationState::Passed).count();
+    html! {
+        td {
+            @match profile.newest_event_us {
+                Some(newest_us) => (age(newest_us, visit.now_us())),
+                None => (muted(if group.offline.is_some() { "none" } else { "no offline store" })),
+            }
+        }
+        td { (count(profile.rows)) }
+        td.nowrap {
+            @if let Some((feature, share)) = nulls.max_by(|one, other| one.1.total_cmp(&other.1)) {
+                (percent(share)) @if share > 0.0 { " " (feature_link(&group.name, &feature.name)) }
+            }
+        }
+        td.nowrap {
+            @match profile.drifted_count() {
+                0 if is_compared => (badge(true, "stable")),
+                0 => (muted("not compared")),
+                drifted => (badge(false, &format!("{drifted} drifted"))),
+            }
+        }
+        td.nowrap {
+            @match profile.failed_count() {
+                0 if passed > 0 => (badge(true, &format!("{passed} passed"))),
+                0 => (muted(if profile.expectations.is_empty() { "none" } else { "unknown" })),
+                failed => (badge(false, &format!("{failed} failed"))),
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The page of a record: its values as a model gets them, how usual they are, and who wrote them.
+
+use granary_auth::Action;
+use granary_proto::v1::{FeatureGroupProfile, FeatureProfile};
+use granary_router::{GetCommand, OnlineRecord, ValueRef};
+use granary_types::expectation::Observed;
+use granary_types::{Error, Feature, FeatureGroup, FeatureType, FeatureValue, RecordIdentifier, Value};
+use maud::{Markup, html};
+
+use super::sql::{Rows, run};
+use super::{drift_badge, find_feature};
+use crate::Visit;
+use crate::charts::share_below;
+use crate::format::{age, number, percent, shortened, time, typical_values};
+use crate::layout::{Page, Section, badge, facts, feature_link, group_link, muted, paginate, sql_url, table, url};
+
+/// The most events that are shown.
+const EVENTS_MAX: usize = 30;
+/// The columns of an event before its features, and how a feature's history is ordered.
+const PROVENANCE: &str = "granary_event_time, granary_operation, write_time, granary_principal";
+const ORDER: &str = "ORDER BY granary_event_time DESC, granary_event_nanos DESC, granary_write_stamp DESC";
+
+pub(super) fn form(group: &FeatureGroup, identifier: &str) -> Markup {
+    html! {
+        form action=(url(&format!("groups/{}/record", group.name))) {
+            label { "Look up a record by " (group.record_identifier_feature().name) input name="id" value=(identifier) required; }
+            button { "Show the record" }
+        }
+    }
+}
+
+pub(crate) async fn show(visit: &Visit, group: &str) -> Result<Page, Error> {
+    let group = visit.group(Action::DescribeFeatureGroup, group).await?;
+    let identifier = visit.parameter("id");
+    let is_value = |feature: &&Feature| ![group.record_identifier, group.event_time].contains(&feature.ordinal);
+    let mut features: Vec<&Feature> = group.schema.features().iter().filter(is_value).collect();
+    for action in [Action::GetRecord, Action::ReadHistory] {
+        let hidden = visit.caller.may_read(action, &group)?.unwrap_or_default();
+        features.retain(|feature| !hidden.contains(feature.ordinal));
+    }
+    let (features, pages) = paginate(visit, &features);
+    let command = GetCommand { group: group.name.clone(), identifier: identifier.to_owned(), ..GetCommand::default() };
+    let router = visit.console.query.router(&visit.caller);
+    let (online, history, profile) =
+        tokio::join!(router.get(command), history(visit, &group, identifier, features), visit.profile(&group));
+    let body = html! {
+        h1 { (group_link(&group.name)) " / " (shortened(identifier)) }
+        (form(&group, identifier))
+        @if let Ok(Some(record)) = &online { (online_facts(visit, record, history.as_ref().ok().map(|(rows, _)| rows))) }
+        section {
+            h2 { "What a model gets now" }
+            @match &online {
+                Ok(Some(record)) => (values(&group, features, Some(record), profile.as_ref().ok())),
+                Ok(None) => p { "Nothing: the record does not exist, is deleted or has expired." },
+                Err(error) => p { "It cannot be read: " (error) "." },
+            }
+            (pages)
+        }
+        section {
+            h2 { "History, the newest event first" }
+            @match &history {
+                Ok((rows, _)) if rows.cells.is_empty() => p { "The offline store has no event of this record. A write takes some seconds to get there." },
+                Ok((rows, sql)) => { (events(rows, features)) p.muted { "Values that differ from the event before are bold. " a href=(sql_url(sql)) { "All events in SQL" } } },
+                Err(error) => p { "It cannot be read: " (error) "." },
+            }
+        }
+    };
+    Ok(Page::new(Section::Groups, &format!("{} / {}", group.name, shortened(identifier)), body))
+}
+
+/// The newest events, and the query for all of them.
+async fn history(
+    visit: &Visit,
+    group: &FeatureGroup,
+    identifier: &str,
+    features: &[&Feature],
+) -> Result<(Rows, String), Error> {
+    let key = group.record_identifier_feature();
+    RecordIdentifier::check(identifier.as_bytes())?;
+    let literal = match FeatureValue::parse(key, identifier)?.value {
+        Value::Integral(number) => number.to_string(),
+        Value::Fractional(number) => format!("{number:e}"),
+        _ => format!("'{}'", identifier.replace('\'', "''")),
+    };
+    let rest = format!("FROM \"{}\" WHERE \"{}\" = {literal} {ORDER}", group.name, key.name);
+    let columns: String = features.iter().map(|feature| format!(", \"{}\"", feature.name)).collect();
+    Ok((
+        run(visit, &format!("SELECT {PROVENANCE}{columns} {rest} LIMIT {EVENTS_MAX}"), EVENTS_MAX).await?,
+        format!("SELECT * {rest}"),
+    ))
+}
+
+fn online_facts(visit: &Visit, record: &OnlineRecord, history: Option<&Rows>) -> Markup {
+    let (event_us, now_us) = (record.event_time.micros(), visit.now_us());
+    let is_online_event = |cells: &&Vec<Option<String>>| {
+        cells[0].as_deref() == Some(&time(event_us)) && cells[1].as_deref() == Some("put")
+    };
+    let writer = match history.and_then(|rows| rows.cells.iter().find(is_online_event)) {
+        Some(cells) => cells[3].as_ref().map_or_else(|| muted("anonymous"), |principal| html! { (principal) }),
+        None => muted("not in the history"),
+    };
+    facts([
+        ("Event time", html! { (record.event_time) }),
+        ("Age", age(event_us, now_us)),
+        ("Expires", record.expires_at.map_or_else(|| html! { "never" }, |end| age(end.micros(), now_us))),
+        ("Written by", writer),
+    ])
+}
+
+/// A table of a record's values, each next to what the training set had, or else what is written.
+pub(super) fn values(
+    group: &FeatureGroup,
+    features: &[&Feature],
+    record: Option<&OnlineRecord>,
+    profile: Option<&FeatureGroupProfile>,
+) -> Markup {
+    let row = |feature: &Feature| {
+        let (value, profile) =
+            (record.and_then(|it| it.get(&feature.name)), profile.and_then(|it| find_feature(it, &feature.name)));
+        let reference = profile.and_then(|profile| profile.training.as_ref().or(profile.written.as_ref()));
+        html! {
+            tr {
+                th scope="row" { (feature_link(&group.name, &feature.name)) }
+                td { @match &value { Some(value) => code { (text_of(value)) }, None => (muted("null")) } }
+                td { @if let Some(profile) = profile { (how_usual(feature, value.as_ref().map_or(Observed::Null, ValueRef::observed), profile)) } }
+                td.nowrap { @if let Some(reference) = reference { (typical_values(reference)) } }
+                td { @if let Some(profile) = profile.filter(|it| it.has_drifted()) { (drift_badge(profile, profile.comparisons().map(|(_, it)| it).find(|it| it.drifted))) } }
+            }
+        }
+    };
+    let header = ["Feature", "Value", "How usual it is", "5% · median · 95%, or most frequent", "Drift"];
+    table(&format!("Values of {}", group.name), &header, html! { @for feature in features { (row(feature)) } })
+}
+
+fn text_of(value: &ValueRef<'_>) -> String {
+    shortened(&match value.to_value().value {
+        Value::Collection(texts) => format!("[{}]", texts.join(", ")),
+        _ => value.text(),
+    })
+}
+
+/// Places a value in the distribution of its feature. One outside of its range, or a rare null, is marked.
+fn how_usual(feature: &Feature, value: Observed<'_>, profile: &FeatureProfile) -> Markup {
+    let (reference, place) = match (&profile.training, &profile.written) {
+        (Some(training), _) => (training, "in training"),
+        (None, Some(written)) => (written, "in recent writes"),
+        (None, None) => return html! {},
+    };
+    let range = reference.quantiles.first().zip(reference.quantiles.last()).map(|(least, most)| (*least, *most));
+    match (value, range) {
+        (Observed::Null, _) if reference.null_share < 0.01 => {
+            badge(false, &format!("{} null {place}", percent(reference.null_share)))
+        }
+        (Observed::Null, _) => muted(format!("{} null {place}", percent(reference.null_share))),
+        (Observed::Number(value), Some((least, most))) if value < least || value > most => {
+            badge(false, &format!("outside of {} to {} {place}", number(least), number(most)))
+        }
+        (Observed::Number(value), Some(_)) => {
+            muted(format!("above {:.0}% {place}", 100.0 * share_below(&reference.quantiles, value)))
+        }
+        (Observed::Text(text), _) if feature.kind == FeatureType::String && !reference.frequent_values.is_empty() => {
+            let others = 1.0 - reference.frequent_values.iter().map(|it| it.share).sum::<f64>();
+            match reference.frequent_values.iter().find(|it| it.value == text) {
+                Some(frequent) => muted(format!("{} {place}", percent(frequent.share))),
+                None if others < 0.01 => badge(false, &format!("rare or new {place}")),
+                None => muted(format!("not among the most frequent {place}")),
+            }
+        }
+        _ => html! {},
+    }
+}
+
+fn events(rows: &Rows, features: &[&Feature]) -> Markup {
+    let header: Vec<&str> = ["Event time", "Operation", "Write time", "Written by"]
+        .into_iter()
+        .chain(features.iter().map(|it| it.name.as_str()))
+        .collect();
+    let body = html! {
+        @for (index, cells) in rows.cells.iter().enumerate() {
+            tr {
+                @for (column, cell) in cells.iter().enumerate() {
+                    @let has_changed = column >= 4 && rows.cells.get(index + 1).is_some_and(|before| before[column] != *cell);
+                    td.changed[has_changed] { @match cell { Some(text) => (text), None => (muted(if column == 3 { "anonymous" } else { "null" })) } }
+                }
+            }
+        }
+    };
+    html! { .rows { (table("Events", &header, body)) } }
+}

@@ -1,0 +1,125 @@
+//! The pages of feature services: what a model reads, and what it gets for some keys.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use granary_auth::{Action, Resource};
+use granary_catalog::{FeatureService, ServiceSelection};
+use granary_router::GetCommand;
+use granary_types::{Error, ErrorKind, Feature, FeatureGroup};
+use maud::{Markup, html};
+
+use super::record::values;
+use crate::Visit;
+use crate::format::{age, count};
+use crate::layout::{
+    Page, Section, badge, escape, feature_link, group_link, matches, paginate, search_form, table, url, with_commas,
+};
+
+pub(super) fn visible_services(visit: &Visit) -> Result<Vec<Arc<FeatureService>>, Error> {
+    let mut services = Vec::new();
+    for service in visit.console.query.catalog().services() {
+        services.extend(
+            visit
+                .caller
+                .may(Action::DescribeFeatureService, Resource::Service(&service.name))?
+                .then(|| Arc::clone(service)),
+        );
+    }
+    Ok(services)
+}
+
+pub(crate) fn list(visit: &Visit) -> Result<Page, Error> {
+    visit.caller.authorize(Action::ListFeatureServices, Resource::Cluster)?;
+    let (mut services, catalog) = (visible_services(visit)?, visit.console.query.catalog());
+    services.retain(|service| matches(visit.parameter("q"), [service.name.as_str(), &service.description].into_iter()));
+    let (shown, pages) = paginate(visit, &services);
+    let rows = html! {
+        @for service in shown {
+            @let newest = service.newest();
+            tr {
+                th scope="row" { a href=(url(&format!("services/{}", service.name))) { (service.name) } }
+                td { (newest.version) }
+                td { (count(newest.selections.iter().map(|it| it.features.len() as u64).sum())) }
+                td { (with_commas(newest.selections.iter().filter_map(|it| Some(group_link(&catalog.group_by_id(it.group)?.name))))) }
+                td { (age(newest.created_at_ms.cast_signed() * 1_000, visit.now_us())) }
+                td { (service.description) }
+            }
+        }
+    };
+    let body = html! {
+        h1 { "Feature services" }
+        (search_form("Name or description", visit))
+        section {
+            @if shown.is_empty() {
+                p { "There is none to show. A feature service is the list of features that a model reads. This creates one:" }
+                pre { "granary feature-service create fraud --with users:trips,country --with merchants" }
+            } @else {
+                (table("Feature services", &["Service", "Version", "Features", "Feature groups", "Changed", "Description"], rows))
+                (pages)
+            }
+        }
+    };
+    Ok(Page::new(Section::Services, "Feature services", body))
+}
+
+pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
+    visit.caller.authorize(Action::DescribeFeatureService, Resource::Service(name))?;
+    let catalog = visit.console.query.catalog();
+    // The catalog's message names other services.
+    let service = catalog
+        .service(name)
+        .map_err(|_| Error::new(ErrorKind::NotFound, format!("feature service {name:?} does not exist")))?;
+    let version = service.version(visit.parameter("version").parse().unwrap_or(0))?;
+    let mut keys: Vec<&str> = version.selections.iter().map(|selection| selection.keys.as_str()).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    let groups =
+        version.selections.iter().filter_map(|selection| Some((selection, catalog.group_by_id(selection.group)?)));
+    let sections =
+        join_all(groups.map(|(selection, group)| selected(visit, selection, group)).collect::<Vec<_>>()).await;
+    let body = html! {
+        h1 { (name) }
+        p.muted { "Feature service, version " (version.version) @if !service.description.is_empty() { " · " (service.description) } }
+        form {
+            @for key in keys { label { (key) input name={ "key." (key) } value=(visit.parameter(&format!("key.{key}"))); } }
+            label { "Version" select name="version" { @for other in &service.versions { option selected[other == version] { (other.version) } } } }
+            button { "Show what the model gets" }
+        }
+        @for section in sections { (section) }
+    };
+    Ok(Page::new(Section::Services, name, body))
+}
+
+/// The features of one group, with their values if the visitor has given its key.
+async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<FeatureGroup>) -> Markup {
+    let features: Vec<&Feature> =
+        selection.features.iter().filter_map(|ordinal| group.schema.by_ordinal(*ordinal)).collect();
+    let identifier = visit.parameter(&format!("key.{}", selection.keys));
+    let content = if identifier.is_empty() {
+        html! { p { (with_commas(features.iter().map(|feature| feature_link(&group.name, &feature.name)))) } }
+    } else {
+        let names = features.iter().map(|feature| feature.name.clone()).collect();
+        let command = GetCommand {
+            group: group.name.clone(),
+            identifier: identifier.to_owned(),
+            features: names,
+            ..GetCommand::default()
+        };
+        let router = visit.console.query.router(&visit.caller);
+        match tokio::join!(router.get(command), visit.profile(group)) {
+            (Err(error), _) => html! { p { "It cannot be read: " (error) "." } },
+            (Ok(record), profile) => html! {
+                p {
+                    @match &record {
+                        Some(record) => { "Event time " (age(record.event_time.micros(), visit.now_us())) },
+                        None => (badge(false, "The record does not exist, is deleted or has expired")),
+                    }
+                    " · " a href=(url(&format!("groups/{}/record?id={}", group.name, escape(identifier)))) { "History of the record" }
+                }
+                (values(group, &features, record.as_ref(), profile.as_ref().ok()))
+            },
+        }
+    };
+    html! { section { h2 { (group_link(&group.name)) " by " (selection.keys) } (content) } }
+}

@@ -1,0 +1,123 @@
+//! The page of the saved training sets: when, by whom and from what they were made, and how to make them again.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use granary_auth::Action;
+use granary_proto::v1::joined_feature_group::AsOf;
+use granary_proto::v1::query_server::Query;
+use granary_proto::v1::{FeatureGroupProfile, JoinedFeatureGroup, ListTrainingSetsRequest, SavedTrainingSet};
+use granary_types::Error;
+use maud::{Markup, html};
+
+use crate::format::{age, counted, duration};
+use crate::layout::{
+    Page, Section, badge, feature_link, group_link, matches, muted, paginate, search_form, table, with_commas,
+};
+use crate::{Visit, of_status};
+
+/// The most features of a join that are named.
+const FEATURES_MAX: usize = 12;
+
+/// The profiles of the groups of which the visitor may read all features, by name.
+type Profiles = HashMap<String, Arc<FeatureGroupProfile>>;
+
+pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
+    let listed = visit.console.query.list_training_sets(visit.request(ListTrainingSetsRequest {})).await;
+    let mut sets = listed.map_err(of_status)?.into_inner().training_sets;
+    sets.retain(|set| {
+        let groups = set.joins.iter().map(|join| join.feature_group.as_str());
+        matches(
+            visit.parameter("q"),
+            [set.name.as_str(), &set.created_by, &set.feature_service].into_iter().chain(groups),
+        )
+    });
+    let (shown, pages) = paginate(visit, &sets);
+    let profiles = profiles_of(visit, shown).await?;
+    let body = html! {
+        h1 { "Training sets" }
+        (search_form("Name, creator, service or feature group", visit))
+        @if shown.is_empty() {
+            section {
+                p { "There is none to show. A training set is saved if it gets a name:" }
+                pre { "granary training-set --spine-file labels.csv --cut-off decided_at --with users --to train.parquet --name fraud-q1" }
+            }
+        }
+        @for set in shown { (describe(visit, set, &profiles)) }
+        (pages)
+    };
+    Ok(Page::new(Section::TrainingSets, "Training sets", body))
+}
+
+async fn profiles_of(visit: &Visit, sets: &[SavedTrainingSet]) -> Result<Profiles, Error> {
+    let (catalog, mut groups) = (visit.console.query.catalog(), Vec::new());
+    for group in catalog.groups().filter(|group| sets.iter().any(|set| set.feature_group_ids.contains(&group.id.0))) {
+        groups.extend(
+            visit
+                .caller
+                .may_read(Action::ReadHistory, group)?
+                .filter(|hidden| hidden.is_empty())
+                .map(|_| Arc::clone(group)),
+        );
+    }
+    Ok(visit
+        .console
+        .profiles
+        .of(&groups)
+        .await
+        .into_iter()
+        .flatten()
+        .map(|it| (it.feature_group.clone(), it))
+        .collect())
+}
+
+fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Markup {
+    let rows =
+        html! { @for join in &set.joins { (join_row(set, join, profiles.get(&join.feature_group).map(|it| &**it))) } };
+    html! {
+        section {
+            h2 { (set.name) @if set.pinned { " " span.badge { "pinned" } } }
+            p {
+                (counted(set.rows as usize, "row")) ", made " (age(set.created_at_ms.cast_signed() * 1_000, visit.now_us()))
+                @if !set.created_by.is_empty() { " by " (set.created_by) }
+                @if !set.feature_service.is_empty() { " for service " (set.feature_service) ", version " (set.feature_service_version) }
+                ". The cut-off is " code { (set.cut_off_column) }
+                @if set.only_written_by_cut_off { ", and only what was written by then counts" } "."
+            }
+            @if !set.labels.is_empty() { p { "Labels: " code { (set.labels) } } }
+            (table(&format!("Joins of {}", set.name), &["Feature group", "Table version", "Key", "Look-back", "Features", "Drift since"], rows))
+            @if set.lost_because.is_empty() {
+                pre { "granary training-set rebuild " (set.name) " --to " (set.name) ".parquet" }
+            } @else {
+                p { (badge(false, "cannot be rebuilt")) " " (set.lost_because) }
+            }
+        }
+    }
+}
+
+fn join_row(set: &SavedTrainingSet, join: &JoinedFeatureGroup, profile: Option<&FeatureGroupProfile>) -> Markup {
+    let (group, features) = (&join.feature_group, profile.iter().flat_map(|profile| &profile.features));
+    let compared: Vec<_> =
+        features.filter(|it| it.training_set == set.name && it.comparisons().next().is_some()).collect();
+    let drifted: Vec<_> = compared.iter().filter(|feature| feature.has_drifted()).collect();
+    html! {
+        tr {
+            th scope="row" { (group_link(group)) }
+            td { @if let Some(AsOf::Version(version)) = join.as_of { (version) } }
+            td { (join.spine_key_column) }
+            td { @if join.look_back_seconds > 0 { (duration(join.look_back_seconds)) } @else { (muted("no limit")) } }
+            td {
+                (with_commas(join.feature_names.iter().take(FEATURES_MAX).map(|name| feature_link(group, name))))
+                @if join.feature_names.len() > FEATURES_MAX { " and " (join.feature_names.len() - FEATURES_MAX) " more" }
+            }
+            td {
+                @if compared.is_empty() { (muted("not compared")) }
+                @else if drifted.is_empty() { (badge(true, "stable")) }
+                @else {
+                    (badge(false, &format!("{} drifted", drifted.len())))
+                    " " (with_commas(drifted.iter().take(FEATURES_MAX).map(|feature| feature_link(group, &feature.name))))
+                }
+            }
+        }
+    }
+}

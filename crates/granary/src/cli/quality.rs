@@ -1,0 +1,223 @@
+//! `granary feature-group expect` and `check`: expectations, statistics and drift.
+
+use std::time::Duration;
+
+use clap::Args;
+use granary_proto::v1::update_feature_group_request::Change;
+use granary_proto::v1::{
+    DescribeFeatureGroupRequest, Distribution, Drift, DriftMeasure, ExpectationResult, ExpectationState, Expectations,
+    FeatureGroupProfile, FeatureProfile, ProfileRequest, UpdateFeatureGroupRequest,
+};
+use granary_runtime::Runtime;
+use granary_types::EventTime;
+use serde_json::json;
+
+use super::{Context, sql, time_text};
+use crate::config::units::parse_duration;
+use crate::errors::CheckFailed;
+use crate::output;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Rules about one record are counted, or refuse it if they end with `else refuse`:
+  amount is not null     amount >= 0     amount <= 9999     amount between 0 and 9999     country in (DE, FR)
+Rules about many records are reported:
+  nulls(amount) <= 5%     new_categories(country) <= 5%     freshness <= 10m
+
+Example:
+  granary feature-group expect orders 'amount is not null else refuse' 'freshness <= 10m'")]
+pub(crate) struct ExpectArgs {
+    /// Name of the feature group
+    name: String,
+    /// The rules, which replace all present ones. Without any, those are listed
+    #[arg(value_name = "RULE")]
+    rules: Vec<String>,
+    /// Remove all rules
+    #[arg(long, conflicts_with = "rules")]
+    clear: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+It first waits until the offline store has all acknowledged writes. The exit code is 9 if an expectation has failed or a
+feature has drifted.
+
+Examples:
+  granary feature-group check orders
+  granary feature-group check orders --written-since 15m --training-set fraud-q1")]
+pub(crate) struct CheckArgs {
+    /// Name of the feature group
+    name: String,
+    /// Compare with this saved training set [default: for each feature the newest one that has it]
+    #[arg(long, value_name = "NAME")]
+    training_set: Option<String>,
+    /// Judge the rows written since a time such as 2026-01-31T08:30:00Z, or 15m for so long ago [default: those of the 24
+    /// hours up to the last write]
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    written_since: Option<TimeArg>,
+}
+
+/// A point in time on the command line.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum TimeArg {
+    At(EventTime),
+    Ago(Duration),
+}
+
+impl TimeArg {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
+        let ago = if text == "now" { Ok(Duration::ZERO) } else { parse_duration(text) };
+        let parsed = ago.map(Self::Ago).or_else(|_| EventTime::parse_iso(text).map(Self::At));
+        parsed.map_err(|_| {
+            "expected a time in UTC such as 2026-01-31T08:30:00Z, `now`, or 15m for so long ago".to_owned()
+        })
+    }
+
+    /// In microseconds since the Unix epoch.
+    pub(super) fn micros(self, runtime: &Runtime) -> i64 {
+        match self {
+            Self::At(time) => time.micros(),
+            Self::Ago(age) => {
+                runtime.now_micros().saturating_sub(age.as_micros().try_into().unwrap_or(i64::MAX)).max(0)
+            }
+        }
+    }
+}
+
+pub(super) async fn expect(context: &Context, ExpectArgs { name, rules, clear }: ExpectArgs) -> anyhow::Result<()> {
+    let mut store = context.client.store.clone();
+    let response = if rules.is_empty() && !clear {
+        store.describe_feature_group(DescribeFeatureGroupRequest { name }).await
+    } else {
+        let change = Some(Change::Expectations(Expectations { rules }));
+        store.update_feature_group(UpdateFeatureGroupRequest { name, change }).await
+    };
+    let rules = response.map_err(|status| context.client.error(&status))?.into_inner().expectations;
+    let text = || if rules.is_empty() { "no expectations".to_owned() } else { rules.join("\n") };
+    context.output.write_result(text, || json!({ "expectations": rules }))
+}
+
+pub(super) async fn check(
+    context: &Context,
+    args: CheckArgs,
+    runtime: &Runtime,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let request = ProfileRequest {
+        feature_group: args.name,
+        training_set: args.training_set.unwrap_or_default(),
+        written_since_us: args.written_since.map(|time| time.micros(runtime)),
+    };
+    sql::wait_for_offline(context, timeout).await?;
+    let profile = context.client.query.clone().profile(request).await;
+    let profile = profile.map_err(|status| context.client.error(&status))?.into_inner();
+    context.output.write_result(|| to_text(&profile), || to_json(&profile))?;
+    let drifted = profile.features.iter().filter(|feature| feature.has_drifted());
+    let failed = profile.expectations.iter().filter(|result| result.state() == ExpectationState::Failed);
+    let problems: Vec<String> = failed
+        .map(|result| format!("`{}` has failed", result.expectation))
+        .chain(drifted.map(|feature| format!("{} has drifted", feature.name)))
+        .collect();
+    if problems.is_empty() { Ok(()) } else { Err(CheckFailed(problems).into()) }
+}
+
+fn to_text(profile: &FeatureGroupProfile) -> String {
+    let mut text =
+        format!("{}: {} events, of which {} puts are recent", profile.feature_group, profile.rows, profile.recent_rows);
+    if let Some(newest_us) = profile.newest_event_us {
+        text += &format!("; the newest event time is {}", time_text((newest_us / 1_000).max(0).cast_unsigned()));
+    }
+    let features: Vec<_> = profile.features.iter().map(feature_row).collect();
+    text += "\n\n";
+    text += &output::table(
+        &["feature", "nulls", "values (5%, median, 95%)", "training set", "written", "served"],
+        &features,
+    );
+    let row = |result: &ExpectationResult| {
+        vec![result.expectation.clone(), state_name(result).to_owned(), result.observed.clone()]
+    };
+    if !profile.expectations.is_empty() {
+        text += "\n";
+        text += &output::table(
+            &["expectation", "result", "observed"],
+            &profile.expectations.iter().map(row).collect::<Vec<_>>(),
+        );
+    }
+    if profile.features.iter().all(|feature| feature.training.is_none()) {
+        text += "\nDrift was not checked: no training set of this group is saved (`granary training-set --name`).\n";
+    }
+    if !profile.unreachable_nodes.is_empty() {
+        text += &format!("\nThe served values of nodes {:?} are missing.\n", profile.unreachable_nodes);
+    }
+    text
+}
+
+fn feature_row(feature: &FeatureProfile) -> Vec<String> {
+    let drift = |drift: &Option<Drift>| match drift {
+        Some(drift) => format!("{} ({})", if drift.drifted { "DRIFTED" } else { "ok" }, drift.summary()),
+        None if feature.training.is_some() => "too few rows".to_owned(),
+        None => String::new(),
+    };
+    let nulls = feature.written.as_ref().map(|written| format!("{:.1}%", 100.0 * written.null_share));
+    let values = feature.written.as_ref().map(granary_console::typical_values);
+    let (name, set) = (feature.name.clone(), feature.training_set.clone());
+    vec![
+        name,
+        nulls.unwrap_or_default(),
+        values.unwrap_or_default(),
+        set,
+        drift(&feature.written_drift),
+        drift(&feature.served_drift),
+    ]
+}
+
+fn state_name(result: &ExpectationResult) -> &'static str {
+    match result.state() {
+        ExpectationState::Unknown => "unknown",
+        ExpectationState::Passed => "passed",
+        ExpectationState::Failed => "failed",
+    }
+}
+
+fn to_json(profile: &FeatureGroupProfile) -> serde_json::Value {
+    let distribution = |it: &Distribution| {
+        let frequent = it.frequent_values.iter().map(|value| json!({ "value": value.value, "share": value.share }));
+        json!({
+            "rows": it.rows,
+            "sampled_rows": it.sampled_rows,
+            "null_share": it.null_share,
+            "distinct_values": it.distinct_values,
+            "quantiles": it.quantiles,
+            "frequent_values": frequent.collect::<Vec<_>>(),
+        })
+    };
+    let measure = |it: DriftMeasure| json!({ "value": it.value, "threshold": it.threshold });
+    let drift = |it: Drift| {
+        let [psi, distance, null_increase] = [it.psi, it.distance, it.null_increase].map(|one| one.map(measure));
+        json!({ "drifted": it.drifted, "psi": psi, "distance": distance, "null_increase": null_increase })
+    };
+    let feature = |it: &FeatureProfile| {
+        json!({
+            "name": it.name,
+            "written": it.written.as_ref().map(distribution),
+            "served": it.served.as_ref().map(distribution),
+            "training": it.training.as_ref().map(distribution),
+            "training_set": it.training_set,
+            "written_drift": it.written_drift.map(drift),
+            "served_drift": it.served_drift.map(drift),
+        })
+    };
+    let expectation = |it: &ExpectationResult| json!({ "expectation": it.expectation, "state": state_name(it), "observed": it.observed });
+    json!({
+        "feature_group": profile.feature_group,
+        "passed": profile.drifted_count() + profile.failed_count() == 0,
+        "table_version": profile.table_version,
+        "rows": profile.rows,
+        "recent_rows": profile.recent_rows,
+        "newest_event_us": profile.newest_event_us,
+        "last_write_us": profile.last_write_us,
+        "features": profile.features.iter().map(feature).collect::<Vec<_>>(),
+        "expectations": profile.expectations.iter().map(expectation).collect::<Vec<_>>(),
+        "unreachable_nodes": profile.unreachable_nodes,
+    })
+}

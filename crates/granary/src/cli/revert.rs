@@ -1,0 +1,110 @@
+//! `granary feature-group revert`: shows what taking back a bad batch would change, and takes it back.
+
+use clap::Args;
+use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse, ValueChange};
+use granary_runtime::Runtime;
+use granary_types::{Error, ErrorKind};
+use serde_json::json;
+
+use super::Context;
+use super::quality::TimeArg;
+use crate::output;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+For each selected event it writes one with the same event time and the values that stood before, or a delete if none did.
+So models and later training sets no longer get the bad values. Events that were corrected since are left alone. It can be
+repeated. The exit code is 8 if some records could not be restored.
+
+Example:
+  granary feature-group revert users --written-between 2026-01-31T08:00:00Z 2026-01-31T09:00:00Z --by nightly-job --apply")]
+pub(crate) struct RevertArgs {
+    /// Name of the feature group
+    name: String,
+    /// The period of write time, without its end. Each is a time in UTC, `now`, or such as 15m for so long ago
+    #[arg(long, required = true, num_args = 2, action = clap::ArgAction::Set, value_names = ["FROM", "UNTIL"], value_parser = TimeArg::parse)]
+    written_between: Vec<TimeArg>,
+    /// Only the events that this principal has written
+    #[arg(long, value_name = "PRINCIPAL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    by: Option<String>,
+    /// Write the changes. Without this, they are only shown
+    #[arg(long)]
+    apply: bool,
+}
+
+pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) -> anyhow::Result<()> {
+    let request = RevertRequest {
+        feature_group: args.name,
+        written_from_us: args.written_between[0].micros(runtime),
+        written_until_us: args.written_between[1].micros(runtime),
+        principal: args.by.unwrap_or_default(),
+        apply: args.apply,
+    };
+    let response = context.client.query.clone().revert(request).await;
+    let response = response.map_err(|status| context.client.error(&status))?.into_inner();
+    context.output.write_result(|| to_text(&response, args.apply), || to_json(&response, args.apply))?;
+    if args.apply && response.unrestored_records > 0 {
+        let message = format!("some records were not restored: records={}", response.unrestored_records);
+        return Err(Error::new(ErrorKind::Conflict, message).into());
+    }
+    Ok(())
+}
+
+fn to_text(response: &RevertResponse, is_applied: bool) -> String {
+    let RevertResponse { events, records, puts, deletes, corrected_events, reverted_events, .. } = response;
+    let verb = if is_applied { "written" } else { "to write" };
+    let mut text = format!(
+        "selected events  {events}, of records: {records}\n\
+         {verb:<15}  puts of earlier values: {puts}, deletes: {deletes}\n\
+         left alone       corrected since: {corrected_events}, reverted before: {reverted_events}\n"
+    );
+    let value = |value: &Option<String>| value.clone().unwrap_or_else(|| "null".to_owned());
+    let row = |change: &RevertChange| {
+        let values =
+            change.values.iter().map(|it| format!("{}: {} -> {}", it.feature, value(&it.present), value(&it.restored)));
+        let what = if change.deletes { "delete".to_owned() } else { values.collect::<Vec<_>>().join(", ") };
+        vec![
+            change.record.clone(),
+            change.event_time.clone(),
+            if what.is_empty() { "the same values".to_owned() } else { what },
+        ]
+    };
+    if !response.examples.is_empty() {
+        text += "\n";
+        text +=
+            &output::table(&["record", "event time", "change"], &response.examples.iter().map(row).collect::<Vec<_>>());
+        let more = puts + deletes - response.examples.len() as u64;
+        text += &if more > 0 { format!("and {more} more\n") } else { String::new() };
+    }
+    if response.unrestored_records > 0 {
+        text += &format!(
+            "\nnot restored, because they are being written to or were written again after a hard delete: {}, such as {}\n",
+            response.unrestored_records,
+            response.unrestored_examples.join(", ")
+        );
+    }
+    if !is_applied && puts + deletes > 0 {
+        text += "\nNothing was written. Add --apply to write these changes.\n";
+    }
+    text
+}
+
+fn to_json(response: &RevertResponse, is_applied: bool) -> serde_json::Value {
+    let value = |it: &ValueChange| json!({ "feature": it.feature, "present": it.present, "restored": it.restored });
+    let change = |it: &RevertChange| {
+        let values: Vec<_> = it.values.iter().map(value).collect();
+        json!({ "record": it.record, "event_time": it.event_time, "deletes": it.deletes, "values": values })
+    };
+    json!({
+        "applied": is_applied,
+        "events": response.events,
+        "records": response.records,
+        "puts": response.puts,
+        "deletes": response.deletes,
+        "corrected_events": response.corrected_events,
+        "reverted_events": response.reverted_events,
+        "unrestored_records": response.unrestored_records,
+        "unrestored_examples": response.unrestored_examples,
+        "examples": response.examples.iter().map(change).collect::<Vec<_>>(),
+    })
+}

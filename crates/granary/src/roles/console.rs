@@ -1,0 +1,46 @@
+//! Creates the console, and reports the state of the cluster to it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use granary_console::{ClusterReport, Console, NodeSummary};
+use granary_query::QueryService;
+
+use super::security::Security;
+use crate::client::Options;
+use crate::cluster::{ClusterState, NodeReport, NodeStatus};
+
+/// How long a node may take to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The routes of the console of the cluster that has these nodes.
+pub(super) fn routes(query: &QueryService, security: &Security, seeds: Vec<String>) -> axum::Router {
+    let options = Options { credentials: security.credentials.clone(), timeout: STATUS_TIMEOUT };
+    let cluster = move || {
+        let (seeds, options) = (seeds.clone(), options.clone());
+        Box::pin(async move {
+            ClusterState::fetch(&seeds, &options).await.map(report).map_err(|error| format!("{error:#}"))
+        }) as _
+    };
+    Console::routes(query.clone(), security.access.clone(), Arc::new(cluster))
+}
+
+fn report(state: ClusterState) -> ClusterReport {
+    let node = |node: &NodeStatus| NodeSummary {
+        id: node.id,
+        address: node.address.clone(),
+        failure: match &node.report {
+            NodeReport::Replicas(_) => None,
+            NodeReport::ReplacedBy(other) => Some(format!("lost; node {other} has its address")),
+            NodeReport::Failed(_) => Some("does not respond".to_owned()),
+        },
+        replicas: node.replicas().to_vec(),
+        memory_bytes: node.memory_bytes,
+        reasons_not_to_stop: state.reasons_not_to_stop(node.id),
+    };
+    ClusterReport {
+        problems: state.problems().into_iter().map(|problem| (problem.what, problem.action)).collect(),
+        nodes: state.nodes.iter().map(node).collect(),
+        membership: state.membership(),
+    }
+}

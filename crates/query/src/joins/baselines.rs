@@ -1,0 +1,65 @@
+//! Samples the joined rows of a training set that is saved, so that later values can be compared with them.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::Schema;
+use granary_proto::internal::Baseline;
+use granary_statistics::BaselineSampler;
+use granary_types::{EventTime, FeatureGroup};
+
+use super::history::History;
+use super::spine::column_index;
+use crate::Error;
+
+/// A sample for each feature group of a join.
+pub(crate) struct Baselines(Vec<GroupSample>);
+
+struct GroupSample {
+    group: Arc<FeatureGroup>,
+    /// The indexes of its key and of its features among the joined columns.
+    key: usize,
+    features: Range<usize>,
+    sampler: BaselineSampler,
+}
+
+impl Baselines {
+    pub(super) fn new(spine: &Schema, histories: &[History]) -> Result<Self, Error> {
+        let (mut samples, mut end) = (Vec::new(), spine.fields().len());
+        for History { version, spec, .. } in histories {
+            let features = end..end + spec.features.len();
+            end = features.end;
+            let Some(group) = version.as_ref().map(|table| Arc::clone(table.group())) else { continue };
+            let sampler = BaselineSampler::new(&group, spec.features.iter().map(|feature| feature.feature.as_str()));
+            samples.push(GroupSample {
+                group,
+                key: column_index("the spine", spine, &spec.key_column)?,
+                features,
+                sampler,
+            });
+        }
+        Ok(Self(samples))
+    }
+
+    /// Adds joined rows, which have these cut-offs.
+    pub(crate) fn push(&mut self, rows: &RecordBatch, cut_offs: &[Option<EventTime>]) -> Result<(), Error> {
+        for GroupSample { key, features, sampler, .. } in &mut self.0 {
+            sampler.push(rows.column(*key), cut_offs, &rows.columns()[features.clone()])?;
+        }
+        Ok(())
+    }
+
+    /// One baseline for each group. Of a feature that is joined several times, the first join counts.
+    pub(crate) fn finish(self) -> Result<Vec<(Arc<FeatureGroup>, Baseline)>, Error> {
+        let mut baselines: Vec<(Arc<FeatureGroup>, Baseline)> = Vec::new();
+        for GroupSample { group, sampler, .. } in self.0 {
+            let baseline = sampler.finish()?;
+            match baselines.iter_mut().find(|(other, _)| other.id == group.id) {
+                Some((_, first)) => first.features.extend(baseline.features),
+                None => baselines.push((group, baseline)),
+            }
+        }
+        Ok(baselines)
+    }
+}

@@ -1,0 +1,50 @@
+//! Restores a record's earlier values at an event time, for a revert (`docs/adr/0033-revert.md`).
+
+use std::sync::Arc;
+
+use granary_auth::{Action, Resource};
+use granary_proto::convert::write_to_wire;
+use granary_proto::internal::RestoreCondition;
+use granary_types::record::RawValue;
+use granary_types::{Error, FeatureGroup, Targets, WriteId, WriteKind};
+
+use crate::write::encoded_record::EncodedRecord;
+use crate::write::validate::resolve_ttl;
+use crate::{Router, WriteClass};
+
+/// Writes an event of a revert. The shard's leader decides whether it also changes the online store.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RestoreCommand {
+    /// The feature group, which has an offline store.
+    pub group: Arc<FeatureGroup>,
+    /// Feature names and their values, with the identifier and the event time.
+    pub values: Vec<(String, RawValue)>,
+    /// Writes a soft delete, whose values are only those two.
+    pub deletes: bool,
+    /// What the record must be like.
+    pub condition: RestoreCondition,
+    /// The same on every retry.
+    pub write_id: WriteId,
+}
+
+impl Router {
+    /// Writes an event of a revert. Expectations do not apply to it.
+    ///
+    /// # Errors
+    /// As [`Router::put`]; `Conflict` if the record was changed.
+    pub async fn restore(&self, command: RestoreCommand) -> Result<(), Error> {
+        let RestoreCommand { group, values, deletes, condition, write_id } = command;
+        let _permit = self.context.admit(1)?;
+        self.caller
+            .authorize(if deletes { Action::DeleteRecord } else { Action::PutRecord }, Resource::Group(&group))?;
+        let mut record = EncodedRecord::from_named(&group, values, resolve_ttl(&group, None)?.filter(|_| !deletes))?;
+        if deletes {
+            record.kind = WriteKind::SoftDelete;
+        }
+        let targets = Targets { online: group.online.is_some(), offline: true };
+        let write = self.complete_unchecked(&group, record, targets, Some(write_id));
+        let mut message = write_to_wire(&write);
+        message.restore = Some(condition);
+        self.write(WriteClass::Updates, write.slot, message, self.context.deadline(None)).await.map(drop)
+    }
+}

@@ -1,0 +1,278 @@
+//! Reads files of a table into summaries, by hour of event time and by period of write time.
+//!
+//! Times, and the features that expectations count, are read in all rows. All other features are read in a sample,
+//! whose size does not depend on that of the files.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::{AsArray, RecordBatch};
+use arrow::datatypes::TimestampMicrosecondType;
+use futures::TryStreamExt;
+use granary_offline_store::{DataFile, EVENT_TIME, IS_DELETED, OfflineTable, WRITE_TIME};
+use granary_proto::internal::Summary;
+use granary_runtime::Runtime;
+use granary_types::expectation::{Condition, Rule};
+use granary_types::{Feature, FeatureGroup};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::anonymize::{Categories, anonymize};
+use crate::sample::{Cell, draw, observed, record_hashes, rows_max};
+use crate::sketch::sketch;
+use crate::{Error, HOUR_US, compute, floor};
+
+/// A smaller sample is anonymized together with other rows of the table, or its bins would be few and wide.
+pub(crate) const POOL_ROWS_MIN: u64 = 2_000;
+/// These rows come from the newest files, and then from a few others. Each is only read up to this row.
+const POOL_NEWEST_FILES: usize = 16;
+const POOL_OTHER_FILES: usize = 4;
+const POOL_FILE_ROWS_MAX: u64 = 64 << 10;
+/// A batch of files ends at the next directory once it has this many rows.
+const BATCH_ROWS_MIN: u64 = 10_000;
+/// About this many rows of a batch are in the files that are sampled, which are at least so many.
+const DECODED_ROWS: u64 = 1 << 20;
+const SAMPLED_FILES_MIN: usize = 4;
+/// The most compressed bytes of a sample.
+const SAMPLE_BYTES_MAX: u64 = 16 << 20;
+/// The start of the period that has all earlier writes.
+pub(crate) const EARLIER: i64 = i64::MIN;
+
+/// Summaries by the start of their period.
+pub(crate) type Periods = BTreeMap<i64, Summary>;
+
+/// How rows are summarized.
+#[derive(Debug)]
+pub(crate) struct Scan {
+    pub(crate) group: Arc<FeatureGroup>,
+    /// Writes before this time are in the period [`EARLIER`].
+    pub(crate) horizon_us: i64,
+    /// A period of write time begins at each hour, and at each of these times, which are sorted.
+    pub(crate) boundaries: Vec<i64>,
+    /// By ordinal.
+    pub(crate) categories: Vec<Categories>,
+    pub(crate) now_us: i64,
+}
+
+/// The summaries of some files.
+#[derive(Debug, Default)]
+pub(crate) struct Scanned {
+    pub(crate) by_event_time: Periods,
+    pub(crate) by_write_time: Periods,
+}
+
+/// Rows with all features. The first ones are the sample, and the others only help to anonymize it.
+#[derive(Debug, Default)]
+struct Pool {
+    batches: Vec<RecordBatch>,
+    /// The hour of event time and the period of write time of each row of the sample.
+    periods: Vec<(i64, i64)>,
+}
+
+/// Divides files into batches, each of which gets one sample. Directories are periods of event time, but a file of
+/// another program may be of any period.
+pub(crate) fn batches(mut files: Vec<DataFile>) -> Vec<Vec<DataFile>> {
+    files.sort_by(|one, other| one.location.cmp(&other.location));
+    let directory =
+        |file: &DataFile| file.location.as_ref().rsplit_once('/').map(|(directory, _)| directory.to_owned());
+    let is_same = |one: &DataFile, other: &DataFile| {
+        one.imported_at.or(other.imported_at).is_none() && directory(one) == directory(other)
+    };
+    let (mut batches, mut rows) = (Vec::<Vec<DataFile>>::new(), BATCH_ROWS_MIN);
+    for together in files.chunk_by(is_same) {
+        if rows >= BATCH_ROWS_MIN {
+            (_, rows) = (batches.push(Vec::new()), 0);
+        }
+        rows += together.iter().map(rows_of).sum::<u64>();
+        batches.last_mut().expect("one was added").extend_from_slice(together);
+    }
+    batches
+}
+
+/// An estimate, if the log does not say it.
+fn rows_of(file: &DataFile) -> u64 {
+    if file.rows > 0 { file.rows } else { file.bytes / 16 }
+}
+
+impl Scan {
+    /// Summarizes one of the [`batches`].
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        runtime: &Runtime,
+        table: &OfflineTable,
+        files: &[DataFile],
+    ) -> Result<Scanned, Error> {
+        let (file_stride, row_stride) = self.strides(files);
+        let names: Vec<&str> = self.group.schema.features().iter().map(|feature| feature.name.as_str()).collect();
+        let (mut scanned, mut pool) = (Scanned::default(), Pool::default());
+        for (index, file) in files.iter().enumerate() {
+            let stride = index.is_multiple_of(file_stride).then_some(row_stride);
+            let rows = self.count(table, file, stride, &mut scanned, &mut pool.periods).await?;
+            if !rows.is_empty() {
+                pool.batches
+                    .extend(table.read_features(file, &names, Some(&rows)).await?.try_collect::<Vec<_>>().await?);
+            }
+        }
+        if pool.periods.is_empty() {
+            return Ok(scanned);
+        }
+        fill_pool(table, files, &names, &mut pool.batches).await?;
+        let scan = Arc::clone(self);
+        compute(runtime, move || scan.add_sketches(&pool, file_stride as u64 * row_stride, scanned)).await
+    }
+
+    /// One in how many files is sampled, and one in how many of their rows. Both are powers of two.
+    fn strides(&self, files: &[DataFile]) -> (usize, u64) {
+        let rows: u64 = files.iter().map(rows_of).sum();
+        let is_uniform =
+            files.iter().all(|file| file.imported_at.is_none() && rows_of(file) <= rows / SAMPLED_FILES_MIN as u64);
+        let most = if is_uniform { ((rows / DECODED_ROWS) as usize).min(files.len() / SAMPLED_FILES_MIN) } else { 1 };
+        let file_stride = 1 << most.max(1).ilog2();
+        let sampled = || files.iter().step_by(file_stride);
+        let by_rows = sampled().map(rows_of).sum::<u64>().div_ceil(rows_max(self.group.schema.features().len()) as u64);
+        let by_bytes = sampled().map(|file| file.bytes).sum::<u64>() / SAMPLE_BYTES_MAX;
+        (file_stride, by_rows.max(by_bytes).next_power_of_two())
+    }
+
+    /// The feature and the condition that each expectation counts the violations of.
+    fn conditions(&self) -> Vec<Option<(&Feature, &Condition)>> {
+        let conditions = self.group.expectations.list.iter().map(|expectation| match &expectation.rule {
+            Rule::Value { feature, condition, .. } => Some((self.group.schema.by_ordinal(*feature)?, condition)),
+            Rule::NullShare(feature, _) => Some((self.group.schema.by_ordinal(*feature)?, &Condition::NotNull)),
+            Rule::NewCategoryShare(..) | Rule::Freshness(_) => None,
+        });
+        conditions.collect()
+    }
+
+    /// Counts the rows of a file. Returns the indexes of one in `stride` puts, and adds their periods to `periods`.
+    async fn count(
+        &self,
+        table: &OfflineTable,
+        file: &DataFile,
+        stride: Option<u64>,
+        scanned: &mut Scanned,
+        periods: &mut Vec<(i64, i64)>,
+    ) -> Result<Vec<usize>, Error> {
+        let (conditions, seed) = (self.conditions(), xxh3_64(file.location.as_ref().as_bytes()));
+        let names: Vec<&str> = conditions.iter().flatten().map(|(feature, _)| feature.name.as_str()).collect();
+        let (mut batches, mut first, mut sampled) = (table.read_features(file, &names, None).await?, 0, Vec::new());
+        while let Some(batch) = batches.try_next().await? {
+            let column = |name: &str| batch.column_by_name(name).expect("it was requested");
+            let [events, writes] =
+                [EVENT_TIME, WRITE_TIME].map(|name| column(name).as_primitive::<TimestampMicrosecondType>());
+            let checks: Vec<_> =
+                conditions.iter().map(|it| it.map(|(feature, condition)| (column(&feature.name), condition))).collect();
+            let rows = events.iter().zip(writes).zip(column(IS_DELETED).as_boolean()).enumerate();
+            for (row, ((event_us, write_us), is_deleted)) in rows {
+                // Without an event time, a row of another program is in no period. Joins report it.
+                let Some(event_us) = event_us else { continue };
+                let write_us = file.imported_at.map(|stamp| stamp.micros()).or(write_us).unwrap_or(0).min(self.now_us);
+                let (hour, period) = (floor(event_us, HOUR_US), self.period_of(write_us));
+                let put_us = (is_deleted != Some(true)).then_some(event_us);
+                count_event(scanned.by_event_time.entry(hour).or_default(), put_us, write_us);
+                let summary = scanned.by_write_time.entry(period).or_default();
+                count_event(summary, put_us, write_us);
+                if put_us.is_none() {
+                    continue;
+                }
+                summary.violations.resize(checks.len(), 0);
+                for (count, check) in summary.violations.iter_mut().zip(&checks) {
+                    *count +=
+                        u64::from(check.is_some_and(|(column, condition)| !condition.holds(observed(column, row))));
+                }
+                if stride.is_some_and(|stride| draw(seed, (first + row) as u64) & (stride - 1) == 0) {
+                    sampled.push(first + row);
+                    periods.push((hour, period));
+                }
+            }
+            first += batch.num_rows();
+        }
+        Ok(sampled)
+    }
+
+    fn period_of(&self, write_us: i64) -> i64 {
+        if write_us < self.horizon_us {
+            return EARLIER;
+        }
+        let boundary = self.boundaries.iter().rfind(|boundary| **boundary <= write_us);
+        floor(write_us, HOUR_US).max(self.horizon_us).max(boundary.copied().unwrap_or(EARLIER))
+    }
+
+    /// Adds the sketches of the sample, each of whose rows stands for `weight`, to the summaries of their periods.
+    fn add_sketches(&self, pool: &Pool, weight: u64, mut scanned: Scanned) -> Result<Scanned, Error> {
+        let (mut by_hour, mut by_period) = (BTreeMap::<i64, Vec<usize>>::new(), BTreeMap::<i64, Vec<usize>>::new());
+        for (row, (hour, period)) in pool.periods.iter().enumerate() {
+            by_hour.entry(*hour).or_default().push(row);
+            by_period.entry(*period).or_default().push(row);
+        }
+        let columns =
+            |name: &str| -> Vec<_> { pool.batches.iter().filter_map(|batch| batch.column_by_name(name)).collect() };
+        let mut records = Vec::new();
+        for identifiers in columns(&self.group.record_identifier_feature().name) {
+            records.extend(record_hashes(identifiers)?);
+        }
+        for (feature, known) in self.group.schema.features().iter().zip(&self.categories) {
+            let (cells, pairs): (Vec<Cell>, u64) = if feature.ordinal == self.group.event_time {
+                (pool.periods.iter().map(|(hour, _)| Cell::of_event_time(*hour)).collect(), 0)
+            } else if feature.ordinal == self.group.record_identifier {
+                (records.iter().copied().map(Cell::of_identifier).collect(), 0)
+            } else {
+                let values = columns(&feature.name)
+                    .into_iter()
+                    .flat_map(|column| (0..column.len()).map(|row| observed(column, row)));
+                let mut cells: Vec<Cell> = values.map(Cell::of).collect();
+                let pairs = anonymize(&records, &mut cells, known);
+                (cells, pairs)
+            };
+            for (summaries, rows) in [(&mut scanned.by_event_time, &by_hour), (&mut scanned.by_write_time, &by_period)]
+            {
+                for (start, rows) in rows {
+                    let sketch = sketch(rows.iter().filter_map(|row| cells.get(*row)), weight, pairs)?;
+                    summaries.entry(*start).or_default().features.push(sketch);
+                }
+            }
+        }
+        Ok(scanned)
+    }
+}
+
+/// Counts a put with this event time, or a delete.
+fn count_event(summary: &mut Summary, put_us: Option<i64>, write_us: i64) {
+    summary.puts += u64::from(put_us.is_some());
+    summary.deletes += u64::from(put_us.is_none());
+    summary.last_write_us = summary.last_write_us.max(write_us);
+    summary.newest_event_us =
+        summary.newest_event_us.max(put_us.map(|event_us| floor(event_us.min(write_us), 1_000_000)));
+}
+
+/// Adds rows of other files of the table until there are [`POOL_ROWS_MIN`].
+async fn fill_pool(
+    table: &OfflineTable,
+    sampled: &[DataFile],
+    names: &[&str],
+    pool: &mut Vec<RecordBatch>,
+) -> Result<(), Error> {
+    let missing =
+        |pool: &[RecordBatch]| POOL_ROWS_MIN.saturating_sub(pool.iter().map(|batch| batch.num_rows() as u64).sum());
+    if missing(pool) == 0 {
+        return Ok(());
+    }
+    let mut files = table.data_files()?;
+    let sampled: std::collections::HashSet<_> = sampled.iter().map(|file| &file.location).collect();
+    // Wide rows would not fit into the memory of a sample.
+    files.retain(|file| {
+        file.rows > 0
+            && file.bytes / file.rows <= SAMPLE_BYTES_MAX / POOL_ROWS_MIN * 8
+            && !sampled.contains(&file.location)
+    });
+    files.sort_by_key(|file| std::cmp::Reverse(file.latest_stamp));
+    if let Some(others) = files.get_mut(POOL_NEWEST_FILES..) {
+        others.sort_by_key(|file| std::cmp::Reverse(file.rows.min(POOL_ROWS_MIN)));
+    }
+    for file in files.iter().take(POOL_NEWEST_FILES + POOL_OTHER_FILES) {
+        let (wanted, readable) = (missing(pool), file.rows.min(POOL_FILE_ROWS_MAX));
+        let Some(step) = readable.checked_div(wanted) else { break };
+        let rows: Vec<usize> = (0..readable as usize).step_by(step.max(1) as usize).collect();
+        pool.extend(table.read_features(file, names, Some(&rows)).await?.try_collect::<Vec<_>>().await?);
+    }
+    Ok(())
+}

@@ -1,0 +1,242 @@
+//! Brings the stored statistics of a table up to its newest version.
+//!
+//! Usually only the files of new commits are read. All files are read if those are not known, after an erasure, and while
+//! the table is so small that new rows make the anonymization of the earlier ones finer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use granary_offline_store::{DataFile, OfflineTable};
+use granary_proto::internal::{Baseline, StatisticsManifest, Summaries, Summary, Timeline, TimelinePoint};
+
+use crate::anonymize::Categories;
+use crate::scan::{EARLIER, POOL_ROWS_MIN, Periods, Scan, batches};
+use crate::sketch::{categories, merge_summaries, null_share, quantiles};
+use crate::store::{READ_ATTEMPTS, StatisticsStore};
+use crate::{DAY_US, Error, HOUR_US, compute, floor};
+
+/// The most days and hours in a timeline, and the most points of all features together.
+const TIMELINE_DAYS_MAX: usize = 366;
+const TIMELINE_HOURS_MAX: usize = 72;
+const TIMELINE_POINTS_MAX: usize = 100_000;
+
+/// The statistics of a table at one version.
+#[derive(Debug, Default)]
+pub(crate) struct Statistics {
+    pub(crate) manifest: StatisticsManifest,
+    /// By write time.
+    pub(crate) recent: Periods,
+}
+
+/// Updates the statistics of one table.
+pub(crate) struct Updater<'a> {
+    pub(crate) store: &'a StatisticsStore,
+    pub(crate) table: &'a mut OfflineTable,
+    pub(crate) baselines: &'a [Baseline],
+}
+
+impl Updater<'_> {
+    /// Returns statistics that cover at least the version that the table had at the call.
+    pub(crate) async fn update(&mut self) -> Result<Statistics, Error> {
+        let mut attempts = 1..READ_ATTEMPTS;
+        loop {
+            let number = self.store.newest_number().await?;
+            let error = match self.update_from(number, false).await {
+                Err(
+                    error @ (Error::Missing(_)
+                    | Error::Damaged(_)
+                    | Error::Table(granary_offline_store::Error::FileMissing { .. })),
+                ) => error,
+                updated => return updated,
+            };
+            if self.store.newest_number().await? == number {
+                tracing::info!(%error, group = self.table.group().name, "computing the statistics of all rows again");
+                return self.update_from(number, true).await;
+            }
+            attempts.next().ok_or(error)?;
+        }
+    }
+
+    /// Summarizes the rows that were written from `since_us` on, without storing anything. The period [`EARLIER`] gets
+    /// those of `stored` that ended before.
+    pub(crate) async fn written_since(&self, since_us: i64, stored: &Periods) -> Result<Periods, Error> {
+        let scan = self.scan(since_us, stored)?;
+        let mut files = self.table.data_files()?;
+        files.retain(|file| file.latest_stamp.is_none_or(|stamp| stamp.micros() >= since_us));
+        let earlier: Vec<_> = stored.values().filter(|period| period.last_write_us < since_us).collect();
+        let mut periods = Periods::from([(EARLIER, merge_summaries(EARLIER, &earlier)?)]);
+        for files in batches(files) {
+            let mut new = scan.run(&self.store.runtime, self.table, &files).await?.by_write_time;
+            new.remove(&EARLIER);
+            periods = compute(&self.store.runtime, move || merged(periods, new)).await?;
+        }
+        Ok(periods)
+    }
+
+    async fn update_from(&mut self, number: u64, rebuilds: bool) -> Result<Statistics, Error> {
+        let stored = if rebuilds { None } else { self.store.manifest(number).await? };
+        // After the manifest was read, so that the table is not older.
+        self.table.refresh().await?;
+        let (table_version, last_erasure) = (self.table.version(), self.table.last_erasure().await?.unwrap_or(0));
+        let expectations = self.table.group().expectations.texts();
+        let stored = stored.filter(|stored| stored.last_erasure == last_erasure);
+        let added = match &stored {
+            Some(stored) => self.table.files_added_since(stored.table_version).await?,
+            None => None,
+        };
+        let (mut statistics, files) = match stored.zip(added) {
+            Some((manifest, added)) if added.is_empty() || manifest.rows >= POOL_ROWS_MIN => {
+                let recent = periods_of(self.store.object(&manifest.recent).await?);
+                let is_current = manifest.table_version == table_version && manifest.expectations == expectations;
+                if is_current {
+                    return Ok(Statistics { manifest, recent });
+                }
+                (Statistics { manifest, recent }, added)
+            }
+            _ => {
+                let manifest =
+                    StatisticsManifest { expectations: expectations.clone(), ..StatisticsManifest::default() };
+                (Statistics { manifest, recent: Periods::new() }, self.table.data_files()?)
+            }
+        };
+        let horizon_us = self.add_files(number + 1, &mut statistics, files).await?;
+        if statistics.manifest.expectations != expectations {
+            statistics.recent = self.written_since(horizon_us, &statistics.recent).await?;
+        }
+        let recent = self.store.put_object(number + 1, summaries_of(statistics.recent.clone())).await?;
+        statistics.manifest =
+            StatisticsManifest { table_version, last_erasure, expectations, recent, ..statistics.manifest };
+        self.store.commit(number + 1, &statistics.manifest).await?;
+        Ok(statistics)
+    }
+
+    /// Adds the rows of files. Returns the time from which on writes count as recent: a day before the last one.
+    async fn add_files(&self, number: u64, statistics: &mut Statistics, files: Vec<DataFile>) -> Result<i64, Error> {
+        let Statistics { manifest, recent } = statistics;
+        let runtime = &self.store.runtime;
+        let stamps = files.iter().filter_map(|file| Some(file.latest_stamp.or(file.imported_at)?.micros()));
+        let last_write_us = stamps.chain(recent.values().map(|period| period.last_write_us)).max().unwrap_or(0);
+        let horizon_us = floor(last_write_us.min(runtime.now_micros()) - DAY_US + HOUR_US, HOUR_US);
+        if files.is_empty() {
+            return Ok(horizon_us);
+        }
+        let mut timeline: Timeline = self.store.object(&manifest.timeline).await?;
+        for files in batches(files) {
+            let scanned = self.scan(horizon_us, recent)?.run(runtime, self.table, &files).await?;
+            for period in scanned.by_write_time.values() {
+                manifest.rows += period.puts + period.deletes;
+                manifest.newest_event_us = manifest.newest_event_us.max(period.newest_event_us);
+            }
+            let before = std::mem::take(recent);
+            *recent = compute(runtime, move || expired(merged(before, scanned.by_write_time)?, horizon_us)).await?;
+            self.add_hours(number, manifest, &mut timeline, scanned.by_event_time).await?;
+        }
+        manifest.timeline = self.store.put_object(number, timeline).await?;
+        Ok(horizon_us)
+    }
+
+    /// Merges hours into the objects of their days.
+    async fn add_hours(
+        &self,
+        number: u64,
+        manifest: &mut StatisticsManifest,
+        timeline: &mut Timeline,
+        hours: Periods,
+    ) -> Result<(), Error> {
+        let mut by_day: BTreeMap<i64, Periods> = BTreeMap::new();
+        for (start_us, hour) in hours {
+            by_day.entry(start_us.div_euclid(DAY_US)).or_default().insert(start_us, hour);
+        }
+        let days_max = TIMELINE_DAYS_MAX.min(TIMELINE_POINTS_MAX / self.table.group().schema.features().len());
+        for (day, new) in by_day {
+            let stored = periods_of(self.store.object(manifest.days.get(&day).map_or("", String::as_str)).await?);
+            let mut points = std::mem::take(timeline);
+            let merge = move || {
+                let changed: Vec<i64> = new.keys().copied().collect();
+                let hours = merged(stored, new)?;
+                let whole = merge_summaries(day * DAY_US, &hours.values().collect::<Vec<_>>())?;
+                add_point(&mut points.days, &whole, days_max)?;
+                changed.iter().try_for_each(|hour| {
+                    add_point(&mut points.hours, &hours[hour], TIMELINE_HOURS_MAX.min(days_max))
+                })?;
+                Ok((hours, points))
+            };
+            let (hours, points) = compute(&self.store.runtime, merge).await?;
+            *timeline = points;
+            manifest.days.insert(day, self.store.put_object(number, summaries_of(hours)).await?);
+        }
+        Ok(())
+    }
+
+    fn scan(&self, horizon_us: i64, recent: &Periods) -> Result<Arc<Scan>, Error> {
+        let group = Arc::clone(self.table.group());
+        let rules_set_us = group.expectations.set_at_ms.cast_signed() * 1_000;
+        let mut boundaries: Vec<i64> =
+            self.baselines.iter().map(|baseline| baseline.created_at_us).chain([rules_set_us]).collect();
+        boundaries.sort_unstable();
+        let categories = known_categories(group.schema.features().len(), self.baselines, recent)?;
+        Ok(Arc::new(Scan { group, horizon_us, boundaries, categories, now_us: self.store.runtime.now_micros() }))
+    }
+}
+
+/// For each feature, the categories that are in some statistics already.
+pub(crate) fn known_categories(
+    features: usize,
+    baselines: &[Baseline],
+    recent: &Periods,
+) -> Result<Vec<Categories>, Error> {
+    let trained = baselines.iter().flat_map(|baseline| &baseline.features);
+    let trained = trained.filter_map(|feature| Some((feature.ordinal as usize, feature.sketch.as_ref()?)));
+    let mut known = vec![Categories::new(); features];
+    for (ordinal, sketch) in trained.chain(recent.values().flat_map(|period| period.features.iter().enumerate())) {
+        if let Some(known) = known.get_mut(ordinal) {
+            known.extend(categories(sketch)?.into_iter().map(|(category, _)| category));
+        }
+    }
+    Ok(known)
+}
+
+fn merged(mut periods: Periods, new: Periods) -> Result<Periods, Error> {
+    for (start_us, summary) in new {
+        let all: Vec<&Summary> = periods.get(&start_us).into_iter().chain([&summary]).collect();
+        periods.insert(start_us, merge_summaries(start_us, &all)?);
+    }
+    Ok(periods)
+}
+
+/// Merges the periods before the horizon into the period [`EARLIER`].
+fn expired(mut periods: Periods, horizon_us: i64) -> Result<Periods, Error> {
+    let mut recent = periods.split_off(&horizon_us);
+    if !periods.is_empty() {
+        recent.insert(EARLIER, merge_summaries(EARLIER, &periods.values().collect::<Vec<_>>())?);
+    }
+    Ok(recent)
+}
+
+/// Adds or replaces the point of a period, if it is among the latest `points_max`.
+fn add_point(points: &mut Vec<TimelinePoint>, summary: &Summary, points_max: usize) -> Result<(), Error> {
+    let place = points.binary_search_by_key(&summary.start_us, |point| point.start_us);
+    if place == Err(0) && points.len() >= points_max {
+        return Ok(());
+    }
+    let mut values = Vec::with_capacity(4 * summary.features.len());
+    for sketch in &summary.features {
+        let quantiles = quantiles(sketch, &[0.05, 0.5, 0.95])?;
+        values.extend([null_share(sketch)].into_iter().chain(quantiles).chain([f64::NAN; 3]).take(4));
+    }
+    let point = TimelinePoint { start_us: summary.start_us, puts: summary.puts, values };
+    match place {
+        Ok(index) => points[index] = point,
+        Err(index) => points.insert(index, point),
+    }
+    points.drain(..points.len().saturating_sub(points_max));
+    Ok(())
+}
+
+fn periods_of(summaries: Summaries) -> Periods {
+    summaries.periods.into_iter().map(|summary| (summary.start_us, summary)).collect()
+}
+
+fn summaries_of(periods: Periods) -> Summaries {
+    Summaries { periods: periods.into_values().collect() }
+}

@@ -1,0 +1,209 @@
+"""The profile of a feature group: the distributions of its features, their drift, and the results of expectations."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Sequence
+from dataclasses import dataclass
+from html import escape
+from itertools import pairwise
+
+from .connection import Call, Method
+from .errors import InvalidRequest
+from .wire import query as wire
+
+_PROFILE = Method("/granary.v1.Query/Profile", wire.FeatureGroupProfile)
+_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
+_MICROSECOND = dt.timedelta(microseconds=1)
+
+#: The size of a picture in pixels, and the colours of its lines, which suit light and dark notebooks.
+_WIDTH, _HEIGHT = 180, 40
+_COLOURS = {"written": "#3b7ddd", "training": "#d07c1a", "served": "#14a08a"}
+
+
+@dataclass(frozen=True)
+class Distribution:
+    """Estimates from a sample. A number or text in it is shared by 20 records, or is a mean of several values.
+
+    Attributes:
+        rows: The rows that it describes.
+        sampled_rows: The rows that it was computed from.
+        null_share: From 0 to 1.
+        distinct_values: Among the sampled rows; 0 for training sets and collections.
+        quantiles: Of numbers: 41 of them, from the least value to the greatest. Empty if there are too few values.
+        frequent_values: Of texts: up to 12 with their shares of the values, the most frequent first.
+    """
+
+    rows: int
+    sampled_rows: int
+    null_share: float
+    distinct_values: int
+    quantiles: list[float]
+    frequent_values: dict[str, float]
+
+
+@dataclass(frozen=True)
+class Drift:
+    """How a distribution differs from that of the training set.
+
+    Attributes:
+        drifted: Whether a measure is above its threshold.
+        measures: The value and the threshold of `psi`, `distance` and `null_increase`, as far as they apply.
+    """
+
+    drifted: bool
+    measures: dict[str, tuple[float, float]]
+
+
+@dataclass(frozen=True)
+class FeatureProfile:
+    """The statistics of one feature. A distribution is None without such rows, and a drift with fewer than 100.
+
+    Attributes:
+        written: Of what was recently written.
+        served: Of a sample of what was read online.
+        training: Of what the training set gave out.
+        training_set: Its name, or an empty text.
+        written_drift: Of `written` from `training`.
+        served_drift: Of `served` from `training`.
+    """
+
+    written: Distribution | None
+    served: Distribution | None
+    training: Distribution | None
+    training_set: str
+    written_drift: Drift | None
+    served_drift: Drift | None
+
+
+@dataclass(frozen=True)
+class ExpectationResult:
+    """The result of an expectation.
+
+    Attributes:
+        expectation: The rule.
+        passed: None if there is nothing to judge by.
+        observed: What was found, for people.
+    """
+
+    expectation: str
+    passed: bool | None
+    observed: str
+
+
+@dataclass(frozen=True, repr=False)
+class Profile:
+    """The result of `FeatureGroup.profile`. A notebook shows it as a table with a picture of each distribution.
+
+    Attributes:
+        feature_group: Its name.
+        rows: All events of its history.
+        newest_event_time: None without events.
+        features: By name.
+        expectations: In the order in which they were set.
+    """
+
+    feature_group: str
+    rows: int
+    newest_event_time: dt.datetime | None
+    features: dict[str, FeatureProfile]
+    expectations: list[ExpectationResult]
+
+    @property
+    def drifted(self) -> list[str]:
+        """The features of which what is written or served has drifted."""
+        drifts = {name: (it.written_drift, it.served_drift) for name, it in self.features.items()}
+        return [name for name, both in drifts.items() if any(drift and drift.drifted for drift in both)]
+
+    @property
+    def passed(self) -> bool:
+        """Whether no feature has drifted and no expectation has failed."""
+        return not self.drifted and all(result.passed is not False for result in self.expectations)
+
+    def __repr__(self) -> str:
+        failed = [result.expectation for result in self.expectations if result.passed is False]
+        return f"<Profile of {self.feature_group}: rows={self.rows} drifted={self.drifted} failed={failed}>"
+
+    def _repr_html_(self) -> str:
+        features = [[escape(name), *_cells(feature)] for name, feature in self.features.items()]
+        states = {True: "passed", False: "<b>failed</b>", None: "unknown"}
+        rules = [[escape(it.expectation), states[it.passed], escape(it.observed)] for it in self.expectations]
+        legend = " ".join(f'<span style="color: {colour}">━ {name}</span>' for name, colour in _COLOURS.items())
+        return (
+            f"<p><b>{escape(self.feature_group)}</b>: {self.rows:,} events &nbsp; {legend}</p>"
+            + _table(["feature", "nulls", "cumulative share", "5%, median, 95%", "written", "served"], features)
+            + (_table(["expectation", "result", "observed"], rules) if rules else "")
+        )
+
+
+def profile(group: str, training_set: str | None, since: dt.datetime | None, timeout: float) -> Call[Profile]:
+    """Brings the statistics of a group up to date, and returns its profile."""
+    if since is not None and (not isinstance(since, dt.datetime) or since.tzinfo is None):
+        raise InvalidRequest(f"written_since is a datetime with a time zone, got {since!r}")
+    since_us = None if since is None else (since - _EPOCH) // _MICROSECOND
+    request = wire.ProfileRequest(feature_group=group, training_set=training_set or "", written_since_us=since_us)
+    return Call(_PROFILE, request, _parse, timeout)
+
+
+def _parse(message: wire.FeatureGroupProfile) -> Profile:
+    states = {wire.EXPECTATION_STATE_PASSED: True, wire.EXPECTATION_STATE_FAILED: False}
+    expectations = [ExpectationResult(it.expectation, states.get(it.state), it.observed) for it in message.expectations]
+    newest = _EPOCH + message.newest_event_us * _MICROSECOND if message.HasField("newest_event_us") else None
+    features = {feature.name: _parse_feature(feature) for feature in message.features}
+    return Profile(message.feature_group, message.rows, newest, features, expectations)
+
+
+def _parse_feature(message: wire.FeatureProfile) -> FeatureProfile:
+    def distribution(it: wire.Distribution) -> Distribution | None:
+        frequent = {value.value: value.share for value in it.frequent_values}
+        parsed = Distribution(it.rows, it.sampled_rows, it.null_share, it.distinct_values, list(it.quantiles), frequent)
+        return parsed if it.sampled_rows else None
+
+    def drift(it: wire.Drift) -> Drift | None:
+        measures = {"psi": it.psi, "distance": it.distance, "null_increase": it.null_increase}
+        known = {name: (measure.value, measure.threshold) for name, measure in measures.items() if measure.threshold}
+        return Drift(it.drifted, known) if known else None
+
+    written, served, training = map(distribution, (message.written, message.served, message.training))
+    drifts = drift(message.written_drift), drift(message.served_drift)
+    return FeatureProfile(written, served, training, message.training_set, *drifts)
+
+
+def _table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    def row(tag: str, cells: Sequence[str]) -> str:
+        return "<tr>" + "".join(f'<{tag} style="text-align: left">{cell}</{tag}>' for cell in cells) + "</tr>"
+
+    return f"<table>{row('th', header)}{''.join(row('td', cells) for cells in rows)}</table>"
+
+
+def _cells(feature: FeatureProfile) -> list[str]:
+    drifts = (feature.written_drift, feature.served_drift)
+    verdicts = ["" if it is None else "<b>drifted</b>" if it.drifted else "stable" for it in drifts]
+    shown = feature.written or feature.served
+    if shown is None:
+        return ["", "", "", *verdicts]
+    frequent = [f"{value} {share:.0%}" for value, share in list(shown.frequent_values.items())[:3]]
+    typical = [f"{quantile:.4g}" for quantile in shown.quantiles[2::18]] or frequent
+    return [f"{shown.null_share:.1%}", _picture(feature), escape(", ".join(typical)), *verdicts]
+
+
+def _picture(feature: FeatureProfile) -> str:
+    """The cumulative distributions: of numbers without the outer 2.5 % at each end, or of the frequent texts."""
+    series = {name: it for name in _COLOURS if (it := getattr(feature, name))}
+    numbers = {name: it.quantiles[1:-1] for name, it in series.items() if it.quantiles}
+    lines: dict[str, list[tuple[float, float]]] = {}
+    if numbers:
+        low, high = min(it[0] for it in numbers.values()), max(it[-1] for it in numbers.values())
+        for name, quantiles in numbers.items():
+            places = [(value - low) / (high - low) if high > low else 0.5 for value in quantiles]
+            lines[name] = [(place, step / (len(places) - 1)) for step, place in enumerate(places)]
+    values = list(dict.fromkeys(value for it in series.values() for value in it.frequent_values))
+    for name, it in series.items() if values else ():
+        sums = [sum(it.frequent_values.get(value, 0) for value in values[:end]) for end in range(len(values) + 1)]
+        steps = enumerate(pairwise(sums))
+        lines[name] = [(index / len(values), share) for index, both in steps for share in both] + [(1, sums[-1])]
+    drawn = ""
+    for name, points in lines.items():
+        path = " ".join(f"{2 + x * (_WIDTH - 4):.1f},{2 + (1 - y) * (_HEIGHT - 4):.1f}" for x, y in points)
+        drawn += f'<polyline points="{path}" fill="none" stroke="{_COLOURS[name]}" stroke-width="1.5"/>'
+    return drawn and f'<svg width="{_WIDTH}" height="{_HEIGHT}" role="img" aria-label="distribution">{drawn}</svg>'
