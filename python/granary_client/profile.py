@@ -15,6 +15,7 @@ from .wire import query as wire
 _PROFILE = Method("/granary.v1.Query/Profile", wire.FeatureGroupProfile)
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 _MICROSECOND = dt.timedelta(microseconds=1)
+_HEADER = ["feature", "nulls", "cumulative share", "5%, median, 95%", "in training", "written", "served"]
 
 #: The size of a picture in pixels, and the colours of its lines, which suit light and dark notebooks.
 _WIDTH, _HEIGHT = 180, 40
@@ -131,7 +132,7 @@ class Profile:
         legend = " ".join(f'<span style="color: {colour}">━ {name}</span>' for name, colour in _COLOURS.items())
         return (
             f"<p><b>{escape(self.feature_group)}</b>: {self.rows:,} events &nbsp; {legend}</p>"
-            + _table(["feature", "nulls", "cumulative share", "5%, median, 95%", "written", "served"], features)
+            + _table(_HEADER, features)
             + (_table(["expectation", "result", "observed"], rules) if rules else "")
         )
 
@@ -178,13 +179,28 @@ def _table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 
 def _cells(feature: FeatureProfile) -> list[str]:
     drifts = (feature.written_drift, feature.served_drift)
-    verdicts = ["" if it is None else "<b>drifted</b>" if it.drifted else "stable" for it in drifts]
+    verdicts = [_verdict(drift) if drift else "" for drift in drifts]
     shown = feature.written or feature.served
     if shown is None:
-        return ["", "", "", *verdicts]
-    frequent = [f"{value} {share:.0%}" for value, share in list(shown.frequent_values.items())[:3]]
-    typical = [f"{quantile:.4g}" for quantile in shown.quantiles[2::18]] or frequent
-    return [f"{shown.null_share:.1%}", _picture(feature), escape(", ".join(typical)), *verdicts]
+        return ["", "", "", _typical(feature.training), *verdicts]
+    return [f"{shown.null_share:.1%}", _picture(feature), _typical(shown), _typical(feature.training), *verdicts]
+
+
+def _verdict(drift: Drift) -> str:
+    if drift.drifted:
+        return "<b>drifted</b>"
+    return "only nulls compared" if list(drift.measures) == ["null_increase"] else "stable"
+
+
+def _typical(distribution: Distribution | None) -> str:
+    if distribution is None:
+        return ""
+    frequent = [f"{value} {share:.0%}" for value, share in list(distribution.frequent_values.items())[:3]]
+    return escape(", ".join([_number(quantile) for quantile in distribution.quantiles[2::18]] or frequent))
+
+
+def _number(value: float) -> str:
+    return f"{value:.0f}" if 1e3 <= abs(value) < 1e12 else f"{value:.4g}"
 
 
 def _picture(feature: FeatureProfile) -> str:
@@ -205,5 +221,11 @@ def _picture(feature: FeatureProfile) -> str:
     drawn = ""
     for name, points in lines.items():
         path = " ".join(f"{2 + x * (_WIDTH - 4):.1f},{2 + (1 - y) * (_HEIGHT - 4):.1f}" for x, y in points)
-        drawn += f'<polyline points="{path}" fill="none" stroke="{_COLOURS[name]}" stroke-width="1.5"/>'
-    return drawn and f'<svg width="{_WIDTH}" height="{_HEIGHT}" role="img" aria-label="distribution">{drawn}</svg>'
+        dashes = {"written": "none", "training": "6 3", "served": "2 3"}[name]
+        drawn += f'<polyline points="{path}" fill="none" stroke="{_COLOURS[name]}" stroke-width="2" stroke-dasharray="{dashes}"/>'
+    if not drawn:
+        return ""
+    ends = [_number(low), _number(high)] if numbers else [values[0][:12], values[-1][:12]]
+    for end, x, anchor in zip(ends, (0, _WIDTH), ("start", "end")):
+        drawn += f'<text x="{x}" y="{_HEIGHT + 11}" text-anchor="{anchor}" font-size="10" fill="currentColor">{escape(end)}</text>'
+    return f'<svg width="{_WIDTH}" height="{_HEIGHT + 14}" role="img" aria-label="distribution">{drawn}</svg>'

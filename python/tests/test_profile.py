@@ -34,7 +34,7 @@ def test_a_profile_has_distributions_drift_and_expectations(
     after = users.profile()
     assert (after.drifted, [it.passed for it in after.expectations], after.passed) == (["trips"], [False, True], False)
     page = ElementTree.fromstring(f"<div>{after._repr_html_().replace('&nbsp;', ' ')}</div>")
-    assert [len(picture) for picture in page.iter("svg")] == [2, 2] and "<DE> 50%" in "".join(page.itertext())
+    assert [len(picture.findall("polyline")) for picture in page.iter("svg")] == [2, 2] and "<DE> 50%" in "".join(page.itertext())
     assert users.profile(written_since=NOW + dt.timedelta(days=1)).expectations[0].passed is None
 
 

@@ -60,7 +60,8 @@ fn find_feature<'a>(profile: &'a FeatureGroupProfile, name: &str) -> Option<&'a 
 fn drift_badge(feature: &FeatureProfile, drift: Option<&Drift>) -> Markup {
     match drift {
         Some(drift) => {
-            html! { span title=(drift.summary()) { (badge(!drift.drifted, if drift.drifted { "drifted" } else { "stable" })) } }
+            let verdict = drift.verdict();
+            html! { span.badge.good[verdict == "stable"].bad[drift.drifted] title=(drift.summary()) { (verdict) } }
         }
         None if feature.training.is_some() => html! { span.nowrap { (muted("too few rows")) } },
         None => html! {},

@@ -10,6 +10,15 @@ impl Drift {
         known.max_by(|(_, one), (_, other)| (one.value / one.threshold).total_cmp(&(other.value / other.threshold)))
     }
 
+    /// `drifted`, `stable`, or what is known if the values themselves could not be compared.
+    pub fn verdict(&self) -> &'static str {
+        match (self.drifted, self.psi.or(self.distance)) {
+            (true, _) => "drifted",
+            (false, Some(_)) => "stable",
+            (false, None) => "only nulls compared",
+        }
+    }
+
     /// The worst measure relative to its threshold. Above 1 the feature has drifted.
     pub fn ratio(&self) -> f64 {
         self.worst().map_or(0.0, |(_, measure)| (measure.value / measure.threshold).max(0.0))

@@ -1,7 +1,7 @@
 //! Anonymizes the values of a sample before they enter a sketch, which would otherwise keep some of them as they are.
 //!
 //! A value stays only if at least 20 records share it (k-anonymity). Other texts are hidden. Other numbers are replaced
-//! by a mean of their neighbours in the order of size (microaggregation), which keeps the shape of the distribution.
+//! by a mean of neighbouring numbers of 20 records (microaggregation), which keeps the shape of the distribution.
 
 use std::collections::{HashMap, HashSet};
 
@@ -9,8 +9,10 @@ use crate::sample::{Cell, Value};
 
 /// The fewest records that share a value which is kept.
 const RECORDS_MIN: usize = 20;
+/// A mean is of [`RECORDS_MIN`] records, or of all in equal parts if the sample has fewer, but at least this many.
+const MEAN_RECORDS_MIN: usize = 3;
 /// A bin that has found no mean by this size is given up, which bounds the work.
-const BIN_PAIRS_MAX: usize = 10 * RECORDS_MIN;
+const BIN_NUMBERS_MAX: usize = 10 * RECORDS_MIN;
 
 /// Texts that earlier samples have shown to be shared by enough records.
 pub(crate) type Categories = HashSet<String>;
@@ -24,7 +26,7 @@ struct Bin {
 }
 
 /// Anonymizes a column. `records` has a hash of each row's identifier. Returns the number of distinct pairs of record and
-/// value, which says how much of the distribution is left.
+/// value that have counted, which says how much of the distribution is left.
 pub(crate) fn anonymize(records: &[u64], cells: &mut [Cell], known: &Categories) -> u64 {
     let (mut numbers, mut texts) = (Vec::new(), HashSet::new());
     for (cell, record) in cells.iter().zip(records) {
@@ -36,7 +38,7 @@ pub(crate) fn anonymize(records: &[u64], cells: &mut [Cell], known: &Categories)
     }
     numbers.sort_unstable_by(|one, other| one.0.total_cmp(&other.0).then(one.1.cmp(&other.1)));
     numbers.dedup();
-    let bins = bins(&numbers.iter().map(|(number, _)| *number).collect::<Vec<_>>());
+    let (bins, counted) = bins(&numbers);
     let mut records_of: HashMap<Option<u64>, usize> = HashMap::new();
     texts.iter().for_each(|(hash, _)| *records_of.entry(Some(*hash)).or_default() += 1);
     for cell in cells {
@@ -48,28 +50,43 @@ pub(crate) fn anonymize(records: &[u64], cells: &mut [Cell], known: &Categories)
             _ => {}
         }
     }
-    (numbers.len() + texts.len()) as u64
+    (counted + texts.len()) as u64
 }
 
-/// Divides sorted numbers, of which each record has each at most once. Some may be left between the bins.
-fn bins(numbers: &[f64]) -> Vec<Bin> {
-    let (mut bins, mut start, mut end) = (Vec::new(), 0, 0);
-    for equal in numbers.chunk_by(|one, other| one == other) {
-        end += equal.len();
+/// Divides sorted, distinct pairs of number and record. Some may be left between the bins. Also returns how many pairs count.
+fn bins(pairs: &[(f64, u64)]) -> (Vec<Bin>, usize) {
+    let records = pairs.iter().map(|(_, record)| record).collect::<HashSet<_>>().len();
+    if records < MEAN_RECORDS_MIN {
+        return (Vec::new(), 0);
+    }
+    // No record may decide a mean, however many numbers it has.
+    let numbers_per_record = RECORDS_MIN.div_ceil(records);
+    let (mut bins, mut counted) = (Vec::new(), 0);
+    let (mut numbers, mut taken) = (Vec::new(), HashMap::<u64, usize>::new());
+    for equal in pairs.chunk_by(|one, other| one.0 == other.0) {
+        let (most, before) = (equal[0].0, numbers.len());
+        for (number, record) in equal {
+            let taken = taken.entry(*record).or_default();
+            *taken += 1;
+            numbers.extend((*taken <= numbers_per_record).then_some(*number));
+        }
         let bin = match equal.len() >= RECORDS_MIN {
-            true => Some(Bin { least: equal[0], most: equal[0], value: equal[0] }),
-            false => mean_of(&numbers[start..end]).map(|value| Bin { least: numbers[start], most: equal[0], value }),
+            true => Some(Bin { least: most, most, value: most }),
+            false if numbers.len() == before => None,
+            false => mean_of(&numbers, pairs).map(|value| Bin { least: numbers[0], most, value }),
         };
-        if bin.is_some() || end - start > BIN_PAIRS_MAX {
-            start = end;
+        if bin.is_some() || numbers.len() > BIN_NUMBERS_MAX {
+            counted += numbers.len().max(equal.len());
+            numbers.clear();
+            taken = HashMap::new();
         }
         bins.extend(bin);
     }
-    bins
+    (bins, counted + numbers.len())
 }
 
-/// The mean of the middle half, which an outlier does not change. `None` if there are too few numbers, or it is one of them.
-fn mean_of(sorted: &[f64]) -> Option<f64> {
+/// The mean of the middle half, which an outlier does not change. `None` if there are too few numbers, or it is one of `all`.
+fn mean_of(sorted: &[f64], all: &[(f64, u64)]) -> Option<f64> {
     if sorted.len() < RECORDS_MIN {
         return None;
     }
@@ -78,7 +95,8 @@ fn mean_of(sorted: &[f64]) -> Option<f64> {
     // A mean that differs from a number only by rounding errors would reveal it too.
     let tolerance = (middle[middle.len() - 1] - middle[0]) * 1e-9;
     let is_between = middle[0] < mean && mean < middle[middle.len() - 1];
-    (is_between && middle.iter().all(|number| (number - mean).abs() > tolerance)).then_some(mean)
+    let next = all.get(all.partition_point(|(number, _)| *number < mean - tolerance));
+    (is_between && next.is_some_and(|(number, _)| *number > mean + tolerance)).then_some(mean)
 }
 
 /// The value of the number's bin, or of the nearest one.
@@ -131,6 +149,14 @@ mod tests {
             assert!(anonymized((0..20).map(|row| (row, value)), &[]).iter().all(|it| *it == Cell::of(value).value));
         }
         assert_eq!(anonymized([(1, Observed::Text("DE"))].into_iter(), &["DE"]), [Value::Text("DE".into())]);
+    }
+
+    #[test]
+    fn many_close_numbers_of_one_record_leave_no_trace() {
+        let others = (0..100_u32).map(|record| (record.into(), Observed::Number(record.into())));
+        let person = (0..60).map(|row| (777, Observed::Number(5_000.0 + f64::from(row) * 1e-5)));
+        let after = anonymized(others.chain(person), &[]);
+        assert!(after.iter().all(|value| matches!(value, Value::Number(number) if *number < 100.0)), "{after:?}");
     }
 
     #[test]

@@ -3,19 +3,22 @@
 //! A threshold is the usual one, or more if periods of the same length differed by more within the training set. What
 //! chance alone adds at the sizes of the two samples comes on top of it.
 
+use std::collections::BTreeSet;
+
 use granary_proto::internal::{FeatureSketch, Variation};
 use granary_proto::v1::{Drift, DriftMeasure};
 
 use crate::Error;
 use crate::sketch::{categories, null_share, quantiles};
 
-/// Fewer rows or values are not compared.
+/// Fewer rows are not compared, nor are the values if fewer of them are independent than the second number.
 pub(crate) const SIZE_MIN: usize = 100;
+const INDEPENDENT_VALUES_MIN: f64 = 20.0;
 /// A distribution of numbers is represented by this many points of equal share.
 const POINTS: usize = 200;
 /// PSI has up to ten bins of numbers, each of at least this many values, which are four means of the anonymization.
 const BIN_SIZE_MIN: f64 = 80.0;
-/// PSI has a bin for each of the most frequent categories that is expected this often, and one for all others.
+/// PSI has a bin for each of the most frequent categories of either side that is expected this often, and one for all others.
 const CATEGORY_SIZE_MIN: f64 = 10.0;
 const CATEGORIES_MAX: usize = 20;
 /// The share of an empty bin, whose logarithm would be infinite.
@@ -85,8 +88,13 @@ impl Shape {
     /// The share of the values of `current` in categories that this baseline lacks, beyond that of its own rare ones.
     /// `None` if it has no categories.
     pub(crate) fn new_category_share(&self, current: &Self) -> Option<f64> {
-        let lost = self.categories.iter().map(|(category, share)| share - current.share_of(category));
-        (!self.categories.is_empty()).then(|| (lost.sum::<f64>() * 1e9).round().max(0.0) / 1e9 + 0.0)
+        let lost: f64 = self.categories.iter().map(|(category, share)| share - current.share_of(category)).sum();
+        // If categories were hidden, those that were just kept have had luck, of a little more than a standard deviation.
+        let shares = || self.categories.iter().map(|(_, share)| share);
+        let barely_kept = shares().filter(|share| *share * self.size < 4.0 * HIDDEN_VALUES);
+        let luck: f64 = barely_kept.map(|share| 1.25 * (share / self.size).sqrt()).sum();
+        let share = lost - luck.min(1.0 - shares().sum::<f64>());
+        (!self.categories.is_empty()).then(|| (share * 1e9).round().max(0.0) / 1e9 + 0.0)
     }
 
     fn share_of(&self, category: &str) -> f64 {
@@ -95,7 +103,7 @@ impl Shape {
 
     /// `1/n + 1/m` of the values; `None` if one side has too few.
     fn variance(&self, other: &Self) -> Option<f64> {
-        (self.size.min(other.size) >= SIZE_MIN as f64).then(|| 1.0 / self.size + 1.0 / other.size)
+        (self.size.min(other.size) >= INDEPENDENT_VALUES_MIN).then(|| 1.0 / self.size + 1.0 / other.size)
     }
 
     fn null_increase(&self, current: &Self) -> Option<Difference> {
@@ -109,9 +117,10 @@ impl Shape {
     fn psi(&self, current: &Self) -> Option<Difference> {
         let (variance, size) = (self.variance(current)?, self.size.min(current.size));
         let mut shares: Vec<(f64, f64)> = if self.points.is_empty() {
-            let frequent =
-                self.categories.iter().take(CATEGORIES_MAX).filter(|(_, share)| share * size >= CATEGORY_SIZE_MIN);
-            frequent.map(|(category, share)| (*share, current.share_of(category))).collect()
+            let frequent = [self, current].into_iter().flat_map(|side| side.categories.iter().take(CATEGORIES_MAX));
+            let frequent = frequent.filter(|(_, share)| share * size >= CATEGORY_SIZE_MIN);
+            let categories: BTreeSet<&String> = frequent.map(|(category, _)| category).collect();
+            categories.into_iter().map(|category| (self.share_of(category), current.share_of(category))).collect()
         } else if current.points.is_empty() {
             return None;
         } else {
@@ -189,24 +198,33 @@ mod tests {
     }
 
     fn drift(random: &mut StdRng, sides: [(Source, u64); 2]) -> Option<Drift> {
-        let mut known = Categories::new();
-        let [baseline, current] = sides.map(|(source, size)| {
-            let mut cells: Vec<_> = (0..size).map(|_| Cell::of(source(random))).collect();
-            let pairs = anonymize(&(0..size).collect::<Vec<_>>(), &mut cells, &known);
-            let sketch = sketch(cells.iter(), 1, pairs).expect("valid");
-            known.extend(categories(&sketch).expect("valid").into_iter().map(|(category, _)| category));
-            Shape::of(&sketch).expect("valid")
-        });
+        let [baseline, current] = shapes(random, sides, u64::MAX);
         baseline.drift(&current, &Variation::default())
     }
 
+    /// The rows belong to the records in turn.
+    fn shapes(random: &mut StdRng, sides: [(Source, u64); 2], records: u64) -> [Shape; 2] {
+        let mut known = Categories::new();
+        sides.map(|(source, size)| {
+            let mut cells: Vec<_> = (0..size).map(|_| Cell::of(source(random))).collect();
+            let pairs = anonymize(&(0..size).map(|row| row % records).collect::<Vec<_>>(), &mut cells, &known);
+            let sketch = sketch(cells.iter(), 1, pairs).expect("valid");
+            known.extend(categories(&sketch).expect("valid").into_iter().map(|(category, _)| category));
+            Shape::of(&sketch).expect("valid")
+        })
+    }
+
+    static NAMES: std::sync::LazyLock<Vec<String>> =
+        std::sync::LazyLock::new(|| (0..150).map(|n| n.to_string()).collect());
+    const MANY_NAMES: Source = |random| Observed::Text(&NAMES[random.random_range(0..NAMES.len())]);
     const NORMAL: Source = |random| Observed::Number(normal(random));
     const CITIES: Source =
         |random| Observed::Text(["a", "b", "c", "d", "e", "f"][(normal(random).abs() * 1.5).min(5.0) as usize]);
 
     #[test]
     fn samples_of_one_distribution_do_not_drift() {
-        let sources: [Source; 8] = [
+        let sources: [Source; 9] = [
+            MANY_NAMES,
             NORMAL,
             CITIES,
             |random| Observed::Number((2.0 * normal(random)).exp()),
@@ -227,10 +245,32 @@ mod tests {
     }
 
     #[test]
+    fn a_feature_of_few_records_that_is_stuck_has_drifted() {
+        let mut random = StdRng::seed_from_u64(3);
+        let mut has_drifted = |before: Source, after: Source| {
+            let [baseline, current] = shapes(&mut random, [(before, 3_000), (after, 2_500)], 50);
+            baseline.drift(&current, &Variation::default()).is_some_and(|drift| drift.drifted)
+        };
+        assert!(has_drifted(NORMAL, |_| Observed::Number(9.0)) && has_drifted(CITIES, |_| Observed::Text("broken")));
+        assert!((0..10).all(|_| !has_drifted(NORMAL, NORMAL) && !has_drifted(CITIES, CITIES)));
+    }
+
+    #[test]
+    fn rare_categories_are_not_new() {
+        let mut random = StdRng::seed_from_u64(4);
+        for size in [2_000, 2_500, 3_000, 4_000] {
+            let [baseline, current] = shapes(&mut random, [(MANY_NAMES, size), (MANY_NAMES, 8_000)], u64::MAX);
+            let share = baseline.new_category_share(&current);
+            assert!(share.is_some_and(|share| share < 0.02), "{size}: {share:?}");
+        }
+    }
+
+    #[test]
     fn changes_are_found() {
         let with_outlier: Source =
             |random| if random.random_bool(0.002) { Observed::Number(1e12) } else { NORMAL(random) };
-        let changes: [(Source, Source); 7] = [
+        let changes: [(Source, Source); 8] = [
+            (MANY_NAMES, |_| Observed::Text("unknown")),
             (NORMAL, |random| Observed::Number(normal(random) + 0.7)),
             (with_outlier, |random| Observed::Number(normal(random) + 0.7)),
             (NORMAL, |random| Observed::Number(2.0 * normal(random))),

@@ -10,7 +10,7 @@ use granary_proto::v1::{
 use granary_types::expectation::Rule;
 use granary_types::{Feature, FeatureGroup, FeatureOrdinal};
 
-use crate::drift::{Shape, variation_for};
+use crate::drift::{SIZE_MIN, Shape, variation_for};
 use crate::sample::is_measured;
 use crate::scan::EARLIER;
 use crate::served::ServedSample;
@@ -103,12 +103,13 @@ impl Inputs {
         Window(self.statistics.recent.range(first..).map(|(_, period)| period).collect())
     }
 
-    /// The index of the newest baseline that has the feature, and what it has of it.
+    /// The index of the newest baseline that has the feature, and what it has of it. One with too few rows for a comparison
+    /// only counts if there is no other.
     fn trained(&self, feature: FeatureOrdinal) -> Option<(usize, &BaselineFeature)> {
-        let mut baselines = self.baselines.iter().enumerate();
-        baselines.find_map(|(index, baseline)| {
+        let all = self.baselines.iter().enumerate().filter_map(|(index, baseline)| {
             Some((index, baseline.features.iter().find(|it| it.ordinal == u32::from(feature.0))?))
-        })
+        });
+        all.min_by_key(|(index, _)| self.baselines[*index].rows < SIZE_MIN as u64)
     }
 
     /// The rows that are compared with a baseline.

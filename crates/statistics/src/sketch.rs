@@ -70,16 +70,18 @@ pub(crate) fn merge<'a>(sketches: impl Iterator<Item = &'a FeatureSketch>) -> Re
         values: sum(|sketch| sketch.values),
         nulls: sum(|sketch| sketch.nulls),
         sampled_rows: sum(|sketch| sketch.sampled_rows),
-        distinct_pairs: sketches
-            .iter()
-            .map(|sketch| sketch.distinct_pairs)
-            .filter(|pairs| *pairs > 0)
-            .min()
-            .unwrap_or(0),
+        distinct_pairs: mean_pairs(&sketches),
         quantiles: merged(|sketch| &sketch.quantiles, merge_quantiles)?,
         distinct: merged(|sketch| &sketch.distinct, merge_distinct)?,
         frequent: merged(|sketch| &sketch.frequent, merge_frequent)?,
     })
+}
+
+/// The harmonic mean, weighted by the values. A sum would be too much, because the parts may have the same pairs.
+fn mean_pairs(sketches: &[&FeatureSketch]) -> u64 {
+    let values: f64 = sketches.iter().map(|sketch| sketch.values as f64).sum();
+    let per_pair: f64 = sketches.iter().map(|sketch| sketch.values as f64 / sketch.distinct_pairs.max(1) as f64).sum();
+    if values > 0.0 { (values / per_pair).round() as u64 } else { 0 }
 }
 
 fn merge_quantiles(parts: &[&Bytes]) -> Result<Vec<u8>, Error> {
@@ -179,7 +181,7 @@ mod tests {
         let all = merge(
             [sketch(sparse.iter(), 8, 1_000)?, sketch(numbers(5_000).collect::<Vec<_>>().iter(), 1, 900)?].iter(),
         )?;
-        assert_eq!((all.values, null_share(&all), all.distinct_pairs), (9_000, 0.1, 900));
+        assert_eq!((all.values, null_share(&all), all.distinct_pairs), (9_000, 0.1, 988));
         let [median, high] = quantiles(&all, &[0.5, 0.95])?[..] else { unreachable!("two ranks") };
         assert!((540.0..585.0).contains(&median) && (5_350.0..5_750.0).contains(&high), "{median} {high}");
         assert!(distribution(&all, 0)?.is_some_and(|it| (1_800..=2_125).contains(&it.distinct_values)));

@@ -58,7 +58,8 @@ pub(crate) async fn show(visit: &Visit) -> Result<Page, Error> {
     let up = report.nodes.iter().filter(|node| node.failure.is_none()).count();
     let all_shards = visit.console.query.catalog().shards().len();
     let led = shards.iter().filter(|(shard, replicas)| *shard > 0 && leader(replicas).is_some()).count();
-    let node_header = ["Node", "Address", "State", "Replicas", "Leaders", "Memory of the process", "Safe to stop"];
+    let node_header =
+        ["Node", "Address", "State", "Replicas", "Leaders", "Memory of the process", "Safe to stop, one at a time"];
     let shard_header = [
         "Shard",
         "Leader",

@@ -1,7 +1,7 @@
 //! The page of a feature: its distribution now, in training and over time, and its drift.
 
 use granary_auth::Action;
-use granary_proto::internal::Timeline;
+use granary_proto::internal::{Timeline, TimelinePoint};
 use granary_proto::v1::{Distribution, Drift, DriftMeasure, FeatureProfile};
 use granary_types::{Error, Feature, FeatureGroup};
 use maud::{Markup, html};
@@ -9,7 +9,7 @@ use maud::{Markup, html};
 use super::{drift_badge, find_feature, group};
 use crate::Visit;
 use crate::charts::{distribution, over_time, series};
-use crate::format::{count, inner_quantiles, number, percent, type_name};
+use crate::format::{count, inner_quantiles, number, percent, time, type_name};
 use crate::layout::{Page, Section, badge, group_link, muted, sql_url, table, training_set_link};
 
 const HOUR_US: i64 = 3_600_000_000;
@@ -26,7 +26,7 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
     )?;
     let (all, store) = (visit.profile(&group).await?, visit.console.query.statistics(&group)?);
     let (timeline, users) = tokio::join!(store.timeline(), group::used_by(visit, &group, Some(feature)));
-    let profile = find_feature(&all, name).cloned().unwrap_or_default();
+    let (profile, timeline) = (find_feature(&all, name).cloned().unwrap_or_default(), timeline?);
     let body = html! {
         h1 { (group_link(&group.name)) " / " (name) }
         p.muted {
@@ -34,6 +34,7 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
             @for (key, value) in &feature.parameters { " " span.badge { (key) "=" (value) } }
         }
         (group::freshness(visit, &group, &all))
+        (missing_values(&timeline, feature))
         .columns {
             section {
                 h2 { "Distribution" }
@@ -43,10 +44,25 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
             }
             section { h2 { "Drift" } (drift(&profile)) (figures(&profile)) }
         }
-        (history(visit, &group, feature, &profile, &timeline?))
+        (history(visit, &group, feature, &profile, &timeline))
         .columns { (group::expectations(&group, &all, Some(feature))) (users) }
     };
     Ok(Page::new(Section::Groups, &format!("{} / {name}", group.name), body))
+}
+
+/// A warning if the group's newest events have no value of the feature, which is then less fresh than the group.
+fn missing_values(timeline: &Timeline, feature: &Feature) -> Markup {
+    let is_null =
+        |point: &&TimelinePoint| point.values.get(4 * usize::from(feature.ordinal.0)).is_none_or(|it| *it == 1.0);
+    let first_without = |points: &[TimelinePoint]| {
+        points.iter().rev().filter(|point| point.puts > 0).take_while(is_null).map(|point| point.start_us).last()
+    };
+    let since_us = first_without(&timeline.hours).into_iter().chain(first_without(&timeline.days)).min();
+    html! {
+        @if let Some(since_us) = since_us {
+            section.bad { p { "No sampled event from " (time(since_us)) " on has a value of this feature." } }
+        }
+    }
 }
 
 fn drift(profile: &FeatureProfile) -> Markup {

@@ -16,8 +16,12 @@ use crate::layout::{Page, Section, badge, facts, feature_link, group_link, muted
 
 /// The most events that are shown.
 const EVENTS_MAX: usize = 30;
+/// The range of fewer rows is too narrow to judge a value by, because its ends are means.
+const RANGE_ROWS_MIN: u64 = 100;
 /// The columns of an event before its features, and how a feature's history is ordered.
-const PROVENANCE: &str = "granary_event_time, granary_operation, write_time, granary_principal";
+const PROVENANCE: &str = "granary_event_time, \
+    CASE WHEN granary_sequence IS NULL THEN granary_operation || ', from a file' ELSE granary_operation END AS granary_how, \
+    write_time, granary_principal";
 const ORDER: &str = "ORDER BY granary_event_time DESC, granary_event_nanos DESC, granary_write_stamp DESC";
 
 pub(super) fn form(group: &FeatureGroup, identifier: &str) -> Markup {
@@ -147,6 +151,7 @@ fn how_usual(feature: &Feature, value: Observed<'_>, profile: &FeatureProfile) -
         (None, None) => return html! {},
     };
     let range = reference.quantiles.first().zip(reference.quantiles.last()).map(|(least, most)| (*least, *most));
+    let range = range.filter(|_| reference.sampled_rows >= RANGE_ROWS_MIN);
     match (value, range) {
         (Observed::Null, _) if reference.null_share < 0.01 => {
             badge(false, &format!("{} null {place}", percent(reference.null_share)))

@@ -112,7 +112,10 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
             (Ok(record), profile) => html! {
                 p {
                     @match &record {
-                        Some(record) => { "Event time " (age(record.event_time.micros(), visit.now_us())) },
+                        Some(record) => {
+                            "Event time " (age(record.event_time.micros(), visit.now_us()))
+                            @if let Some(end) = record.expires_at { ", expires " (age(end.micros(), visit.now_us())) }
+                        },
                         None => (badge(false, "The record does not exist, is deleted or has expired")),
                     }
                     " · " a href=(url(&format!("groups/{}/record?id={}", group.name, escape(identifier)))) { "History of the record" }

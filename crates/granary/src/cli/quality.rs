@@ -145,6 +145,8 @@ fn to_text(profile: &FeatureGroupProfile) -> String {
     }
     if profile.features.iter().all(|feature| feature.training.is_none()) {
         text += "\nDrift was not checked: no training set of this group is saved (`granary training-set --name`).\n";
+    } else if profile.features.iter().all(|feature| feature.comparisons().next().is_none()) {
+        text += "\nDrift was not checked: it takes 100 rows in the training set, and 100 that were written or served since.\n";
     }
     if !profile.unreachable_nodes.is_empty() {
         text += &format!("\nThe served values of nodes {:?} are missing.\n", profile.unreachable_nodes);
@@ -154,7 +156,7 @@ fn to_text(profile: &FeatureGroupProfile) -> String {
 
 fn feature_row(feature: &FeatureProfile) -> Vec<String> {
     let drift = |drift: &Option<Drift>| match drift {
-        Some(drift) => format!("{} ({})", if drift.drifted { "DRIFTED" } else { "ok" }, drift.summary()),
+        Some(drift) => format!("{} ({})", if drift.drifted { "DRIFTED" } else { drift.verdict() }, drift.summary()),
         None if feature.training.is_some() => "too few rows".to_owned(),
         None => String::new(),
     };

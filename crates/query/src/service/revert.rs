@@ -234,7 +234,8 @@ fn events_of(group: &FeatureGroup, batch: &RecordBatch) -> Result<Vec<(String, E
 impl Round<'_> {
     /// Plans a record. In the last round, one that still needs a write counts as unrestored.
     async fn add(&mut self, record: &Record, is_last: bool) -> Result<(), Error> {
-        let (plan, response) = (plan(&record.events), &mut self.response);
+        let ttl_seconds = self.group.online.as_ref().and_then(|online| Some(online.ttl?.seconds()));
+        let (plan, response) = (plan(&record.events, ttl_seconds), &mut self.response);
         response.events += plan.selected_events;
         response.records += u64::from(plan.selected_events > 0);
         response.corrected_events += plan.corrected_events;
@@ -279,6 +280,7 @@ impl Round<'_> {
             group: Arc::clone(self.group),
             values: named.collect(),
             deletes: restore.source.is_none(),
+            ttl_seconds: restore.ttl_seconds,
             condition: RestoreCondition { unchanged_since, replaces_hard_delete: restore.replaces_hard_delete },
             write_id: restore.write_id(self.router.runtime().random_id() as u64),
         }

@@ -6,10 +6,9 @@ use granary_auth::{Action, Resource};
 use granary_proto::convert::write_to_wire;
 use granary_proto::internal::RestoreCondition;
 use granary_types::record::RawValue;
-use granary_types::{Error, FeatureGroup, Targets, WriteId, WriteKind};
+use granary_types::{Error, FeatureGroup, Targets, Ttl, TtlUnit, WriteId, WriteKind};
 
 use crate::write::encoded_record::EncodedRecord;
-use crate::write::validate::resolve_ttl;
 use crate::{Router, WriteClass};
 
 /// Writes an event of a revert. The shard's leader decides whether it also changes the online store.
@@ -21,6 +20,8 @@ pub struct RestoreCommand {
     pub values: Vec<(String, RawValue)>,
     /// Writes a soft delete, whose values are only those two.
     pub deletes: bool,
+    /// The time to live of a put, from its event time on.
+    pub ttl_seconds: Option<u64>,
     /// What the record must be like.
     pub condition: RestoreCondition,
     /// The same on every retry.
@@ -33,11 +34,12 @@ impl Router {
     /// # Errors
     /// As [`Router::put`]; `Conflict` if the record was changed.
     pub async fn restore(&self, command: RestoreCommand) -> Result<(), Error> {
-        let RestoreCommand { group, values, deletes, condition, write_id } = command;
+        let RestoreCommand { group, values, deletes, ttl_seconds, condition, write_id } = command;
         let _permit = self.context.admit(1)?;
         self.caller
             .authorize(if deletes { Action::DeleteRecord } else { Action::PutRecord }, Resource::Group(&group))?;
-        let mut record = EncodedRecord::from_named(&group, values, resolve_ttl(&group, None)?.filter(|_| !deletes))?;
+        let ttl = ttl_seconds.map(|seconds| Ttl::new(TtlUnit::Seconds, seconds.try_into().unwrap_or(u32::MAX)));
+        let mut record = EncodedRecord::from_named(&group, values, ttl.transpose()?)?;
         if deletes {
             record.kind = WriteKind::SoftDelete;
         }

@@ -37,6 +37,8 @@ pub(super) struct Restore {
     /// The stamps of the first and the last event that it takes back.
     pub(super) reverts: Option<(WriteStamp, WriteStamp)>,
     pub(super) replaces_hard_delete: bool,
+    /// What is left of the source's time to live.
+    pub(super) ttl_seconds: Option<u64>,
 }
 
 /// What a revert does to one record.
@@ -78,11 +80,13 @@ struct History<'a> {
     /// The versions of the hard deletes that stay, and of those that are taken back.
     resets: Vec<Version>,
     reverted_resets: Vec<Version>,
+    /// The group's time to live.
+    ttl_seconds: Option<u64>,
 }
 
 /// Plans the revert of the selected ones among all events of a record, which are sorted by version.
-pub(super) fn plan(events: &[Event]) -> Plan {
-    let (history, mut plan) = (History::of(events), Plan::default());
+pub(super) fn plan(events: &[Event], ttl_seconds: Option<u64>) -> Plan {
+    let (history, mut plan) = (History::of(events, ttl_seconds), Plan::default());
     let (mut source, mut first, mut guards) = (None, 0, BTreeSet::new());
     for same_time in events.chunk_by(|one, other| one.version.event_time == other.version.event_time) {
         let indexes = first..first + same_time.len();
@@ -110,7 +114,8 @@ pub(super) fn plan(events: &[Event]) -> Plan {
             }
         }
     }
-    let guard = |replaced| Restore { replaced, source: None, reverts: None, replaces_hard_delete: true };
+    let guard =
+        |replaced| Restore { replaced, source: None, reverts: None, replaces_hard_delete: true, ttl_seconds: None };
     plan.restores.splice(..0, guards.into_iter().map(guard));
     plan
 }
@@ -125,7 +130,7 @@ fn is_hidden(event: &Event, resets: &[Version], time: EventTime) -> bool {
 }
 
 impl<'a> History<'a> {
-    fn of(events: &'a [Event]) -> Self {
+    fn of(events: &'a [Event], ttl_seconds: Option<u64>) -> Self {
         let mut roles: Vec<Role> =
             events.iter().map(|event| if event.is_selected { Role::Bad } else { Role::Good }).collect();
         for (index, event) in events.iter().enumerate() {
@@ -148,7 +153,7 @@ impl<'a> History<'a> {
             let with_role = events.iter().zip(&roles).filter(|(_, role)| (**role == Role::Good) == stays);
             with_role.filter(|(event, _)| event.operation == Operation::Reset).map(|(event, _)| event.version).collect()
         };
-        Self { events, resets: resets(true), reverted_resets: resets(false), roles }
+        Self { events, resets: resets(true), reverted_resets: resets(false), roles, ttl_seconds }
     }
 
     /// The newest good event as of the event time of `indexes`, if `before` was that of the previous event time.
@@ -163,10 +168,15 @@ impl<'a> History<'a> {
 
     /// What must be written at the event time of `indexes`, so that a join finds `source` there.
     fn restore(&self, indexes: std::ops::Range<usize>, source: Option<usize>) -> Option<Restore> {
-        let (replaced, source) =
-            (indexes.end - 1, source.filter(|index| self.events[*index].operation == Operation::Put));
-        let newest = &self.events[replaced];
-        let on_top = || indexes.clone().rev().take_while(|index| self.roles[*index] != Role::Good);
+        let (replaced, newest) = (indexes.end - 1, &self.events[indexes.end - 1]);
+        let exists = |index: &usize| {
+            self.events[*index].operation == Operation::Put && self.ttl_left(*index, replaced) != Some(0)
+        };
+        let source = source.filter(exists);
+        // A load corrects only the history. The online store still has the bad event below it.
+        let is_good_load = |index: &usize| self.roles[*index] == Role::Good && self.events[*index].write_id.is_none();
+        let on_top =
+            || indexes.clone().rev().skip_while(is_good_load).take_while(|index| self.roles[*index] != Role::Good);
         let is_right = match source {
             Some(source) => newest.operation == Operation::Put && newest.values == self.events[source].values,
             None => newest.operation == Operation::Delete,
@@ -176,7 +186,9 @@ impl<'a> History<'a> {
         let last = reverted.next();
         let reverts = last.map(|last| (reverted.last().unwrap_or(last), last));
         let is_needed = match self.roles[replaced] {
-            Role::Good => false,
+            Role::Good => on_top()
+                .next()
+                .is_some_and(|index| self.roles[index] == Role::Bad && self.events[index].write_id.is_some()),
             Role::Bad => true,
             // A good event may have come between the reverted ones and their restore.
             Role::Restore | Role::Reverted => !is_right || on_top().any(|index| self.roles[index] == Role::Bad),
@@ -191,7 +203,15 @@ impl<'a> History<'a> {
             source,
             reverts,
             replaces_hard_delete,
+            ttl_seconds: source.and_then(|source| self.ttl_left(source, replaced)),
         })
+    }
+
+    /// What is left of a put's time to live at a later event. A loaded row was not online, so its time has not begun.
+    fn ttl_left(&self, put: usize, at: usize) -> Option<u64> {
+        let age = self.events[at].version.event_time.seconds() - self.events[put].version.event_time.seconds();
+        let age = if self.events[put].write_id.is_some() { age.cast_unsigned() } else { 0 };
+        Some(self.ttl_seconds?.saturating_sub(age))
     }
 
     /// The first hard delete after `replaced` that stays and hides `source`.
@@ -260,7 +280,7 @@ mod tests {
     fn revert(events: &mut Vec<Event>, stamps: &[usize]) -> Plan {
         events.iter_mut().for_each(|event| event.is_selected = stamps.contains(&(event.version.stamp.0 as usize)));
         events.sort_by_key(|event| event.version);
-        let plan = plan(events);
+        let plan = plan(events, None);
         for restore in &plan.restores {
             let (time, stamp) = (events[restore.replaced].version.event_time.seconds(), events.len() + 1);
             let mut written =
@@ -344,6 +364,23 @@ mod tests {
         revert(&mut events, &[2]);
         assert_eq!(joined(&events, 2), Some(vec![Some(RawValue::Integral(3))]));
         assert_eq!(revert(&mut events, &[2]).restores, []);
+    }
+
+    #[test]
+    fn a_correction_by_a_load_is_written_again_for_the_online_store() {
+        let mut events = history(&[(1, Operation::Put), (2, Operation::Put), (2, Operation::Put)]);
+        events[2].write_id = None;
+        revert(&mut events, &[2]);
+        assert_eq!(online(&events).map(|event| &event.values), Some(&events[2].values));
+        assert_eq!(revert(&mut events, &[2]).restores, []);
+    }
+
+    #[test]
+    fn a_restore_expires_when_its_source_would_have() {
+        let mut events = history(&[(1, Operation::Put), (4, Operation::Put), (11, Operation::Put)]);
+        events[1..].iter_mut().for_each(|event| event.is_selected = true);
+        let restores: Vec<_> = plan(&events, Some(10)).restores.iter().map(|it| (it.source, it.ttl_seconds)).collect();
+        assert_eq!(restores, [(Some(0), Some(7)), (None, None)]);
     }
 
     #[test]
