@@ -45,8 +45,9 @@ pub(crate) fn series(feature: &FeatureProfile) -> impl Iterator<Item = (&'static
 impl Histograms {
     /// Of numbers, without the outer step of quantiles at each end, which one wild value would stretch.
     fn of_numbers<'a>(all: impl Iterator<Item = (&'static str, &'a Distribution)>, bins: u32) -> Option<Self> {
-        let all: Vec<_> =
-            all.filter(|(_, it)| it.quantiles.len() > 3).map(|(name, it)| (name, &it.quantiles[..])).collect();
+        let all: Vec<_> = all.filter(|(_, it)| it.quantiles.len() > 3).collect();
+        let rows = all.iter().map(|(_, it)| it.sampled_rows).max()?;
+        let all: Vec<_> = all.into_iter().map(|(name, it)| (name, &it.quantiles[..])).collect();
         let low = all.iter().map(|(_, quantiles)| quantiles[1]).reduce(f64::min)?;
         let high = all.iter().map(|(_, quantiles)| quantiles[quantiles.len() - 2]).reduce(f64::max)?;
         let is_whole =
@@ -57,7 +58,8 @@ impl Histograms {
                 let bins = ((high - low + 1.0) / width).ceil();
                 ((low - 0.5, low - 0.5 + bins * width), bins as u32)
             }
-            _ => ((low, high), bins),
+            // A small sample has only a few means, between which narrow bins would be empty.
+            _ => ((low, high), u64::from(bins).min(rows / 40).max(3) as u32),
         };
         let edge = |bin: u32| range.0 + (range.1 - range.0) * f64::from(bin) / f64::from(bins);
         let shares = |quantiles: &[f64]| {

@@ -17,7 +17,7 @@ use crate::layout::{Page, Section, badge, facts, feature_link, group_link, muted
 /// The most events that are shown.
 const EVENTS_MAX: usize = 30;
 /// The range of fewer rows is too narrow to judge a value by, because its ends are means.
-const RANGE_ROWS_MIN: u64 = 100;
+const RANGE_ROWS_MIN: u64 = 1_000;
 /// The columns of an event before its features, and how a feature's history is ordered.
 const PROVENANCE: &str = "granary_event_time, \
     CASE WHEN granary_sequence IS NULL THEN granary_operation || ', from a file' ELSE granary_operation END AS granary_how, \
