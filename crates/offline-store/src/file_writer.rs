@@ -1,22 +1,28 @@
 //! Writes any number of rows into sorted files of a table, one time directory each, within a bound of memory.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::mem::take;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use futures::future::RemoteHandle;
 use futures::{StreamExt, stream};
-use granary_types::EventTime;
+use granary_types::{EventTime, FeatureGroup};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
-use crate::blocking::run_blocking;
+use crate::blocking::{run_blocking, spawn};
 use crate::parquet_file::{HOUR_MICROS, directory};
-use crate::sorted_file::{RowKey, encode_sorted, row_keys};
+use crate::sorted_file::{Constants, RowKey, Rows, encode_sorted, presort, row_keys};
 use crate::table::layout::{file_name, file_path};
 use crate::{Error, OfflineTable, WrittenFile};
 
 /// The most bytes of columns in one file, which compression makes about 128 MiB or less.
 const FILE_COLUMN_BYTES: usize = 512 << 20;
+
+/// The files that a flush has written, also if others have failed.
+type Flushed = Vec<Result<WrittenFile, Error>>;
 
 /// A writer of files that are in no version of the table until they are committed.
 #[derive(Debug)]
@@ -26,58 +32,102 @@ pub(crate) struct FileWriter {
     buffered: Vec<RecordBatch>,
     buffered_bytes: usize,
     buffered_bytes_max: usize,
+    /// Those of a load, for which more rows are taken while the previous ones are written.
+    constants: Option<Constants>,
+    flushing: Option<RemoteHandle<Flushed>>,
     pub(crate) files: Vec<WrittenFile>,
 }
 
 impl FileWriter {
     /// Needs about `memory_bytes`: half for the rows, and the rest for their keys and the encoded files.
     pub(crate) fn new(table: &OfflineTable, memory_bytes: usize) -> Self {
-        let (buffered, files) = (Vec::new(), Vec::new());
-        Self { table: table.clone(), buffered, buffered_bytes: 0, buffered_bytes_max: memory_bytes / 2, files }
+        Self {
+            table: table.clone(),
+            buffered: Vec::new(),
+            buffered_bytes: 0,
+            buffered_bytes_max: memory_bytes / 2,
+            constants: None,
+            flushing: None,
+            files: Vec::new(),
+        }
+    }
+
+    /// A writer whose rows lack the columns of `constants`. It takes more rows while it writes, so each part gets a third.
+    pub(crate) fn for_load(table: &OfflineTable, memory_bytes: usize, constants: Constants) -> Self {
+        Self { buffered_bytes_max: memory_bytes / 3, constants: Some(constants), ..Self::new(table, memory_bytes) }
     }
 
     /// Adds rows that have the group's columns, and perhaps others after them.
     pub(crate) async fn write(&mut self, rows: RecordBatch) -> Result<(), Error> {
         let has_other_columns = self.buffered.first().is_some_and(|first| first.schema() != rows.schema());
         if has_other_columns || self.buffered_bytes >= self.buffered_bytes_max {
-            self.flush().await?;
+            if self.constants.is_some() { self.start_flush().await? } else { self.flush().await? }
         }
+        let rows = if self.constants.is_some() { presort(self.table.group(), &rows)? } else { rows };
         self.buffered_bytes += used_bytes(&rows);
         self.buffered.push(rows);
         Ok(())
     }
 
-    /// Writes the buffered rows.
+    /// Writes the buffered rows, and waits for all files.
     pub(crate) async fn flush(&mut self) -> Result<(), Error> {
-        let (batches, group) = (Arc::new(std::mem::take(&mut self.buffered)), Arc::clone(self.table.group()));
-        let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
-        let rows_max = rows.div_ceil(std::mem::take(&mut self.buffered_bytes) / FILE_COLUMN_BYTES + 1).max(1);
-        let own = Arc::clone(&batches);
-        let by_directory = run_blocking(move || {
-            let mut by_hour: BTreeMap<i64, Vec<RowKey>> = BTreeMap::new();
-            for key in row_keys(&group, &own)? {
-                by_hour.entry(key.micros.div_euclid(HOUR_MICROS)).or_default().push(key);
-            }
-            let mut by_directory: BTreeMap<String, Vec<RowKey>> = BTreeMap::new();
-            for keys in by_hour.into_values() {
-                let time = EventTime::from_micros(keys[0].micros);
-                let time = time.map_err(|error| Error::TableMismatch { group: group.id, reason: error.message })?;
-                by_directory.entry(directory(&group, time)).or_default().extend(keys);
-            }
-            Ok(by_directory)
-        });
-        let mut writes = Vec::new();
-        for (directory, keys) in by_directory.await? {
-            for keys in keys.chunks(rows_max) {
-                writes.push(self.table.write_sorted(directory.clone(), Arc::clone(&batches), keys.to_vec()));
-            }
-        }
-        let in_flight = self.table.warehouse.settings().files_in_flight.max(1);
-        let written: Vec<_> = stream::iter(writes).buffer_unordered(in_flight).collect().await;
-        let (files, failed): (Vec<_>, Vec<_>) = written.into_iter().partition(Result::is_ok);
+        self.start_flush().await?;
+        self.finish_flush().await
+    }
+
+    async fn start_flush(&mut self) -> Result<(), Error> {
+        self.finish_flush().await?;
+        let (table, batches, bytes) = (self.table.clone(), take(&mut self.buffered), take(&mut self.buffered_bytes));
+        self.flushing =
+            Some(spawn(write_files(table, Arc::new(Rows { batches, constants: self.constants.clone() }), bytes)));
+        Ok(())
+    }
+
+    /// Waits for the files that are being written, and adds them to `files`.
+    pub(crate) async fn finish_flush(&mut self) -> Result<(), Error> {
+        let Some(flushing) = self.flushing.take() else { return Ok(()) };
+        let (files, failed): (Vec<_>, Vec<_>) = flushing.await.into_iter().partition(Result::is_ok);
         self.files.extend(files.into_iter().flatten());
         failed.into_iter().try_for_each(|failed| failed.map(drop))
     }
+}
+
+async fn write_files(table: OfflineTable, rows: Arc<Rows>, bytes: usize) -> Flushed {
+    let count: usize = rows.batches.iter().map(RecordBatch::num_rows).sum();
+    let rows_max = count.div_ceil(bytes / FILE_COLUMN_BYTES + 1).max(1);
+    let (group, own) = (Arc::clone(table.group()), Arc::clone(&rows));
+    let by_directory = match run_blocking(move || keys_by_directory(&group, &own.batches)).await {
+        Ok(by_directory) => by_directory,
+        Err(error) => return vec![Err(error)],
+    };
+    let mut writes = Vec::new();
+    for (directory, keys) in by_directory {
+        for keys in keys.chunks(rows_max) {
+            writes.push(table.write_sorted(directory.clone(), Arc::clone(&rows), keys.to_vec()));
+        }
+    }
+    stream::iter(writes).buffer_unordered(table.warehouse.settings().files_in_flight.max(1)).collect().await
+}
+
+fn keys_by_directory(group: &FeatureGroup, batches: &[RecordBatch]) -> Result<Vec<(String, Vec<RowKey>)>, Error> {
+    // No directory is finer than an hour, and formatting its name takes long. The keys stay in the order of their rows.
+    let (mut by_hour, mut by_directory) = (BTreeMap::new(), Vec::<(String, Vec<RowKey>)>::new());
+    let mut by_name = BTreeMap::new();
+    for key in row_keys(group, batches)? {
+        let index = match by_hour.entry(key.micros.div_euclid(HOUR_MICROS)) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(hour) => {
+                let time = EventTime::from_micros(key.micros);
+                let time = time.map_err(|error| Error::TableMismatch { group: group.id, reason: error.message })?;
+                *hour.insert(*by_name.entry(directory(group, time)).or_insert_with_key(|name| {
+                    by_directory.push((name.clone(), Vec::new()));
+                    by_directory.len() - 1
+                }))
+            }
+        };
+        by_directory[index].1.push(key);
+    }
+    Ok(by_directory)
 }
 
 /// The bytes of a batch. Columns that were decoded from one message share its buffer, so only their parts count.
@@ -91,11 +141,10 @@ impl OfflineTable {
     pub(crate) async fn write_sorted(
         &self,
         directory: String,
-        batches: Arc<Vec<RecordBatch>>,
+        rows: Arc<Rows>,
         keys: Vec<RowKey>,
     ) -> Result<WrittenFile, Error> {
-        let (group, level) = (Arc::clone(&self.group), self.warehouse.settings().compression_level);
-        let file = run_blocking(move || encode_sorted(&group, &batches, keys, level)).await?;
+        let file = encode_sorted(&self.group, rows, keys, self.warehouse.settings().compression_level).await?;
         let runtime = self.warehouse.runtime();
         let random = runtime.random_id();
         let written = WrittenFile {

@@ -8,14 +8,17 @@ use std::sync::Arc;
 use arrow::array::{
     ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray, new_null_array,
 };
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Schema, SchemaRef};
 use deltalake_core::kernel::{Action, Transaction};
 use futures::future::BoxFuture;
 use granary_types::{EventTime, StampUnit, WriteStamp};
 
 use crate::file_writer::FileWriter;
+use crate::parquet_file::BATCH_ROWS;
 use crate::rewrite::replacement::UNCOMMITTED_AGE_MAX;
+use crate::sorted_file::Constants;
 use crate::table::append_operation;
+use crate::table::schema::{API_INVOCATION_TIME, IS_DELETED, OPERATION, PRINCIPAL, SEQUENCE, STREAM, WRITE_ID};
 use crate::table_file::event_time_columns;
 use crate::{Error, OfflineTable};
 
@@ -35,7 +38,8 @@ pub enum LoadState {
 pub struct Load {
     table: OfflineTable,
     id: String,
-    principal: Option<Arc<str>>,
+    /// The columns that differ between rows.
+    varying: SchemaRef,
     writer: FileWriter,
     /// The stamp of the next row. Each gets one nanosecond more, so that the later of two equal rows wins.
     next_stamp: WriteStamp,
@@ -82,14 +86,19 @@ impl OfflineTable {
         Box::pin(async move {
             let (mut table, runtime) = (self.clone(), self.warehouse.runtime());
             let next_stamp = table.latest_stamp().await?.next(WriteStamp(runtime.now_nanos()), StampUnit::Microsecond);
-            let (writer, last_erasure) = (FileWriter::new(&table, memory_bytes), table.last_erasure().await?);
+            let (began_at_ms, last_erasure, schema) =
+                (runtime.now_millis(), table.last_erasure().await?, table.schema());
+            let columns = constant_columns(id, principal.as_deref(), began_at_ms)?;
+            let varying = schema.fields().iter().filter(|field| columns.column_by_name(field.name()).is_none());
+            let varying = Arc::new(Schema::new(varying.cloned().collect::<Vec<_>>()));
+            let writer = FileWriter::for_load(&table, memory_bytes, Constants { schema, columns });
             Ok(Load {
                 table,
                 id: id.to_owned(),
-                principal,
+                varying,
                 writer,
                 next_stamp,
-                began_at_ms: runtime.now_millis(),
+                began_at_ms,
                 last_erasure,
                 fingerprint: None,
             })
@@ -129,28 +138,10 @@ impl Load {
         let (rows, first) = (event_times.len(), self.next_stamp.0.cast_signed());
         self.next_stamp.0 += rows as u64;
         let stamps = Int64Array::from_iter_values(first..first + rows as i64);
-        let timestamps = |micros: Vec<i64>| Arc::new(TimestampMicrosecondArray::from(micros).with_timezone("UTC"));
-        let text = |text: Option<&str>| -> ArrayRef {
-            text.map_or_else(
-                || new_null_array(&DataType::Utf8, rows),
-                |text| Arc::new(StringArray::new_repeated(text, rows)),
-            )
-        };
+        let write_times: TimestampMicrosecondArray = stamps.unary(|stamp| stamp / 1_000);
         let [micros, nanos] = event_time_columns(&event_times.iter().copied().map(Some).collect::<Vec<_>>());
-        let provenance: [ArrayRef; 11] = [
-            timestamps(stamps.values().iter().map(|stamp| stamp / 1_000).collect()),
-            timestamps(vec![self.began_at_ms.cast_signed() * 1_000; rows]),
-            Arc::new(BooleanArray::from(vec![false; rows])),
-            micros,
-            nanos,
-            Arc::new(stamps),
-            text(Some("put")),
-            text(None),
-            text(Some(&format!("load-{}", self.id))),
-            new_null_array(&DataType::Int64, rows),
-            text(self.principal.as_deref()),
-        ];
-        Ok(RecordBatch::try_new(self.table.schema(), features.iter().cloned().chain(provenance).collect())?)
+        let provenance: [ArrayRef; 4] = [Arc::new(write_times.with_timezone("UTC")), micros, nanos, Arc::new(stamps)];
+        Ok(RecordBatch::try_new(Arc::clone(&self.varying), features.iter().cloned().chain(provenance).collect())?)
     }
 
     /// Stores a checksum of the input with the load, by which a repetition can tell whether it has the same.
@@ -200,8 +191,13 @@ impl Load {
     }
 
     /// Deletes the files that were written.
-    pub fn abort(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move { self.table.discard(self.writer.files).await })
+    pub fn abort(mut self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            if let Err(error) = self.writer.finish_flush().await {
+                tracing::debug!(%error, "write files of a load that is aborted");
+            }
+            self.table.discard(self.writer.files).await;
+        })
     }
 
     /// Why files of this load may have been deleted, if they may.
@@ -212,6 +208,21 @@ impl Load {
         let age_ms = self.table.warehouse.runtime().now_millis().saturating_sub(self.began_at_ms);
         Ok((u128::from(age_ms) > UNCOMMITTED_AGE_MAX.as_millis()).then_some("it took more than an hour, so split it"))
     }
+}
+
+fn constant_columns(id: &str, principal: Option<&str>, began_at_ms: u64) -> Result<RecordBatch, Error> {
+    let text =
+        |text: Option<&str>| -> ArrayRef { Arc::new(std::iter::repeat_n(text, BATCH_ROWS).collect::<StringArray>()) };
+    let began_at = TimestampMicrosecondArray::from_value(began_at_ms.cast_signed() * 1_000, BATCH_ROWS);
+    Ok(RecordBatch::try_from_iter([
+        (API_INVOCATION_TIME, Arc::new(began_at.with_timezone("UTC")) as ArrayRef),
+        (IS_DELETED, Arc::new(BooleanArray::from(vec![false; BATCH_ROWS]))),
+        (OPERATION, text(Some("put"))),
+        (WRITE_ID, text(None)),
+        (STREAM, text(Some(&format!("load-{id}")))),
+        (SEQUENCE, new_null_array(&DataType::Int64, BATCH_ROWS)),
+        (PRINCIPAL, text(principal)),
+    ])?)
 }
 
 fn transaction_of(id: &str) -> String {

@@ -33,7 +33,7 @@ use crate::{Error, OfflineRow, Settings};
 /// and the file.
 pub(crate) const BATCH_ROWS: usize = 8_192;
 /// The number of rows that are examined to find out whether a column's values repeat.
-const SAMPLE_ROWS: usize = 500;
+pub(crate) const SAMPLE_ROWS: usize = 500;
 pub(crate) const HOUR_MICROS: i64 = 3_600_000_000;
 /// The `created_by` of every file begins with this.
 const CREATOR: &str = "granary ";
@@ -171,12 +171,18 @@ fn encode(
     let mut batches = indexes.chunks(BATCH_ROWS).map(batch);
     let first = batches.next().expect("a file has rows")?;
     let properties = writer_properties(group, &first, indexes.len(), compression_level)?;
-    let (bytes, footer) = encode_batches(group, first.schema(), properties, std::iter::once(Ok(first)).chain(batches))?;
+    let mut bytes = Vec::new();
+    let mut writer =
+        ArrowWriter::try_new(&mut bytes, file_schema(group, first.schema_ref()), Some(properties.build()))?;
+    for batch in std::iter::once(Ok(first)).chain(batches) {
+        writer.write(&batch?)?;
+    }
+    let footer = ArrowReaderMetadata::try_new(Arc::new(writer.close()?), ArrowReaderOptions::new())?;
     Ok((bytes, Statistics::of_own_file(group, &footer)?))
 }
 
 /// The indexes of the columns by which every file is sorted.
-pub(crate) fn sort_columns(group: &FeatureGroup) -> Result<[usize; 4], Error> {
+fn sort_columns(group: &FeatureGroup) -> Result<[usize; 4], Error> {
     let schema = arrow_schema(group);
     let [micros, nanos, stamp] = [EVENT_TIME, EVENT_NANOS, WRITE_STAMP].map(|name| schema.index_of(name));
     Ok([schema.index_of(&group.record_identifier_feature().name)?, micros?, nanos?, stamp?])
@@ -199,23 +205,11 @@ pub(crate) fn writer_properties(
     Ok(properties)
 }
 
-/// Encodes batches that have the group's columns, and perhaps others after them. Returns the file and its footer.
-pub(crate) fn encode_batches(
-    group: &FeatureGroup,
-    schema: SchemaRef,
-    properties: WriterPropertiesBuilder,
-    batches: impl Iterator<Item = Result<RecordBatch, Error>>,
-) -> Result<(Vec<u8>, ArrowReaderMetadata), Error> {
+/// The schema of a file whose rows have the group's columns, and perhaps others after them.
+pub(crate) fn file_schema(group: &FeatureGroup, rows: &Schema) -> SchemaRef {
     let own = if group.is_iceberg() { schema_with_field_ids(group) } else { arrow_schema(group) };
-    let fields = own.fields().iter().chain(&schema.fields()[own.fields().len()..]).cloned();
-    let schema = Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), own.metadata().clone()));
-    let mut bytes = Vec::new();
-    let mut writer = ArrowWriter::try_new(&mut bytes, schema, Some(properties.build()))?;
-    for batch in batches {
-        writer.write(&batch?)?;
-    }
-    let footer = ArrowReaderMetadata::try_new(Arc::new(writer.close()?), ArrowReaderOptions::new())?;
-    Ok((bytes, footer))
+    let fields = own.fields().iter().chain(&rows.fields()[own.fields().len()..]).cloned();
+    Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), own.metadata().clone()))
 }
 
 /// The columns in which almost every row of a file with `rows` rows has another value, judging by the first rows. A

@@ -18,7 +18,7 @@ use self::plan::FileGroup;
 pub use self::plan::{RewritePlan, RewriteScope};
 use self::replacement::Replacement;
 use crate::blocking::run_blocking;
-use crate::sorted_file::row_keys;
+use crate::sorted_file::{Rows, row_keys};
 use crate::table_file::TableFile;
 use crate::{Error, OfflineTable};
 
@@ -75,9 +75,9 @@ impl OfflineTable {
         if old.len() < 2 {
             return Ok(None);
         }
-        let (batches, features) = (Arc::new(batches), Arc::clone(&self.group));
+        let (batches, features) = (Arc::new(Rows { batches, constants: None }), Arc::clone(&self.group));
         let own = Arc::clone(&batches);
-        let keys = run_blocking(move || row_keys(&features, &own)).await?;
+        let keys = run_blocking(move || row_keys(&features, &own.batches)).await?;
         let new = vec![self.write_sorted(directory.clone(), batches, keys).await?];
         Ok(Some(Replacement { old, new, written_at_ms, version: self.version() }))
     }

@@ -1,18 +1,27 @@
 //! Sorts rows that are columns already, and encodes them as one Parquet file in which a record is quick to find.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
-use arrow::array::{Array, AsArray, RecordBatch};
-use arrow::compute::interleave_record_batch;
-use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type, TimestampMicrosecondType};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
+use arrow::compute::{interleave, take_record_batch};
+use arrow::datatypes::{DataType, Field, Float64Type, Int32Type, Int64Type, SchemaRef, TimestampMicrosecondType};
+use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::{EventTime, FeatureGroup, WriteStamp};
+use parquet::arrow::ArrowWriter;
+use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
+use parquet::arrow::arrow_writer::{ArrowColumnChunk, ArrowColumnWriter, compute_leaves};
 use parquet::schema::types::ColumnPath;
 
 use crate::Error;
-use crate::parquet_file::{BATCH_ROWS, encode_batches, sort_columns, writer_properties};
+use crate::blocking::run_blocking;
+use crate::parquet_file::{BATCH_ROWS, SAMPLE_ROWS, file_schema, writer_properties};
 use crate::statistics::Statistics;
 use crate::table::file_tags::latest_stamp_of;
+use crate::table::schema::{EVENT_NANOS, EVENT_TIME, WRITE_STAMP};
 
+/// How many row groups of a file are encoded at a time.
+const ROW_GROUPS_IN_FLIGHT: usize = 3;
 /// The rows of a row group, which is the least that readers without a page index read for one record.
 const ROW_GROUP_ROWS: usize = 128 << 10;
 /// How often a row group's Bloom filter wrongly says that it has a record.
@@ -29,6 +38,45 @@ pub(crate) struct SortedFile {
     pub(crate) statistics: Statistics,
 }
 
+/// The rows from which files are made.
+#[derive(Debug)]
+pub(crate) struct Rows {
+    /// At least one. All have the same columns: the group's, and perhaps others after them, but for those of `constants`.
+    pub(crate) batches: Vec<RecordBatch>,
+    pub(crate) constants: Option<Constants>,
+}
+
+/// The columns that have the same value in all rows, and need no sorting.
+#[derive(Debug, Clone)]
+pub(crate) struct Constants {
+    /// Of all columns.
+    pub(crate) schema: SchemaRef,
+    /// [`BATCH_ROWS`] rows.
+    pub(crate) columns: RecordBatch,
+}
+
+impl Rows {
+    /// All columns of at most [`BATCH_ROWS`] rows.
+    fn gather(&self, keys: &[RowKey]) -> Result<RecordBatch, Error> {
+        let schema = self.constants.as_ref().map_or_else(|| self.batches[0].schema(), |it| Arc::clone(&it.schema));
+        let rows: Vec<_> = keys.iter().map(|key| (key.batch as usize, key.row as usize)).collect();
+        let mut varying = 0..;
+        let column = |field: &Arc<Field>| match self
+            .constants
+            .as_ref()
+            .and_then(|it| it.columns.column_by_name(field.name()))
+        {
+            Some(constant) => Ok(constant.slice(0, rows.len())),
+            None => {
+                let index = varying.next().expect("the range has no end");
+                interleave(&self.batches.iter().map(|batch| batch.column(index).as_ref()).collect::<Vec<_>>(), &rows)
+            }
+        };
+        let columns = schema.fields().iter().map(column).collect::<Result<_, _>>()?;
+        Ok(RecordBatch::try_new(schema, columns)?)
+    }
+}
+
 /// A row among several batches, with as much of its sort key as decides nearly all comparisons.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RowKey {
@@ -42,10 +90,9 @@ pub(crate) struct RowKey {
 
 /// The keys of all rows. The batches must have the group's columns, with an identifier and an event time in each row.
 pub(crate) fn row_keys(group: &FeatureGroup, batches: &[RecordBatch]) -> Result<Vec<RowKey>, Error> {
-    let [identifier, event_time, ..] = sort_columns(group)?;
     let mut keys = Vec::with_capacity(batches.iter().map(RecordBatch::num_rows).sum());
     for (batch, rows) in (0..).zip(batches) {
-        let (identifiers, times) = (rows.column(identifier), rows.column(event_time));
+        let [identifiers, times, ..] = sort_columns(group, rows)?;
         if identifiers.null_count() + times.null_count() > 0 {
             let reason = "a row has no record identifier or no valid event time".to_owned();
             return Err(Error::TableMismatch { group: group.id, reason });
@@ -55,6 +102,19 @@ pub(crate) fn row_keys(group: &FeatureGroup, batches: &[RecordBatch]) -> Result<
         keys.extend(rows.map(|(row, (identifier, micros))| RowKey { identifier, micros: *micros, batch, row }));
     }
     Ok(keys)
+}
+
+fn sort_columns<'a>(group: &FeatureGroup, rows: &'a RecordBatch) -> Result<[&'a ArrayRef; 4], Error> {
+    let names = [group.record_identifier_feature().name.as_str(), EVENT_TIME, EVENT_NANOS, WRITE_STAMP];
+    let [identifier, micros, nanos, stamp] = names.map(|name| rows.schema_ref().index_of(name));
+    Ok([identifier?, micros?, nanos?, stamp?].map(|index| rows.column(index)))
+}
+
+/// Sorts a batch while it is in the processor's cache. A file then reads each of its batches in order, which is much faster.
+pub(crate) fn presort(group: &FeatureGroup, rows: &RecordBatch) -> Result<RecordBatch, Error> {
+    let mut keys = row_keys(group, std::slice::from_ref(rows))?;
+    keys.sort_unstable_by_key(|key| (key.identifier, key.micros));
+    Ok(take_record_batch(rows, &keys.iter().map(|key| key.row).collect::<UInt32Array>())?)
 }
 
 fn key_prefixes(identifiers: &dyn Array) -> Vec<u128> {
@@ -77,26 +137,38 @@ fn key_prefixes(identifiers: &dyn Array) -> Vec<u128> {
 }
 
 /// Encodes the rows with these keys, at least one, in the order of all files of a table.
-pub(crate) fn encode_sorted(
-    group: &FeatureGroup,
-    batches: &[RecordBatch],
+pub(crate) async fn encode_sorted(
+    group: &Arc<FeatureGroup>,
+    rows: Arc<Rows>,
     mut keys: Vec<RowKey>,
     compression_level: i32,
 ) -> Result<SortedFile, Error> {
-    sort(group, batches, &mut keys)?;
-    let sources: Vec<&RecordBatch> = batches.iter().collect();
-    let mut sorted = keys.chunks(BATCH_ROWS).map(|keys| {
-        let rows: Vec<_> = keys.iter().map(|key| (key.batch as usize, key.row as usize)).collect();
-        Ok(interleave_record_batch(&sources, &rows)?)
-    });
-    let first = sorted.next().expect("files have rows")?;
+    let (own_group, own_rows) = (Arc::clone(group), Arc::clone(&rows));
+    let keys = Arc::new(run_blocking(move || sort(&own_group, &own_rows.batches, &mut keys).map(|()| keys)).await?);
+    let first = rows.gather(&keys[..keys.len().min(SAMPLE_ROWS)])?;
     let identifier = ColumnPath::from(group.record_identifier_feature().name.as_str());
     let properties = writer_properties(group, &first, keys.len(), compression_level)?
-        .set_max_row_group_row_count(Some(ROW_GROUP_ROWS))
         .set_column_bloom_filter_fpp(identifier.clone(), FALSE_POSITIVE_RATE)
         .set_column_bloom_filter_max_ndv(identifier, keys.len().min(ROW_GROUP_ROWS) as u64);
-    let schema = first.schema();
-    let (bytes, footer) = encode_batches(group, schema, properties, std::iter::once(Ok(first)).chain(sorted))?;
+    let schema = file_schema(group, first.schema_ref());
+    let writer = ArrowWriter::try_new(Vec::new(), Arc::clone(&schema), Some(properties.build()))?;
+    let (mut writer, row_groups) = writer.into_serialized_writer()?;
+    let encode = |index: usize| {
+        let (rows, keys, schema) = (Arc::clone(&rows), Arc::clone(&keys), Arc::clone(&schema));
+        let columns = row_groups.create_column_writers(index);
+        run_blocking(move || {
+            let keys = keys.chunks(ROW_GROUP_ROWS).nth(index).expect("the index is that of a row group");
+            encode_row_group(&rows, keys, &schema, columns?)
+        })
+    };
+    let mut encoded = stream::iter(0..keys.len().div_ceil(ROW_GROUP_ROWS)).map(encode).buffered(ROW_GROUPS_IN_FLIGHT);
+    while let Some(chunks) = encoded.try_next().await? {
+        let mut row_group = writer.next_row_group()?;
+        chunks.into_iter().try_for_each(|chunk| chunk.append_to_row_group(&mut row_group))?;
+        row_group.close()?;
+    }
+    let footer = ArrowReaderMetadata::try_new(Arc::new(writer.finish()?), ArrowReaderOptions::new())?;
+    let bytes = std::mem::take(writer.inner_mut());
     let times = || keys.iter().map(|key| key.micros);
     let [earliest, latest] = [times().min(), times().max()].map(|micros| {
         let time = EventTime::from_micros(micros.expect("files have rows"));
@@ -106,16 +178,33 @@ pub(crate) fn encode_sorted(
     Ok(SortedFile { bytes, rows: keys.len(), earliest: earliest?, latest: latest?, latest_stamp, statistics })
 }
 
+fn encode_row_group(
+    rows: &Rows,
+    keys: &[RowKey],
+    schema: &SchemaRef,
+    mut writers: Vec<ArrowColumnWriter>,
+) -> Result<Vec<ArrowColumnChunk>, Error> {
+    for keys in keys.chunks(BATCH_ROWS) {
+        let mut writers = writers.iter_mut();
+        for (field, column) in schema.fields().iter().zip(rows.gather(keys)?.columns()) {
+            for leaf in compute_leaves(field, column)? {
+                writers.next().expect("each leaf has a writer").write(&leaf)?;
+            }
+        }
+    }
+    Ok(writers.into_iter().map(ArrowColumnWriter::close).collect::<Result<_, _>>()?)
+}
+
 fn sort(group: &FeatureGroup, batches: &[RecordBatch], keys: &mut [RowKey]) -> Result<(), Error> {
-    let [identifier, _, nanos, stamp] = sort_columns(group)?;
-    let texts: Vec<_> = batches.iter().filter_map(|batch| batch.column(identifier).as_string_opt::<i32>()).collect();
+    let columns = batches.iter().map(|batch| sort_columns(group, batch)).collect::<Result<Vec<_>, _>>()?;
+    let texts: Vec<_> = columns.iter().filter_map(|[identifiers, ..]| identifiers.as_string_opt::<i32>()).collect();
     let text = |key: &RowKey| texts.get(key.batch as usize).map(|texts| texts.value(key.row as usize));
     let version = |key: &RowKey| {
-        let (batch, row) = (&batches[key.batch as usize], key.row as usize);
-        let nanos = batch.column(nanos).as_primitive::<Int32Type>().value(row);
-        (nanos, batch.column(stamp).as_primitive::<Int64Type>().value(row))
+        let ([.., nanos, stamps], row) = (columns[key.batch as usize], key.row as usize);
+        (nanos.as_primitive::<Int32Type>().value(row), stamps.as_primitive::<Int64Type>().value(row))
     };
-    keys.sort_unstable_by_key(|key| (key.identifier, key.micros));
+    // The stable sort merges runs that are sorted already, as those of files and loads are.
+    keys.sort_by_key(|key| (key.identifier, key.micros));
     for same_prefix in keys.chunk_by_mut(|one, other| one.identifier == other.identifier) {
         let compare = |one: &RowKey, other: &RowKey| -> Ordering {
             (text(one), one.micros).cmp(&(text(other), other.micros)).then_with(|| version(one).cmp(&version(other)))
