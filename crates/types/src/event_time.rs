@@ -35,6 +35,7 @@ impl EventTime {
     ///
     /// # Errors
     /// `Invalid` outside of the years 0000 to 9999 or for nanoseconds out of range.
+    #[inline]
     pub fn from_parts(seconds: i64, nanos: u32) -> Result<Self, Error> {
         if !(MIN_SECONDS..=MAX_SECONDS).contains(&seconds) || nanos >= 1_000_000_000 {
             return Err(Error::invalid(format!(
@@ -217,13 +218,19 @@ impl EventTime {
     /// The exact value of the double `1700000000.123` is slightly less than that decimal, so a join with this cut-off
     /// would not find a record that was put with this event time.
     pub fn from_seconds(seconds: f64) -> Option<Self> {
-        // At most one whole number of microseconds parses as this double. If there is one, it is the shortest decimal.
-        let micros = (seconds * 1e6).round();
-        if seconds.abs() < EXACT_MICROS_SECONDS_MAX && micros / 1e6 == seconds {
-            return Self::from_micros(micros as i64).ok();
+        if let Some(micros) = Self::whole_micros(seconds) {
+            return Self::from_micros(micros).ok();
         }
         // Formatted with an exponent, because the smallest doubles would have hundreds of digits.
         Self::parse_seconds(&format!("{seconds:e}")).ok()
+    }
+
+    /// The microseconds of [`Self::from_seconds`], if it has no nanoseconds and lies within 136 years of 1970.
+    #[inline]
+    pub fn whole_micros(seconds: f64) -> Option<i64> {
+        // At most one whole number of microseconds parses as this double. If there is one, it is the shortest decimal.
+        let micros = (seconds * 1e6 + 0.5_f64.copysign(seconds)) as i64;
+        (seconds.abs() < EXACT_MICROS_SECONDS_MAX && micros as f64 / 1e6 == seconds).then_some(micros)
     }
 
     /// The event time of microseconds since the Unix epoch. Faster than [`Self::from_nanos`].

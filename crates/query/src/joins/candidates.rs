@@ -4,6 +4,9 @@
 //! the newer of two events. The newest event of a lookup is the newest on the path from its leaf to the root. So events
 //! can arrive in any order, and one for a key with many lookups costs only the logarithm of their number.
 //!
+//! Without a reset, the range ends with the lookups of the key. Such an event is offered only to a *start*, which each lookup
+//! has besides its leaf. At the end, each start passes its event on to the later lookups of its key.
+//!
 //! The features of events that were replaced are removed by a compaction whenever the memory has doubled. Memory is
 //! therefore proportional to the number of lookups, however many events there are.
 
@@ -39,7 +42,8 @@ pub(super) struct Candidate {
 /// The newest events for a fixed number of lookups.
 #[derive(Debug)]
 pub(super) struct Candidates {
-    /// Indexes of candidates. Node `n` has the children `2n` and `2n + 1`; the second half are the lookups' leaves.
+    /// Indexes of candidates. Node `n` of the first third has the children `2n` and `2n + 1`. The second third are the
+    /// lookups' leaves, and the last their starts.
     tree: Vec<u32>,
     /// In the order of their batches. Each batch has at least one.
     candidates: Vec<Candidate>,
@@ -54,17 +58,21 @@ impl Candidates {
     /// `schema` is that of the features.
     pub(super) fn new(lookups: usize, schema: SchemaRef) -> Self {
         let (candidates, batches) = (Vec::new(), Vec::new());
-        Self { tree: vec![NONE; 2 * lookups], candidates, schema, batches, batch_bytes: 0, compacted_bytes: 0 }
+        Self { tree: vec![NONE; 3 * lookups], candidates, schema, batches, batch_bytes: 0, compacted_bytes: 0 }
     }
 
     /// Offers puts and soft deletes to their lookups. `features` has their rows.
     pub(super) fn push(&mut self, features: RecordBatch, events: &[VisibleEvent]) -> Result<(), Error> {
         let (first, batch) = (self.candidates.len(), to_u32(self.batches.len()));
         self.batches.push(features);
-        for VisibleEvent { row, event, lookups } in events {
+        // In a sorted file the newest event of a key is the last, and the others then lose at once.
+        for VisibleEvent { row, event, lookups, is_cut_short } in events.iter().rev() {
             let index = to_u32(self.candidates.len());
             self.candidates.push(Candidate { event: *event, batch, row: to_u32(*row), nodes: 0 });
-            self.offer_to_range(lookups.clone(), index)?;
+            match is_cut_short {
+                true => self.offer_to_range(lookups.clone(), index)?,
+                false => self.offer(2 * self.lookup_count() + lookups.start, index)?,
+            }
             self.candidates.pop_if(|candidate| candidate.nodes == 0);
         }
 
@@ -87,14 +95,22 @@ impl Candidates {
         self.tree.len() * size_of::<u32>() + self.candidates.capacity() * size_of::<Candidate>() + self.batch_bytes
     }
 
-    pub(super) fn finish(mut self) -> Result<Newest, Error> {
+    /// `keys` are the lookups of each key.
+    pub(super) fn finish(mut self, keys: impl Iterator<Item = Range<usize>>) -> Result<Newest, Error> {
+        let count = self.lookup_count();
+        for lookups in keys {
+            for lookup in lookups.clone() {
+                let next = (lookup + 1 < lookups.end).then_some(2 * count + lookup + 1);
+                self.pass_on(2 * count + lookup, [count + lookup].into_iter().chain(next))?;
+            }
+        }
         self.compact()?;
-        let leaves = self.tree.split_off(self.lookup_count());
+        let leaves = self.tree[count..2 * count].to_vec();
         Ok(Newest { leaves, candidates: self.candidates, batches: self.batches })
     }
 
     fn lookup_count(&self) -> usize {
-        self.tree.len() / 2
+        self.tree.len() / 3
     }
 
     fn used_bytes(&self) -> usize {
@@ -122,6 +138,7 @@ impl Candidates {
     }
 
     /// Gives a node this candidate, unless it has a better one.
+    #[inline]
     fn offer(&mut self, node: usize, index: u32) -> Result<(), Error> {
         let present = self.tree[node];
         if present != NONE {
@@ -142,6 +159,11 @@ impl Candidates {
         if one.event.version != other.event.version {
             return Ok(supersedes(&one.event.version, &other.event.version));
         }
+        self.wins_tie(one, other)
+    }
+
+    #[cold]
+    fn wins_tie(&self, one: &Candidate, other: &Candidate) -> Result<bool, Error> {
         let rank = |candidate: &Candidate| (candidate.event.is_imported, candidate.event.operation == Operation::Put);
         let mut order = rank(one).cmp(&rank(other));
         let [ones, others] = [one, other].map(|candidate| self.batches[candidate.batch as usize].columns());
@@ -154,15 +176,20 @@ impl Candidates {
         Ok(order == Ordering::Less)
     }
 
-    /// Moves all candidates into the leaves, and removes those that no lookup has.
+    /// Takes a node's candidate, if it has one, and offers it to others.
+    fn pass_on(&mut self, node: usize, others: impl IntoIterator<Item = usize>) -> Result<(), Error> {
+        let index = replace(&mut self.tree[node], NONE);
+        if index != NONE {
+            others.into_iter().try_for_each(|other| self.offer(other, index))?;
+            self.candidates[index as usize].nodes -= 1;
+        }
+        Ok(())
+    }
+
+    /// Moves the candidates of the inner nodes into the leaves, and removes those that no node has.
     fn compact(&mut self) -> Result<(), Error> {
         for node in 1..self.lookup_count() {
-            let index = replace(&mut self.tree[node], NONE);
-            if index != NONE {
-                self.offer(2 * node, index)?;
-                self.offer(2 * node + 1, index)?;
-                self.candidates[index as usize].nodes -= 1;
-            }
+            self.pass_on(node, [2 * node, 2 * node + 1])?;
         }
         let (mut new_indexes, mut kept) = (Vec::with_capacity(self.candidates.len()), 0);
         for candidate in &self.candidates {

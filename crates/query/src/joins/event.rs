@@ -2,11 +2,10 @@
 //!
 //! Imported rows have these columns, too: `sql::tables::imported_rows` adds them when the table is read.
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray, UInt32Array,
-};
+use arrow::array::{Array, AsArray, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow::buffer::NullBuffer;
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Int64Type, TimeUnit, TimestampMicrosecondType, UInt32Type};
+use arrow::datatypes::{DataType, Int32Type, Int64Type, TimeUnit, TimestampMicrosecondType};
 use granary_types::{EventTime, Version, WriteStamp};
 
 use super::spine::column_index;
@@ -33,10 +32,10 @@ pub(super) enum Operation {
 #[derive(Debug)]
 pub(super) struct EventColumns {
     micros: TimestampMicrosecondArray,
-    nanos: UInt32Array,
+    nanos: Int32Array,
     stamps: Int64Array,
     operations: StringArray,
-    sequences: ArrayRef,
+    sequences: Option<NullBuffer>,
 }
 
 impl EventColumns {
@@ -47,17 +46,18 @@ impl EventColumns {
         let microseconds = DataType::Timestamp(TimeUnit::Microsecond, None);
         Ok(Self {
             micros: column(provenance::EVENT_TIME, &microseconds)?.as_primitive::<TimestampMicrosecondType>().clone(),
-            nanos: column(provenance::EVENT_NANOS, &DataType::UInt32)?.as_primitive::<UInt32Type>().clone(),
+            nanos: column(provenance::EVENT_NANOS, &DataType::Int32)?.as_primitive::<Int32Type>().clone(),
             stamps: column(provenance::WRITE_STAMP, &DataType::Int64)?.as_primitive::<Int64Type>().clone(),
             operations: column(provenance::OPERATION, &DataType::Utf8)?.as_string::<i32>().clone(),
-            sequences: ArrayRef::clone(find(provenance::SEQUENCE)?),
+            sequences: find(provenance::SEQUENCE)?.logical_nulls(),
         })
     }
 
     /// The event in a row.
+    #[inline]
     pub(super) fn event(&self, row: usize) -> Result<Event, Error> {
         let Self { micros, nanos, stamps, operations, sequences } = self;
-        let is_imported = sequences.is_null(row);
+        let is_imported = sequences.as_ref().is_some_and(|sequences| sequences.is_null(row));
         let nulls = [micros.is_null(row), nanos.is_null(row), stamps.is_null(row), operations.is_null(row)];
         if let Some(index) = nulls.iter().position(|null| *null) {
             let reason = match is_imported {
@@ -72,11 +72,13 @@ impl EventColumns {
     }
 }
 
-fn event_time(micros: i64, nanos: u32) -> Result<EventTime, Error> {
-    if nanos > 999 {
+#[inline]
+fn event_time(micros: i64, nanos: i32) -> Result<EventTime, Error> {
+    if !(0..=999).contains(&nanos) {
         return Err(Error::Damaged { reason: format!("event nanoseconds are out of range: value={nanos}") });
     }
-    EventTime::from_nanos(i128::from(micros) * 1_000 + i128::from(nanos))
+    let subsec_nanos = micros.rem_euclid(1_000_000) as u32 * 1_000 + nanos.cast_unsigned();
+    EventTime::from_parts(micros.div_euclid(1_000_000), subsec_nanos)
         .map_err(|error| Error::Damaged { reason: error.message })
 }
 

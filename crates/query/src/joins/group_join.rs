@@ -57,7 +57,8 @@ impl<'a> GroupJoin<'a> {
     pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<usize, Error> {
         let mut events = self.lookups.visible_events(batch)?;
         events.retain_mut(|visible| {
-            visible.lookups = self.resets.not_hiding(&visible.event, visible.lookups.clone());
+            let end = self.resets.not_hiding(&visible.event, visible.lookups.clone()).end;
+            (visible.is_cut_short, visible.lookups.end) = (end < visible.lookups.end, end);
             visible.event.operation != Operation::Reset && !visible.lookups.is_empty()
         });
         let indexes = feature_columns(self.spec, batch.schema_ref())?;
@@ -72,12 +73,12 @@ impl<'a> GroupJoin<'a> {
 
     /// The features of the events that are the newest for some lookup, including soft deletes, each once.
     pub(super) fn into_winners(self) -> Result<Vec<RecordBatch>, Error> {
-        Ok(self.candidates.finish()?.batches)
+        Ok(self.candidates.finish(self.lookups.by_key())?.batches)
     }
 
     /// The features for all rows of the spine, after all batches were added.
     pub(super) fn finish(self) -> Result<JoinedFeatures, Error> {
-        let newest = self.candidates.finish()?;
+        let newest = self.candidates.finish(self.lookups.by_key())?;
         check_invariants(&self.lookups, &self.resets, &newest);
         let look_back = self.spec.look_back_seconds.map_or(i128::MAX, |seconds| i128::from(seconds) * 1_000_000_000);
         let record = |lookup: usize| {

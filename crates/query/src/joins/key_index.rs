@@ -2,14 +2,15 @@
 
 use std::collections::HashMap;
 
-use arrow::array::{Array, ArrayRef};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, LargeStringArray};
 use arrow::compute::cast;
-use arrow::datatypes::DataType;
-use arrow::row::{RowConverter, SortField};
+use arrow::datatypes::{DataType, Float64Type, Int64Type};
 
 use super::Error;
 
-/// The distinct keys of a spine, with ids from 0 in order of occurrence.
+type Ids<Key> = HashMap<Key, u32, ahash::RandomState>;
+
+/// The distinct keys of a spine, with ids from 0.
 ///
 /// Keys are converted to the type of the history's identifier column. A key that cannot be converted matches no record.
 /// Doubles are refused unless identifiers are doubles, too: a key such as `7.0` is a mistake, mostly a column of
@@ -17,9 +18,13 @@ use super::Error;
 #[derive(Debug)]
 pub(super) struct KeyIndex {
     kind: DataType,
-    converter: RowConverter,
-    ids: HashMap<Box<[u8]>, u32, ahash::RandomState>,
-    bytes: usize,
+    /// One of the two is empty. Doubles are in the second by their bits.
+    texts: Ids<Box<str>>,
+    numbers: Ids<i64>,
+    text_bytes: usize,
+    /// The keys by id, once they are sorted.
+    sorted_texts: LargeStringArray,
+    sorted_numbers: Vec<i64>,
 }
 
 impl KeyIndex {
@@ -30,18 +35,19 @@ impl KeyIndex {
             DataType::Int64 | DataType::Float64 => identifier.clone(),
             other => return Err(Error::Damaged { reason: format!("record identifiers are of type {other}") }),
         };
-        let converter = RowConverter::new(vec![SortField::new(kind.clone())])?;
-        Ok(Self { kind, converter, ids: HashMap::default(), bytes: 0 })
+        let (sorted_texts, sorted_numbers) = (LargeStringArray::new_null(0), Vec::new());
+        Ok(Self { kind, texts: Ids::default(), numbers: Ids::default(), text_bytes: 0, sorted_texts, sorted_numbers })
     }
 
     /// The number of distinct keys.
     pub(super) fn count(&self) -> usize {
-        self.ids.len()
+        self.texts.len() + self.numbers.len()
     }
 
     /// The approximate memory of the index.
     pub(super) fn memory_bytes(&self) -> usize {
-        self.bytes
+        // An entry in a hash table that is half full, and the sorted copy.
+        2 * self.text_bytes + 56 * self.texts.len() + 40 * self.numbers.len()
     }
 
     /// Adds keys of the spine and returns their ids. Null, and keys that can be no identifier, have no id.
@@ -54,43 +60,43 @@ impl KeyIndex {
             });
         }
         let keys = cast(keys, &self.kind)?;
-        let rows = self.converter.convert_columns(std::slice::from_ref(&keys))?;
-        let mut ids = Vec::with_capacity(keys.len());
-        for (index, row) in rows.iter().enumerate() {
-            if keys.is_null(index) {
-                ids.push(None);
-                continue;
-            }
-            let known = self.ids.get(row.data()).copied();
-            ids.push(Some(match known {
-                Some(id) => id,
-                None => self.add(row.data()),
-            }));
-        }
-        Ok(ids)
+        let next_id = |count| u32::try_from(count).expect("a block of the spine has millions of rows at most");
+        let Some(texts) = keys.as_string_opt::<i32>() else {
+            let mut id = |number| {
+                let next = next_id(self.numbers.len());
+                *self.numbers.entry(number).or_insert(next)
+            };
+            return Ok(numbers(&keys).iter().map(|number| number.map(&mut id)).collect());
+        };
+        let mut id = |text: &str| {
+            self.texts.get(text).copied().unwrap_or_else(|| {
+                let next = next_id(self.texts.len());
+                self.text_bytes += text.len();
+                self.texts.insert(text.into(), next);
+                next
+            })
+        };
+        Ok(texts.iter().map(|text| text.map(&mut id)).collect())
+    }
+
+    /// Gives the keys ids in their own order, and returns the new id for each old one. Files are sorted by identifier, so a
+    /// join then visits its memory in order.
+    pub(super) fn sort(&mut self) -> Vec<u32> {
+        let mut new_ids = vec![0; self.count()];
+        self.sorted_numbers = sort_ids(&mut self.numbers, &mut new_ids).into_iter().copied().collect();
+        self.sorted_texts = LargeStringArray::from_iter_values(sort_ids(&mut self.texts, &mut new_ids));
+        new_ids
     }
 
     /// The ids of the history's record identifiers; `None` for those that the spine does not have.
     pub(super) fn find(&self, identifiers: &ArrayRef) -> Result<Vec<Option<u32>>, Error> {
-        let rows = self.converter.convert_columns(&[cast(identifiers, &self.kind)?])?;
-        let mut ids = Vec::with_capacity(rows.num_rows());
-        // Files are sorted by identifier, so a row often has that of the row before. No key's encoding is empty.
-        let mut previous: (&[u8], Option<u32>) = (&[], None);
-        for row in &rows {
-            if row.data() != previous.0 {
-                previous = (row.data(), self.ids.get(row.data()).copied());
-            }
-            ids.push(previous.1);
-        }
-        Ok(ids)
-    }
-
-    fn add(&mut self, key: &[u8]) -> u32 {
-        let id = u32::try_from(self.ids.len()).expect("a block of the spine has millions of rows at most");
-        // The key, the pointer and length of its slice, its id, and a hash table that is half full.
-        self.bytes += key.len() + 48;
-        self.ids.insert(key.into(), id);
-        id
+        let identifiers = cast(identifiers, &self.kind)?;
+        let text_of = |id: usize| (id < self.sorted_texts.len()).then(|| self.sorted_texts.value(id));
+        let number_of = |id: usize| self.sorted_numbers.get(id).copied();
+        Ok(match identifiers.as_string_opt::<i32>() {
+            Some(texts) => find_runs(texts.iter(), text_of, |text| self.texts.get(text).copied()),
+            None => find_runs(numbers(&identifiers).iter(), number_of, |number| self.numbers.get(&number).copied()),
+        })
     }
 
     fn is_comparable(&self, spine: &DataType) -> bool {
@@ -101,4 +107,39 @@ impl KeyIndex {
             other => other.is_integer(),
         }
     }
+}
+
+fn numbers(keys: &ArrayRef) -> Int64Array {
+    match keys.as_primitive_opt::<Float64Type>() {
+        Some(doubles) => doubles.unary(|double| double.to_bits().cast_signed()),
+        None => keys.as_primitive::<Int64Type>().clone(),
+    }
+}
+
+/// Returns the keys in order.
+fn sort_ids<'a, Key: Ord>(ids: &'a mut Ids<Key>, new_ids: &mut [u32]) -> Vec<&'a Key> {
+    let mut entries: Vec<_> = ids.iter_mut().collect();
+    entries.sort_unstable_by(|one, other| one.0.cmp(other.0));
+    for (new, (_, id)) in (0..).zip(&mut entries) {
+        new_ids[std::mem::replace(*id, new) as usize] = new;
+    }
+    entries.into_iter().map(|(key, _)| key).collect()
+}
+
+/// In a sorted file, a row often has the key of the row before or the next one. Only others are looked up by their hash.
+fn find_runs<Key: Copy + Eq>(
+    keys: impl Iterator<Item = Option<Key>>,
+    key_of: impl Fn(usize) -> Option<Key>,
+    find: impl Fn(Key) -> Option<u32>,
+) -> Vec<Option<u32>> {
+    let (mut previous, mut id, mut next) = (None, None, 0);
+    let id_of = |key: Option<Key>| {
+        if key != previous {
+            previous = key;
+            id = key.and_then(|key| if key_of(next as usize) == Some(key) { Some(next) } else { find(key) });
+            next = id.map_or(next, |id| id + 1);
+        }
+        id
+    };
+    keys.map(id_of).collect()
 }

@@ -35,6 +35,8 @@ pub(super) struct VisibleEvent {
     pub(super) row: usize,
     pub(super) event: Event,
     pub(super) lookups: Range<usize>,
+    /// Whether they end before the last lookup of the key, because a reset hides the event.
+    pub(super) is_cut_short: bool,
 }
 
 impl Lookups {
@@ -51,6 +53,8 @@ impl Lookups {
             let ids = keys.insert(&key_name, column)?.into_iter().zip(&mut cut_offs);
             rows.extend(ids.filter_map(|(key, (row, cut_off))| Some((key?, (*cut_off)?, row))));
         }
+        let sorted_keys = keys.sort();
+        rows.iter_mut().for_each(|(key, ..)| *key = sorted_keys[*key as usize]);
         rows.sort_unstable();
 
         let (mut cut_offs, mut starts) = (Vec::with_capacity(rows.len()), vec![0; keys.count() + 1]);
@@ -113,7 +117,7 @@ impl Lookups {
             let visible_at = self.visible_at(&event);
             let first = start + self.cut_offs[start..end].partition_point(|cut_off| *cut_off < visible_at);
             if first < end {
-                visible.push(VisibleEvent { row, event, lookups: first..end });
+                visible.push(VisibleEvent { row, event, lookups: first..end, is_cut_short: false });
             }
         }
         Ok(visible)

@@ -151,7 +151,7 @@ impl ImportedRow<'_> {
     }
 
     /// A column that `part` computes from the event time feature. Texts that are no event time are `None`.
-    fn event_time_column(&self, name: &str, part: fn(Vec<Option<EventTime>>) -> ArrayRef) -> Result<Expr> {
+    fn event_time_column(&self, name: &str, part: fn(EventTimes) -> ArrayRef) -> Result<Expr> {
         let Feature { name: feature, kind, .. } = self.event_time;
         let (from, kind) = (self.schema.field_with_name(feature)?.data_type().clone(), *kind);
         let to = self.schema.field_with_name(name)?.data_type().clone();
@@ -164,26 +164,48 @@ fn is_deleted() -> Expr {
     coalesce(vec![ident(IS_DELETED), lit(false)])
 }
 
-fn event_times(column: &ArrayRef, kind: FeatureType) -> Result<Vec<Option<EventTime>>> {
-    if let Some(seconds) = column.as_primitive_opt::<Float64Type>() {
-        return Ok(seconds.iter().map(|seconds| EventTime::from_seconds(seconds?)).collect());
-    }
-    let texts = cast(column, &DataType::Utf8)?;
-    Ok(texts.as_string::<i32>().iter().map(|text| EventTime::parse(kind, text?).ok()).collect())
+/// The event times of a column.
+enum EventTimes {
+    /// The usual case for numbers, which is much faster.
+    WholeMicros(Vec<i64>),
+    Any(Vec<Option<EventTime>>),
 }
 
-fn micros(times: Vec<Option<EventTime>>) -> ArrayRef {
-    let micros: TimestampMicrosecondArray = times.into_iter().map(|time| Some(time?.micros())).collect();
+fn event_times(column: &ArrayRef, kind: FeatureType) -> Result<EventTimes> {
+    let Some(seconds) = column.as_primitive_opt::<Float64Type>() else {
+        let texts = cast(column, &DataType::Utf8)?;
+        return Ok(EventTimes::Any(
+            texts.as_string::<i32>().iter().map(|text| EventTime::parse(kind, text?).ok()).collect(),
+        ));
+    };
+    let micros: Vec<i64> =
+        seconds.values().iter().map(|seconds| EventTime::whole_micros(*seconds).unwrap_or(i64::MIN)).collect();
+    Ok(match column.null_count() == 0 && !micros.contains(&i64::MIN) {
+        true => EventTimes::WholeMicros(micros),
+        false => EventTimes::Any(seconds.iter().map(|seconds| EventTime::from_seconds(seconds?)).collect()),
+    })
+}
+
+fn micros(times: EventTimes) -> ArrayRef {
+    let micros: TimestampMicrosecondArray = match times {
+        EventTimes::WholeMicros(micros) => micros.into(),
+        EventTimes::Any(times) => times.into_iter().map(|time| Some(time?.micros())).collect(),
+    };
     Arc::new(micros.with_timezone("UTC"))
 }
 
-fn nanos(times: Vec<Option<EventTime>>) -> ArrayRef {
-    let nanos = times.into_iter().map(|time| i32::try_from(time?.subsec_nanos() % 1_000).ok());
-    Arc::new(nanos.collect::<Int32Array>())
+fn nanos(times: EventTimes) -> ArrayRef {
+    Arc::new(match times {
+        EventTimes::WholeMicros(micros) => Int32Array::from_value(0, micros.len()),
+        EventTimes::Any(times) => {
+            times.into_iter().map(|time| i32::try_from(time?.subsec_nanos() % 1_000).ok()).collect()
+        }
+    })
 }
 
 /// Converts write times to stamps, which are nanoseconds. There are no stamps before 1970.
 fn stamps(times: &ArrayRef) -> ArrayRef {
-    let micros = times.as_primitive::<TimestampMicrosecondType>().iter();
-    Arc::new(micros.map(|micros| Some(micros?.max(0).saturating_mul(1_000))).collect::<Int64Array>())
+    let stamps: Int64Array =
+        times.as_primitive::<TimestampMicrosecondType>().unary(|micros| micros.max(0).saturating_mul(1_000));
+    Arc::new(stamps)
 }
