@@ -92,6 +92,10 @@ impl Orchestrator {
     }
 
     async fn lead(&self, meta: &Group) {
+        // A new leader may not have applied the last changes of its predecessor yet, such as a pause.
+        while !has_caught_up(meta).await {
+            self.runtime.sleep(RETRY).await;
+        }
         loop {
             self.wait_for_first_heartbeats().await;
             let view = self.catalog.view();
@@ -154,4 +158,9 @@ pub(crate) fn outcome(reply: internal::MetaReply) -> Result<(), Error> {
         Some(meta_reply::Result::Error(refused)) => Err(Error::new(kind_of_code(&refused.kind), refused.message)),
         _ => Ok(()),
     }
+}
+
+async fn has_caught_up(meta: &Group) -> bool {
+    let Ok(index) = meta.read_index().await else { return false };
+    meta.wait_applied(index, RETRY).await.is_ok()
 }
