@@ -1,11 +1,13 @@
 //! The compactor's metrics, `granary_compactor_*`.
 
 mod freshness;
+mod statistics;
 
 use prometheus::core::Collector;
 use prometheus::{Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 pub(crate) use self::freshness::{Freshness, RowTimes};
+pub(crate) use self::statistics::StatisticsMetrics;
 
 /// Counters and gauges of one compactor.
 #[derive(Debug, Clone)]
@@ -140,10 +142,7 @@ impl Metrics {
     }
 }
 
-pub(crate) fn registered<C: Collector + Clone + 'static>(
-    registry: &Registry,
-    collector: C,
-) -> Result<C, prometheus::Error> {
+fn registered<C: Collector + Clone + 'static>(registry: &Registry, collector: C) -> Result<C, prometheus::Error> {
     registry.register(Box::new(collector.clone()))?;
     Ok(collector)
 }

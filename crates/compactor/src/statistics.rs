@@ -10,11 +10,11 @@ use granary_proto::v1::{ExpectationState, FeatureGroupProfile};
 use granary_runtime::Runtime;
 use granary_statistics::{Profiler, judge_freshness};
 use granary_types::{FeatureGroup, FeatureGroupId, with_causes};
-use prometheus::{Counter, GaugeVec, IntCounter, Opts, Registry};
+use prometheus::Registry;
 use tokio::sync::watch;
 
 use crate::Settings;
-use crate::metrics::registered;
+use crate::metrics::StatisticsMetrics;
 use crate::tables::refreshed;
 
 /// The pause after a round is at least this many times as long as the round, which bounds its share of a processor.
@@ -34,10 +34,7 @@ pub(crate) struct StatisticsCollector {
     interval: Duration,
     open_max: usize,
     groups: BTreeMap<FeatureGroupId, GroupState>,
-    drift: GaugeVec,
-    failed_expectations: GaugeVec,
-    seconds: Counter,
-    failures: IntCounter,
+    metrics: StatisticsMetrics,
 }
 
 /// What is remembered of a group between rounds.
@@ -60,13 +57,6 @@ impl StatisticsCollector {
         settings: &Settings,
         registry: &Registry,
     ) -> Result<Self, prometheus::Error> {
-        let gauges = |name, help, labels: &[&str]| registered(registry, GaugeVec::new(Opts::new(name, help), labels)?);
-        let drift = "A feature's drift from its training set relative to the threshold; above 1 it has drifted";
-        let failed = "1 while an expectation fails, 0 while it passes";
-        let seconds =
-            Counter::new("granary_compactor_statistics_seconds_total", "Time spent on statistics of features")?;
-        let failures =
-            IntCounter::new("granary_compactor_statistics_failures_total", "Updates of statistics that failed")?;
         Ok(Self {
             profiler: Profiler::new(runtime.clone(), catalog.clone(), Arc::clone(warehouse)),
             runtime: runtime.clone(),
@@ -75,10 +65,7 @@ impl StatisticsCollector {
             interval: settings.statistics_interval,
             open_max: settings.tables_open_max,
             groups: BTreeMap::new(),
-            drift: gauges("granary_feature_drift_ratio", drift, &["feature_group", "feature", "source"])?,
-            failed_expectations: gauges("granary_expectation_failed", failed, &["feature_group", "expectation"])?,
-            seconds: registered(registry, seconds)?,
-            failures: registered(registry, failures)?,
+            metrics: StatisticsMetrics::new(registry)?,
         })
     }
 
@@ -97,7 +84,7 @@ impl StatisticsCollector {
             }
             self.export(&catalog);
             let work = self.runtime.instant() - began;
-            self.seconds.inc_by(work.as_secs_f64());
+            self.metrics.seconds.inc_by(work.as_secs_f64());
             pause = (PAUSE_PER_WORK * work).min(PAUSE_MAX).max(self.interval);
         }
     }
@@ -118,7 +105,7 @@ impl StatisticsCollector {
                 state.profile = FeatureGroupProfile { features: Vec::new(), ..profile };
             }
             (was_failing, Err(error)) => {
-                self.failures.inc();
+                self.metrics.failures.inc();
                 if !was_failing {
                     tracing::warn!(
                         group = group.name,
@@ -132,14 +119,14 @@ impl StatisticsCollector {
 
     /// Replaces all series.
     fn export(&mut self, catalog: &CatalogView) {
-        self.drift.reset();
-        self.failed_expectations.reset();
+        self.metrics.drift.reset();
+        self.metrics.failed_expectations.reset();
         for group in catalog.groups() {
             let Some(GroupState { profile, drift, .. }) = self.groups.get_mut(&group.id) else { continue };
-            drift.iter().for_each(|(labels, ratio)| self.drift.with_label_values(labels).set(*ratio));
+            drift.iter().for_each(|(labels, ratio)| self.metrics.drift.with_label_values(labels).set(*ratio));
             judge_freshness(group, profile, self.runtime.now_micros());
             for result in profile.expectations.iter().filter(|result| result.state() != ExpectationState::Unknown) {
-                let series = self.failed_expectations.with_label_values(&[&group.name, &result.expectation]);
+                let series = self.metrics.failed_expectations.with_label_values(&[&group.name, &result.expectation]);
                 series.set((result.state() == ExpectationState::Failed).into());
             }
         }

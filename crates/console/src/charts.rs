@@ -274,7 +274,8 @@ pub(crate) fn over_time(
     let nulls = Curve::new(points, period_us, |point| of(point).map(|values| [values[0]; 3]));
     let puts = Curve::new(points, period_us, |point| Some([point.puts as f64; 3]));
     let (median, null_share) = (training.and_then(inner_quantiles).map(|all| all[1]), training.map(|it| it.null_share));
-    let charts: [(_, _, fn(f64) -> String, _, _); 3] = [
+    type Label = fn(f64) -> String;
+    let charts: [(_, _, Label, _, _); 3] = [
         ("Median, and 5% to 95%", values, number, None, median),
         ("Nulls", nulls, percent, Some(0.0), null_share),
         ("Puts", puts, number, Some(0.0), None),
@@ -290,7 +291,8 @@ mod tests {
     use super::*;
 
     fn histogram(quantiles: impl Iterator<Item = f64>) -> Vec<f64> {
-        let distribution = Distribution { quantiles: quantiles.collect(), ..Distribution::default() };
+        let distribution =
+            Distribution { sampled_rows: 10_000, quantiles: quantiles.collect(), ..Distribution::default() };
         let mut histograms = Histograms::of_numbers([("written", &distribution)].into_iter(), 4).expect("numbers");
         histograms.series.remove(0).1.into_iter().map(|share| (share * 100.0).round()).collect()
     }

@@ -437,7 +437,7 @@ fn servers_without_the_service_are_reported() {
     // A router without a query service.
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let output = run(&["sql", "SELECT 1", "--endpoint", &format!("http://{}", serve(&runtime))]);
-    assert!(text(&output.stderr).contains("a query service for `sql`"), "{output:?}");
+    assert!(text(&output.stderr).contains("a query service for commands on the history"), "{output:?}");
 }
 
 #[test]

@@ -61,6 +61,7 @@ impl Cluster {
     fn start(data_dir: &Path) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_granary"));
         command.args(["dev", "--shards", "1", "--listen", "127.0.0.1:0", "--data-dir"]).arg(data_dir);
+        command.arg("--set=compactor.statistics_interval=200ms");
         let mut process = command.stdout(Stdio::piped()).spawn().expect("the binary runs");
         let mut stdout = BufReader::new(process.stdout.take().expect("piped"));
         // The process prints its endpoint when every shard has a leader.
@@ -78,6 +79,20 @@ impl Cluster {
         let mut command = Command::new(env!("CARGO_BIN_EXE_granary"));
         let status = command.args(arguments).args(["--endpoint", &self.endpoint]).status().expect("the binary runs");
         assert!(status.success(), "{arguments:?}");
+    }
+
+    /// Creates a group with an expectation, a training set of its first day, and a second day.
+    fn compare_with_a_training_set(&self) {
+        let directory = tempfile::tempdir().expect("a directory");
+        let [rows, set] = ["rows.csv", "set.csv"].map(|name| directory.path().join(name).display().to_string());
+        let lines: Vec<_> = (0..400).map(|id| format!("{id},2026-01-0{}T00:00:00Z,{}", id % 2 + 1, id % 5)).collect();
+        fs::write(&rows, format!("id,time,items\n{}", lines.join("\n"))).expect("written");
+        let create = "feature-group create orders --record-identifier=id --event-time=time --feature=items:Integral";
+        self.run(&create.split(' ').collect::<Vec<_>>());
+        self.run(&["feature-group", "expect", "orders", "items >= 0"]);
+        self.run(&["load", "orders", &rows]);
+        let spine = "--spine=SELECT id, \"time\" AS cut FROM orders WHERE \"time\" < '2026-01-02'";
+        self.run(&["training-set", spine, "--cut-off=cut", "--with=orders:items", "--name=first", "--to", &set]);
     }
 
     fn get(&self, path: &str) -> String {
@@ -108,6 +123,7 @@ fn exposed_metrics_follow_the_rules_of_promtool() {
     cluster.run(&["put", "users", "id=1", "time=2026-01-01T00:00:00Z"]);
     cluster.run(&["get", "users", "1"]);
     cluster.get("/-/offline/wait");
+    cluster.compare_with_a_training_set();
 
     let defined = defined_names();
     let deadline = Instant::now() + TIMEOUT;

@@ -70,7 +70,8 @@ fn drift(profile: &FeatureProfile) -> Markup {
         return html! { p.muted { "No saved training set has this feature." } };
     }
     let sides = [profile.written_drift, profile.served_drift];
-    let measures: [(&str, fn(Drift) -> Option<DriftMeasure>); 3] =
+    type Measure = fn(Drift) -> Option<DriftMeasure>;
+    let measures: [(&str, Measure); 3] =
         [("PSI", |it| it.psi), ("Distance", |it| it.distance), ("Increase of nulls", |it| it.null_increase)];
     let cell = |DriftMeasure { value, threshold }| {
         let text = number((value * 100.0).round() / 100.0 + 0.0);

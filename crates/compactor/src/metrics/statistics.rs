@@ -1,0 +1,32 @@
+//! Metrics of the drift of features, of expectations, and of the work on statistics.
+
+use prometheus::{Counter, GaugeVec, IntCounter, Opts, Registry};
+
+use super::registered;
+
+/// The series of all feature groups.
+#[derive(Debug)]
+pub(crate) struct StatisticsMetrics {
+    pub(crate) drift: GaugeVec,
+    pub(crate) failed_expectations: GaugeVec,
+    pub(crate) seconds: Counter,
+    pub(crate) failures: IntCounter,
+}
+
+impl StatisticsMetrics {
+    pub(crate) fn new(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let gauges = |name, help, labels: &[&str]| registered(registry, GaugeVec::new(Opts::new(name, help), labels)?);
+        let drift = "A feature's drift from its training set relative to the threshold; above 1 it has drifted";
+        let failed = "1 while an expectation fails, 0 while it passes";
+        let seconds =
+            Counter::new("granary_compactor_statistics_seconds_total", "Time spent on statistics of features")?;
+        let failures =
+            IntCounter::new("granary_compactor_statistics_failures_total", "Updates of statistics that failed")?;
+        Ok(Self {
+            drift: gauges("granary_feature_drift_ratio", drift, &["feature_group", "feature", "source"])?,
+            failed_expectations: gauges("granary_expectation_failed", failed, &["feature_group", "expectation"])?,
+            seconds: registered(registry, seconds)?,
+            failures: registered(registry, failures)?,
+        })
+    }
+}
