@@ -27,6 +27,7 @@
 //!   [`Disk::new`] count as durable.
 //! - Paths are matched by name. The root directory is made canonical, and there must be no symbolic links below it.
 //! - A recorded process must not start other processes.
+//! - If it is killed, the journal may lack the operation that another thread has just made. If it exits, it does not.
 //! - System calls that bypass the C library are trapped, except `io_uring`, which is refused. A test can verify that
 //!   nothing was missed by comparing [`Journal::files`] with the directory.
 //! - It only works on Linux with glibc, on x86-64 and ARM64.

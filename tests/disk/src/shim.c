@@ -203,6 +203,11 @@ static void record(struct record entry, const char *path, const char *to, const 
     recorded++;
 }
 
+/* `exit` ends the other threads wherever they are. This makes it wait until none is between an operation and its record. */
+__attribute__((destructor)) static void finish_recording(void) {
+    if (journal >= 0) pthread_mutex_lock(&disk);
+}
+
 /* ---- faults ---- */
 
 struct rule {

@@ -32,6 +32,7 @@ fn process() {
         "sync" => sync(&dir),
         "read" => read(&dir),
         "names" => names(&dir),
+        "exit" => exit_while_writing(&dir),
         other => panic!("unknown action: {other}"),
     }
 }
@@ -222,6 +223,30 @@ fn renames_are_durable_once_the_directory_is_synced() {
     assert_eq!(before, BTreeSet::from(["from before".to_owned(), "new".to_owned()]), "never half a file");
     let after: BTreeSet<_> = (0..50).map(|seed| content(journal.len(), seed)).collect();
     assert_eq!(after, BTreeSet::from(["new".to_owned()]));
+}
+
+/// Exits while another thread writes, as the background threads of an engine do.
+fn exit_while_writing(dir: &Path) {
+    let file = File::create(dir.join("busy")).expect("makes");
+    let (written, first_write) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        for round in 0..100_u8 {
+            file.write_all_at(&vec![round; 1 << 18], 0).expect("writes");
+            written.send(()).expect("is awaited");
+        }
+    });
+    first_write.recv().expect("is sent");
+    std::process::exit(0);
+}
+
+#[test]
+fn the_journal_is_complete_when_a_process_exits_during_a_write() {
+    let mut dir = TestDir::new();
+    for run in 0..20 {
+        dir.disk = Disk::new(&dir.shim, &dir.root, &dir.root.with_extension("run")).expect("is taken");
+        let journal = dir.record("exit");
+        assert!(journal.files(journal.len()) == dir.files(), "run {run}");
+    }
 }
 
 /// Writes 100 bytes at a time until the disk is full.
