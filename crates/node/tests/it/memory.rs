@@ -20,7 +20,14 @@ async fn a_leader_without_memory_refuses_writes_until_it_has_some_again() {
     let row = cluster.linearizable("a").await;
     assert_eq!((row.status(), row.event_seconds), (row_result::Status::Found, 1), "reads continue");
     assert_eq!(cluster.metric(leader, "granary_node_refused_writes_total"), Some(1.0));
+    // The budget of the change log follows the memory at intervals.
+    let change_log_is_full = || {
+        let log = cluster.replica(leader).store().change_log();
+        log.budget_bytes <= log.bytes
+    };
+    eventually("the change log may not grow", async || change_log_is_full()).await;
     cluster.memory(leader).record(850);
+    eventually("the change log may grow again", async || !change_log_is_full()).await;
     assert_eq!(clients.write(&[put(2, "a", 2)]).await[0].0, Status::Applied);
     let throttled = cluster.metric(leader, "granary_node_throttled_entries_total");
     assert!(throttled >= Some(1.0), "delayed while memory is scarce: {throttled:?}");
