@@ -102,7 +102,7 @@ async fn authenticate(
         Box::pin(verify_signature(access, connection, parts, body)).await?
     } else if is_probe(parts) {
         return Ok(());
-    } else if parts.uri.path().starts_with(CONSOLE_PATH) && !is_grpc(&parts.headers) {
+    } else if is_console_path(parts.uri.path()) && !is_grpc(&parts.headers) {
         parts.extensions.insert(connection.clone());
         return Ok(());
     } else {
@@ -110,6 +110,11 @@ async fn authenticate(
     };
     parts.extensions.insert(caller);
     Ok(())
+}
+
+/// Whether a path is [`CONSOLE_PATH`] or below it.
+pub(crate) fn is_console_path(path: &str) -> bool {
+    path.strip_prefix(CONSOLE_PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// A signed request for such a path is for a bucket of that name.

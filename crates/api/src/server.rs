@@ -23,7 +23,7 @@ use http::{Extensions, Method, Request, Response, StatusCode};
 use prometheus::{Encoder, Registry, TextEncoder};
 use tonic::server::NamedService;
 
-use crate::authentication::{CONSOLE_PATH, authorize_route};
+use crate::authentication::{CONSOLE_PATH, authorize_route, is_console_path};
 use crate::aws::{self, AwsHandler, Service};
 use crate::feast::{FeastApi, Operation};
 use crate::grpc::FeatureStoreService;
@@ -116,7 +116,7 @@ impl RequestHandler {
                 Ok(()) => plain(StatusCode::OK, "ok\n"),
                 Err(reason) => plain(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
             },
-            (_, path) if path.starts_with(CONSOLE_PATH) => plain(
+            (_, path) if is_console_path(path) => plain(
                 StatusCode::NOT_FOUND,
                 format!("the console is at {CONSOLE_PATH} on the port of a query service\n"),
             ),

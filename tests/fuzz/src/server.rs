@@ -67,13 +67,20 @@ impl Server {
         self.send_as_administrator(call).await;
     }
 
-    /// Checks that a request gets no caller, and passes authentication only if it is a probe.
+    /// Checks that a request gets no caller, and passes authentication only if it is a probe or for the console. This
+    /// server has no console, so such a request must fail later.
     pub(crate) async fn check_refused(&self, call: Call) {
-        let behind = service_fn(|request: Request<Body>| async move {
+        let is_for_console = call.uri.path().split('/').take(3).eq(["", "-", "console"]);
+        if is_for_console {
+            let Ok(response) = self.service.clone().oneshot(to_request(call.clone())).await;
+            let is_grpc_error = response.headers().get("grpc-status").is_some_and(|status| status != "0");
+            assert!(!response.status().is_success() || is_grpc_error, "answered without credentials: {response:?}");
+        }
+        let behind = service_fn(move |request: Request<Body>| async move {
             assert!(request.extensions().get::<Caller>().is_none(), "authenticated without a secret");
             let path = request.uri().path();
             let is_probe = matches!(path, "/livez" | "/readyz" | "/health") || path.starts_with("/grpc.health.v1.");
-            assert!(is_probe, "passed without credentials: path={path}");
+            assert!(is_probe || is_for_console, "passed without credentials: path={path}");
             Ok::<_, Infallible>(Response::new(Body::empty()))
         });
         let Ok(_) = Authenticated::new(self.access.clone(), behind).oneshot(to_request(call)).await;
