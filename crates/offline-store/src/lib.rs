@@ -52,7 +52,7 @@ pub use iceberg::is_proposed_metadata;
 pub use import::{ImportReport, ImportSummary, ImportedFile, OutsideFile, RejectedFiles, is_data_file};
 pub use load::{Load, LoadState};
 pub use parquet_file::WrittenFile;
-pub use profiling::DataFile;
+pub use profiling::{DataFile, TableState};
 pub use record_batch::{OfflineRow, Operation, record_batch};
 pub use rewrite::{RewritePlan, RewriteScope, RewriteSummary};
 pub use settings::{Options, Settings};

@@ -17,6 +17,7 @@ use serde_json::Value;
 use crate::blocking::run_blocking;
 use crate::parquet_reader::{open_committed, reader_of};
 use crate::table::file_tags::{FileTags, import_stamp};
+use crate::table::layout::{is_granary_file_name, name_of};
 use crate::table_file::complete;
 use crate::{EVENT_TIME, Error, IS_DELETED, OfflineTable, WRITE_TIME};
 
@@ -36,6 +37,17 @@ pub struct DataFile {
     pub latest_stamp: Option<WriteStamp>,
     /// When it was imported, if another program wrote it.
     pub imported_at: Option<WriteStamp>,
+}
+
+/// A version of a table, with what shows later whether the table has only grown since.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TableState {
+    /// The number of the version.
+    pub version: u64,
+    /// The checksum of its commit. A log that was restored from a backup has other commits with the same numbers.
+    pub commit_crc32: u32,
+    /// The number of its files.
+    pub files: u64,
 }
 
 impl OfflineTable {
@@ -62,39 +74,41 @@ impl OfflineTable {
         Ok(files.collect())
     }
 
-    /// The files that brought new rows after `version`, up to the loaded one. They may have been replaced since. `None`
-    /// if that is not known: the commits are gone, or another program has added files.
+    /// The state of the loaded version.
     ///
     /// # Errors
     /// [`Error::Table`].
-    pub fn files_added_since(&self, version: u64) -> BoxFuture<'_, Result<Option<Vec<DataFile>>, Error>> {
+    pub async fn state(&self) -> Result<TableState, Error> {
+        let (version, files) = (self.version(), self.delta.snapshot()?.log_data().num_files() as u64);
+        Ok(TableState { version, commit_crc32: self.commit_crc32(version).await?.unwrap_or(0), files })
+    }
+
+    async fn commit_crc32(&self, version: u64) -> Result<Option<u32>, Error> {
+        Ok(self.delta.log_store().read_commit_entry(version).await?.map(|commit| crc32fast::hash(&commit)))
+    }
+
+    /// The files that brought new rows after `then`, up to the loaded version. They may have been replaced since. `None` if
+    /// they are not the whole difference: the commits are gone, the log was replaced, another program has added files, or an
+    /// imported file was deleted or overwritten.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn files_added_since(&self, then: TableState) -> BoxFuture<'_, Result<Option<Vec<DataFile>>, Error>> {
         Box::pin(async move {
-            if self.version().checked_sub(version).is_none_or(|behind| behind > VERSIONS_BEHIND_MAX) {
+            if self.version().checked_sub(then.version).is_none_or(|behind| behind > VERSIONS_BEHIND_MAX)
+                || self.commit_crc32(then.version).await? != Some(then.commit_crc32)
+            {
                 return Ok(None);
             }
-            let (log, mut added) = (self.delta.log_store(), Vec::new());
-            for version in version + 1..=self.version() {
+            let (log, mut added, mut files) = (self.delta.log_store(), Vec::new(), then.files.cast_signed());
+            for version in then.version + 1..=self.version() {
                 let Some(commit) = log.read_commit_entry(version).await? else { return Ok(None) };
-                let actions = get_actions(version, &commit)?;
-                let replaces = actions.iter().any(|action| matches!(action, Action::Remove(_)));
-                for action in actions {
-                    let Action::Add(add) = action else { continue };
-                    let tags = add.tags.as_ref().map(FileTags::from_map).unwrap_or_default();
-                    if !add.data_change || (replaces && tags.latest_stamp.is_some() && tags.imported_at.is_none()) {
-                        continue;
-                    }
-                    let Some(latest_stamp) = tags.latest_stamp.filter(|_| !replaces) else { return Ok(None) };
-                    let stats: Value = add.stats.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
-                    added.push(DataFile {
-                        location: Path::parse(&add.path).unwrap_or_else(|_| Path::from(add.path.as_str())),
-                        rows: stats["numRecords"].as_u64().unwrap_or(0),
-                        bytes: add.size.cast_unsigned(),
-                        latest_stamp: Some(latest_stamp),
-                        imported_at: tags.imported_at,
-                    });
-                }
+                let Some((new, change)) = new_files(get_actions(version, &commit)?) else { return Ok(None) };
+                added.extend(new);
+                files += change;
             }
-            Ok(Some(added))
+            // A file that was overwritten is added a second time, without a removal.
+            Ok((usize::try_from(files) == Ok(self.delta.snapshot()?.log_data().num_files())).then_some(added))
         })
     }
 
@@ -131,6 +145,41 @@ impl OfflineTable {
             Ok(completed.boxed())
         })
     }
+}
+
+/// The files with the new rows of a commit, and by how many files the table grows. `None` if the commit does more than
+/// Granary's appends, rewrites and retention.
+fn new_files(actions: Vec<Action>) -> Option<(Vec<DataFile>, i64)> {
+    let (mut adds, mut removes) = (Vec::new(), Vec::new());
+    for action in actions {
+        match action {
+            Action::Add(add) => adds.push(add),
+            Action::Remove(remove) => removes.push(remove),
+            _ => {}
+        }
+    }
+    if adds.is_empty() && removes.iter().any(|remove| !is_granary_file_name(name_of(&remove.path))) {
+        return None;
+    }
+    let replaces = !removes.is_empty();
+    // Statistics are backfilled by naming a file again.
+    adds.retain(|add| add.data_change || replaces);
+    let (change, mut added) = (i64::try_from(adds.len()).ok()? - i64::try_from(removes.len()).ok()?, Vec::new());
+    for add in adds {
+        let tags = add.tags.as_ref().map(FileTags::from_map).unwrap_or_default();
+        if !add.data_change || (replaces && tags.latest_stamp.is_some() && tags.imported_at.is_none()) {
+            continue;
+        }
+        let stats: Value = add.stats.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+        added.push(DataFile {
+            location: Path::parse(&add.path).unwrap_or_else(|_| Path::from(add.path.as_str())),
+            rows: stats["numRecords"].as_u64().unwrap_or(0),
+            bytes: add.size.cast_unsigned(),
+            latest_stamp: Some(tags.latest_stamp.filter(|_| !replaces)?),
+            imported_at: tags.imported_at,
+        });
+    }
+    Some((added, change))
 }
 
 fn selection(rows: &[usize]) -> RowSelection {

@@ -8,12 +8,14 @@
 //!   they expect.
 //! * `functions` replaces functions and operators that return wrong results in some cases.
 //! * `limits` refuses statements that are too large to plan.
+//! * `footer_cache` keeps the footers of Parquet files between queries.
 //! * `cancellation` makes running queries stop when they are cancelled, and yield to others.
 //! * `error_messages` and `type_names` translate DataFusion's errors and types to words that SQL users know.
 
 pub(crate) mod cancellation;
 mod engine;
 pub(crate) mod error_messages;
+mod footer_cache;
 pub(crate) mod functions;
 pub(crate) mod limits;
 mod memory_pool;

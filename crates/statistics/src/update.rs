@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use granary_offline_store::{DataFile, OfflineTable};
+use granary_offline_store::{DataFile, OfflineTable, TableState};
 use granary_proto::internal::{Baseline, StatisticsManifest, Summaries, Summary, Timeline, TimelinePoint};
 
 use crate::anonymize::Categories;
@@ -26,6 +26,10 @@ pub(crate) struct Statistics {
     pub(crate) manifest: StatisticsManifest,
     /// By write time.
     pub(crate) recent: Periods,
+}
+
+fn table_state(manifest: &StatisticsManifest) -> TableState {
+    TableState { version: manifest.table_version, commit_crc32: manifest.commit_crc32, files: manifest.files }
 }
 
 /// Updates the statistics of one table.
@@ -81,7 +85,7 @@ impl Updater<'_> {
         let expectations = self.table.group().expectations.texts();
         let stored = stored.filter(|stored| stored.last_erasure == last_erasure);
         let added = match &stored {
-            Some(stored) => self.table.files_added_since(stored.table_version).await?,
+            Some(stored) => self.table.files_added_since(table_state(stored)).await?,
             None => None,
         };
         let (mut statistics, files) = match stored.zip(added) {
@@ -104,8 +108,16 @@ impl Updater<'_> {
             statistics.recent = self.written_since(horizon_us, &statistics.recent).await?;
         }
         let recent = self.store.put_object(number + 1, summaries_of(statistics.recent.clone())).await?;
-        statistics.manifest =
-            StatisticsManifest { table_version, last_erasure, expectations, recent, ..statistics.manifest };
+        let TableState { commit_crc32, files, .. } = self.table.state().await?;
+        statistics.manifest = StatisticsManifest {
+            table_version,
+            commit_crc32,
+            files,
+            last_erasure,
+            expectations,
+            recent,
+            ..statistics.manifest
+        };
         self.store.commit(number + 1, &statistics.manifest).await?;
         Ok(statistics)
     }

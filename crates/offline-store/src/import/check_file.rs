@@ -51,6 +51,10 @@ pub(super) async fn check_file(
             "the path holds characters other than letters, digits and /=_-.+:,@".to_owned(),
         ));
     }
+    if path.split('/').next().is_some_and(|first| first.contains(':')) {
+        let reason = "the first part of the path has a colon, so readers would take it for a URL: rename the file";
+        return Err(Rejection::Refused(reason.to_owned()));
+    }
     let footer = Arc::new(read_footer(store, meta).await?);
     if is_own_file(&footer) {
         return Err(Rejection::OwnFile);

@@ -59,10 +59,12 @@ pub(super) struct CommittedFile {
 
 impl CommittedFile {
     /// Whether the listed file of the same path is not the one that was imported. The modification times of files that
-    /// Granary wrote come from other clocks, so they are not compared.
+    /// Granary wrote come from other clocks, so they are not compared. A file that was moved into place can be older. Some
+    /// stores list milliseconds, but give whole seconds for a single object.
     fn is_replaced_by(&self, meta: &ObjectMeta) -> bool {
         let same_size = u64::try_from(self.size) == Ok(meta.size);
-        self.is_imported && (!same_size || meta.last_modified.timestamp_millis() > self.modified_ms)
+        let same_time = (0..1_000).contains(&self.modified_ms.saturating_sub(meta.last_modified.timestamp_millis()));
+        self.is_imported && !(same_size && same_time)
     }
 }
 
@@ -233,6 +235,16 @@ mod tests {
         for path in ["_delta_log/1.checkpoint.parquet", "_temporary/0/x.parquet", "a/.x.parquet", "x.csv", "_x.parquet"]
         {
             assert!(!is_data_file(path), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_file_of_the_same_size_is_another_if_it_is_newer_or_older() {
+        let committed = CommittedFile { size: 7, modified_ms: 60_500, is_imported: true };
+        for (modified_ms, is_another) in [(60_501, true), (60_500, false), (60_000, false), (59_000, true)] {
+            let last_modified = DateTime::from_timestamp_millis(modified_ms).expect("a time");
+            let meta = ObjectMeta { location: "a.parquet".into(), last_modified, size: 7, e_tag: None, version: None };
+            assert_eq!(committed.is_replaced_by(&meta), is_another, "{modified_ms}");
         }
     }
 

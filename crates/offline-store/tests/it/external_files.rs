@@ -12,7 +12,7 @@ use bytes::Bytes;
 use deltalake_core::datafusion::prelude::{col, lit};
 use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
-use granary_offline_store::{ImportSummary, OfflineTable, RejectedFiles};
+use granary_offline_store::{ImportSummary, OfflineTable, RejectedFiles, TableState};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
@@ -416,6 +416,39 @@ async fn imported_files_that_are_deleted_or_overwritten_leave_the_table() {
     put(&table, "damaged.parquet", from_spark(&["a", "b"])).await;
     assert_eq!(import_files(&mut table, &mut rejected).await.files, ["damaged.parquet"]);
     assert_eq!(table.offsets(&[stream(1)]).await.expect("offsets")[&stream(1)], 1);
+}
+
+#[tokio::test]
+async fn files_added_since_a_version_are_only_known_while_the_table_grows() {
+    let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
+    let mut added_by = async |path: &str, ids: Option<&[&str]>| {
+        let then = table.state().await.expect("a commit");
+        match ids {
+            Some(ids) => put(&table, path, from_spark(ids)).await,
+            None => table.delta().object_store().delete(&Path::from(path)).await.expect("deleted"),
+        }
+        import_files(&mut table, &mut RejectedFiles::default()).await;
+        let restored = TableState { commit_crc32: !then.commit_crc32, ..then };
+        assert_eq!(table.files_added_since(restored).await.expect("a log"), None, "another log");
+        let added = table.files_added_since(then).await.expect("a log");
+        added.map(|files| files.iter().map(|file| file.rows).collect::<Vec<_>>())
+    };
+    assert_eq!(added_by("a.parquet", Some(&["a"])).await, Some(vec![1]));
+    assert_eq!(added_by("a.parquet", Some(&["a", "b"])).await, None, "overwritten");
+    assert_eq!(added_by("b.parquet", Some(&["a", "b", "c"])).await, Some(vec![3]));
+    assert_eq!(added_by("a.parquet", None).await, None, "deleted");
+}
+
+#[tokio::test]
+async fn a_path_that_begins_like_a_url_is_refused() {
+    let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
+    for path in ["export-12:30.parquet", "exports/12:30.parquet"] {
+        put(&table, path, from_spark(&["a"])).await;
+    }
+    let summary = import_files(&mut table, &mut RejectedFiles::default()).await;
+    assert_eq!(summary.files, ["exports/12:30.parquet"]);
+    assert!(matches!(&summary.refused[..], [(_, reason)] if reason.contains("colon")), "{summary:?}");
+    assert_eq!(ages(&mut table).await, [30]);
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
+use datafusion::execution::cache::cache_manager::CacheManagerConfig;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation, TrackConsumersPool};
 use datafusion::execution::object_store::ObjectStoreUrl;
@@ -16,6 +17,7 @@ use granary_runtime::Runtime;
 use prometheus::IntGauge;
 
 use super::cancellation::{Cancellation, CancellationRule};
+use super::footer_cache::FooterCache;
 use super::functions::aggregates;
 use super::functions::arithmetic::{ArithmeticPlanner, Rules};
 use super::memory_pool::MeasuredPool;
@@ -138,7 +140,9 @@ fn environment(settings: &Settings, reserved: IntGauge) -> Result<Arc<RuntimeEnv
         .with_max_temp_directory_size(settings.spill_bytes_max)
         .with_max_spill_merge_fan_in(SPILL_MERGE_FAN_IN);
     let memory = TrackConsumersPool::new(FairSpillPool::new(settings.memory_bytes_max), CONSUMERS_LISTED);
+    let caches = CacheManagerConfig::default().with_file_metadata_cache(Some(Arc::new(FooterCache::new())));
     let environment = RuntimeEnvBuilder::new()
+        .with_cache_manager(caches)
         .with_memory_pool(Arc::new(MeasuredPool::new(Arc::new(memory), settings.memory.clone(), reserved)))
         // Users can add and remove files of their tables at any time, so lists of files are not cached.
         .with_object_list_cache_limit(0)

@@ -176,3 +176,16 @@ async fn hidden_columns_must_have_the_file_of_each_row() {
         assert_eq!(fixture.sql(sql).await.expect(sql)[0].len(), all + more, "{sql}");
     }
 }
+
+#[tokio::test]
+async fn file_that_was_overwritten_with_the_same_size_must_be_read_with_its_new_footer() {
+    let mut fixture = Fixture::new().await;
+    let mut sizes = Vec::new();
+    for age in [30, 31] {
+        fixture.import("customers", "part-0.parquet", &[imported("a", age, MARCH)]).await;
+        let found = fixture.sql(&format!("SELECT id, age FROM customers WHERE age = {age}")).await.expect("rows");
+        assert_eq!(found, [["a", &age.to_string()]]);
+        sizes.push(fixture.table("customers").await.file_sizes().expect("a log"));
+    }
+    assert_eq!(sizes[0], sizes[1]);
+}

@@ -153,13 +153,15 @@ impl OpenTable {
         Ok(Scannable { provider, table: Some(self.table.clone()) })
     }
 
+    /// Changes table and import times together, because the query can be cancelled at each step.
     async fn refresh(&mut self, group: &Arc<FeatureGroup>) -> Result<(), Error> {
-        let version = self.table.version();
-        self.table.refresh().await?;
-        self.table.evolve_schema(group).await?;
-        if self.table.version() != version {
-            self.imported = Arc::new(ImportTimes::of(&self.table).await?);
+        let mut table = self.table.clone();
+        table.refresh().await?;
+        table.evolve_schema(group).await?;
+        if table.version() != self.table.version() {
+            self.imported = Arc::new(ImportTimes::of(&table).await?);
         }
+        self.table = table;
         Ok(())
     }
 }
