@@ -20,7 +20,7 @@
 //! does not depend on the length of the history, and nothing but the spine is sorted.
 //!
 //! * `request` finds the feature groups of a request, and `history` scans their tables.
-//! * `blocks` splits a spine that does not fit into memory, and runs the join.
+//! * `blocks` splits a spine that does not fit into memory, and runs the join. `finished_groups` holds or spills the results.
 //! * `baselines` samples the result of a training set that is saved.
 //! * `distributed` lets other query services scan shares of a history, for which they run `partial`.
 //! * `lookups`, `resets`, `candidates` and `group_join` are the algorithm: pure computation over Arrow batches.
@@ -38,6 +38,7 @@ mod candidates;
 mod cut_off;
 mod distributed;
 mod event;
+mod finished_groups;
 mod group_join;
 mod history;
 mod key_index;
@@ -54,7 +55,7 @@ pub(crate) use blocks::{Join, SpineStream};
 pub(crate) use distributed::{PartialJoinRunner, Workers, worker};
 pub(crate) use partial::run_partial;
 pub(crate) use request::joined_groups;
-pub(crate) use spine::{batch_bytes, column_indexes};
+pub(crate) use spine::{JOINED_BATCH_ROWS, batch_bytes, column_indexes};
 
 /// The name of the history in error messages.
 const HISTORY: &str = "the feature group's history";

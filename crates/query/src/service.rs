@@ -60,9 +60,6 @@ mod worker;
 
 pub use profile::hide_features;
 
-/// The number of rows in a batch of a join. Large batches are then split into messages by size.
-const JOINED_BATCH_ROWS: usize = 8_192;
-
 /// Runs queries over the offline store. Implements `granary.v1.Query`. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct QueryService {

@@ -1,9 +1,9 @@
 //! Runs a join within a memory budget, as a block nested loop: the histories stream past one block of the spine after
 //! the other.
 //!
-//! A block has as many rows as fit into the budget with their features. The first block's size is estimated from the
-//! types of the columns, and each later one's from the memory that the previous block took. A block that does not fit
-//! is joined again in halves.
+//! A block has as many rows as fit into the budget with the features of one group: those of the others can be spilled.
+//! The first block's size is estimated from the types of the columns, and each later one's from the memory that the
+//! previous block needed. A block that does not fit is joined again in halves.
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
@@ -15,10 +15,11 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use granary_offline_store::OfflineTable;
 use granary_proto::v1::{JoinedFeatureGroup, joined_feature_group};
-use granary_types::{Error as Refusal, ErrorKind, EventTime};
+use granary_types::{Error as Refusal, ErrorKind, EventTime, with_causes};
 
 use super::baselines::Baselines;
-use super::group_join::{GroupJoin, JoinedFeatures};
+use super::finished_groups::FinishedGroups;
+use super::group_join::GroupJoin;
 use super::history::History;
 use super::spine::{Spine, batch_bytes};
 use super::{JoinedGroup, Workers, output_names};
@@ -82,8 +83,8 @@ impl<'a> Join<'a> {
         let schema = joined_schema(&spine.schema, &histories)?;
         // While a group is joined, its features take up to twice their final size.
         let widest = histories.iter().map(|history| estimated_row_bytes(&history.schema)).max().unwrap_or(0);
-        let block_rows = budget_bytes / (LOOKUP_BYTES + estimated_row_bytes(&schema) + widest);
-        let memory = JoinMemory { reservation, budget_bytes, peak_bytes: 0 };
+        let block_rows = budget_bytes / (LOOKUP_BYTES + estimated_row_bytes(&spine.schema) + 2 * widest);
+        let memory = JoinMemory { reservation, budget_bytes, peak_bytes: 0, may_spill: true };
         // The end of the spine is read again for the next block.
         let spine = SpineStream { batches: spine.batches.fuse().boxed(), ..spine };
         Ok(Self { session, spine, unjoined: VecDeque::new(), histories, workers, schema, block_rows, memory })
@@ -125,7 +126,8 @@ impl<'a> Join<'a> {
             let Some(spine) = self.read_block().await? else { return Ok(None) };
             let rows = spine.row_count();
             let held_bytes = spine.memory_bytes() + self.unjoined.iter().map(batch_bytes).sum::<usize>();
-            let mut block = JoinedBlock { schema: self.schema(), spine, features: Vec::new(), events: 0 };
+            let mut block =
+                JoinedBlock { schema: self.schema(), spine, finished: FinishedGroups::default(), events: 0 };
             self.memory.peak_bytes = 0;
             match block.join(self.session, self.workers, &self.histories, held_bytes, &mut self.memory).await {
                 Ok(()) => {
@@ -149,7 +151,7 @@ impl<'a> Join<'a> {
     async fn read_block(&mut self) -> Result<Option<Spine>, Error> {
         let rows_max = self.block_rows.clamp(BLOCK_ROWS_MIN, BLOCK_ROWS_MAX);
         let (mut batches, mut rows, mut bytes) = (Vec::new(), 0, 0);
-        while rows < rows_max && (rows == 0 || self.memory.try_resize(2 * bytes).is_ok()) {
+        while rows < rows_max && (rows == 0 || self.memory.try_resize(2 * bytes, 0).is_ok()) {
             let Some(batch) = self.next_rows().await? else { break };
             let taken = batch.slice(0, batch.num_rows().min(rows_max - rows));
             if taken.num_rows() < batch.num_rows() {
@@ -193,13 +195,17 @@ fn estimated_row_bytes(schema: &Schema) -> usize {
 struct JoinMemory {
     reservation: MemoryReservation,
     budget_bytes: usize,
-    /// The most that the present block has needed.
+    /// The most that the present block has needed, without what it could have spilled.
     peak_bytes: usize,
+    /// False once a temporary file could not be written. The join then goes on with smaller blocks.
+    may_spill: bool,
 }
 
 impl JoinMemory {
-    /// Reserves `bytes` in all. Fails with `Overloaded` above the budget, and if other queries have the memory.
-    fn try_resize(&mut self, bytes: usize) -> Result<(), Refusal> {
+    /// Reserves `needed_bytes` and `spillable_bytes` in all. Fails with `Overloaded` above the budget, and if other queries
+    /// have the memory.
+    fn try_resize(&mut self, needed_bytes: usize, spillable_bytes: usize) -> Result<(), Refusal> {
+        let bytes = needed_bytes + spillable_bytes;
         if bytes > self.budget_bytes || self.reservation.try_resize(bytes).is_err() {
             let message = format!(
                 "the join has too little memory for {BLOCK_ROWS_MIN} rows and their features, try again when fewer \
@@ -208,7 +214,7 @@ impl JoinMemory {
             );
             return Err(Refusal::new(ErrorKind::Overloaded, message));
         }
-        self.peak_bytes = self.peak_bytes.max(bytes);
+        self.peak_bytes = self.peak_bytes.max(if self.may_spill { needed_bytes } else { bytes });
         Ok(())
     }
 }
@@ -217,7 +223,7 @@ impl JoinMemory {
 pub(crate) struct JoinedBlock {
     schema: SchemaRef,
     spine: Spine,
-    features: Vec<JoinedFeatures>,
+    finished: FinishedGroups,
     /// The number of events that counted for some row.
     pub(crate) events: usize,
 }
@@ -229,30 +235,36 @@ impl JoinedBlock {
         session: &Session,
         workers: &Workers,
         histories: &[History],
-        mut held_bytes: usize,
+        held_bytes: usize,
         memory: &mut JoinMemory,
     ) -> Result<(), Error> {
+        let Self { spine, finished, events, .. } = self;
+        let mut reserve = |finished: &mut FinishedGroups, bytes: usize| {
+            reserve_or_spill(memory, held_bytes + bytes, finished, spine, session)
+        };
         // Without a cut-off, no row sees an event.
-        let cut_offs = self.spine.cut_off_range().unwrap_or((EventTime::MIN, EventTime::MIN));
-        for history in histories {
-            let resets = history.read_resets(session, &self.spine, cut_offs.1).await?;
-            let mut join = GroupJoin::new(&history.spec, Arc::clone(&history.schema), resets);
-            memory.try_resize(held_bytes + join.memory_bytes())?;
-            let mut push = |batch: &RecordBatch| {
-                self.events += join.push(batch)?;
-                Ok(memory.try_resize(held_bytes + join.memory_bytes())?)
-            };
-            // An event that is pushed twice changes nothing, so it does not matter how far the workers came.
-            if !workers.scan(history, &self.spine, &mut push).await? {
-                let mut batches = history.events(session, cut_offs).await?;
-                while let Some(batch) = batches.next().await {
-                    push(&batch?)?;
+        let cut_offs = spine.cut_off_range().unwrap_or((EventTime::MIN, EventTime::MIN));
+        for same_lookups in histories.chunk_by(History::has_lookups_of) {
+            let lookups = same_lookups[0].lookups(spine)?;
+            for history in same_lookups {
+                let resets = history.read_resets(session, Arc::clone(&lookups), cut_offs.1).await?;
+                let mut join = GroupJoin::new(&history.spec, Arc::clone(&history.schema), resets);
+                reserve(finished, join.memory_bytes())?;
+                let mut push = |batch: &RecordBatch| {
+                    *events += join.push(batch)?;
+                    reserve(finished, join.memory_bytes())
+                };
+                // An event that is pushed twice changes nothing, so it does not matter how far the workers came.
+                if !workers.scan(history, spine, &mut push).await? {
+                    let mut batches = history.events(session, cut_offs).await?;
+                    while let Some(batch) = batches.next().await {
+                        push(&batch?)?;
+                    }
                 }
+                let features = join.finish()?;
+                reserve(finished, features.memory_bytes())?;
+                finished.push(features);
             }
-            let features = join.finish()?;
-            held_bytes += features.memory_bytes();
-            memory.try_resize(held_bytes)?;
-            self.features.push(features);
         }
         Ok(())
     }
@@ -262,21 +274,28 @@ impl JoinedBlock {
         self.spine.cut_offs()
     }
 
-    /// The joined rows in the order of the spine, in batches of at most `rows_max` rows.
-    pub(crate) fn batches(&self, rows_max: usize) -> impl Iterator<Item = Result<RecordBatch, Error>> {
-        let slices = self.spine.batches().iter().flat_map(move |batch| {
-            let rows = batch.num_rows();
-            (0..rows).step_by(rows_max).map(move |offset| batch.slice(offset, rows_max.min(rows - offset)))
-        });
-        let mut first = 0;
-        slices.map(move |slice| {
-            let rows = first..first + slice.num_rows();
-            first = rows.end;
-            let mut columns = slice.columns().to_vec();
-            for features in &self.features {
-                columns.extend(features.of_rows(rows.clone())?);
-            }
-            Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
-        })
+    /// The joined rows in the order of the spine.
+    pub(crate) fn batches(&self) -> Result<impl Iterator<Item = Result<RecordBatch, Error>>, Error> {
+        let slices = self.finished.joined_columns(&self.spine)?;
+        Ok(slices.map(|columns| Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns?)?)))
     }
+}
+
+/// Reserves `needed_bytes` beside the finished groups, which are spilled if both do not fit.
+fn reserve_or_spill(
+    memory: &mut JoinMemory,
+    needed_bytes: usize,
+    finished: &mut FinishedGroups,
+    spine: &Spine,
+    session: &Session,
+) -> Result<(), Error> {
+    let reserved = memory.try_resize(needed_bytes, finished.memory_bytes());
+    if reserved.is_ok() || !memory.may_spill || finished.memory_bytes() == 0 {
+        return Ok(reserved?);
+    }
+    if let Err(error) = session.temporary_file().and_then(|file| finished.spill(spine, file, 2 * memory.budget_bytes)) {
+        tracing::warn!(error = %with_causes(&error), "cannot spill features of a join, joining smaller blocks");
+        memory.may_spill = false;
+    }
+    Ok(memory.try_resize(needed_bytes, finished.memory_bytes())?)
 }

@@ -23,7 +23,7 @@ pub(super) struct GroupJoin<'a> {
     spec: &'a JoinSpec,
     /// The output columns.
     schema: SchemaRef,
-    lookups: Lookups,
+    lookups: Arc<Lookups>,
     resets: Resets,
     candidates: Candidates,
 }

@@ -81,14 +81,27 @@ impl History {
         Ok(Arc::new(Schema::new(self.event_columns().into_iter().map(field).collect::<Result<Vec<_>, _>>()?)))
     }
 
-    /// Finds the lookups of a spine, and reads their resets up to the last cut-off. These count whatever the look-back is.
+    pub(super) fn lookups(&self, spine: &Spine) -> Result<Arc<Lookups>, Error> {
+        Ok(Arc::new(Lookups::new(spine, &self.spec, &self.identifier)?))
+    }
+
+    /// Whether another history has the same [`Self::lookups`].
+    pub(super) fn has_lookups_of(&self, other: &Self) -> bool {
+        let (spec, other_spec) = (&self.spec, &other.spec);
+        spec.key_column == other_spec.key_column
+            && spec.identifier == other_spec.identifier
+            && spec.only_written_by_cut_off == other_spec.only_written_by_cut_off
+            && self.identifier == other.identifier
+    }
+
+    /// Reads the resets of some lookups up to the last cut-off. These count whatever the look-back is.
     pub(super) async fn read_resets(
         &self,
         session: &Session,
-        spine: &Spine,
+        lookups: Arc<Lookups>,
         last: EventTime,
     ) -> Result<ResetsBuilder, Error> {
-        let mut resets = ResetsBuilder::new(Lookups::new(spine, &self.spec, &self.identifier)?);
+        let mut resets = ResetsBuilder::new(lookups);
         let is_reset = ident(provenance::OPERATION).eq(lit("reset"));
         let mut batches = self.scan(session, is_reset.and(self.is_not_after(last)?), Vec::new()).await?;
         while let Some(batch) = batches.next().await {

@@ -98,7 +98,7 @@ fn joined(rows: &[Row], asked: &[SpineRow], rules: Rules, chunk: usize) -> Vec<O
 /// The values of the feature `number` that the join finds, and the most memory that it used.
 fn join_batches(history: &[RecordBatch], spine: &Spine, rules: Rules) -> Result<(Vec<Option<i64>>, usize), Error> {
     let spec = spec(rules);
-    let mut resets = ResetsBuilder::new(Lookups::new(spine, &spec, &DataType::Utf8)?);
+    let mut resets = ResetsBuilder::new(Lookups::new(spine, &spec, &DataType::Utf8)?.into());
     history.iter().try_for_each(|batch| resets.push(batch))?;
     let mut join = GroupJoin::new(&spec, output_schema(&spec, &history_schema())?, resets);
     let mut peak_bytes = 0;

@@ -83,7 +83,7 @@ pub(crate) async fn run_partial(
     // The features come first, because they decide between equal events.
     let whole_events =
         JoinSpec { features: history.event_columns().into_iter().map(as_is).collect(), ..history.spec.clone() };
-    let resets = history.read_resets(session, &spine, cut_offs.1).await?;
+    let resets = history.read_resets(session, history.lookups(&spine)?, cut_offs.1).await?;
     let mut newest = GroupJoin::new(&whole_events, columns, resets);
     let mut batches = share.events(session, cut_offs).await?;
     while let Some(batch) = batches.next().await {

@@ -5,6 +5,7 @@
 
 use std::mem::size_of;
 use std::ops::Range;
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use granary_types::{EventTime, WriteStamp};
@@ -28,13 +29,13 @@ fn merge(one: Option<Latest>, other: Option<Latest>) -> Option<Latest> {
 /// Collects the resets of a history, in any order.
 #[derive(Debug)]
 pub(super) struct ResetsBuilder {
-    lookups: Lookups,
+    lookups: Arc<Lookups>,
     /// For each lookup, the resets that it is the first to see. Empty while there are none.
     first_seen: Vec<Option<Latest>>,
 }
 
 impl ResetsBuilder {
-    pub(super) fn new(lookups: Lookups) -> Self {
+    pub(super) fn new(lookups: Arc<Lookups>) -> Self {
         Self { lookups, first_seen: Vec::new() }
     }
 
@@ -50,7 +51,7 @@ impl ResetsBuilder {
         Ok(())
     }
 
-    pub(super) fn finish(self) -> (Lookups, Resets) {
+    pub(super) fn finish(self) -> (Arc<Lookups>, Resets) {
         let Self { lookups, first_seen: mut seen } = self;
         if !seen.is_empty() {
             for lookup in lookups.by_key().flat_map(|of_key| of_key.skip(1)) {

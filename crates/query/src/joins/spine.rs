@@ -2,12 +2,16 @@
 
 use std::collections::HashMap;
 use std::mem::size_of;
+use std::ops::Range;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{Schema, SchemaRef};
 use granary_types::EventTime;
 
 use super::{Error, cut_off};
+
+/// The most rows in a batch of a join. Large batches are then split into messages by size.
+pub(crate) const JOINED_BATCH_ROWS: usize = 8_192;
 
 /// A block of the rows to which features are joined.
 #[derive(Debug)]
@@ -50,6 +54,18 @@ impl Spine {
 
     pub(super) fn batches(&self) -> &[RecordBatch] {
         &self.batches
+    }
+
+    /// The rows in slices of at most [`JOINED_BATCH_ROWS`], each with the numbers of its rows.
+    pub(super) fn slices(&self) -> impl Iterator<Item = (Range<usize>, RecordBatch)> {
+        let slices = self.batches.iter().flat_map(|batch| {
+            let offsets = (0..batch.num_rows()).step_by(JOINED_BATCH_ROWS);
+            offsets.map(|offset| batch.slice(offset, JOINED_BATCH_ROWS.min(batch.num_rows() - offset)))
+        });
+        slices.scan(0..0, |rows, slice| {
+            *rows = rows.end..rows.end + slice.num_rows();
+            Some((rows.clone(), slice))
+        })
     }
 
     pub(super) fn row_count(&self) -> usize {

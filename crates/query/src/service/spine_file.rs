@@ -22,9 +22,8 @@ use granary_api::grpc::count_rows;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_types::{Error as Refusal, ErrorKind};
 
-use super::JOINED_BATCH_ROWS;
 use crate::Error;
-use crate::joins::batch_bytes;
+use crate::joins::{JOINED_BATCH_ROWS, batch_bytes};
 
 /// The approximate size limit of a batch. A join holds whole batches, also those of which it takes only some rows.
 const BATCH_BYTES: usize = 1 << 20;

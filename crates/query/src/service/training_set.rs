@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::spine_file::{ReceivedRows, SpineFile, decode};
-use super::{Inner, JOINED_BATCH_ROWS, Outcome, QueryFuture, ResponseSender};
+use super::{Inner, Outcome, QueryFuture, ResponseSender};
 use crate::Error;
 use crate::joins::{Join, JoinedGroup, SpineStream, column_indexes, joined_groups};
 use crate::sql::{Cancellation, Session};
@@ -167,7 +167,7 @@ impl Inner {
                 self.metrics.joined_blocks.with_label_values(&[method]).inc();
                 self.metrics.joined_events.with_label_values(&[method]).inc_by(block.events as u64);
                 let mut cut_offs = block.cut_offs();
-                for batch in block.batches(JOINED_BATCH_ROWS) {
+                for batch in block.batches()? {
                     let batch = batch?;
                     let of_batch = cut_offs.split_off(..batch.num_rows()).expect("each row has a cut-off");
                     baselines.iter_mut().try_for_each(|baselines| baselines.push(&batch, of_batch))?;

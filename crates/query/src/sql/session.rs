@@ -8,6 +8,7 @@ use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
 use datafusion::dataframe::DataFrame;
 use datafusion::error::DataFusionError;
+use datafusion::execution::SpillFile;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{SQLOptions, SessionContext};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
@@ -97,6 +98,11 @@ impl Session {
     /// Opens some files of a table that [`Self::table`] has returned, with all their columns.
     pub(crate) async fn files(&self, table: &OfflineTable, paths: &[String]) -> Result<Arc<dyn TableProvider>, Error> {
         self.tables.open_files(table, paths).await
+    }
+
+    /// Creates a temporary file in the space that all queries share. It is removed when it is dropped.
+    pub(crate) fn temporary_file(&self) -> Result<Arc<dyn SpillFile>, Error> {
+        Ok(self.context.runtime_env().disk_manager.create_tmp_file("spill features of a join")?)
     }
 
     /// Creates a query over a table, without SQL.

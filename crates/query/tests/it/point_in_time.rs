@@ -207,7 +207,11 @@ async fn invalid_joins_must_be_refused() {
 
 /// A service whose joins have 2 MiB, with an order for each of `count` ids. Its `age` is the id, and spaces up to `width`.
 async fn small_service_with_orders(count: usize, width: usize) -> Fixture {
-    let settings = Settings { memory_bytes_max: 4 << 20, ..Settings::default() };
+    small_service_with(Settings::default(), count, width).await
+}
+
+async fn small_service_with(settings: Settings, count: usize, width: usize) -> Fixture {
+    let settings = Settings { memory_bytes_max: 4 << 20, ..settings };
     let mut fixture = Fixture::with(settings, Default::default()).await;
     let order = |id: usize| {
         let (id, age) = (id.to_string(), format!("{id:<width$}"));
@@ -240,6 +244,52 @@ async fn block_whose_features_are_wider_than_estimated_must_be_split() {
     let mut fixture = small_service_with_orders(4_000, 600).await;
     join_orders(&mut fixture, 4_000, 4_000).await.expect("a join");
     assert!(fixture.metric("granary_query_joined_blocks_total") >= 2.0, "2.4 MB do not fit");
+}
+
+/// Joins 2,000 labels by eight keys to `count` orders, which have 400 KB together. Returns the number of blocks.
+async fn blocks_of_eight_joins(count: usize, spill_bytes_max: u64) -> Result<f64, Status> {
+    let settings = Settings { spill_bytes_max, ..Settings::default() };
+    let mut fixture = small_service_with(settings, count, 400_000 / count).await;
+    let keys: Vec<_> = (0..8).map(|key| format!("(value * 7 + {key}) % {count} AS id{key}")).collect();
+    let spine = format!("SELECT {}, 1704067200 AS at FROM range(2000)", keys.join(", "));
+    let join =
+        |key| JoinedFeatureGroup { feature_names: vec!["age".to_owned()], ..joined("Orders", &format!("id{key}")) };
+    let found = texts(&fixture.join(request(&spine, (0..8).map(join).collect())).await?);
+    assert_eq!(found.len(), 2_000);
+    for row in &found {
+        assert_eq!(row[9..].iter().map(|age| age.trim_end()).collect::<Vec<_>>(), row[..8]);
+    }
+    Ok(fixture.metric("granary_query_joined_blocks_total"))
+}
+
+#[tokio::test]
+async fn features_of_finished_groups_must_be_spilled_so_that_histories_are_read_once() {
+    assert_eq!(blocks_of_eight_joins(2_000, 16 << 20).await.expect("a join"), 1.0);
+}
+
+#[tokio::test]
+async fn join_without_space_to_spill_must_go_on_in_smaller_blocks() {
+    let blocks = blocks_of_eight_joins(2_000, 1 << 10).await.expect("a join");
+    assert!((2.0..=4.0).contains(&blocks), "{blocks} blocks");
+}
+
+#[tokio::test]
+async fn values_that_many_labels_share_must_not_fill_the_space_for_temporary_files() {
+    let refused = blocks_of_eight_joins(100, 1 << 30).await.expect_err("3.2 MB in memory, or 64 MB in files");
+    assert!(refused.message().contains("query.memory_limit"), "{refused}");
+}
+
+#[tokio::test]
+async fn joins_by_the_same_key_must_keep_their_own_options() {
+    let mut fixture = small_service_with_orders(3, 0).await;
+    let join = |feature: &str, look_back_seconds| JoinedFeatureGroup {
+        feature_names: vec![feature.to_owned()],
+        look_back_seconds,
+        ..joined("Orders", "id")
+    };
+    let spine = "SELECT * FROM (VALUES (2, 1704067205), (1, 1704067260)) AS t(id, at)";
+    let found = texts(&fixture.join(request(spine, vec![join("Amount", 10), join("age", 0)])).await.expect("a join"));
+    assert_eq!(found.iter().map(|row| row[2..].join(" ")).collect::<Vec<_>>(), ["1.0 2", "- 1"]);
 }
 
 #[tokio::test]

@@ -1,0 +1,92 @@
+//! The features of the groups that a block has been joined with. They are spilled when the next group needs their memory.
+
+use std::fs::File;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::error::ArrowError;
+use arrow::ipc::reader::StreamReader;
+use arrow::ipc::writer::StreamWriter;
+use datafusion::execution::SpillFile;
+use granary_types::{Error as Refusal, ErrorKind};
+
+use super::group_join::JoinedFeatures;
+use super::spine::{Spine, batch_bytes};
+use crate::Error;
+
+/// The output columns of some groups, in order.
+#[derive(Default)]
+pub(super) struct FinishedGroups {
+    /// The first groups. Each file is an Arrow stream with a batch for each of the [`Spine::slices`].
+    spilled: Vec<Arc<dyn SpillFile>>,
+    in_memory: Vec<JoinedFeatures>,
+    memory_bytes: usize,
+}
+
+impl FinishedGroups {
+    pub(super) fn push(&mut self, features: JoinedFeatures) {
+        self.memory_bytes += features.memory_bytes();
+        self.in_memory.push(features);
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
+    }
+
+    /// Moves the groups that are in memory, at least one, to `file`. If that fails, they stay in memory.
+    ///
+    /// The file has a value once for each row that gets it, so it can be far larger than the memory. It is given up at
+    /// `bytes_max`.
+    pub(super) fn spill(&mut self, spine: &Spine, file: Arc<dyn SpillFile>, bytes_max: usize) -> Result<(), Error> {
+        let mut batches = spine.slices().map(|(rows, _)| {
+            let columns = self.gather(&rows)?.into_iter().map(|column| ("", column, true));
+            Ok::<_, Error>(RecordBatch::try_from_iter_with_nullable(columns)?)
+        });
+        let first = batches.next().expect("a block has rows")?;
+        let mut writer = StreamWriter::try_new_buffered(file.open_writer()?, first.schema_ref())?;
+        let mut bytes = 0;
+        for batch in [Ok(first)].into_iter().chain(batches) {
+            let batch = batch?;
+            bytes += batch_bytes(&batch);
+            if bytes > bytes_max {
+                let message = format!("the features are too large for a temporary file: bytes_max={bytes_max}");
+                return Err(Refusal::new(ErrorKind::Overloaded, message).into());
+            }
+            writer.write(&batch)?;
+        }
+        writer.finish()?;
+        self.spilled.push(file);
+        (self.in_memory, self.memory_bytes) = (Vec::new(), 0);
+        Ok(())
+    }
+
+    /// Each of the [`Spine::slices`] with the columns of all groups after its own.
+    pub(super) fn joined_columns<'a>(
+        &'a self,
+        spine: &'a Spine,
+    ) -> Result<impl Iterator<Item = Result<Vec<ArrayRef>, Error>> + 'a, Error> {
+        let open = |file: &Arc<dyn SpillFile>| {
+            StreamReader::try_new_buffered(File::open(file.path().expect("temporary files are local"))?, None)
+        };
+        let mut spilled = self.spilled.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+        Ok(spine.slices().map(move |(rows, slice)| {
+            let mut columns = slice.columns().to_vec();
+            for file in &mut spilled {
+                let ends_early = || ArrowError::IpcError("a temporary file of the join ends early".to_owned());
+                columns.extend_from_slice(file.next().ok_or_else(ends_early)??.columns());
+            }
+            columns.extend(self.gather(&rows)?);
+            Ok(columns)
+        }))
+    }
+
+    /// The columns of the groups in memory.
+    fn gather(&self, rows: &Range<usize>) -> Result<Vec<ArrayRef>, Error> {
+        let mut columns = Vec::new();
+        for features in &self.in_memory {
+            columns.extend(features.of_rows(rows.clone())?);
+        }
+        Ok(columns)
+    }
+}
