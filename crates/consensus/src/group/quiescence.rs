@@ -20,6 +20,9 @@ use crate::type_config::{Peer, TypeConfig, Vote};
 
 type Metrics = RaftMetrics<TypeConfig>;
 
+/// The most rounds between two heartbeats for a follower that keeps lacking the same commit.
+const LAGGING_ROUNDS_MAX: u64 = 8;
+
 /// What a leader knows about its followers from coalesced heartbeats.
 #[derive(Debug, Default)]
 pub(super) struct LeaderContacts {
@@ -34,6 +37,8 @@ pub(super) struct LeaderContacts {
     has_lagging_follower: bool,
     /// Counts the ticks at which a message may have been lost.
     waiting_ticks: u64,
+    /// How often a follower was found to lack the present commit.
+    lagging_rounds: u64,
     /// The committed index when the last heartbeats were sent.
     committed: u64,
     /// Changes when there is news about the followers' logs, which Raft heartbeats pass on (ADR 10).
@@ -47,6 +52,19 @@ impl LeaderContacts {
         if self.vote != Some(vote) {
             *self = Self { vote: Some(vote), last_ping: self.last_ping, ..Self::default() };
         }
+    }
+
+    fn set_committed(&mut self, index: u64) {
+        if std::mem::replace(&mut self.committed, index) != index {
+            self.lagging_rounds = 0;
+        }
+    }
+
+    /// Whether to repeat a heartbeat for a lagging follower, with exponential backoff. Without it, the repetitions of many
+    /// groups keep a busy node so busy that none of them arrives in time.
+    fn repeats_commit(&mut self) -> bool {
+        self.lagging_rounds += 1;
+        self.lagging_rounds.is_power_of_two() || self.lagging_rounds.is_multiple_of(LAGGING_ROUNDS_MAX)
     }
 
     /// Whether a member has responded to any message of this leader within `time`.
@@ -93,14 +111,16 @@ impl Group {
         for (member, peer) in metrics.membership_config.nodes().filter(|(member, _)| **member != leader) {
             send(peer, GroupHeartbeat { group, to_replica: *member, leader, term });
         }
-        contacts.committed = metrics.local_committed.map_or(0, |id| id.index);
+        contacts.set_committed(metrics.local_committed.map_or(0, |id| id.index));
         let gossip_version = inner.peer_progress.version();
         contacts.needs_raft_heartbeat |=
             std::mem::replace(&mut contacts.gossip_version, gossip_version) != gossip_version;
-        if std::mem::take(&mut contacts.has_lagging_follower) || inner.leader_verifier.waits_for_heartbeats() {
+        let is_awaited = inner.leader_verifier.waits_for_heartbeats();
+        if std::mem::take(&mut contacts.has_lagging_follower) || is_awaited {
             // Mostly the message is only late. A repetition at every tick would make a busy node busier.
             contacts.waiting_ticks += 1;
-            contacts.needs_raft_heartbeat |= contacts.waiting_ticks.is_multiple_of(RAFT_HEARTBEAT_TICKS);
+            let is_round = contacts.waiting_ticks.is_multiple_of(RAFT_HEARTBEAT_TICKS);
+            contacts.needs_raft_heartbeat |= is_round && (is_awaited || contacts.repeats_commit());
         }
         let is_due = |at: Instant| contacts.needs_raft_heartbeat || at.elapsed() > self.lease();
         if contacts.last_ping.is_none_or(|(at, has_answered)| has_answered && is_due(at)) {

@@ -98,9 +98,14 @@ async fn groups_that_wake_together_on_busy_nodes_all_take_their_write() {
     wait_for_rest(&leaders, Duration::from_millis(cluster.settings.election_max_ms)).await;
     // One heartbeat of each group to each follower takes 2 s in all, which is much longer than their timeout.
     *bottleneck.time_per_append.lock() = Duration::from_millis(8);
-    let written = join_all(leaders.iter().map(|leader| leader.propose(SMALL))).await;
-    let errors: Vec<_> = written.into_iter().filter_map(Result::err).collect();
-    assert!(errors.is_empty(), "{errors:?}");
+    let began = Instant::now();
+    let write = async |leader: &Group| {
+        let before = leader.status();
+        let error = leader.propose(SMALL).await.err()?;
+        Some(format!("{error:?} after {:?}: before={before:?} after={:?}", began.elapsed(), leader.status()))
+    };
+    let errors: Vec<_> = join_all(leaders.iter().map(write)).await.into_iter().flatten().collect();
+    assert!(errors.is_empty(), "{} writes failed; the first: {}", errors.len(), errors[0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
