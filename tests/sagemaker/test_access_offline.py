@@ -251,6 +251,18 @@ def test_joins_and_training_sets_have_the_same_rules(lake):
     assert training_set(lake.hana, feature_service="pay")[0]["Salary"] == int(SALARY)
     assert "salary-is-for-hr" in denied(training_set, lake.alice, feature_service="pay")
 
+    def in_sql(source, select="SELECT *", spine=f"(SELECT '1' AS id, '{TIME}' AS cut)"):
+        return f"{select} FROM point_in_time_join({spine}, 'cut', {source})"
+
+    people, pay = "feature_group('people')", "feature_service('pay')"
+    assert lake.alice.sql(in_sql(people)) == [row]
+    assert lake.hana.sql(in_sql(pay))[0]["Salary"] == int(SALARY)
+    for sql in (in_sql(pay), in_sql("feature_group('people', features => ['Salary'])"), in_sql(people, "SELECT salary")):
+        assert "salary-is-for-hr" in denied(lake.alice.sql, sql)
+    assert "ReadHistory" in denied(lake.bob.sql, in_sql(people))
+    assert "mergers" in denied(lake.alice.sql, in_sql(people, spine="mergers"))
+    denied(lake.alice.sql, in_sql(people, "EXPLAIN ANALYZE SELECT *"))
+
 
 def test_other_groups_are_neither_read_nor_listed(lake):
     for listing in (

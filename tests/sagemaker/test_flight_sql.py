@@ -213,6 +213,12 @@ def test_a_training_set_with_labels_from_sql_arrives_by_adbc(cluster, cursor):
     assert cursor.fetch_arrow_table()["trips"].to_pylist() == [8, 7, None]
 
 
+def test_a_point_in_time_join_in_sql_takes_parameters(cursor):
+    joined = "point_in_time_join((SELECT 1 AS id, ? AS cut), 'cut', feature_group('users', version => ?))"
+    ((version,),) = rows(cursor, 'SELECT max(version) FROM "users$history"')
+    assert rows(cursor, f"SELECT trips FROM {joined}", "2024-01-15T00:00:00Z", version) == [(7,)]
+
+
 def test_features_are_joined_to_the_labels_of_an_exchange(cluster):
     times = [datetime.datetime(*day, tzinfo=UTC) for day in ((2024, 3, 1), (2023, 1, 1), (2024, 1, 15))]
     # The parts have different dictionaries.

@@ -3,12 +3,14 @@
 import json
 import subprocess
 
+import duckdb
+import numpy
 import pandas
 import pyarrow
 import pyarrow.parquet
 import pytest
 
-from conftest import binary, create_users, record
+from conftest import Server, binary, create_users, record, wait_until
 
 SECONDS = 1_704_189_600  # 2024-01-02T10:00:00Z
 
@@ -106,6 +108,10 @@ def test_features_come_from_a_version_of_a_feature_service(server, group, tmp_pa
     for service, feature in [("joined@1", "trips"), ("joined", "event_time")]:
         rows = server.rows("training-set", "--spine-file", tmp_path / "labels.parquet", "--cut-off=cut", "--service", service)
         assert list(rows[0]) == ["user_id", "cut", "label", feature]
+    for version, feature in [(", version => 1", "trips"), ("", "event_time")]:
+        spine = f"(SELECT 'u1' AS user_id, {SECONDS} AS cut)"
+        rows = server.rows("sql", f"SELECT * FROM point_in_time_join({spine}, 'cut', feature_service('joined'{version}))")
+        assert list(rows[0]) == ["user_id", "cut", feature]
 
 
 def test_timestamps_in_seconds_stay_timestamps_in_parquet(server, group, tmp_path):
@@ -135,3 +141,34 @@ def test_a_failure_names_its_cause_and_leaves_the_old_result(server, group, tmp_
         done = training_set(server, "--spine-file", tmp_path / spine, "--with", group, "--to", result)
         assert done.returncode == 2 and says in done.stderr, done
         assert list(result.parent.iterdir()) == [result] and result.read_text() == "old"
+
+
+def test_a_join_that_is_killed_while_it_spills_leaves_nothing_after_a_restart(tmp_path):
+    random, temporary = numpy.random.default_rng(1), tmp_path / "tmp"
+    events, spine, result = (tmp_path / f"{name}.parquet" for name in ("events", "labels", "train"))
+    ids = lambda count: [f"user-{number}" for number in random.integers(20_000, size=count)]
+    times = (random.permutation(60_000) + SECONDS).astype(float)
+    pyarrow.parquet.write_table(pyarrow.table({"id": ids(60_000), "at": times, "x": random.random(60_000)}), events)
+    cuts = random.integers(60_000, size=100_000) + SECONDS
+    pyarrow.parquet.write_table(pyarrow.table({"label": range(len(cuts)), "id": ids(len(cuts)), "cut": cuts}), spine)
+    temporary.mkdir()
+    spilled = lambda: list(temporary.glob("granary-spill-*/*/*"))
+    arguments = ["training-set", f"--spine-file={spine}", "--cut-off=cut", "--with=g:x", f"--to={result}"]
+    with open(tmp_path / "log", "w") as log:
+        server = Server(tmp_path / "data", log, {"query.memory_limit": "16MiB"}, {"TMPDIR": str(temporary)}).start()
+        try:
+            server.output("feature-group", "create", "g", "--record-identifier=id", "--event-time=at",
+                          "--feature=id:String", "--feature=at:Fractional", "--feature=x:Fractional")
+            server.output("load", "g", events)
+            with subprocess.Popen([binary(), *arguments, "--endpoint", server.endpoint]) as client:
+                wait_until(lambda: len(spilled()) >= 3, 120, "the files of the labels, their chunk and their keys")
+                server.kill()
+            assert client.returncode != 0 and not result.exists() and spilled()
+            server.start()
+            assert not spilled()
+            server.output(*arguments)
+            assert server.metric("granary_query_join_spilled_bytes_total") > 0
+        finally:
+            server.kill()
+    expected = duckdb.sql(f"SELECT x FROM '{spine}' l ASOF LEFT JOIN '{events}' e ON l.id = e.id AND cut >= e.at ORDER BY label")
+    assert pyarrow.parquet.read_table(result)["x"].to_pylist() == [x for x, in expected.fetchall()]

@@ -46,6 +46,16 @@ impl From<DataFusionError> for Error {
     }
 }
 
+/// For operators. [`of_datafusion`] gets the same kind and message back.
+impl From<Error> for DataFusionError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Query(error) => *error,
+            other => Self::External(Box::new(granary_types::Error::from(other))),
+        }
+    }
+}
+
 impl From<granary_statistics::Error> for Error {
     fn from(error: granary_statistics::Error) -> Self {
         Self::Refused(error.into())

@@ -16,14 +16,17 @@
 //!
 //! Invariants: PIT-1 (nothing from after the cut-off) and PIT-2 (nothing newer left out).
 //!
-//! The spine is indexed, and the history streams past it in any order (`docs/adr/0029-streaming-join.md`). So memory
-//! does not depend on the length of the history, and nothing but the spine is sorted.
+//! A block of the spine is indexed, and the history streams past it in any order. A spine of several blocks is spilled and
+//! joined in the order of the record identifier (`docs/adr/0029-streaming-join.md`). So memory depends on the length of
+//! neither.
 //!
-//! * `request` finds the feature groups of a request, and `history` scans their tables.
-//! * `blocks` splits a spine that does not fit into memory, and runs the join. `finished_groups` holds or spills the results.
-//! * `baselines` samples the result of a training set that is saved.
+//! * `request` finds the feature groups of a request, `plan` opens their tables, and `history` scans them.
+//! * `operator` is the join in DataFusion's plan, and `table_function` its name in SQL.
+//! * `execution` runs it: in `blocks` that fit into memory, and with `sorted_join` in the order of the identifier.
+//!   `finished_groups` holds or spills the results of a block.
+//! * `lookups`, `resets`, `candidates` and `group_join` join one block: pure computation over Arrow batches.
 //! * `distributed` lets other query services scan shares of a history, for which they run `partial`.
-//! * `lookups`, `resets`, `candidates` and `group_join` are the algorithm: pure computation over Arrow batches.
+//! * `baselines` samples the result of a training set that is saved.
 
 use std::sync::Arc;
 
@@ -37,25 +40,38 @@ mod blocks;
 mod candidates;
 mod cut_off;
 mod distributed;
+mod environment;
 mod event;
+mod execution;
 mod finished_groups;
 mod group_join;
 mod history;
 mod key_index;
+mod key_ranges;
 mod lookups;
+mod operator;
 #[cfg(test)]
 mod oracle_tests;
 mod output_names;
 mod partial;
+mod plan;
 mod request;
 mod resets;
+mod sorted_join;
+mod spill;
 mod spine;
+mod spine_reader;
+mod table_function;
 
-pub(crate) use blocks::{Join, SpineStream};
-pub(crate) use distributed::{PartialJoinRunner, Workers, worker};
+pub(crate) use baselines::Baselines;
+pub(crate) use distributed::{PartialJoinRunner, worker};
+pub(crate) use environment::JoinEnvironment;
+pub(crate) use operator::PointInTimeJoinExec;
 pub(crate) use partial::run_partial;
-pub(crate) use request::joined_groups;
-pub(crate) use spine::{JOINED_BATCH_ROWS, batch_bytes, column_indexes};
+pub(crate) use plan::JoinPlan;
+pub(crate) use request::{joined_groups, joins_of};
+pub(crate) use spine::{JOINED_BATCH_ROWS, batch_bytes, column_indexes, plain_type};
+pub(crate) use table_function::JoinFunction;
 
 /// The name of the history in error messages.
 const HISTORY: &str = "the feature group's history";

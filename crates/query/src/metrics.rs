@@ -23,6 +23,8 @@ pub(crate) struct Metrics {
     pub(crate) joined_events: IntCounterVec,
     /// Blocks of spines that were joined.
     pub(crate) joined_blocks: IntCounterVec,
+    /// Bytes that joins have spilled to sort their spines.
+    pub(crate) join_spilled_bytes: IntCounterVec,
     /// Scans of histories on workers, by outcome.
     pub(crate) distributed_scans: IntCounterVec,
 }
@@ -67,7 +69,12 @@ impl Metrics {
             )?,
             joined_blocks: counter(
                 "granary_query_joined_blocks_total",
-                "Blocks of spines that point-in-time joins finished, each with one pass over the histories",
+                "Blocks of spines that point-in-time joins finished, each with one scan of its range of identifiers",
+                &["method"],
+            )?,
+            join_spilled_bytes: counter(
+                "granary_query_join_spilled_bytes_total",
+                "Bytes of spines and features that point-in-time joins put into temporary files to sort them",
                 &["method"],
             )?,
         })

@@ -35,7 +35,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::joins::Workers;
+use crate::joins::{JoinEnvironment, JoinFunction};
 use crate::metrics::Metrics;
 use crate::sql::{Cancellation, Engine, Session};
 use crate::trino::{TrinoQuery, TrinoRows};
@@ -74,7 +74,7 @@ struct Inner {
     engine: Engine,
     offline_waiter: OfflineWaiter,
     catalog_sync: Arc<CatalogSync>,
-    workers: Workers,
+    joins: Arc<JoinEnvironment>,
     profiler: Profiler,
     /// Writes for loads and reverts, and reads for the console. Created when it is first needed.
     router: OnceLock<GuardedRouter>,
@@ -130,8 +130,7 @@ impl QueryService {
     /// Creates a service for the feature groups of `catalog` and their tables in `warehouse`.
     ///
     /// # Errors
-    /// [`Error::Query`] when the directory for temporary files cannot be used, [`Error::Metrics`] when
-    /// `registry` already has the metrics of a query service.
+    /// [`Error::Metrics`] when `registry` already has the metrics of a query service.
     pub fn new(
         runtime: Runtime,
         catalog: watch::Receiver<Arc<CatalogView>>,
@@ -141,13 +140,15 @@ impl QueryService {
     ) -> Result<Self, Error> {
         let catalog_sync = Arc::new(CatalogSync::new(&runtime, catalog.clone()));
         let metrics = Metrics::register(registry, settings.memory_bytes_max)?;
+        let joins = Arc::new(JoinEnvironment::new(runtime.clone(), &settings, metrics.clone()));
+        let join_function = Arc::new(JoinFunction(Arc::clone(&joins)));
         let inner = Inner {
-            engine: Engine::new(runtime.clone(), warehouse.clone(), &settings, metrics.memory.clone())?,
+            engine: Engine::new(runtime.clone(), warehouse.clone(), &settings, metrics.memory.clone(), join_function)?,
             profiler: Profiler::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse)),
             warehouse,
             offline_waiter: OfflineWaiter::new(runtime.clone(), catalog.clone(), catalog_sync.clone(), &settings),
             catalog_sync,
-            workers: Workers::new(&runtime, settings.workers.clone(), metrics.distributed_scans.clone()),
+            joins,
             router: OnceLock::new(),
             permits: Arc::new(Semaphore::new(settings.queries_max)),
             metrics,

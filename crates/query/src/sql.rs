@@ -9,6 +9,7 @@
 //! * `functions` replaces functions and operators that return wrong results in some cases.
 //! * `limits` refuses statements that are too large to plan.
 //! * `footer_cache` keeps the footers of Parquet files between queries.
+//! * `spill_directory` holds the temporary files, and removes those of processes that were killed.
 //! * `cancellation` makes running queries stop when they are cancelled, and yield to others.
 //! * `error_messages` and `type_names` translate DataFusion's errors and types to words that SQL users know.
 
@@ -21,13 +22,14 @@ pub(crate) mod limits;
 mod memory_pool;
 pub(crate) mod rewrite;
 mod session;
+mod spill_directory;
 pub(crate) mod tables;
 pub(crate) mod type_erased;
 pub(crate) mod type_names;
 
 pub(crate) use cancellation::Cancellation;
 pub(crate) use engine::{Engine, WAREHOUSE_URL};
-pub(crate) use session::Session;
+pub(crate) use session::{Session, SqlExtension};
 
 /// The default catalog.
 pub(crate) const CATALOG: &str = "granary";

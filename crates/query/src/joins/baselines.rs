@@ -7,14 +7,20 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
 use granary_proto::internal::Baseline;
 use granary_statistics::BaselineSampler;
-use granary_types::{EventTime, FeatureGroup};
+use granary_types::FeatureGroup;
 
 use super::history::History;
+use super::plan::JoinPlan;
 use super::spine::column_index;
 use crate::Error;
 
 /// A sample for each feature group of a join.
-pub(crate) struct Baselines(Vec<GroupSample>);
+pub(crate) struct Baselines {
+    plan: JoinPlan,
+    samples: Vec<GroupSample>,
+    /// The index of the cut-off among the joined columns.
+    cut_off: usize,
+}
 
 struct GroupSample {
     group: Arc<FeatureGroup>,
@@ -25,9 +31,10 @@ struct GroupSample {
 }
 
 impl Baselines {
-    pub(super) fn new(spine: &Schema, histories: &[History]) -> Result<Self, Error> {
+    /// Creates empty samples for a join with a spine of these columns.
+    pub(crate) fn new(plan: JoinPlan, spine: &Schema) -> Result<Self, Error> {
         let (mut samples, mut end) = (Vec::new(), spine.fields().len());
-        for History { version, spec, .. } in histories {
+        for History { version, spec, .. } in &plan.histories {
             let features = end..end + spec.features.len();
             end = features.end;
             let Some(group) = version.as_ref().map(|table| Arc::clone(table.group())) else { continue };
@@ -39,13 +46,15 @@ impl Baselines {
                 sampler,
             });
         }
-        Ok(Self(samples))
+        Ok(Self { cut_off: column_index("the spine", spine, &plan.cut_off_column)?, plan, samples })
     }
 
-    /// Adds joined rows, which have these cut-offs.
-    pub(crate) fn push(&mut self, rows: &RecordBatch, cut_offs: &[Option<EventTime>]) -> Result<(), Error> {
-        for GroupSample { key, features, sampler, .. } in &mut self.0 {
-            sampler.push(rows.column(*key), cut_offs, &rows.columns()[features.clone()])?;
+    /// Adds joined rows.
+    pub(crate) fn push(&mut self, rows: &RecordBatch) -> Result<(), Error> {
+        let cut_offs = rows.project(&[self.cut_off])?;
+        let spine = self.plan.spine(cut_offs.schema(), vec![cut_offs])?;
+        for GroupSample { key, features, sampler, .. } in &mut self.samples {
+            sampler.push(rows.column(*key), spine.cut_offs(), &rows.columns()[features.clone()])?;
         }
         Ok(())
     }
@@ -53,7 +62,7 @@ impl Baselines {
     /// One baseline for each group. Of a feature that is joined several times, the first join counts.
     pub(crate) fn finish(self) -> Result<Vec<(Arc<FeatureGroup>, Baseline)>, Error> {
         let mut baselines: Vec<(Arc<FeatureGroup>, Baseline)> = Vec::new();
-        for GroupSample { group, sampler, .. } in self.0 {
+        for GroupSample { group, sampler, .. } in self.samples {
             let baseline = sampler.finish()?;
             match baselines.iter_mut().find(|(other, _)| other.id == group.id) {
                 Some((_, first)) => first.features.extend(baseline.features),

@@ -1,28 +1,24 @@
-//! Runs a join within a memory budget, as a block nested loop: the histories stream past one block of the spine after
-//! the other.
+//! Joins a spine block by block within a memory budget: the histories stream past one block after the other.
 //!
 //! A block has as many rows as fit into the budget with the features of one group: those of the others can be spilled.
 //! The first block's size is estimated from the types of the columns, and each later one's from the memory that the
 //! previous block needed. A block that does not fit is joined again in halves.
 
-use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::{DataType, Schema};
 use datafusion::execution::memory_pool::MemoryReservation;
+use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder};
 use futures::StreamExt;
-use futures::stream::BoxStream;
-use granary_offline_store::OfflineTable;
-use granary_proto::v1::{JoinedFeatureGroup, joined_feature_group};
 use granary_types::{Error as Refusal, ErrorKind, EventTime, with_causes};
 
-use super::baselines::Baselines;
 use super::finished_groups::FinishedGroups;
 use super::group_join::GroupJoin;
 use super::history::History;
+use super::plan::JoinPlan;
 use super::spine::{Spine, batch_bytes};
-use super::{JoinedGroup, Workers, output_names};
+use super::spine_reader::SpineReader;
 use crate::Error;
 use crate::sql::Session;
 
@@ -36,84 +32,43 @@ const LOOKUP_BYTES: usize = 256;
 const TEXT_BYTES: usize = 32;
 const LIST_BYTES: usize = 512;
 
-/// The rows of a spine, and which column has their cut-offs.
-pub(crate) struct SpineStream<'a> {
-    pub(crate) schema: SchemaRef,
-    pub(crate) batches: BoxStream<'a, Result<RecordBatch, Error>>,
-    pub(crate) cut_off_column: &'a str,
-    /// The present time, by which cut-offs in a wrong unit are detected.
-    pub(crate) now: EventTime,
-}
-
-/// A point-in-time join in progress.
-pub(crate) struct Join<'a> {
-    session: &'a Session,
-    spine: SpineStream<'a>,
-    /// Rows that were read from the spine, and belong to the next blocks.
-    unjoined: VecDeque<RecordBatch>,
-    histories: Vec<History>,
-    workers: &'a Workers,
-    schema: SchemaRef,
+/// Joins blocks, and adapts their size.
+pub(super) struct BlockJoin<'a> {
+    pub(super) plan: &'a JoinPlan,
     block_rows: usize,
     memory: JoinMemory,
+    /// For `EXPLAIN ANALYZE`.
+    blocks: Count,
+    events: Count,
 }
 
-impl<'a> Join<'a> {
-    /// Opens the tables of `groups`. The join will reserve at most `budget_bytes` in `reservation`.
-    ///
-    /// # Errors
-    /// `Invalid` for a column that the spine lacks, and if two columns would have the same name; the errors of opening
-    /// a table.
-    pub(crate) async fn open(
-        session: &'a Session,
-        spine: SpineStream<'a>,
-        mut groups: Vec<JoinedGroup>,
-        workers: &'a Workers,
+impl<'a> BlockJoin<'a> {
+    /// `spine` has the columns of the spine.
+    pub(super) fn new(
+        plan: &'a JoinPlan,
+        spine: &Schema,
         reservation: MemoryReservation,
-        budget_bytes: usize,
+        metrics: &ExecutionPlanMetricsSet,
     ) -> Result<Self, Error> {
-        // A wrong column is reported even if the spine has no rows.
-        let empty = Spine::new(Arc::clone(&spine.schema), Vec::new(), spine.cut_off_column, spine.now)?;
-        output_names::assign(&spine.schema, &mut groups);
-        let mut histories = Vec::with_capacity(groups.len());
-        for group in groups {
-            empty.column(&group.spec.key_column)?;
-            histories.push(History::open(session, group).await?);
-        }
-        let schema = joined_schema(&spine.schema, &histories)?;
         // While a group is joined, its features take up to twice their final size.
-        let widest = histories.iter().map(|history| estimated_row_bytes(&history.schema)).max().unwrap_or(0);
-        let block_rows = budget_bytes / (LOOKUP_BYTES + estimated_row_bytes(&spine.schema) + 2 * widest);
-        let memory = JoinMemory { reservation, budget_bytes, peak_bytes: 0, may_spill: true };
-        // The end of the spine is read again for the next block.
-        let spine = SpineStream { batches: spine.batches.fuse().boxed(), ..spine };
-        Ok(Self { session, spine, unjoined: VecDeque::new(), histories, workers, schema, block_rows, memory })
+        let widest = estimated_feature_bytes(&plan.histories)?.into_iter().max().unwrap_or(0);
+        let block_rows = plan.budget_bytes() / (LOOKUP_BYTES + estimated_row_bytes(spine) + 2 * widest);
+        let memory = JoinMemory { reservation, budget_bytes: plan.budget_bytes(), peak_bytes: 0, may_spill: true };
+        let [blocks, events] = ["blocks", "joined_events"].map(|name| MetricBuilder::new(metrics).counter(name, 0));
+        Ok(Self { plan, block_rows, memory, blocks, events })
     }
 
-    /// The columns of the spine, followed by the features of each group.
-    pub(crate) fn schema(&self) -> SchemaRef {
-        Arc::clone(&self.schema)
+    /// The most rows of the next block.
+    pub(super) fn rows_max(&self) -> usize {
+        self.block_rows.clamp(BLOCK_ROWS_MIN, BLOCK_ROWS_MAX)
     }
 
-    /// The joins with all their features and table versions, and the tables, from which this join can be repeated. `None`
-    /// for a group that has no table yet.
-    pub(crate) fn sources(&self) -> impl Iterator<Item = Option<(JoinedFeatureGroup, &OfflineTable)>> {
-        self.histories.iter().map(|History { version, spec, .. }| {
-            let table = version.as_ref()?;
-            let join = JoinedFeatureGroup {
-                feature_group: table.group().name.clone(),
-                spine_key_column: spec.key_column.clone(),
-                feature_names: spec.features.iter().map(|feature| feature.feature.clone()).collect(),
-                look_back_seconds: spec.look_back_seconds.unwrap_or(0),
-                as_of: Some(joined_feature_group::AsOf::Version(table.version())),
-            };
-            Some((join, table))
-        })
-    }
-
-    /// Empty samples for the joined rows.
-    pub(crate) fn baselines(&self) -> Result<Baselines, Error> {
-        Baselines::new(&self.spine.schema, &self.histories)
+    /// Whether the next block has all remaining rows of the spine, unless its features are wider than expected.
+    pub(super) async fn is_last(&mut self, spine: &mut SpineReader) -> Result<bool, Error> {
+        let batches = self.read(spine).await?;
+        let is_last = spine.is_at_end().await?;
+        spine.put_back(&batches);
+        Ok(is_last)
     }
 
     /// Joins the next rows of the spine; `None` after the last. The previous block must have been dropped.
@@ -121,68 +76,72 @@ impl<'a> Join<'a> {
     /// # Errors
     /// `Invalid` for keys and cut-offs, `Overloaded` if not even a small block fits into memory; the errors of reading
     /// the spine and the tables.
-    pub(crate) async fn next_block(&mut self) -> Result<Option<JoinedBlock>, Error> {
-        loop {
-            let Some(spine) = self.read_block().await? else { return Ok(None) };
-            let rows = spine.row_count();
-            let held_bytes = spine.memory_bytes() + self.unjoined.iter().map(batch_bytes).sum::<usize>();
-            let mut block =
-                JoinedBlock { schema: self.schema(), spine, finished: FinishedGroups::default(), events: 0 };
+    pub(super) async fn next(
+        &mut self,
+        spine: &mut SpineReader,
+        histories: &[History],
+    ) -> Result<Option<JoinedBlock>, Error> {
+        while !spine.is_at_end().await? {
+            let rows = self.plan.spine(Arc::clone(&spine.schema), self.read(spine).await?)?;
+            let (count, held_bytes) = (rows.row_count(), rows.memory_bytes() + spine.memory_bytes());
+            let mut block = JoinedBlock { spine: rows, finished: FinishedGroups::default(), events: 0 };
             self.memory.peak_bytes = 0;
-            match block.join(self.session, self.workers, &self.histories, held_bytes, &mut self.memory).await {
+            match block.join(self.plan, histories, held_bytes, &mut self.memory).await {
                 Ok(()) => {
-                    // A fifth of the budget is left for rows that are wider. The limit of twice the size keeps a join
-                    // from starting most blocks in vain while other queries have the memory.
-                    let row_bytes = self.memory.peak_bytes.div_ceil(rows).max(1);
-                    self.block_rows = (self.memory.budget_bytes / 5 * 4 / row_bytes).min(2 * rows);
+                    self.count(&block);
                     return Ok(Some(block));
                 }
-                Err(Error::Refused(error)) if error.kind == ErrorKind::Overloaded && rows > BLOCK_ROWS_MIN => {
-                    tracing::debug!(rows, %error, "joining a smaller block of the spine");
-                    self.block_rows = rows / 2;
-                    block.spine.batches().iter().rev().for_each(|batch| self.unjoined.push_front(batch.clone()));
+                Err(Error::Refused(error)) if error.kind == ErrorKind::Overloaded && count > BLOCK_ROWS_MIN => {
+                    tracing::debug!(rows = count, %error, "joining a smaller block of the spine");
+                    self.block_rows = count / 2;
+                    spine.put_back(block.spine.batches());
                 }
                 Err(error) => return Err(error),
             }
         }
+        Ok(None)
+    }
+
+    /// Reserves memory for work between two blocks, in place of the previous block's.
+    ///
+    /// # Errors
+    /// `Overloaded`.
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
+        self.memory.try_resize(bytes, 0)
     }
 
     /// Reads the rows of the next block. They take at most half of the budget, and one batch more.
-    async fn read_block(&mut self) -> Result<Option<Spine>, Error> {
-        let rows_max = self.block_rows.clamp(BLOCK_ROWS_MIN, BLOCK_ROWS_MAX);
+    async fn read(&mut self, spine: &mut SpineReader) -> Result<Vec<RecordBatch>, Error> {
         let (mut batches, mut rows, mut bytes) = (Vec::new(), 0, 0);
-        while rows < rows_max && (rows == 0 || self.memory.try_resize(2 * bytes, 0).is_ok()) {
-            let Some(batch) = self.next_rows().await? else { break };
-            let taken = batch.slice(0, batch.num_rows().min(rows_max - rows));
-            if taken.num_rows() < batch.num_rows() {
-                self.unjoined.push_front(batch.slice(taken.num_rows(), batch.num_rows() - taken.num_rows()));
-            }
-            (rows, bytes) = (rows + taken.num_rows(), bytes + batch_bytes(&taken));
-            batches.push(taken);
+        while rows < self.rows_max() && (rows == 0 || self.reserve(2 * bytes).is_ok()) {
+            let Some(batch) = spine.next(self.rows_max() - rows).await? else { break };
+            (rows, bytes) = (rows + batch.num_rows(), bytes + batch_bytes(&batch));
+            batches.push(batch);
         }
-        let SpineStream { schema, cut_off_column, now, .. } = &self.spine;
-        let spine = Spine::new(Arc::clone(schema), batches, cut_off_column, *now)?;
-        Ok((rows > 0).then_some(spine))
+        Ok(batches)
     }
 
-    async fn next_rows(&mut self) -> Result<Option<RecordBatch>, Error> {
-        match self.unjoined.pop_front() {
-            Some(batch) => Ok(Some(batch)),
-            None => self.spine.batches.next().await.transpose(),
+    /// Counts a finished block in the metrics, and chooses the size of the next.
+    fn count(&mut self, block: &JoinedBlock) {
+        let (metrics, method) = (&self.plan.environment.metrics, [self.plan.method]);
+        metrics.joined_blocks.with_label_values(&method).inc();
+        metrics.joined_events.with_label_values(&method).inc_by(block.events as u64);
+        self.blocks.add(1);
+        self.events.add(block.events);
+        // The few rows at the end of a spine say little about the memory of a row.
+        let rows = block.spine.row_count();
+        if 2 * rows >= self.rows_max() {
+            // A fifth of the budget is left for rows that are wider. The limit of twice the size keeps a join from
+            // starting most blocks in vain while other queries have the memory.
+            let row_bytes = self.memory.peak_bytes.div_ceil(rows).max(1);
+            self.block_rows = (self.memory.budget_bytes / 5 * 4 / row_bytes).min(2 * rows);
         }
     }
 }
 
-fn joined_schema(spine: &Schema, histories: &[History]) -> Result<SchemaRef, Error> {
-    let mut fields: Vec<FieldRef> = spine.fields().to_vec();
-    let mut names: HashSet<&String> = spine.fields().iter().map(|field| field.name()).collect();
-    for field in histories.iter().flat_map(|history| history.schema.fields()) {
-        if !names.insert(field.name()) {
-            return Err(super::Error::DuplicateOutput { column: field.name().clone() }.into());
-        }
-        fields.push(Arc::clone(field));
-    }
-    Ok(Arc::new(Schema::new(fields)))
+/// The estimated size of a row's features, for each history.
+pub(super) fn estimated_feature_bytes(histories: &[History]) -> Result<Vec<usize>, Error> {
+    histories.iter().map(|history| Ok(estimated_row_bytes(history.output_schema()?.as_ref()))).collect()
 }
 
 fn estimated_row_bytes(schema: &Schema) -> usize {
@@ -220,25 +179,23 @@ impl JoinMemory {
 }
 
 /// A block of the spine with the features of all groups.
-pub(crate) struct JoinedBlock {
-    schema: SchemaRef,
+pub(super) struct JoinedBlock {
     spine: Spine,
     finished: FinishedGroups,
     /// The number of events that counted for some row.
-    pub(crate) events: usize,
+    events: usize,
 }
 
 impl JoinedBlock {
     /// Joins one group after the other. The join holds `held_bytes` without them.
     async fn join(
         &mut self,
-        session: &Session,
-        workers: &Workers,
+        plan: &JoinPlan,
         histories: &[History],
         held_bytes: usize,
         memory: &mut JoinMemory,
     ) -> Result<(), Error> {
-        let Self { spine, finished, events, .. } = self;
+        let (Self { spine, finished, events }, session) = (self, &plan.session);
         let mut reserve = |finished: &mut FinishedGroups, bytes: usize| {
             reserve_or_spill(memory, held_bytes + bytes, finished, spine, session)
         };
@@ -248,15 +205,15 @@ impl JoinedBlock {
             let lookups = same_lookups[0].lookups(spine)?;
             for history in same_lookups {
                 let resets = history.read_resets(session, Arc::clone(&lookups), cut_offs.1).await?;
-                let mut join = GroupJoin::new(&history.spec, Arc::clone(&history.schema), resets);
+                let mut join = GroupJoin::new(&history.spec, history.output_schema()?, resets);
                 reserve(finished, join.memory_bytes())?;
                 let mut push = |batch: &RecordBatch| {
                     *events += join.push(batch)?;
                     reserve(finished, join.memory_bytes())
                 };
                 // An event that is pushed twice changes nothing, so it does not matter how far the workers came.
-                if !workers.scan(history, spine, &mut push).await? {
-                    let mut batches = history.events(session, cut_offs).await?;
+                if !plan.environment.workers.scan(history, spine, &mut push).await? {
+                    let mut batches = history.events(session, &lookups, cut_offs).await?;
                     while let Some(batch) = batches.next().await {
                         push(&batch?)?;
                     }
@@ -269,15 +226,9 @@ impl JoinedBlock {
         Ok(())
     }
 
-    /// The cut-off of each row.
-    pub(crate) fn cut_offs(&self) -> &[Option<EventTime>] {
-        self.spine.cut_offs()
-    }
-
-    /// The joined rows in the order of the spine.
-    pub(crate) fn batches(&self) -> Result<impl Iterator<Item = Result<RecordBatch, Error>>, Error> {
-        let slices = self.finished.joined_columns(&self.spine)?;
-        Ok(slices.map(|columns| Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns?)?)))
+    /// The columns of the joined rows, batch by batch in the order of the spine: those of the spine, and the features.
+    pub(super) fn columns(&self) -> Result<impl Iterator<Item = Result<Vec<ArrayRef>, Error>>, Error> {
+        self.finished.joined_columns(&self.spine)
     }
 }
 

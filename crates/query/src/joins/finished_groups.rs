@@ -1,17 +1,16 @@
 //! The features of the groups that a block has been joined with. They are spilled when the next group needs their memory.
 
-use std::fs::File;
 use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
-use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use datafusion::execution::SpillFile;
 use granary_types::{Error as Refusal, ErrorKind};
 
 use super::group_join::JoinedFeatures;
+use super::spill::{ends_early, open};
 use super::spine::{Spine, batch_bytes};
 use crate::Error;
 
@@ -66,14 +65,11 @@ impl FinishedGroups {
         &'a self,
         spine: &'a Spine,
     ) -> Result<impl Iterator<Item = Result<Vec<ArrayRef>, Error>> + 'a, Error> {
-        let open = |file: &Arc<dyn SpillFile>| {
-            StreamReader::try_new_buffered(File::open(file.path().expect("temporary files are local"))?, None)
-        };
-        let mut spilled = self.spilled.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+        let read = |file: &Arc<dyn SpillFile>| StreamReader::try_new_buffered(open(file.as_ref())?, None);
+        let mut spilled = self.spilled.iter().map(read).collect::<Result<Vec<_>, _>>()?;
         Ok(spine.slices().map(move |(rows, slice)| {
             let mut columns = slice.columns().to_vec();
             for file in &mut spilled {
-                let ends_early = || ArrowError::IpcError("a temporary file of the join ends early".to_owned());
                 columns.extend_from_slice(file.next().ok_or_else(ends_early)??.columns());
             }
             columns.extend(self.gather(&rows)?);

@@ -10,10 +10,11 @@ use datafusion::logical_expr::Expr;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{ident, lit};
 use futures::StreamExt;
-use granary_offline_store::OfflineTable;
-use granary_types::EventTime;
+use granary_offline_store::{OfflineTable, RewriteScope};
+use granary_types::{EventTime, FeatureGroup};
 
 use super::group_join::output_schema;
+use super::key_index::KeyRange;
 use super::lookups::Lookups;
 use super::resets::ResetsBuilder;
 use super::spine::{Spine, column_index};
@@ -25,14 +26,13 @@ use crate::sql::tables::open_tables::Scannable;
 /// A feature group's table at one version, and how it is joined.
 #[derive(Clone)]
 pub(super) struct History {
+    pub(super) group: Arc<FeatureGroup>,
     table: Arc<dyn TableProvider>,
     /// `None` if the group has no table yet.
     pub(super) version: Option<OfflineTable>,
     pub(super) spec: JoinSpec,
     /// The type of the record identifiers.
     pub(super) identifier: DataType,
-    /// The output columns.
-    pub(super) schema: SchemaRef,
 }
 
 impl History {
@@ -43,7 +43,18 @@ impl History {
         let Scannable { provider: table, table: version } = session.table(&group, as_of).await?;
         let columns = table.schema();
         let identifier = columns.field(column_index(HISTORY, &columns, &spec.identifier)?).data_type().clone();
-        Ok(Self { schema: output_schema(&spec, &columns)?, table, version, spec, identifier })
+        Ok(Self { group, table, version, spec, identifier })
+    }
+
+    /// The columns that the history adds to the spine.
+    pub(super) fn output_schema(&self) -> Result<SchemaRef, Error> {
+        Ok(output_schema(&self.spec, &self.table.schema())?)
+    }
+
+    /// The number of events, as far as the table's log has it.
+    pub(super) fn event_count(&self) -> Result<u64, Error> {
+        let Some(version) = &self.version else { return Ok(0) };
+        Ok(version.plan_rewrite(RewriteScope::SmallFiles)?.table_rows)
     }
 
     /// The same history in one of `count` shares of its files, which are about equally large. `None` if it gets no file.
@@ -101,19 +112,21 @@ impl History {
         lookups: Arc<Lookups>,
         last: EventTime,
     ) -> Result<ResetsBuilder, Error> {
-        let mut resets = ResetsBuilder::new(lookups);
         let is_reset = ident(provenance::OPERATION).eq(lit("reset"));
-        let mut batches = self.scan(session, is_reset.and(self.is_not_after(last)?), Vec::new()).await?;
+        let mut batches = self.scan(session, &lookups, is_reset.and(self.is_not_after(last)?), Vec::new()).await?;
+        let mut resets = ResetsBuilder::new(lookups);
         while let Some(batch) = batches.next().await {
             resets.push(&batch?)?;
         }
         Ok(resets)
     }
 
-    /// Reads the events that a cut-off from `first` to `last` may see, with their features. It may return others, too.
+    /// Reads the events that lookups with cut-offs from `first` to `last` may see, with their features. It may return
+    /// others, too.
     pub(super) async fn events(
         &self,
         session: &Session,
+        lookups: &Lookups,
         (first, last): (EventTime, EventTime),
     ) -> Result<SendableRecordBatchStream, Error> {
         let mut filter = self.is_not_after(last)?;
@@ -123,7 +136,20 @@ impl History {
         }
         // An imported row whose event time cannot be read must make the join fail, so it must not be filtered out.
         let filter = filter.or(ident(provenance::EVENT_TIME).is_null());
-        self.scan(session, filter, self.spec.features.iter().map(|feature| feature.feature.as_str()).collect()).await
+        let features = self.spec.features.iter().map(|feature| feature.feature.as_str()).collect();
+        self.scan(session, lookups, filter, features).await
+    }
+
+    /// Files are sorted by identifier, so their statistics skip the pages outside of a range.
+    fn is_in_range(&self, keys: KeyRange) -> Result<Expr, Error> {
+        Ok(match keys {
+            KeyRange::Empty => lit(false),
+            KeyRange::Unknown => lit(true),
+            KeyRange::Between(first, last) => {
+                let (first, last) = (first.cast_to(&self.identifier)?, last.cast_to(&self.identifier)?);
+                ident(&self.spec.identifier).between(lit(first), lit(last))
+            }
+        })
     }
 
     /// Event times are compared in microseconds, rounded down, which keeps their order.
@@ -143,9 +169,11 @@ impl History {
     async fn scan<'a>(
         &'a self,
         session: &Session,
+        lookups: &Lookups,
         filter: Expr,
         mut names: Vec<&'a str>,
     ) -> Result<SendableRecordBatchStream, Error> {
+        let filter = filter.and(self.is_in_range(lookups.key_range())?);
         names.push(&self.spec.identifier);
         names.extend(provenance::ALL);
         names.sort_unstable();

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, LargeStringArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use datafusion::common::ScalarValue;
 
 use super::Error;
 
@@ -27,6 +28,15 @@ pub(super) struct KeyIndex {
     sorted_numbers: Vec<i64>,
 }
 
+/// The smallest and the largest of some keys.
+#[derive(Debug)]
+pub(super) enum KeyRange {
+    Empty,
+    Between(ScalarValue, ScalarValue),
+    /// Doubles are compared by their bits here, and not in the statistics of files.
+    Unknown,
+}
+
 impl KeyIndex {
     /// Creates an empty index for record identifiers of this type.
     pub(super) fn new(identifier: &DataType) -> Result<Self, Error> {
@@ -37,6 +47,11 @@ impl KeyIndex {
         };
         let (sorted_texts, sorted_numbers) = (LargeStringArray::new_null(0), Vec::new());
         Ok(Self { kind, texts: Ids::default(), numbers: Ids::default(), text_bytes: 0, sorted_texts, sorted_numbers })
+    }
+
+    /// The type to which keys are converted.
+    pub(super) fn kind(&self) -> &DataType {
+        &self.kind
     }
 
     /// The number of distinct keys.
@@ -50,8 +65,11 @@ impl KeyIndex {
         2 * self.text_bytes + 56 * self.texts.len() + 40 * self.numbers.len()
     }
 
-    /// Adds keys of the spine and returns their ids. Null, and keys that can be no identifier, have no id.
-    pub(super) fn insert(&mut self, column: &str, keys: &ArrayRef) -> Result<Vec<Option<u32>>, Error> {
+    /// Converts keys of the spine to identifiers. Those that can be no identifier become null.
+    ///
+    /// # Errors
+    /// `KeyType`.
+    pub(super) fn identifiers(&self, column: &str, keys: &ArrayRef) -> Result<ArrayRef, Error> {
         if !self.is_comparable(keys.data_type()) {
             return Err(Error::KeyType {
                 column: column.to_owned(),
@@ -59,7 +77,12 @@ impl KeyIndex {
                 wanted: self.kind.to_string(),
             });
         }
-        let keys = cast(keys, &self.kind)?;
+        Ok(cast(keys, &self.kind)?)
+    }
+
+    /// Adds keys of the spine and returns their ids. Null, and keys that can be no identifier, have no id.
+    pub(super) fn insert(&mut self, column: &str, keys: &ArrayRef) -> Result<Vec<Option<u32>>, Error> {
+        let keys = self.identifiers(column, keys)?;
         let next_id = |count| u32::try_from(count).expect("a block of the spine has millions of rows at most");
         let Some(texts) = keys.as_string_opt::<i32>() else {
             let mut id = |number| {
@@ -86,6 +109,18 @@ impl KeyIndex {
         self.sorted_numbers = sort_ids(&mut self.numbers, &mut new_ids).into_iter().copied().collect();
         self.sorted_texts = LargeStringArray::from_iter_values(sort_ids(&mut self.texts, &mut new_ids));
         new_ids
+    }
+
+    /// The range of the keys, once they are sorted.
+    pub(super) fn range(&self) -> KeyRange {
+        let Some(last) = self.count().checked_sub(1) else { return KeyRange::Empty };
+        match self.kind {
+            DataType::Utf8 => {
+                KeyRange::Between(self.sorted_texts.value(0).into(), self.sorted_texts.value(last).into())
+            }
+            DataType::Int64 => KeyRange::Between(self.sorted_numbers[0].into(), self.sorted_numbers[last].into()),
+            _ => KeyRange::Unknown,
+        }
     }
 
     /// The ids of the history's record identifiers; `None` for those that the spine does not have.

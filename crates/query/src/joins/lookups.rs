@@ -11,7 +11,7 @@ use arrow::datatypes::DataType;
 use granary_types::EventTime;
 
 use super::event::{Event, EventColumns};
-use super::key_index::KeyIndex;
+use super::key_index::{KeyIndex, KeyRange};
 use super::spine::{Spine, column_index};
 use super::{Error, HISTORY, JoinSpec};
 
@@ -81,6 +81,10 @@ impl Lookups {
 
     pub(super) fn cut_off(&self, lookup: usize) -> EventTime {
         self.cut_offs[lookup]
+    }
+
+    pub(super) fn key_range(&self) -> KeyRange {
+        self.keys.range()
     }
 
     /// The lookups of each key.

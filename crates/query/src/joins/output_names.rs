@@ -8,20 +8,20 @@ use std::collections::HashMap;
 
 use arrow::datatypes::Schema;
 
-use super::JoinedGroup;
+use super::history::History;
 
 /// Sets the output name of each feature.
-pub(super) fn assign(spine: &Schema, groups: &mut [JoinedGroup]) {
+pub(super) fn assign(spine: &Schema, groups: &mut [History]) {
     let mut uses: HashMap<String, usize> = HashMap::new();
     let features = groups.iter().flat_map(|group| &group.spec.features).map(|feature| &feature.feature);
     for name in spine.fields().iter().map(|field| field.name()).chain(features) {
         *uses.entry(name.to_lowercase()).or_default() += 1;
     }
     let mut joined: HashMap<String, usize> = HashMap::new();
-    for JoinedGroup { group, .. } in groups.iter() {
+    for History { group, .. } in groups.iter() {
         *joined.entry(group.name.clone()).or_default() += 1;
     }
-    for JoinedGroup { group, spec, .. } in groups {
+    for History { group, spec, .. } in groups {
         let prefix = match joined[&group.name] {
             1 => group.name.clone(),
             _ => format!("{}__{}", group.name, spec.key_column),
@@ -31,4 +31,10 @@ pub(super) fn assign(spine: &Schema, groups: &mut [JoinedGroup]) {
             feature.output = if is_unique { feature.feature.clone() } else { format!("{prefix}__{}", feature.feature) };
         }
     }
+}
+
+/// The names that the features of a history may get, whatever the spine is.
+pub(super) fn possible(History { group, spec, .. }: &History) -> impl Iterator<Item = String> {
+    let prefixes = [String::new(), format!("{}__", group.name), format!("{}__{}__", group.name, spec.key_column)];
+    spec.features.iter().flat_map(move |feature| prefixes.clone().map(|prefix| prefix + &feature.feature))
 }

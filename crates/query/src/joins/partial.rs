@@ -83,9 +83,10 @@ pub(crate) async fn run_partial(
     // The features come first, because they decide between equal events.
     let whole_events =
         JoinSpec { features: history.event_columns().into_iter().map(as_is).collect(), ..history.spec.clone() };
-    let resets = history.read_resets(session, history.lookups(&spine)?, cut_offs.1).await?;
+    let lookups = history.lookups(&spine)?;
+    let resets = history.read_resets(session, Arc::clone(&lookups), cut_offs.1).await?;
     let mut newest = GroupJoin::new(&whole_events, columns, resets);
-    let mut batches = share.events(session, cut_offs).await?;
+    let mut batches = share.events(session, &lookups, cut_offs).await?;
     while let Some(batch) = batches.next().await {
         newest.push(&batch?)?;
         memory.try_resize(spine.memory_bytes() + newest.memory_bytes())?;

@@ -5,7 +5,7 @@ use std::mem::size_of;
 use std::ops::Range;
 
 use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::{Schema, SchemaRef};
+use arrow::datatypes::{DataType, Schema, SchemaRef};
 use granary_types::EventTime;
 
 use super::{Error, cut_off};
@@ -99,6 +99,29 @@ pub(crate) fn batch_bytes(batch: &RecordBatch) -> usize {
     let of =
         |column: &ArrayRef| column.to_data().get_slice_memory_size().unwrap_or_else(|_| column.get_array_memory_size());
     batch.columns().iter().map(of).sum()
+}
+
+/// The type in which a column of a spine is stored; `None` if it is not supported. Each batch in a file or a response
+/// would repeat a whole dictionary or the buffers of a view, so these become plain columns.
+pub(crate) fn plain_type(kind: &DataType) -> Option<DataType> {
+    match kind {
+        DataType::Utf8View => Some(DataType::Utf8),
+        DataType::BinaryView => Some(DataType::Binary),
+        DataType::Dictionary(_, values) => plain_type(values),
+        other => is_plain(other).then(|| other.clone()),
+    }
+}
+
+fn is_plain(kind: &DataType) -> bool {
+    match kind {
+        DataType::List(element) | DataType::LargeList(element) | DataType::FixedSizeList(element, _) => {
+            is_plain(element.data_type())
+        }
+        DataType::Struct(fields) => fields.iter().all(|field| is_plain(field.data_type())),
+        DataType::Utf8View | DataType::BinaryView | DataType::ListView(_) | DataType::LargeListView(_) => false,
+        DataType::Dictionary(..) | DataType::Map(..) | DataType::RunEndEncoded(..) | DataType::Union(..) => false,
+        _ => true,
+    }
 }
 
 /// Finds a column by its exact name, or else the only one with this name without regard to case. `of` is what has the

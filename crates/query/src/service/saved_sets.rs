@@ -25,7 +25,7 @@ use super::spine_file::ReceivedRows;
 use super::tables::check_name;
 use super::{Inner, QueryFuture, ResponseSender};
 use crate::Error;
-use crate::joins::Join;
+use crate::joins::JoinPlan;
 use crate::sql::{Cancellation, Session};
 
 const DIRECTORY: &str = "training-sets";
@@ -60,7 +60,7 @@ impl Inner {
         &self,
         caller: &Caller,
         options: &TrainingSetOptions,
-        join: &Join<'_>,
+        join: &JoinPlan,
     ) -> Result<Option<SavedTrainingSet>, Error> {
         let Some(save) = &options.save else { return Ok(None) };
         let no_table = || Refusal::invalid("a training set can only be saved if all its feature groups have history");

@@ -3,6 +3,7 @@
 //! The file is complete before the join reads it, so a client can send all rows before it reads the response. It is
 //! removed when the [`SpineFile`] is dropped, and counts as a temporary file of queries, whose total size is limited.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,13 +18,16 @@ use arrow::error::ArrowError;
 use arrow::ipc::reader::{StreamDecoder, StreamReader};
 use arrow::ipc::writer::StreamWriter;
 use bytes::Bytes;
-use datafusion::execution::{SpillFile, SpillWriter};
+use datafusion::execution::{SpillFile, SpillWriter, TaskContext, async_try_stream};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
+use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
 use granary_api::grpc::count_rows;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_types::{Error as Refusal, ErrorKind};
 
 use crate::Error;
-use crate::joins::{JOINED_BATCH_ROWS, batch_bytes};
+use crate::joins::{JOINED_BATCH_ROWS, batch_bytes, plain_type};
 
 /// The approximate size limit of a batch. A join holds whole batches, also those of which it takes only some rows.
 const BATCH_BYTES: usize = 1 << 20;
@@ -86,6 +90,7 @@ impl SpineFile {
 }
 
 /// A complete temporary file with an Arrow stream. It is removed when this is dropped.
+#[derive(Clone)]
 pub(super) struct ReceivedRows(pub(super) Arc<dyn SpillFile>);
 
 impl ReceivedRows {
@@ -95,6 +100,42 @@ impl ReceivedRows {
 
     pub(super) fn read(&self) -> Result<StreamReader<BufReader<File>>, Error> {
         Ok(StreamReader::try_new_buffered(self.open()?, None)?)
+    }
+
+    /// A plan that returns the rows in order.
+    pub(super) fn scan(&self) -> Result<Arc<dyn ExecutionPlan>, Error> {
+        let schema = self.read()?.schema();
+        let partition = Arc::new(ReceivedPartition { rows: self.clone(), schema: Arc::clone(&schema) });
+        Ok(Arc::new(StreamingTableExec::try_new(schema, vec![partition], None, [], false, None)?))
+    }
+}
+
+/// Received rows as the only partition of a table.
+struct ReceivedPartition {
+    rows: ReceivedRows,
+    schema: SchemaRef,
+}
+
+impl fmt::Debug for ReceivedPartition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReceivedPartition").finish_non_exhaustive()
+    }
+}
+
+impl PartitionStream for ReceivedPartition {
+    fn schema(&self) -> &SchemaRef {
+        &self.schema
+    }
+
+    fn execute(&self, _: Arc<TaskContext>) -> SendableRecordBatchStream {
+        let rows = self.rows.clone();
+        let batches = async_try_stream(|mut output| async move {
+            for batch in rows.read()? {
+                output.emit(batch.map_err(Error::from)?).await;
+            }
+            Ok(())
+        });
+        Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), batches))
     }
 }
 
@@ -152,29 +193,6 @@ fn plain_field(field: &Field) -> Result<Field, Refusal> {
     let field = if kind == *field.data_type() { field.clone() } else { Field::new(field.name(), kind, true) };
     // Later rows may have the first null.
     Ok(field.with_nullable(true))
-}
-
-/// The type in which a column is stored and returned; `None` if it is not supported. Each message of the response would
-/// repeat a whole dictionary or the buffers of a view, so these become plain columns.
-fn plain_type(kind: &DataType) -> Option<DataType> {
-    match kind {
-        DataType::Utf8View => Some(DataType::Utf8),
-        DataType::BinaryView => Some(DataType::Binary),
-        DataType::Dictionary(_, values) => plain_type(values),
-        other => is_plain(other).then(|| other.clone()),
-    }
-}
-
-fn is_plain(kind: &DataType) -> bool {
-    match kind {
-        DataType::List(element) | DataType::LargeList(element) | DataType::FixedSizeList(element, _) => {
-            is_plain(element.data_type())
-        }
-        DataType::Struct(fields) => fields.iter().all(|field| is_plain(field.data_type())),
-        DataType::Utf8View | DataType::BinaryView | DataType::ListView(_) | DataType::LargeListView(_) => false,
-        DataType::Dictionary(..) | DataType::Map(..) | DataType::RunEndEncoded(..) | DataType::Union(..) => false,
-        _ => true,
-    }
 }
 
 /// Converts a column to the type of `field`.

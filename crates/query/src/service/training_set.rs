@@ -3,23 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use datafusion::physical_plan::ExecutionPlan;
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::Caller;
 use granary_catalog::CatalogView;
 use granary_proto::convert::kind_of_status;
 use granary_proto::v1::training_set_request::Part;
-use granary_proto::v1::{
-    FeatureSelection, JoinedFeatureGroup, PointInTimeJoinRequest, SaveOptions, TrainingSetOptions, TrainingSetRequest,
-};
-use granary_types::{Error as Refusal, EventTime};
+use granary_proto::v1::{PointInTimeJoinRequest, SaveOptions, TrainingSetOptions, TrainingSetRequest};
+use granary_types::Error as Refusal;
 use tokio::time::timeout;
 use tonic::Streaming;
 
 use super::spine_file::{ReceivedRows, SpineFile, decode};
 use super::{Inner, Outcome, QueryFuture, ResponseSender};
 use crate::Error;
-use crate::joins::{Join, JoinedGroup, SpineStream, column_indexes, joined_groups};
+use crate::joins::{Baselines, JoinPlan, JoinedGroup, PointInTimeJoinExec, column_indexes, joined_groups, joins_of};
 use crate::sql::{Cancellation, Session};
 
 /// The longest pause between two messages of a client. Meanwhile its call counts as a running query.
@@ -32,12 +31,6 @@ pub(super) struct PreparedJoin {
     /// With the version of the feature service that is used.
     pub(super) options: TrainingSetOptions,
     groups: Vec<JoinedGroup>,
-}
-
-/// The rows of a spine.
-enum Labels<'a> {
-    Streamed(SpineStream<'a>),
-    Received(&'a ReceivedRows),
 }
 
 impl Inner {
@@ -73,15 +66,12 @@ impl Inner {
                 save,
             };
             let join = self.prepare_join("point_in_time_join", &caller, options, cancellation).await?;
-            let mut rows = join.session.run(&spine_sql).await?;
+            let spine = join.session.physical_plan(&spine_sql).await?;
             if join.options.save.is_none() {
-                let (schema, batches) = (rows.schema(), rows.err_into().boxed());
-                let (cut_off_column, now) = (&join.options.cut_off_column.clone(), self.now()?);
-                return self
-                    .join(join, Labels::Streamed(SpineStream { schema, batches, cut_off_column, now }), response)
-                    .await;
+                return self.join(join, spine, None, response).await;
             }
             // The rows are kept, because the query might return others, or another order, the next time.
+            let mut rows = join.session.execute(spine)?;
             let mut file = SpineFile::create(self.engine.temporary_file()?, rows.schema())?;
             while let Some(batch) = rows.try_next().await? {
                 file.write(&batch)?;
@@ -139,41 +129,28 @@ impl Inner {
         labels: &'a ReceivedRows,
         response: ResponseSender,
     ) -> BoxFuture<'a, Result<Outcome, Error>> {
-        self.join(join, Labels::Received(labels), response)
+        Box::pin(async move { self.join(join, labels.scan()?, Some(labels), response).await })
     }
 
-    /// Joins feature groups to a spine, and sends each block of rows when it is complete. Saves the set at the end.
+    /// Joins feature groups to a spine, and sends the rows. Saves the set at the end, with the `received` rows of the spine.
     fn join<'a>(
         &'a self,
         PreparedJoin { method, session, options, groups }: PreparedJoin,
-        labels: Labels<'a>,
+        spine: Arc<dyn ExecutionPlan>,
+        received: Option<&'a ReceivedRows>,
         mut response: ResponseSender,
     ) -> BoxFuture<'a, Result<Outcome, Error>> {
         Box::pin(async move {
-            let (spine, received) = match labels {
-                Labels::Streamed(spine) => (spine, None),
-                Labels::Received(received) => {
-                    let (rows, cut_off_column, now) = (received.read()?, &options.cut_off_column, self.now()?);
-                    let (schema, batches) = (rows.schema(), stream::iter(rows).err_into().boxed());
-                    (SpineStream { schema, batches, cut_off_column, now }, Some(received))
-                }
-            };
-            // The other half is for the query of the spine, and for other queries.
-            let (memory, budget_bytes) = (self.engine.reserve_memory(method), self.settings.memory_bytes_max / 2);
-            let mut join = Join::open(&session, spine, groups, &self.workers, memory, budget_bytes).await?;
-            let new_set = self.new_set(session.access().caller(), &options, &join)?;
-            let mut baselines = new_set.as_ref().map(|_| join.baselines()).transpose()?;
-            while let Some(block) = join.next_block().await? {
-                self.metrics.joined_blocks.with_label_values(&[method]).inc();
-                self.metrics.joined_events.with_label_values(&[method]).inc_by(block.events as u64);
-                let mut cut_offs = block.cut_offs();
-                for batch in block.batches()? {
-                    let batch = batch?;
-                    let of_batch = cut_offs.split_off(..batch.num_rows()).expect("each row has a cut-off");
-                    baselines.iter_mut().try_for_each(|baselines| baselines.push(&batch, of_batch))?;
-                    if response.send(&batch).await?.is_err() {
-                        return Ok(Outcome::Disconnected);
-                    }
+            let (environment, cut_off_column) = (Arc::clone(&self.joins), options.cut_off_column.clone());
+            let plan = JoinPlan::open(environment, session.clone(), method, groups, cut_off_column).await?;
+            let join = Arc::new(PointInTimeJoinExec::new(Arc::clone(&spine), plan.clone())?);
+            let new_set = self.new_set(session.access().caller(), &options, &plan)?;
+            let mut baselines = new_set.as_ref().map(|_| Baselines::new(plan, &spine.schema())).transpose()?;
+            let mut rows = session.execute(join)?;
+            while let Some(batch) = rows.try_next().await? {
+                baselines.iter_mut().try_for_each(|baselines| baselines.push(&batch))?;
+                if response.send(&batch).await?.is_err() {
+                    return Ok(Outcome::Disconnected);
                 }
             }
             if let Some(((set, labels), baselines)) = new_set.zip(received).zip(baselines) {
@@ -182,13 +159,9 @@ impl Inner {
                 self.save_set(set.clone(), labels, response.rows).await?;
                 self.save_baselines(&set, baselines).await?;
             }
-            let finished = response.finish(join.schema()).await?;
+            let finished = response.finish(rows.schema()).await?;
             Ok(self.count_response(method, &response, finished))
         })
-    }
-
-    pub(super) fn now(&self) -> Result<EventTime, Refusal> {
-        EventTime::from_nanos(self.runtime.now_nanos().into())
     }
 
     async fn receive_spine(
@@ -234,35 +207,5 @@ async fn next_part(messages: &mut Streaming<TrainingSetRequest>) -> Result<Optio
     match next_message(messages, "the training set").await? {
         Some(TrainingSetRequest { part: None }) => Err(Refusal::invalid("a message has either options or rows")),
         message => Ok(message.and_then(|message| message.part)),
-    }
-}
-
-/// The feature groups to join, from the request or from its feature service, and the version of that service.
-fn joins_of(
-    caller: &Caller,
-    catalog: &CatalogView,
-    options: &TrainingSetOptions,
-) -> Result<(u32, Vec<JoinedFeatureGroup>), Refusal> {
-    let (service, version) = (&options.feature_service, options.feature_service_version);
-    match (service.is_empty(), options.joins.is_empty()) {
-        (true, _) if version > 0 => Err(Refusal::invalid(format!("version {version} of which feature service?"))),
-        (true, _) => Ok((0, options.joins.clone())),
-        (false, false) => Err(Refusal::invalid("a training set names a feature service or joins, not both")),
-        (false, true) => {
-            if !caller.is_unrestricted() {
-                // The catalog's message names other services.
-                let unknown =
-                    |error| Refusal { message: format!("feature service {service:?} does not exist"), ..error };
-                catalog.service(service).map_err(unknown)?;
-            }
-            let (version, selections) = catalog.selections(service, version)?;
-            let join = |selection: FeatureSelection| JoinedFeatureGroup {
-                feature_group: selection.feature_group,
-                spine_key_column: selection.keys,
-                feature_names: selection.feature_names,
-                ..JoinedFeatureGroup::default()
-            };
-            Ok((version, selections.into_iter().map(join).collect()))
-        }
     }
 }

@@ -22,7 +22,8 @@ use super::functions::aggregates;
 use super::functions::arithmetic::{ArithmeticPlanner, Rules};
 use super::memory_pool::MeasuredPool;
 use super::rewrite::float_keys::NormalizeFloatKeys;
-use super::session::Session;
+use super::session::{Session, SqlExtension};
+use super::spill_directory::SpillDirectory;
 use super::tables::catalog::GroupCatalog;
 use super::tables::open_tables::{OpenTables, QueryTables};
 use super::type_erased::TypeErased;
@@ -53,7 +54,9 @@ pub(crate) struct Engine {
     template: TypeErased<Arc<SessionState>>,
     /// The same for Trino's SQL.
     trino_template: TypeErased<Arc<SessionState>>,
+    extension: Arc<dyn SqlExtension>,
     runtime: Runtime,
+    _spill_directory: Option<SpillDirectory>,
 }
 
 impl Engine {
@@ -63,15 +66,25 @@ impl Engine {
         warehouse: Arc<Warehouse>,
         settings: &Settings,
         memory: IntGauge,
+        extension: Arc<dyn SqlExtension>,
     ) -> Result<Self, Error> {
-        let environment = environment(settings, memory)?;
+        let spill_directory = spill_directory(settings);
+        let environment = environment(settings, spill_directory.as_ref(), memory)?;
         let url = ObjectStoreUrl::parse(WAREHOUSE_URL)?;
         environment.register_object_store(url.as_ref(), warehouse.object_store());
-        let template = template(settings, &environment)?;
+        let template = template(settings, &environment, extension.as_ref())?;
         let trino_template = trino::template(&template);
         let tables = Arc::new(OpenTables::new(warehouse, settings.tables_open_max));
         let [template, trino_template] = [template, trino_template].map(|state| TypeErased::new(Arc::new(state)));
-        Ok(Self { tables, environment, template, trino_template, runtime })
+        Ok(Self {
+            tables,
+            environment,
+            template,
+            trino_template,
+            extension,
+            runtime,
+            _spill_directory: spill_directory,
+        })
     }
 
     /// Creates a session for one query over the feature groups that a caller sees.
@@ -84,7 +97,7 @@ impl Engine {
         for name in [CATALOG.to_owned(), AWS_CATALOG.to_owned(), AWS_CATALOG.to_lowercase()] {
             context.register_catalog(name, Arc::clone(&groups) as _);
         }
-        Session::new(context, tables)
+        Session::new(context, tables, Arc::clone(&self.extension))
     }
 
     /// Creates a session for one query in Trino's SQL. The caller may not read the tables in `forbidden`.
@@ -129,10 +142,23 @@ impl Engine {
     }
 }
 
+/// `None` if it cannot be created. Most queries need no temporary file, so the service starts all the same.
+fn spill_directory(settings: &Settings) -> Option<SpillDirectory> {
+    let parent = settings.spill_dir.clone().unwrap_or_else(std::env::temp_dir);
+    let warn = |error: &std::io::Error| {
+        tracing::warn!(%error, directory = %parent.display(), "cannot create a directory for temporary files, set TMPDIR");
+    };
+    SpillDirectory::create(&parent).inspect_err(warn).ok()
+}
+
 /// The limits of memory and temporary files.
-fn environment(settings: &Settings, reserved: IntGauge) -> Result<Arc<RuntimeEnv>, Error> {
-    let spill = match &settings.spill_dir {
-        Some(directory) => DiskManagerMode::Directories(vec![directory.clone()]),
+fn environment(
+    settings: &Settings,
+    spill: Option<&SpillDirectory>,
+    reserved: IntGauge,
+) -> Result<Arc<RuntimeEnv>, Error> {
+    let spill = match spill {
+        Some(directory) => DiskManagerMode::Directories(vec![directory.path.clone()]),
         None => DiskManagerMode::OsTmpDirectory,
     };
     let disk = DiskManagerBuilder::default()
@@ -150,12 +176,17 @@ fn environment(settings: &Settings, reserved: IntGauge) -> Result<Arc<RuntimeEnv
     Ok(environment.build_arc()?)
 }
 
-fn template(settings: &Settings, environment: &Arc<RuntimeEnv>) -> Result<SessionState, Error> {
+fn template(
+    settings: &Settings,
+    environment: &Arc<RuntimeEnv>,
+    extension: &dyn SqlExtension,
+) -> Result<SessionState, Error> {
     let mut template = SessionStateBuilder::new()
         .with_expr_planners(vec![Arc::new(ArithmeticPlanner::new(Rules::DataFusion))])
         .with_default_features()
         .with_config(config(settings))
         .with_runtime_env(Arc::clone(environment))
+        .with_query_planner(extension.query_planner())
         .with_analyzer_rule(Arc::new(NormalizeFloatKeys::new()))
         .build();
     aggregates::register(&mut template)?;

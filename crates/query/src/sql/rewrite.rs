@@ -25,6 +25,7 @@ pub(crate) mod ast;
 pub(crate) mod column_case;
 mod comparison_check;
 pub(crate) mod constant_rows;
+pub(crate) mod constants;
 pub(crate) mod describe;
 pub(crate) mod duplicate_columns;
 pub(crate) mod float_keys;

@@ -2,6 +2,7 @@
 //!
 //! Only queries are allowed. Statements that create, change, copy or set anything are refused.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
@@ -9,12 +10,15 @@ use datafusion::catalog::TableProvider;
 use datafusion::dataframe::DataFrame;
 use datafusion::error::DataFusionError;
 use datafusion::execution::SpillFile;
-use datafusion::physical_plan::SendableRecordBatchStream;
+use datafusion::execution::context::QueryPlanner;
+use datafusion::execution::session_state::SessionState;
+use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream, execute_stream};
 use datafusion::prelude::{SQLOptions, SessionContext};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
+use futures::future::BoxFuture;
 use granary_auth::{Action, Resource};
 use granary_offline_store::{AsOf, OfflineTable};
 use granary_types::{FeatureGroup, suggest};
@@ -28,14 +32,31 @@ use crate::{Error, GroupAccess};
 
 /// The session of one query. A table stays at the version that it had when the query first used it. So the spine and
 /// the histories of a join see the same versions.
+#[derive(Clone)]
 pub(crate) struct Session {
     context: SessionContext,
     tables: Arc<QueryTables>,
+    extension: Arc<dyn SqlExtension>,
+}
+
+/// A part of the SQL dialect that has an operator of its own.
+pub(crate) trait SqlExtension: Debug + Send + Sync {
+    /// The planner that knows the operator.
+    fn query_planner(&self) -> Arc<dyn QueryPlanner + Send + Sync>;
+
+    /// Changes a statement and the state that will plan it. Returns the names of columns that no table of the statement
+    /// has, but the operator may add.
+    fn prepare<'a>(
+        &'a self,
+        session: &'a Session,
+        state: &'a mut SessionState,
+        statement: &'a mut Statement,
+    ) -> BoxFuture<'a, Result<Vec<String>, Error>>;
 }
 
 impl Session {
-    pub(super) fn new(context: SessionContext, tables: Arc<QueryTables>) -> Self {
-        Self { context, tables }
+    pub(super) fn new(context: SessionContext, tables: Arc<QueryTables>, extension: Arc<dyn SqlExtension>) -> Self {
+        Self { context, tables, extension }
     }
 
     pub(crate) fn access(&self) -> &GroupAccess {
@@ -44,26 +65,38 @@ impl Session {
 
     /// Plans a query and starts it.
     pub(crate) async fn run(&self, sql: &str) -> Result<SendableRecordBatchStream, Error> {
-        // Some unknown columns are only noticed when the plan is optimized.
-        let rows = async { Ok(self.plan(sql).await?.execute_stream().await?) };
-        rows.await.map_err(|error| self.tables.explain_error(error))
+        self.execute(self.physical_plan(sql).await?)
     }
 
     /// Plans a query, and returns the schema that [`Self::run`] would return.
     pub(crate) async fn schema(&self, sql: &str) -> Result<SchemaRef, Error> {
-        let schema = async { Ok(self.plan(sql).await?.create_physical_plan().await?.schema()) };
-        schema.await.map_err(|error| self.tables.explain_error(error))
+        Ok(self.physical_plan(sql).await?.schema())
+    }
+
+    /// Plans a query.
+    pub(crate) async fn physical_plan(&self, sql: &str) -> Result<Arc<dyn ExecutionPlan>, Error> {
+        // Some unknown columns are only noticed when the plan is optimized.
+        let plan = async { Ok(self.plan(sql).await?.create_physical_plan().await?) };
+        plan.await.map_err(|error| self.tables.explain_error(error))
+    }
+
+    /// Starts a plan.
+    pub(crate) fn execute(&self, plan: Arc<dyn ExecutionPlan>) -> Result<SendableRecordBatchStream, Error> {
+        Ok(execute_stream(plan, self.context.task_ctx())?)
     }
 
     async fn plan(&self, sql: &str) -> Result<DataFrame, Error> {
         check_size(sql)?;
         self.tables.prepare_for(sql);
-        let state = self.context.state();
+        let mut state = self.context.state();
         let mut statement = parse(sql)?;
         time_travel::resolve(&state, &mut statement)?;
+        let added_columns = self.extension.prepare(self, &mut state, &mut statement).await?;
         let create_table = describe::to_describe(&mut statement);
         let tables = duplicate_columns::columns_of_tables(&state, &statement).await?;
-        column_case::restore(&mut statement, &column_case::Columns::of(&tables));
+        let mut columns = column_case::Columns::of(&tables);
+        added_columns.iter().for_each(|name| columns.add(name));
+        column_case::restore(&mut statement, &columns);
         let names = duplicate_columns::make_unique(&mut statement, &tables, |expr| Some(expr.to_string()))?;
         let plan = rewrite::plan(&state, statement).await.map_err(|error| self.with_existing_tables(error))?;
         self.tables.check_plan(&plan)?;
@@ -102,7 +135,7 @@ impl Session {
 
     /// Creates a temporary file in the space that all queries share. It is removed when it is dropped.
     pub(crate) fn temporary_file(&self) -> Result<Arc<dyn SpillFile>, Error> {
-        Ok(self.context.runtime_env().disk_manager.create_tmp_file("spill features of a join")?)
+        Ok(self.context.runtime_env().disk_manager.create_tmp_file("spill a join")?)
     }
 
     /// Creates a query over a table, without SQL.

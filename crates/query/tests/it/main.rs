@@ -4,8 +4,10 @@
 
 mod fixture;
 mod imported_rows;
+mod join_function;
 mod offline_wait;
 mod point_in_time;
+mod sorted_join;
 mod sql;
 mod time_travel;
 mod training_set;

@@ -11,7 +11,7 @@ fn customer(id: &str, age: &str, time: &str) -> Event {
     put(&[("id", id), ("age", age), ("event_time", time)])
 }
 
-async fn fixture() -> Fixture {
+pub(crate) async fn fixture() -> Fixture {
     let mut fixture = Fixture::new().await;
     let first = vec![
         customer("a", "20", "2024-01-01T00:00:00Z"),
@@ -34,7 +34,7 @@ async fn fixture() -> Fixture {
     fixture
 }
 
-fn request(spine: &str, joins: Vec<JoinedFeatureGroup>) -> PointInTimeJoinRequest {
+pub(crate) fn request(spine: &str, joins: Vec<JoinedFeatureGroup>) -> PointInTimeJoinRequest {
     PointInTimeJoinRequest {
         spine_sql: spine.to_owned(),
         cut_off_column: "at".to_owned(),
@@ -44,7 +44,7 @@ fn request(spine: &str, joins: Vec<JoinedFeatureGroup>) -> PointInTimeJoinReques
     }
 }
 
-const SPINE: &str = "SELECT * FROM (VALUES \
+pub(crate) const SPINE: &str = "SELECT * FROM (VALUES \
     (1, 'a', timestamp '2024-01-10T00:00:00'), \
     (2, 'a', timestamp '2024-02-01T00:00:00'), \
     (3, 'a', timestamp '2024-02-01T00:00:00.000000001'), \

@@ -13,10 +13,12 @@ use arrow::datatypes::{DataType, Int32Type, Schema};
 use arrow::ipc::writer::StreamWriter;
 use granary_proto::internal::{Catalog, ServiceInfo, ServiceSelection, ServiceVersion};
 use granary_proto::v1::training_set_request::Part;
-use granary_proto::v1::{JoinedFeatureGroup, PointInTimeJoinRequest, TrainingSetOptions, TrainingSetRequest};
+use granary_proto::v1::{
+    ArrowBatch, JoinedFeatureGroup, PointInTimeJoinRequest, TrainingSetOptions, TrainingSetRequest,
+};
 use granary_query::Settings;
 use tokio_stream::StreamExt;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 use crate::fixture::{Fixture, batches, joined, put, texts};
 
@@ -62,6 +64,19 @@ async fn join(
     let joined = send(fixture, options(joins), vec![ipc(&rows.schema(), std::slice::from_ref(rows))]).await?;
     assert_eq!(joined.len(), 1);
     Ok(joined[0].clone())
+}
+
+/// Starts a call whose labels take about `bytes` in a temporary file, until its response is read or dropped.
+pub(crate) async fn fill_temporary_files(fixture: &mut Fixture, bytes: usize) -> Streaming<ArrowBatch> {
+    // A row has 1 KiB.
+    let (count, note) = (100, "x".repeat(1_007));
+    let columns = [text(&vec!["a"; count]), seconds(&vec![0; count]), text(&vec![note.as_str(); count])];
+    let labels = rows(["id", "at", "note"].into_iter().zip(columns).collect());
+    let options = TrainingSetRequest { part: Some(Part::Options(options(vec![joined("readings", "")]))) };
+    let messages = tokio_stream::iter([options, ipc(&labels.schema(), &vec![labels.clone(); (bytes >> 10) / count])]);
+    let mut response = fixture.client.training_set(messages).await.expect("a call").into_inner();
+    response.message().await.expect("the first rows, after all labels were received");
+    response
 }
 
 async fn fixture_with(settings: Settings, catalog: Catalog) -> Fixture {

@@ -30,7 +30,7 @@ impl Columns {
         columns
     }
 
-    fn add(&mut self, name: &str) {
+    pub(crate) fn add(&mut self, name: &str) {
         self.0.entry(name.to_lowercase()).or_default().insert(name.to_owned());
     }
 

@@ -4,20 +4,12 @@
 //! changes each clause to the arguments of a table function before the statement is parsed. [`resolve`] then computes
 //! the value, and gives the table the [name of that version](crate::sql::tables::table_name).
 
-use std::sync::Arc;
-
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
-use arrow::compute::cast;
-use arrow::datatypes::{DataType, Schema, TimeUnit, TimestampMicrosecondType, UInt64Type};
-use datafusion::common::DFSchema;
-use datafusion::common::tree_node::TreeNode;
+use arrow::array::ArrayRef;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::session_state::SessionState;
-use datafusion::logical_expr::Expr as Planned;
-use datafusion::optimizer::simplify_expressions::{ExprSimplifier, SimplifyContext};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, ExprWithAlias, Ident, ObjectNamePart, Query, TableAlias, TableFactor, TableFunctionArgs, Value,
+    Expr, Ident, ObjectNamePart, Query, TableAlias, TableFactor, TableFunctionArgs, Value,
 };
 use datafusion::sql::sqlparser::dialect::Dialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -26,8 +18,8 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use granary_offline_store::AsOf;
 
 use super::ast::{argument_expression, folded};
-use super::interval_literals::IntervalRewriter;
-use super::visitor::{Rewriter, rewrite_expression, rewrite_statement};
+use super::constants::{evaluate, micros_of, unsigned_of};
+use super::visitor::{Rewriter, rewrite_statement};
 use crate::sql::tables::table_name::with_version;
 use crate::type_name;
 
@@ -173,7 +165,7 @@ impl VersionNames<'_> {
         if is_bare && self.with_tables.iter().flatten().any(|table| table.is_defined && table.name == base) {
             return Err(DataFusionError::Plan(format!("'{base}' is defined by WITH, and has no versions")));
         }
-        let versioned = with_version(&base, as_of(clause, &evaluate(self.state, value)?)?);
+        let versioned = with_version(&base, as_of(clause, &evaluate(self.state, value, "the value after AS OF")?)?);
         let own_name = std::mem::replace(last, Ident::with_quote('"', versioned));
         alias.get_or_insert(TableAlias { explicit: true, name: own_name, columns: Vec::new(), at: None });
         *args = None;
@@ -189,47 +181,15 @@ fn clause_of(arguments: &TableFunctionArgs) -> Option<(&'static str, Expr)> {
     Some(([VERSION, TIMESTAMP].into_iter().find(|clause| *clause == text)?, argument_expression(second)?))
 }
 
-/// Computes an expression without columns. The result has one row.
-fn evaluate(state: &SessionState, mut expr: Expr) -> Result<ArrayRef> {
-    let _ = rewrite_expression(&mut expr, &mut IntervalRewriter);
-    let no_columns = DFSchema::empty();
-    let planned = state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, &no_columns)?;
-    // Only the simplifier computes `current_timestamp`.
-    let context = SimplifyContext::builder()
-        .with_config_options(Arc::clone(state.config_options()))
-        .with_query_execution_start_time(state.execution_props().query_execution_start_time);
-    let simplifier = ExprSimplifier::new(context.build());
-    let simplified = simplifier.simplify(simplifier.coerce(planned, &no_columns)?)?;
-    if simplified.exists(|part| Ok(is_subquery(part)))? {
-        return Err(DataFusionError::Plan("the value after AS OF must be a constant, not a subquery".to_owned()));
-    }
-    let one_row = RecordBatchOptions::new().with_row_count(Some(1));
-    let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &one_row)?;
-    state.create_physical_expr(simplified, &no_columns)?.evaluate(&row)?.into_array(1)
-}
-
-fn is_subquery(expr: &Planned) -> bool {
-    matches!(expr, Planned::ScalarSubquery(_) | Planned::InSubquery(_) | Planned::Exists(_))
-}
-
-/// The version that the value of a clause selects. A time without a zone is in UTC.
+/// The version that the value of a clause selects.
 fn as_of(clause: &str, value: &ArrayRef) -> Result<AsOf> {
     let kind = value.data_type();
-    let (as_of, expected) = if clause == VERSION {
-        let number = converted(value, kind.is_integer(), &DataType::UInt64);
-        (number.map(|number| AsOf::Version(number.as_primitive::<UInt64Type>().value(0))), "an integer from 0 on")
-    } else {
-        let is_time = kind.is_string() || matches!(kind, DataType::Timestamp(..) | DataType::Date32);
-        let time = converted(value, is_time, &DataType::Timestamp(TimeUnit::Microsecond, None));
-        (time.map(|time| AsOf::TimeMicros(time.as_primitive::<TimestampMicrosecondType>().value(0))), "a time")
+    let (as_of, expected) = match clause {
+        VERSION => (unsigned_of(value).map(AsOf::Version), "an integer from 0 on"),
+        _ => (micros_of(value).map(AsOf::TimeMicros), "a time"),
     };
     as_of.ok_or_else(|| {
         let text = arrow::util::display::array_value_to_string(value, 0).unwrap_or_default();
         DataFusionError::Plan(format!("{clause} needs {expected}: type={} value={text}", type_name(kind)))
     })
-}
-
-/// `None` if the value may not or cannot be converted, or is null.
-fn converted(value: &ArrayRef, is_allowed: bool, kind: &DataType) -> Option<ArrayRef> {
-    is_allowed.then(|| cast(value, kind).ok()).flatten().filter(|value| value.is_valid(0))
 }

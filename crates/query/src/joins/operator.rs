@@ -1,0 +1,103 @@
+//! The point-in-time join as an operator in DataFusion's physical plan. Training sets and SQL both run it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use datafusion::common::internal_err;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::memory_pool::MemoryConsumer;
+use datafusion::execution::{TaskContext, async_try_stream};
+use datafusion::physical_expr::{EquivalenceProperties, Partitioning, PhysicalExpr};
+use datafusion::physical_plan::execution_plan::{Boundedness, EmissionType};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder, MetricsSet};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{
+    DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties, SendableRecordBatchStream, execute_stream,
+};
+use futures::{StreamExt, TryStreamExt};
+
+use super::execution::Execution;
+use super::plan::JoinPlan;
+use super::spine_reader::SpineReader;
+use crate::Error;
+
+/// Adds features to the rows of its input, the spine. It returns one partition, in the order in which it got the rows.
+///
+/// The scans of the histories are no children: they are planned while it runs, for the keys and cut-offs of each block.
+#[derive(Debug)]
+pub(crate) struct PointInTimeJoinExec {
+    spine: Arc<dyn ExecutionPlan>,
+    plan: Arc<JoinPlan>,
+    properties: Arc<PlanProperties>,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+impl PointInTimeJoinExec {
+    /// # Errors
+    /// `Invalid` for a column that the spine lacks, and if two columns would have the same name.
+    pub(crate) fn new(spine: Arc<dyn ExecutionPlan>, mut plan: JoinPlan) -> Result<Self, Error> {
+        let columns = EquivalenceProperties::new(plan.bind(&spine.schema())?);
+        let properties = PlanProperties::new(
+            columns,
+            Partitioning::UnknownPartitioning(1),
+            EmissionType::Both,
+            Boundedness::Bounded,
+        );
+        Ok(Self { spine, plan: Arc::new(plan), properties: Arc::new(properties), metrics: Default::default() })
+    }
+}
+
+impl DisplayAs for PointInTimeJoinExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PointInTimeJoinExec: {:?}", self.plan)
+    }
+}
+
+impl ExecutionPlan for PointInTimeJoinExec {
+    fn name(&self) -> &'static str {
+        "PointInTimeJoinExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false]
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        vec![&self.spine]
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        let Ok([spine]) = <[_; 1]>::try_from(children) else { return internal_err!("a join has one spine") };
+        Ok(Arc::new(Self::new(spine, JoinPlan::clone(&self.plan))?))
+    }
+
+    fn metrics(&self) -> Option<MetricsSet> {
+        Some(self.metrics.clone_inner())
+    }
+
+    fn execute(&self, _: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
+        let rows = execute_stream(Arc::clone(&self.spine), context)?;
+        let spine = SpineReader::new(self.spine.schema(), rows.err_into().boxed());
+        let (plan, schema, metrics) = (Arc::clone(&self.plan), self.schema(), self.metrics.clone());
+        let joined = async_try_stream(|output| async move {
+            Execution::new((&plan, schema), spine, reservation, &metrics, output)?.run().await
+        });
+        let output_rows = MetricBuilder::new(&self.metrics).output_rows(0);
+        let joined = joined.inspect_ok(move |batch: &RecordBatch| output_rows.add(batch.num_rows()));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), joined.map_err(DataFusionError::from))))
+    }
+}

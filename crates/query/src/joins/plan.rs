@@ -1,0 +1,121 @@
+//! The plan of a join: its histories at fixed versions, its options and its limits. It has all but the rows of the spine.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{FieldRef, Schema, SchemaRef};
+use granary_offline_store::OfflineTable;
+use granary_proto::v1::{JoinedFeatureGroup, joined_feature_group};
+use granary_types::EventTime;
+
+use super::environment::JoinEnvironment;
+use super::history::History;
+use super::spine::Spine;
+use super::{JoinedGroup, output_names};
+use crate::Error;
+use crate::sql::Session;
+
+/// A join that can be run, also several times.
+#[derive(Clone)]
+pub(crate) struct JoinPlan {
+    pub(super) environment: Arc<JoinEnvironment>,
+    pub(super) session: Session,
+    /// The label of its metrics.
+    pub(super) method: &'static str,
+    pub(super) histories: Vec<History>,
+    pub(super) cut_off_column: String,
+    /// The present time, by which cut-offs in a wrong unit are detected.
+    now: EventTime,
+    /// How many joins of the query share the budgets of memory and temporary files.
+    pub(super) joins_in_query: usize,
+}
+
+impl JoinPlan {
+    /// Opens the tables of `groups`.
+    ///
+    /// # Errors
+    /// Those of opening a table.
+    pub(crate) async fn open(
+        environment: Arc<JoinEnvironment>,
+        session: Session,
+        method: &'static str,
+        groups: Vec<JoinedGroup>,
+        cut_off_column: String,
+    ) -> Result<Self, Error> {
+        let mut histories = Vec::with_capacity(groups.len());
+        for group in groups {
+            histories.push(History::open(&session, group).await?);
+        }
+        let now = environment.now()?;
+        Ok(Self { environment, session, method, histories, cut_off_column, now, joins_in_query: 1 })
+    }
+
+    /// Names the features for a spine with these columns. Returns the columns of the result: those of the spine, followed
+    /// by the features of each group.
+    ///
+    /// # Errors
+    /// `Invalid` for a column that the spine lacks, and if two columns would have the same name.
+    pub(super) fn bind(&mut self, spine: &SchemaRef) -> Result<SchemaRef, Error> {
+        let empty = self.spine(Arc::clone(spine), Vec::new())?;
+        output_names::assign(spine, &mut self.histories);
+        let mut fields: Vec<FieldRef> = spine.fields().to_vec();
+        let mut names: HashSet<String> = spine.fields().iter().map(|field| field.name().clone()).collect();
+        for history in &self.histories {
+            empty.column(&history.spec.key_column)?;
+            for field in history.output_schema()?.fields() {
+                if !names.insert(field.name().clone()) {
+                    return Err(super::Error::DuplicateOutput { column: field.name().clone() }.into());
+                }
+                fields.push(Arc::clone(field));
+            }
+        }
+        Ok(Arc::new(Schema::new(fields)))
+    }
+
+    /// Parses the cut-offs of some rows.
+    pub(super) fn spine(&self, schema: SchemaRef, batches: Vec<RecordBatch>) -> Result<Spine, super::Error> {
+        Spine::new(schema, batches, &self.cut_off_column, self.now)
+    }
+
+    /// The most memory that the join may reserve.
+    pub(super) fn budget_bytes(&self) -> usize {
+        self.environment.budget_bytes / self.joins_in_query
+    }
+
+    /// The most that it may have in the temporary files of a chunk.
+    pub(super) fn spill_budget_bytes(&self) -> usize {
+        self.environment.spill_budget_bytes / self.joins_in_query
+    }
+
+    /// The joins with all their features and table versions, and the tables, from which this join can be repeated. `None`
+    /// for a group that has no table yet.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = Option<(JoinedFeatureGroup, &OfflineTable)>> {
+        self.histories.iter().map(|History { version, spec, .. }| {
+            let table = version.as_ref()?;
+            let join = JoinedFeatureGroup {
+                feature_group: table.group().name.clone(),
+                spine_key_column: spec.key_column.clone(),
+                feature_names: spec.features.iter().map(|feature| feature.feature.clone()).collect(),
+                look_back_seconds: spec.look_back_seconds.unwrap_or(0),
+                as_of: Some(joined_feature_group::AsOf::Version(table.version())),
+            };
+            Some((join, table))
+        })
+    }
+}
+
+/// As `EXPLAIN` shows it: `cut_off=at, groups=[users(key=buyer, features=2, version=7)]`.
+impl fmt::Debug for JoinPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let describe = |History { group, version, spec, .. }: &History| {
+            let version = version.as_ref().map(|table| format!(", version={}", table.version())).unwrap_or_default();
+            let look_back = spec.look_back_seconds.map(|seconds| format!(", look_back_seconds={seconds}"));
+            let (key, features, look_back) = (&spec.key_column, spec.features.len(), look_back.unwrap_or_default());
+            format!("{}(key={key}, features={features}{look_back}{version})", group.name)
+        };
+        let groups: Vec<String> = self.histories.iter().map(describe).collect();
+        write!(f, "cut_off={}, groups=[{}]", self.cut_off_column, groups.join(", "))
+    }
+}
