@@ -46,7 +46,7 @@ impl From<DataFusionError> for Error {
     }
 }
 
-/// For operators. [`of_datafusion`] gets the same kind and message back.
+/// For operators. Callers later get the same kind and message.
 impl From<Error> for DataFusionError {
     fn from(error: Error) -> Self {
         match error {

@@ -138,7 +138,7 @@ pub enum Error {
         wanted: String,
     },
     /// Two output columns would have the same name.
-    #[error("the join would give two columns called {column:?}, rename it in the spine")]
+    #[error("the join would give two columns called {column:?}: rename it in the spine, or join the feature only once")]
     DuplicateOutput {
         /// The name.
         column: String,

@@ -16,7 +16,7 @@ use crate::Error;
 
 /// A sample for each feature group of a join.
 pub(crate) struct Baselines {
-    plan: JoinPlan,
+    plan: Arc<JoinPlan>,
     samples: Vec<GroupSample>,
     /// The index of the cut-off among the joined columns.
     cut_off: usize,
@@ -32,7 +32,7 @@ struct GroupSample {
 
 impl Baselines {
     /// Creates empty samples for a join with a spine of these columns.
-    pub(crate) fn new(plan: JoinPlan, spine: &Schema) -> Result<Self, Error> {
+    pub(crate) fn new(plan: Arc<JoinPlan>, spine: &Schema) -> Result<Self, Error> {
         let (mut samples, mut end) = (Vec::new(), spine.fields().len());
         for History { version, spec, .. } in &plan.histories {
             let features = end..end + spec.features.len();

@@ -35,17 +35,19 @@ pub(crate) struct PointInTimeJoinExec {
 }
 
 impl PointInTimeJoinExec {
+    /// The features of `plan` must have [their names](JoinPlan::name_features).
+    ///
     /// # Errors
     /// `Invalid` for a column that the spine lacks, and if two columns would have the same name.
-    pub(crate) fn new(spine: Arc<dyn ExecutionPlan>, mut plan: JoinPlan) -> Result<Self, Error> {
-        let columns = EquivalenceProperties::new(plan.bind(&spine.schema())?);
+    pub(crate) fn new(spine: Arc<dyn ExecutionPlan>, plan: Arc<JoinPlan>) -> Result<Self, Error> {
+        let columns = EquivalenceProperties::new(plan.schema(&spine.schema())?);
         let properties = PlanProperties::new(
             columns,
             Partitioning::UnknownPartitioning(1),
             EmissionType::Both,
             Boundedness::Bounded,
         );
-        Ok(Self { spine, plan: Arc::new(plan), properties: Arc::new(properties), metrics: Default::default() })
+        Ok(Self { spine, plan, properties: Arc::new(properties), metrics: Default::default() })
     }
 }
 
@@ -81,7 +83,7 @@ impl ExecutionPlan for PointInTimeJoinExec {
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
         let Ok([spine]) = <[_; 1]>::try_from(children) else { return internal_err!("a join has one spine") };
-        Ok(Arc::new(Self::new(spine, JoinPlan::clone(&self.plan))?))
+        Ok(Arc::new(Self::new(spine, Arc::clone(&self.plan))?))
     }
 
     fn metrics(&self) -> Option<MetricsSet> {

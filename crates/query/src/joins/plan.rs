@@ -12,7 +12,7 @@ use granary_types::EventTime;
 
 use super::environment::JoinEnvironment;
 use super::history::History;
-use super::spine::Spine;
+use super::spine::{Spine, column_indexes};
 use super::{JoinedGroup, output_names};
 use crate::Error;
 use crate::sql::Session;
@@ -52,18 +52,28 @@ impl JoinPlan {
         Ok(Self { environment, session, method, histories, cut_off_column, now, joins_in_query: 1 })
     }
 
-    /// Names the features for a spine with these columns. Returns the columns of the result: those of the spine, followed
-    /// by the features of each group.
+    /// Names the features, so that they differ from the columns of a spine.
+    pub(crate) fn name_features(&mut self, spine: &Schema) {
+        output_names::assign(spine, &mut self.histories);
+    }
+
+    /// The indexes of the columns of a spine that the join reads.
+    pub(super) fn needed_columns(&self, spine: &Schema) -> Result<Vec<usize>, super::Error> {
+        let keys = self.histories.iter().map(|history| history.spec.key_column.as_str());
+        column_indexes("the spine", spine, keys.chain([self.cut_off_column.as_str()]))
+    }
+
+    /// The columns of the result: those of the spine, followed by the features of each group.
     ///
     /// # Errors
     /// `Invalid` for a column that the spine lacks, and if two columns would have the same name.
-    pub(super) fn bind(&mut self, spine: &SchemaRef) -> Result<SchemaRef, Error> {
-        let empty = self.spine(Arc::clone(spine), Vec::new())?;
-        output_names::assign(spine, &mut self.histories);
+    pub(super) fn schema(&self, spine: &SchemaRef) -> Result<SchemaRef, Error> {
+        // A wrong column is reported even if the spine has no rows.
+        self.spine(Arc::clone(spine), Vec::new())?;
+        self.needed_columns(spine)?;
         let mut fields: Vec<FieldRef> = spine.fields().to_vec();
         let mut names: HashSet<String> = spine.fields().iter().map(|field| field.name().clone()).collect();
         for history in &self.histories {
-            empty.column(&history.spec.key_column)?;
             for field in history.output_schema()?.fields() {
                 if !names.insert(field.name().clone()) {
                     return Err(super::Error::DuplicateOutput { column: field.name().clone() }.into());

@@ -58,7 +58,7 @@ impl SqlExtension for JoinFunction {
                 let mut plan =
                     JoinPlan::open(Arc::clone(&self.0), session.clone(), "sql", groups, options.cut_off_column).await?;
                 plan.joins_in_query = joins_in_query;
-                plans.push(Arc::new(plan));
+                plans.push(plan);
             }
             let columns = plans.iter().flat_map(|plan| &plan.histories).flat_map(output_names::possible).collect();
             if !plans.is_empty() {

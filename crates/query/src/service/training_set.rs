@@ -142,8 +142,10 @@ impl Inner {
     ) -> BoxFuture<'a, Result<Outcome, Error>> {
         Box::pin(async move {
             let (environment, cut_off_column) = (Arc::clone(&self.joins), options.cut_off_column.clone());
-            let plan = JoinPlan::open(environment, session.clone(), method, groups, cut_off_column).await?;
-            let join = Arc::new(PointInTimeJoinExec::new(Arc::clone(&spine), plan.clone())?);
+            let mut plan = JoinPlan::open(environment, session.clone(), method, groups, cut_off_column).await?;
+            plan.name_features(&spine.schema());
+            let plan = Arc::new(plan);
+            let join = Arc::new(PointInTimeJoinExec::new(Arc::clone(&spine), Arc::clone(&plan))?);
             let new_set = self.new_set(session.access().caller(), &options, &plan)?;
             let mut baselines = new_set.as_ref().map(|_| Baselines::new(plan, &spine.schema())).transpose()?;
             let mut rows = session.execute(join)?;

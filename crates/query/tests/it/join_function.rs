@@ -27,7 +27,7 @@ async fn options_must_have_the_meaning_that_they_have_in_a_training_set() {
     let mut fixture = fixture().await;
     let first_commit = fixture.table("customers").await.version() - 1;
     for (arguments, expected) in [
-        ("feature_group('customers', features => ['age'], key => 'ID')".to_owned(), "20 20 21 40 - - - - 19"),
+        ("feature_group('customers', features => ['age'], key => ('ID'))".to_owned(), "20 20 21 40 - - - - 19"),
         ("feature_group('customers', look_back_seconds => 10 * 86400)".to_owned(), "20 - 21 40 - - - - -"),
         ("feature_group('customers'), only_written_by_cut_off => true".to_owned(), "20 20 20 40 40 - - - -"),
         (format!("feature_group('customers', version => {first_commit})"), "20 20 21 40 40 - - - -"),
@@ -57,6 +57,50 @@ async fn result_must_be_a_table_like_any_other() {
         (format!("SELECT age FROM point_in_time_join({united}, 'at', feature_group('customers')) ORDER BY 1"), "20 40"),
     ] {
         assert_eq!(values(&mut fixture, &sql).await, expected, "{sql}");
+    }
+}
+
+/// The optimizer moves conditions into the spine. Under a limit it cannot, and the rows must be the same.
+#[tokio::test]
+async fn conditions_must_apply_to_the_columns_of_the_spine_and_not_to_others_with_their_name() {
+    let mut fixture = fixture().await;
+    for spine in [
+        "SELECT b.label, b.id, b.at FROM labels a JOIN labels b ON a.label + 1 = b.label",
+        "SELECT b.label, a.id, b.at FROM labels a LEFT JOIN labels b ON a.label + 3 = b.label",
+        "SELECT * FROM labels a FULL JOIN (SELECT label + 1 AS label FROM labels) b USING (label)",
+        "SELECT DISTINCT ON (id) label, id, at FROM labels ORDER BY id, label DESC",
+        "SELECT row_number() OVER (ORDER BY label DESC) AS label, id, at FROM labels",
+        "SELECT max(label) AS label, id, min(at) AS at FROM labels GROUP BY id",
+    ] {
+        let joined = format!("point_in_time_join(({spine}), 'at', feature_group('customers'))");
+        for condition in ["label = 5", "label IS NULL OR id = 'b'", "label > 4 AND age IS NULL"] {
+            let sql = |table: &str| format!("SELECT concat(label, id, age) FROM {table} WHERE {condition} ORDER BY 1");
+            let expected = values(&mut fixture, &sql(&format!("(SELECT * FROM {joined} LIMIT 100)"))).await;
+            assert_eq!(values(&mut fixture, &sql(&joined)).await, expected, "{spine}: {condition}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn unused_columns_of_the_spine_must_not_be_read_and_must_not_change_names() {
+    let mut fixture = fixture().await;
+    let joined = "point_in_time_join(customers, 'granary_event_time', feature_group('customers'))";
+    let sql = format!("SELECT max(customers__age) FROM {joined}");
+    assert_eq!(values(&mut fixture, &sql).await, "40");
+    let plan = fixture.sql(&format!("EXPLAIN {sql}")).await.expect("a plan").concat().concat();
+    assert!(plan.contains("projection=[id, granary_event_time]"), "{plan}");
+}
+
+#[tokio::test]
+async fn call_that_depends_on_an_enclosing_query_must_be_refused() {
+    let mut fixture = fixture().await;
+    let call = "point_in_time_join((SELECT l.id, l.at), 'at', feature_group('customers'))";
+    for (sql, says) in [
+        (format!("SELECT (SELECT max(age) FROM {call}) FROM labels l"), "enclosing query"),
+        (format!("SELECT * FROM labels l, LATERAL {call}"), "without LATERAL"),
+    ] {
+        let refused = fixture.sql(&format!("WITH labels AS ({SPINE}) {sql}")).await.expect_err(says);
+        assert!(refused.message().contains(says), "{refused}");
     }
 }
 
@@ -90,6 +134,7 @@ async fn wrong_arguments_must_be_refused() {
         ("labels, 'at', feature_group('customers'), feature_service('s')".to_owned(), "the only source"),
         ("labels, 'at', feature_group('customers'), only_written_by_cut_off => 1".to_owned(), "true or false"),
         (format!("labels, 'at', {many}"), "at most 64"),
+        ("labels, 'at', feature_group(DISTINCT 'customers')".to_owned(), "must be feature_group(...)"),
         (with("'age'"), "name => value"),
         (with("look_back => 5"), "no argument look_back, only features, key"),
         (with("look_back_seconds => 0"), "an integer from 1 on"),

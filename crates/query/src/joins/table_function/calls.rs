@@ -6,13 +6,11 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, ObjectName, Query, TableAlias, TableFactor, Value,
 };
-use datafusion::sql::sqlparser::dialect::GenericDialect;
-use datafusion::sql::sqlparser::parser::Parser;
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::{JoinedFeatureGroup, TrainingSetOptions};
 
 use super::NAME;
-use crate::sql::rewrite::ast::{argument, folded, number};
+use crate::sql::rewrite::ast::{argument, folded, number, parse_query};
 use crate::sql::rewrite::constants::{evaluate, micros_of, unsigned_of};
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_statement};
 
@@ -51,6 +49,14 @@ struct Calls<'a> {
 
 impl Rewriter for Calls<'_> {
     fn leave_table(&mut self, table: &mut TableFactor) {
+        let is_wrapped = match table {
+            TableFactor::Function { name, .. } => is_named(name, NAME),
+            TableFactor::TableFunction { expr, .. } => arguments_of(expr, NAME).is_some(),
+            _ => false,
+        };
+        if is_wrapped {
+            self.found.push(Err(invalid("the function must follow FROM or JOIN, without LATERAL or TABLE")));
+        }
         let TableFactor::Table { name, args: Some(arguments), alias, .. } = table else { return };
         if !is_named(name, NAME) {
             return;
@@ -162,18 +168,18 @@ fn is_named(name: &ObjectName, wanted: &str) -> bool {
 fn arguments_of<'a>(expr: &'a Expr, function: &str) -> Option<&'a [FunctionArg]> {
     let Expr::Function(call) = expr else { return None };
     let FunctionArguments::List(list) = &call.args else { return None };
-    let is_plain = list.clauses.is_empty() && call.filter.is_none() && call.over.is_none();
-    (is_plain && is_named(&call.name, function)).then_some(list.args.as_slice())
+    let has_clause_inside = !list.clauses.is_empty() || list.duplicate_treatment.is_some();
+    let has_clause_after =
+        call.filter.is_some() || call.over.is_some() || call.null_treatment.is_some() || !call.within_group.is_empty();
+    (!has_clause_inside && !has_clause_after && is_named(&call.name, function)).then_some(list.args.as_slice())
 }
 
 /// A subquery as it is, and the name of a table as a query for all its rows.
 fn spine_query(spine: &Expr) -> Result<Box<Query>> {
     match spine {
         Expr::Subquery(query) => Ok(query.clone()),
-        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => {
-            Ok(Parser::new(&GenericDialect {}).try_with_sql(&format!("SELECT * FROM {spine}"))?.parse_query()?)
-        }
-        other => Err(wrong("the spine", "a table or a query in parentheses", other)),
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) => Ok(parse_query(&format!("SELECT * FROM {spine}"))?),
+        other => Err(wrong("the spine", "a table, or a SELECT in parentheses", other)),
     }
 }
 
@@ -207,8 +213,12 @@ fn boolean(expr: &Expr) -> Result<bool> {
 }
 
 fn literal(expr: &Expr) -> Option<&Value> {
-    let Expr::Value(value) = expr else { return None };
-    Some(&value.value)
+    match expr {
+        Expr::Value(value) => Some(&value.value),
+        // The parameters of a prepared statement are in parentheses.
+        Expr::Nested(inner) => literal(inner),
+        _ => None,
+    }
 }
 
 fn wrong(what: &str, expected: &str, got: &Expr) -> DataFusionError {

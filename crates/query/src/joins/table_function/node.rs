@@ -1,18 +1,20 @@
 //! The point-in-time join as a node of DataFusion's logical plan, and the planners that create and translate it.
 
 use std::cmp::Ordering;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use datafusion::catalog::Session;
-use datafusion::common::{DFSchema, DFSchemaRef, internal_err};
+use datafusion::common::{DFSchema, DFSchemaRef, internal_err, plan_err};
 use datafusion::error::Result;
 use datafusion::execution::context::QueryPlanner;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
-use datafusion::logical_expr::{Expr, Extension, LogicalPlan, UserDefinedLogicalNode, UserDefinedLogicalNodeCore};
+use datafusion::logical_expr::{
+    Expr, Extension, LogicalPlan, LogicalPlanBuilder, UserDefinedLogicalNode, UserDefinedLogicalNodeCore,
+};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
 use datafusion::sql::sqlparser::ast::TableFactor;
@@ -33,7 +35,10 @@ struct PointInTimeJoin {
 
 impl PointInTimeJoin {
     fn new(call: usize, plan: Arc<JoinPlan>, spine: LogicalPlan) -> Result<Self> {
-        let schema = DFSchema::try_from(JoinPlan::clone(&plan).bind(spine.schema().inner())?)?;
+        // A pushed condition on a column without its qualifier could be applied to another table of the spine's query.
+        let qualifiers = spine.schema().iter().map(|(qualifier, _)| qualifier.cloned()).chain(std::iter::repeat(None));
+        let fields = qualifiers.zip(plan.schema(spine.schema().inner())?.fields().to_vec()).collect();
+        let schema = DFSchema::new_with_metadata(fields, Default::default())?;
         Ok(Self { call, plan, spine, schema: Arc::new(schema) })
     }
 
@@ -63,6 +68,13 @@ impl UserDefinedLogicalNodeCore for PointInTimeJoin {
     fn prevent_predicate_push_down_columns(&self) -> HashSet<String> {
         let features = &self.schema.fields()[self.spine.schema().fields().len()..];
         features.iter().map(|feature| feature.name().clone()).collect()
+    }
+
+    fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
+        let spine = self.spine.schema().as_arrow();
+        let used = output_columns.iter().copied().filter(|index| *index < spine.fields().len());
+        let columns: BTreeSet<usize> = used.chain(self.plan.needed_columns(spine).ok()?).collect();
+        Some(vec![columns.into_iter().collect()])
     }
 
     fn supports_limit_pushdown(&self) -> bool {
@@ -101,17 +113,24 @@ impl Hash for PointInTimeJoin {
 
 /// Plans the calls of one statement. It has the plan of each.
 #[derive(Debug)]
-pub(super) struct CallPlanner(pub(super) Vec<Arc<JoinPlan>>);
+pub(super) struct CallPlanner(pub(super) Vec<JoinPlan>);
 
 impl RelationPlanner for CallPlanner {
     fn plan_relation(&self, table: TableFactor, context: &mut dyn RelationPlannerContext) -> Result<RelationPlanning> {
         let (Some((spine, call)), TableFactor::Table { alias, .. }) = (extracted(&table), &table) else {
             return Ok(RelationPlanning::Original(Box::new(table)));
         };
-        let Some(plan) = self.0.get(call) else { return internal_err!("call {call} has no plan") };
+        let Some(mut plan) = self.0.get(call).cloned() else { return internal_err!("call {call} has no plan") };
         let subquery = Box::new(spine.clone());
         let spine = context.plan(TableFactor::Derived { lateral: false, subquery, alias: None, sample: None })?;
-        let node = Arc::new(PointInTimeJoin::new(call, Arc::clone(plan), spine)?);
+        if !spine.all_out_ref_exprs().is_empty() {
+            return plan_err!("the spine of a point-in-time join cannot use columns of an enclosing query");
+        }
+        // The alias gives all columns one qualifier, and different names.
+        let spine = LogicalPlanBuilder::from(spine).alias("spine")?.build()?;
+        // The names must not change when the optimizer removes columns from the spine.
+        plan.name_features(spine.schema().as_arrow());
+        let node = Arc::new(PointInTimeJoin::new(call, Arc::new(plan), spine)?);
         let planned = PlannedRelation::new(LogicalPlan::Extension(Extension { node }), alias.clone());
         Ok(RelationPlanning::Planned(Box::new(planned)))
     }
@@ -140,6 +159,6 @@ impl ExtensionPlanner for JoinQueryPlanner {
         _: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let (Some(join), [spine]) = (node.as_any().downcast_ref::<PointInTimeJoin>(), inputs) else { return Ok(None) };
-        Ok(Some(Arc::new(PointInTimeJoinExec::new(Arc::clone(spine), JoinPlan::clone(&join.plan))?)))
+        Ok(Some(Arc::new(PointInTimeJoinExec::new(Arc::clone(spine), Arc::clone(&join.plan))?)))
     }
 }
