@@ -4,6 +4,7 @@
 //! On the parsed statement, with a [`visitor`]:
 //! * [`describe`] supports `DESCRIBE` and `SHOW CREATE TABLE` with SQL names of types.
 //! * [`time_travel`] supports `FOR VERSION AS OF` and `FOR TIMESTAMP AS OF`.
+//! * [`ignored_clauses`] supports `TABLESAMPLE`, and refuses other clauses that DataFusion ignores.
 //! * [`column_case`] finds columns without regard to case.
 //! * [`duplicate_columns`] allows several columns with the same name.
 //! * [`wide_selects`] avoids slow planning of SELECTs with hundreds of columns.
@@ -13,6 +14,7 @@
 //! * [`comparison_check`] refuses comparisons of texts with numbers.
 //! * [`constant_rows`] replaces large `VALUES` lists by tables in memory.
 //! * [`float_keys`] makes grouping and sorting of floats independent of the plan.
+//! * [`volatile_calls`] keeps calls of `random()` from being moved or repeated.
 //!
 //! Rewrites that only Trino's dialect needs are in [`crate::trino`].
 
@@ -29,9 +31,11 @@ pub(crate) mod constants;
 pub(crate) mod describe;
 pub(crate) mod duplicate_columns;
 pub(crate) mod float_keys;
+pub(crate) mod ignored_clauses;
 mod interval_literals;
 pub(crate) mod time_travel;
 pub(crate) mod visitor;
+pub(crate) mod volatile_calls;
 mod wide_selects;
 
 use interval_literals::IntervalRewriter;

@@ -24,7 +24,7 @@ use granary_offline_store::{AsOf, OfflineTable};
 use granary_types::{FeatureGroup, suggest};
 
 use super::limits::check_size;
-use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, time_travel};
+use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, ignored_clauses, time_travel};
 use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
 use super::{CATALOG, SCHEMA};
@@ -91,6 +91,7 @@ impl Session {
         let mut state = self.context.state();
         let mut statement = parse(sql)?;
         time_travel::resolve(&state, &mut statement)?;
+        ignored_clauses::resolve(&mut statement)?;
         let added_columns = self.extension.prepare(self, &mut state, &mut statement).await?;
         let create_table = describe::to_describe(&mut statement);
         let tables = duplicate_columns::columns_of_tables(&state, &statement).await?;

@@ -370,3 +370,81 @@ async fn results_for_floats_must_not_depend_on_the_plan() {
     let sum = "SELECT sum(x) FROM (VALUES (9223372036854775807), (1)) AS t(x)";
     assert!(fixture.sql(sum).await.expect_err("an overflow").message().contains("out of the range of bigint"));
 }
+
+#[tokio::test]
+async fn clauses_that_datafusion_ignores_must_be_refused() {
+    let mut fixture = Fixture::new().await;
+    for (sql, says) in [
+        ("SELECT * FROM customers PREWHERE age = 1", "PREWHERE"),
+        ("SELECT count(*) FROM customers GROUP BY age WITH ROLLUP", "GROUP BY ROLLUP"),
+        ("SELECT * FROM customers START WITH age = 1 CONNECT BY age = 2", "CONNECT BY"),
+        ("SELECT * FROM customers PARTITION (p)", "PARTITION"),
+        ("SELECT * FROM range(2) WITH ORDINALITY", "WITH ORDINALITY"),
+        ("SELECT * FROM customers LIMIT 1 BY age", "LIMIT ... BY"),
+        ("SELECT * FROM customers FOR JSON AUTO", "FOR JSON"),
+        ("SELECT * FROM customers SETTINGS a = 1", "SETTINGS"),
+        ("SELECT id, age EXCLUDE age FROM customers", "EXCLUDE"),
+        ("SELECT median(0.9)(age) FROM customers", "one list"),
+        ("SELECT * FROM customers a ASOF JOIN customers b MATCH_CONDITION (a.age >= b.age)", "point_in_time_join"),
+        ("SELECT * FROM customers TABLESAMPLE (5 ROWS)", "a percentage"),
+        ("SELECT * FROM customers TABLESAMPLE BERNOULLI (101)", "a percentage"),
+        ("SELECT * FROM customers TABLESAMPLE BERNOULLI (5) REPEATABLE (1)", "a percentage"),
+    ] {
+        let refused = fixture.sql(sql).await.expect_err(sql);
+        assert!(refused.code() == Code::InvalidArgument && refused.message().contains(says), "{sql}: {refused}");
+    }
+}
+
+#[tokio::test]
+async fn tablesample_must_keep_each_row_with_its_probability() {
+    let mut fixture = Fixture::new().await;
+    let customer = |id: usize| put(&[("id", &id.to_string()), ("age", "1"), ("event_time", "2024-01-01T00:00:00Z")]);
+    fixture.append("customers", (0..4_000).map(customer).collect()).await;
+    // The bounds are ten standard deviations from the mean.
+    for (sample, expected) in
+        [("BERNOULLI (0)", 0..=0), ("SYSTEM (100)", 4_000..=4_000), ("BERNOULLI (50.0)", 1_680..=2_320)]
+    {
+        for table in ["customers_1700000000", "customers_1700000000 c", "(SELECT * FROM customers_1700000000) c"] {
+            let sql = format!("SELECT count(*) FROM {table} TABLESAMPLE {sample} WHERE age = 1");
+            let in_athena = crate::trino::first_row(&fixture, &sql).await.expect("a count").concat();
+            let native = fixture.sql(&sql.replace("_1700000000", "")).await.expect("a count").concat().concat();
+            for count in [in_athena, native] {
+                assert!(expected.contains(&count.parse::<u32>().expect("a number")), "{sql}: {count}");
+            }
+        }
+    }
+}
+
+/// Each query keeps about 1,000 rows, and returns their number and that of the rows which are wrong.
+#[tokio::test]
+async fn random_must_be_computed_once_for_each_row_where_it_is_written() {
+    let mut fixture = Fixture::new().await;
+    let numbers =
+        "WITH t AS (SELECT value % 2000 AS k, value AS v FROM range(8000)), one AS (SELECT 1 AS x FROM range(1))";
+    let newest = "SELECT v, row_number() OVER (PARTITION BY k ORDER BY v DESC) AS n FROM t";
+    for rows in [
+        format!("SELECT v < 6000 FROM ({newest}) WHERE n = 1 AND random() < 0.5"),
+        format!("SELECT v < 6000 FROM ({newest}) w TABLESAMPLE BERNOULLI (50) WHERE n = 1"),
+        "SELECT v < 0 FROM t WHERE floor(4 * random()) = 1 AND v < 4000 OR random() BETWEEN 0.5 AND 0.5".to_owned(),
+        "SELECT false FROM (SELECT floor(4 * random()) = 1 AS is_kept FROM t WHERE v < 4000) WHERE is_kept".to_owned(),
+        "SELECT k < 0 FROM t a WHERE v < 2000 AND (SELECT count(*) FROM t b WHERE b.v = a.v AND random() < 0.5) > 0"
+            .to_owned(),
+        "SELECT (SELECT max(v) + random() FROM t b WHERE b.v = a.v) < v FROM t a WHERE v < 1000".to_owned(),
+        "SELECT count(*) <> 4 FROM t GROUP BY k HAVING random() < 0.5".to_owned(),
+        "SELECT k < 0 FROM (SELECT DISTINCT k FROM t) WHERE random() < (SELECT x / 2.0 FROM one)".to_owned(),
+        "SELECT k < 0 FROM (SELECT DISTINCT k FROM t) WHERE random() < 0.5 OR k IN (SELECT x FROM one)".to_owned(),
+        "SELECT v < 0 FROM one, t WHERE v < 2000 AND random() < 0.5".to_owned(),
+        "SELECT v < 0 FROM one JOIN t ON x = v / 2000 AND random() < 0.5".to_owned(),
+        "SELECT v < 0 FROM (SELECT unnest(range(2000)) AS v) WHERE random() < 0.5".to_owned(),
+        "SELECT k < 0 FROM t a WHERE v < 2000 AND EXISTS (SELECT 1 FROM t b WHERE b.v = a.v AND random() < 0.5)"
+            .to_owned(),
+    ] {
+        let sql = format!("{numbers} SELECT count(*), count(*) FILTER (WHERE wrong) FROM ({rows}) AS r(wrong)");
+        let in_athena = crate::trino::first_row(&fixture, &sql).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
+        for counts in [in_athena, fixture.sql(&sql).await.expect("counts").concat()] {
+            // The bounds are eight standard deviations from the mean, or more.
+            assert!((775..=1_225).contains(&counts[0].parse::<u32>().expect("a number")), "{rows}: {counts:?}");
+            assert_eq!(counts[1], "0", "{rows}");
+        }
+    }
+}
