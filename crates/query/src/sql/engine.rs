@@ -22,6 +22,7 @@ use super::functions::aggregates;
 use super::functions::arithmetic::{ArithmeticPlanner, Rules};
 use super::memory_pool::MeasuredPool;
 use super::rewrite::float_keys::NormalizeFloatKeys;
+use super::rewrite::kept_limits;
 use super::rewrite::volatile_calls::PinVolatileCalls;
 use super::session::{Session, SqlExtension};
 use super::spill_directory::SpillDirectory;
@@ -190,6 +191,7 @@ fn template(
         .with_query_planner(extension.query_planner())
         .with_analyzer_rule(Arc::new(NormalizeFloatKeys::new()))
         .with_analyzer_rule(Arc::new(PinVolatileCalls))
+        .with_physical_optimizer_rules(kept_limits::physical_optimizer_rules())
         .build();
     aggregates::register(&mut template)?;
     // Adds Trino's functions that DataFusion lacks. `sqrt` is replaced, because DataFusion's fails for negative

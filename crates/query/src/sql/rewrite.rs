@@ -16,6 +16,8 @@
 //! * [`float_keys`] makes grouping and sorting of floats independent of the plan.
 //! * [`volatile_calls`] keeps calls of `random()` from being moved or repeated.
 //!
+//! On the physical plan, [`kept_limits`] keeps a `LIMIT` that DataFusion would drop.
+//!
 //! Rewrites that only Trino's dialect needs are in [`crate::trino`].
 
 use datafusion::error::Result;
@@ -33,6 +35,7 @@ pub(crate) mod duplicate_columns;
 pub(crate) mod float_keys;
 pub(crate) mod ignored_clauses;
 mod interval_literals;
+pub(crate) mod kept_limits;
 pub(crate) mod time_travel;
 pub(crate) mod visitor;
 pub(crate) mod volatile_calls;

@@ -430,6 +430,11 @@ async fn random_must_be_computed_once_for_each_row_where_it_is_written() {
         "SELECT k < 0 FROM t a WHERE v < 2000 AND (SELECT count(*) FROM t b WHERE b.v = a.v AND random() < 0.5) > 0"
             .to_owned(),
         "SELECT (SELECT max(v) + random() FROM t b WHERE b.v = a.v) < v FROM t a WHERE v < 1000".to_owned(),
+        "SELECT false FROM t WHERE v < 4000 GROUP BY v HAVING count(*) FILTER (WHERE floor(4 * random()) = 1) > 0"
+            .to_owned(),
+        "SELECT false FROM t WHERE v < 4000 GROUP BY ROLLUP (v) HAVING bool_and(random() BETWEEN 0.5 AND 0.75)"
+            .to_owned(),
+        "SELECT NOT b FROM (SELECT v, random() < 0.5 AS b FROM t WHERE v < 2000 GROUP BY 1, 2) WHERE b".to_owned(),
         "SELECT count(*) <> 4 FROM t GROUP BY k HAVING random() < 0.5".to_owned(),
         "SELECT k < 0 FROM (SELECT DISTINCT k FROM t) WHERE random() < (SELECT x / 2.0 FROM one)".to_owned(),
         "SELECT k < 0 FROM (SELECT DISTINCT k FROM t) WHERE random() < 0.5 OR k IN (SELECT x FROM one)".to_owned(),
@@ -446,5 +451,26 @@ async fn random_must_be_computed_once_for_each_row_where_it_is_written() {
             assert!((775..=1_225).contains(&counts[0].parse::<u32>().expect("a number")), "{rows}: {counts:?}");
             assert_eq!(counts[1], "0", "{rows}");
         }
+    }
+}
+
+#[tokio::test]
+async fn limits_must_apply_to_queries_that_read_no_column() {
+    let mut fixture = Fixture::new().await;
+    let customer = |id: usize| put(&[("id", &id.to_string()), ("age", "1"), ("event_time", "2024-01-01T00:00:00Z")]);
+    for files in 1..=3 {
+        fixture.append("customers", (0..10).map(customer).collect()).await;
+        for (sql, expected) in [
+            ("SELECT 1 FROM customers LIMIT 1", 1),
+            ("SELECT uuid() FROM customers LIMIT 5 OFFSET 2", 5),
+            ("SELECT 1 FROM customers LIMIT 5 OFFSET 100", 0),
+            ("SELECT id FROM customers, (SELECT 1 FROM customers LIMIT 2)", 20 * files),
+            ("SELECT id FROM customers WHERE age = (SELECT 1 FROM customers LIMIT 1) LIMIT 7", 7),
+            ("SELECT 1 FROM customers UNION ALL SELECT 2 FROM customers LIMIT 3", 3),
+        ] {
+            assert_eq!(fixture.sql(sql).await.expect("rows").len(), expected, "{sql}, in {files} files");
+        }
+        let sql = "SELECT sum(x) FROM (SELECT 1 AS x FROM customers_1700000000 LIMIT 4)";
+        assert_eq!(crate::trino::first_row(&fixture, sql).await.expect("a sum"), ["4"]);
     }
 }

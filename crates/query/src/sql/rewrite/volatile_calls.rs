@@ -12,7 +12,7 @@ use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{JoinType, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection, Volatility};
+use datafusion::logical_expr::{Aggregate, Expr, Filter, LogicalPlan, Projection, Volatility};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::prelude::ident;
 
@@ -35,15 +35,17 @@ impl AnalyzerRule for PinVolatileCalls {
                 join.filter = conjunction(stable);
                 filter_by_columns(LogicalPlan::Join(join), volatile).map(Transformed::yes)
             }
-            // DataFusion could not turn a correlated subquery with two projections into a join.
-            LogicalPlan::Projection(projection)
-                if projection.expr.iter().any(Expr::is_volatile) && projection.input.all_out_ref_exprs().is_empty() =>
-            {
-                let names: Vec<_> =
-                    projection.expr.iter().map(|expr| NamePreserver::new_for_projection().save(expr)).collect();
-                let (input, exprs) = calls_as_columns(Arc::unwrap_or_clone(projection.input), projection.expr)?;
-                let exprs = names.into_iter().zip(exprs).map(|(name, expr)| name.restore(expr)).collect();
+            LogicalPlan::Projection(projection) if needs_columns(&projection.expr, &projection.input) => {
+                let (input, exprs) = named_calls_as_columns(Arc::unwrap_or_clone(projection.input), projection.expr)?;
                 project(input, exprs).map(Transformed::yes)
+            }
+            LogicalPlan::Aggregate(Aggregate { input, group_expr, aggr_expr, .. })
+                if needs_columns(&group_expr, &input) || needs_columns(&aggr_expr, &input) =>
+            {
+                let (keys, exprs) = (group_expr.len(), [group_expr, aggr_expr].concat());
+                let (input, mut exprs) = named_calls_as_columns(Arc::unwrap_or_clone(input), exprs)?;
+                let aggregates = exprs.split_off(keys);
+                Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(input), exprs, aggregates)?)))
             }
             other => Ok(Transformed::no(other)),
         };
@@ -53,6 +55,26 @@ impl AnalyzerRule for PinVolatileCalls {
     fn name(&self) -> &'static str {
         "pin_volatile_calls"
     }
+}
+
+/// DataFusion could not turn a correlated subquery with a further projection into a join. Grouping sets have no name that
+/// could be kept.
+fn needs_columns(exprs: &[Expr], input: &LogicalPlan) -> bool {
+    exprs.iter().any(is_volatile_with_name) && input.all_out_ref_exprs().is_empty()
+}
+
+fn is_volatile_with_name(expr: &Expr) -> bool {
+    expr.is_volatile() && !matches!(expr, Expr::GroupingSet(_))
+}
+
+/// Like [`calls_as_columns`], for expressions whose names must stay.
+fn named_calls_as_columns(input: LogicalPlan, mut exprs: Vec<Expr>) -> Result<(LogicalPlan, Vec<Expr>)> {
+    let volatile = exprs.iter().filter(|expr| is_volatile_with_name(expr)).cloned().collect();
+    let (input, changed) = calls_as_columns(input, volatile)?;
+    for (expr, changed) in exprs.iter_mut().filter(|expr| is_volatile_with_name(expr)).zip(changed) {
+        *expr = NamePreserver::new_for_projection().save(expr).restore(changed);
+    }
+    Ok((input, exprs))
 }
 
 /// The parts of a condition between `AND`s: those without a volatile function, and the others.
