@@ -39,6 +39,8 @@ impl DevCluster {
         if let Some(config) = &global.config {
             command.arg("--config").arg(config);
         }
+        // It is killed at the end, so its temporary files must go with its data.
+        command.env("TMPDIR", directory.path());
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
         let mut process = command.spawn().context("start granary dev")?;
         let output = process.stdout.take().context("read the output of granary dev")?;
