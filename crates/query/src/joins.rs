@@ -70,6 +70,7 @@ pub(crate) use operator::PointInTimeJoinExec;
 pub(crate) use partial::run_partial;
 pub(crate) use plan::JoinPlan;
 pub(crate) use request::{joined_groups, joins_of};
+pub(crate) use spill::open as open_temporary_file;
 pub(crate) use spine::{JOINED_BATCH_ROWS, batch_bytes, column_indexes, plain_type};
 pub(crate) use table_function::JoinFunction;
 

@@ -25,7 +25,7 @@ use super::spine_reader::SpineReader;
 use crate::Error;
 
 /// The estimated size of a row's key and cut-off in a temporary file.
-const LOOKUP_BYTES: usize = 48;
+const SPILLED_LOOKUP_BYTES: usize = 48;
 
 /// A join in progress.
 pub(super) struct Execution<'a> {
@@ -66,7 +66,7 @@ impl<'a> Execution<'a> {
         }
         Ok(Self {
             blocks: BlockJoin::new(plan, &spine.schema, reservation, metrics)?,
-            spilled_row_bytes: LOOKUP_BYTES + estimated_feature_bytes(&plan.histories)?.iter().sum::<usize>(),
+            spilled_row_bytes: SPILLED_LOOKUP_BYTES + estimated_feature_bytes(&plan.histories)?.iter().sum::<usize>(),
             spilled_rows: MetricBuilder::new(metrics).spilled_rows(0),
             spilled_bytes: MetricBuilder::new(metrics).spilled_bytes(0),
             plan,

@@ -117,7 +117,7 @@ impl IndexedFile {
 }
 
 /// Opens a temporary file for reading.
-pub(super) fn open(file: &dyn SpillFile) -> Result<File, ArrowError> {
+pub(crate) fn open(file: &dyn SpillFile) -> Result<File, ArrowError> {
     Ok(File::open(file.path().expect("temporary files are local"))?)
 }
 

@@ -27,7 +27,7 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_types::{Error as Refusal, ErrorKind};
 
 use crate::Error;
-use crate::joins::{JOINED_BATCH_ROWS, batch_bytes, plain_type};
+use crate::joins::{JOINED_BATCH_ROWS, batch_bytes, open_temporary_file, plain_type};
 
 /// The approximate size limit of a batch. A join holds whole batches, also those of which it takes only some rows.
 const BATCH_BYTES: usize = 1 << 20;
@@ -95,7 +95,7 @@ pub(super) struct ReceivedRows(pub(super) Arc<dyn SpillFile>);
 
 impl ReceivedRows {
     pub(super) fn open(&self) -> Result<File, Error> {
-        Ok(File::open(self.0.path().expect("temporary files are local")).map_err(ArrowError::from)?)
+        Ok(open_temporary_file(self.0.as_ref())?)
     }
 
     pub(super) fn read(&self) -> Result<StreamReader<BufReader<File>>, Error> {
