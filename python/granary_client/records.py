@@ -63,7 +63,7 @@ def update(schema: Schema, identifier: str, values: Mapping[str, Any], time_zone
 
 def delete(schema: Schema, identifier: str, event_time: Any, hard: bool, time_zone: str | None) -> Call[None]:
     """Deletes a record as of an event time."""
-    time = _to_value(schema.event_time, event_time, schema.types[schema.event_time], time_zone)
+    time = _feature_value(schema, schema.event_time, event_time, time_zone)
     if time is None:
         raise errors.InvalidRequest("a deletion needs an event time")
     request = wire.DeleteRecordRequest(
@@ -83,10 +83,16 @@ def _ignore(_: object) -> None:
 def _feature_values(schema: Schema, record: Mapping[str, Any], time_zone: str | None) -> list[wire.FeatureValue]:
     values = []
     for name, value in record.items():
-        converted = _to_value(name, value, schema.types.get(name, "String"), time_zone)
+        converted = _feature_value(schema, name, value, time_zone)
         if converted is not None:
             values.append(wire.FeatureValue(name=name, value=converted))
     return values
+
+
+def _feature_value(schema: Schema, name: str, value: Any, time_zone: str | None) -> wire.Value | None:
+    if name == schema.event_time and time_zone is not None and type(value) is dt.date:
+        value = dt.datetime.combine(value, dt.time())
+    return _to_value(name, value, schema.types.get(name, "String"), time_zone)
 
 
 def _to_value(name: str, value: Any, type_name: str, time_zone: str | None) -> wire.Value | None:
@@ -155,10 +161,10 @@ def _time_text(name: str, value: dt.date, type_name: str, time_zone: str | None)
     # pandas' timestamps have nanoseconds.
     nanos = (value - _EPOCH) // _MICROSECOND * 1_000 + getattr(value, "nanosecond", 0)
     seconds, fraction = divmod(nanos, 1_000_000_000)
-    digits = f".{fraction:09}".rstrip("0").rstrip(".")
     if type_name == "Fractional":
         return _decimal_seconds(nanos)
-    return f"{(_EPOCH + dt.timedelta(seconds=seconds)).strftime('%Y-%m-%dT%H:%M:%S')}{digits}Z"
+    # Always nine digits, as the server writes them, because SQL sorts these texts.
+    return f"{(_EPOCH + dt.timedelta(seconds=seconds)).replace(tzinfo=None).isoformat()}.{fraction:09}Z"
 
 
 def _decimal_seconds(nanos: int) -> str:

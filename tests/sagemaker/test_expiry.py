@@ -45,6 +45,11 @@ def later(text, seconds):
     return (datetime.datetime.fromisoformat(text) + datetime.timedelta(seconds=seconds)).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+def nine_digits(text):
+    """A time as Granary writes it."""
+    return text.replace("Z", ".000000000Z")
+
+
 def test_an_expired_record_is_marked_as_deleted_when_it_expired(server, name):
     control, runtime = server.client("sagemaker"), server.client("sagemaker-featurestore-runtime")
     create_users(control, name)
@@ -55,7 +60,7 @@ def test_an_expired_record_is_marked_as_deleted_when_it_expired(server, name):
     there = get(runtime, name, "soon")
     assert there or moment(0) >= later(at, 103), "gone before its time"
     wait_until(lambda: not get(runtime, name, "soon"), 30, "the record expires")
-    marker = ("soon", later(at, 103), True)
+    marker = ("soon", nine_digits(later(at, 103)), True)
     expected = [("later", at, False), ("never", at, False), ("soon", at, False), marker]
     wait_until(lambda: history(server, name) == expected, 60, "the marker of the expired record, and no other")
     assert get(runtime, name, "never") and get(runtime, name, "later")
@@ -86,7 +91,7 @@ def test_a_record_that_gets_more_time_stays(server, name):
         pytest.fail("five puts took 48 s")
     wait_until(lambda: len(history(server, group)) >= 6, seconds + 60, "five puts and one marker")
     found = history(server, group)
-    assert len(found) == 6 and ("left", later(at, 1_000), True) in found, found
+    assert len(found) == 6 and ("left", nine_digits(later(at, 1_000)), True) in found, found
     assert get(runtime, group, "renewed") and get(runtime, group, "replaced")
 
 
@@ -101,7 +106,7 @@ def test_expiry_goes_on_after_a_kill(server, name):
     server.kill()
     server.start()
     puts = [(user, "2024-01-01T00:00:00Z", False) for user in users]
-    markers = [(user, "2024-01-01T00:01:00Z", True) for user in users]
+    markers = [(user, nine_digits("2024-01-01T00:01:00Z"), True) for user in users]
     began = time.monotonic()
     wait_until(lambda: history(server, name) == sorted(puts + markers), 90, "each record and its marker, once")
     print(f"all markers after {time.monotonic() - began:.1f} s")

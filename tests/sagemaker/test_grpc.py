@@ -189,7 +189,7 @@ def test_a_data_frame_may_have_columns_of_any_type_that_a_feature_can_hold(call,
                    selections=[{"feature_group": group, "feature_names": ["at", "flag", "word", "n"]}])["selections"]
     columns = arrow(read).to_pydict()
     assert [columns[name] for name in ("at", "flag", "word", "n")] == [
-        [T1] * 3, [1, 0, None], ["true", "false", "true"], [1, 2, 3]]
+        [T1.replace("Z", ".000000000Z")] * 3, [1, 0, None], ["true", "false", "true"], [1, 2, 3]]
     with pytest.raises(grpc.RpcError) as caught:
         put(table.set_column(5, "s", pyarrow.array([b"x"] * 3)))
     assert 'column "s"' in caught.value.details() and "Binary" in caught.value.details()

@@ -283,7 +283,6 @@ impl Column {
 #[derive(Default)]
 struct Provenance {
     write_time: TimestampMicrosecondBuilder,
-    invoked: TimestampMicrosecondBuilder,
     is_deleted: BooleanBuilder,
     event_time: TimestampMicrosecondBuilder,
     event_nanos: Int32Builder,
@@ -301,7 +300,6 @@ impl Provenance {
     fn append(&mut self, row: &OfflineRow) {
         let below_micros = row.event_time.subsec_nanos() % 1_000;
         self.write_time.append_value(row.stamp.micros());
-        self.invoked.append_value(row.invoked_at_us);
         self.is_deleted.append_value(row.operation != Operation::Put);
         self.event_time.append_value(row.event_time.micros());
         self.event_nanos.append_value(i32::try_from(below_micros).expect("below 1000"));
@@ -317,9 +315,10 @@ impl Provenance {
 
     fn finish(mut self) -> [ArrayRef; 11] {
         let timestamps = |column: TimestampMicrosecondBuilder| column.with_timezone("UTC").finish();
+        let write_time: ArrayRef = Arc::new(timestamps(self.write_time));
         [
-            Arc::new(timestamps(self.write_time)),
-            Arc::new(timestamps(self.invoked)),
+            Arc::clone(&write_time),
+            write_time,
             Arc::new(self.is_deleted.finish()),
             Arc::new(timestamps(self.event_time)),
             Arc::new(self.event_nanos.finish()),

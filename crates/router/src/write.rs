@@ -216,7 +216,11 @@ impl Router {
     }
 }
 
-/// The text of an event time in a feature group, in the format of its event time feature.
+/// The text of an event time for a response, in the format of the group's event time feature. It is not stored or sorted,
+/// so it has no more digits than it needs, as most puts have.
 pub(crate) fn event_time_text(group: Option<&Arc<FeatureGroup>>, time: EventTime) -> String {
-    time.text(group.map_or(FeatureType::String, |group| group.event_time_feature().kind))
+    match group.map(|group| group.event_time_feature().kind) {
+        Some(FeatureType::Fractional) => time.text(FeatureType::Fractional),
+        _ => time.to_string(),
+    }
 }

@@ -14,6 +14,7 @@ const MIN_SECONDS: i64 = -62_167_219_200;
 const MAX_SECONDS: i64 = 253_402_300_799;
 /// A larger number of seconds is more likely a number of milliseconds. In milliseconds this is in the year 1973.
 const MILLIS_MIN: i64 = 100_000_000_000;
+const YEAR_SECONDS: i64 = 31_557_600;
 
 /// The time of a record, given by the caller. Event times are compared as timestamps, never as text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -128,11 +129,11 @@ impl EventTime {
         Self::from_nanos(if negative { -nanos } else { nanos }).map_err(|_| wrong())
     }
 
-    /// The text of this event time in a feature of type `kind`: Unix seconds for Fractional, else ISO-8601.
-    /// [`Self::parse`] parses it.
+    /// The text of this event time in a feature of type `kind`: Unix seconds for Fractional, else ISO-8601 with nine
+    /// digits after the second. SQL sorts such a feature as text, which needs one width. [`Self::parse`] parses the text.
     pub fn text(self, kind: FeatureType) -> String {
         if kind != FeatureType::Fractional {
-            return self.to_string();
+            return format!("{}.{:09}Z", WholeSeconds(self), self.nanos);
         }
         let (sign, nanos) = (if self.nanos() < 0 { "-" } else { "" }, self.nanos().unsigned_abs());
         let second = NANOS_PER_SECOND.unsigned_abs();
@@ -177,6 +178,32 @@ impl EventTime {
                 &format!(": a number of milliseconds may have been taken for seconds, it would mean {in_millis}");
         }
         Err(Error::invalid(message))
+    }
+
+    /// Checks that a time that was given as a number of Unix seconds is no date in digits. `20260601` would be a time in
+    /// August 1970. `2026060112`, a date with an hour, would be one in 2034; it is refused only while that is more than
+    /// a year ahead of `now_micros`, so that no clock's time is ever refused.
+    ///
+    /// # Errors
+    /// `Invalid`, with the Unix seconds of that date.
+    pub fn check_not_a_date(self, now_micros: i64) -> Result<(), Error> {
+        let (digits, hour) = match self.seconds {
+            _ if self.nanos != 0 => return Ok(()),
+            digits @ 19_000_101..=21_991_231 => (digits, 0),
+            digits if digits > now_micros / 1_000_000 + YEAR_SECONDS => (digits / 100, digits % 100),
+            _ => return Ok(()),
+        };
+        let date =
+            NaiveDate::from_ymd_opt((digits / 10_000) as i32, (digits / 100 % 100) as u32, (digits % 100) as u32);
+        let Some(meant) = date.filter(|date| date.year() < 2_200).and_then(|date| date.and_hms_opt(hour as u32, 0, 0))
+        else {
+            return Ok(());
+        };
+        Err(Error::invalid(format!(
+            "{} looks like the date {meant}, but as Unix seconds it is {self}: write that date as {}, or as a timestamp",
+            self.seconds,
+            meant.and_utc().timestamp()
+        )))
     }
 
     fn whole_seconds(self) -> Self {
@@ -243,19 +270,28 @@ impl EventTime {
 }
 
 impl fmt::Display for EventTime {
-    /// ISO-8601 in UTC with 0, 3, 6 or 9 fraction digits, as few as possible without loss.
+    /// For people: ISO-8601 in UTC with 0, 3, 6 or 9 fraction digits. Values that are stored come from [`Self::text`].
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let utc = self.to_utc();
-        // Written part by part, because interpreting a format pattern would take most of the time.
-        write!(f, "{:04}-{:02}-{:02}T", utc.year(), utc.month(), utc.day())?;
-        write!(f, "{:02}:{:02}:{:02}", utc.hour(), utc.minute(), utc.second())?;
-        match utc.nanosecond() {
+        WholeSeconds(*self).fmt(f)?;
+        match self.nanos {
             0 => {}
             n if n % 1_000_000 == 0 => write!(f, ".{:03}", n / 1_000_000)?,
             n if n % 1_000 == 0 => write!(f, ".{:06}", n / 1_000)?,
             n => write!(f, ".{n:09}")?,
         }
         f.write_str("Z")
+    }
+}
+
+/// Displays `yyyy-MM-ddTHH:mm:ss`.
+struct WholeSeconds(EventTime);
+
+impl fmt::Display for WholeSeconds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let utc = self.0.to_utc();
+        // Written part by part, because interpreting a format pattern would take most of the time.
+        write!(f, "{:04}-{:02}-{:02}T", utc.year(), utc.month(), utc.day())?;
+        write!(f, "{:02}:{:02}:{:02}", utc.hour(), utc.minute(), utc.second())
     }
 }
 
@@ -274,8 +310,8 @@ mod tests {
     #[test]
     fn text_of_each_type_must_parse_as_the_same_time() {
         for (nanos, iso, seconds) in [
-            (0, "1970-01-01T00:00:00Z", "0"),
-            (1_700_000_000_250_000_000, "2023-11-14T22:13:20.250Z", "1700000000.25"),
+            (0, "1970-01-01T00:00:00.000000000Z", "0"),
+            (1_700_000_000_250_000_000, "2023-11-14T22:13:20.250000000Z", "1700000000.25"),
             (-1_500_000_001, "1969-12-31T23:59:58.499999999Z", "-1.500000001"),
         ] {
             let time = EventTime::from_nanos(nanos).expect("in range");
@@ -341,6 +377,25 @@ mod tests {
         let refused = EventTime::parse_seconds("160000000000").expect("the year 7040").check_ahead(now.micros(), year);
         let refused = refused.expect_err("too far ahead");
         assert!(refused.message.contains("7040-") && refused.message.contains("1975-01-26T20:26:40Z"), "{refused}");
+    }
+
+    #[test]
+    fn dates_in_digits_must_not_pass_for_unix_seconds() {
+        let check = |number: &str, now: &str| {
+            let now = EventTime::parse_iso(now).expect("a time").micros();
+            EventTime::parse_seconds(number).expect("a number").check_not_a_date(now)
+        };
+        let today = "2026-06-01T00:00:00Z";
+        for (number, meant) in [("20260601", "1780272000"), ("19991231.0", "946598400"), ("2026060112", "1780315200")] {
+            let refused = check(number, today).expect_err(number);
+            assert!(refused.message.contains(meant), "{refused}");
+        }
+        for number in
+            ["0", "-20260601", "20260601.5", "20260230", "20261301", "1780272000", "2026060124", "253402300799"]
+        {
+            assert_eq!(check(number, today), Ok(()), "{number}");
+        }
+        assert_eq!(check("2026060112", "2034-01-01T00:00:00Z"), Ok(()), "by then it is a clock's time");
     }
 
     #[test]

@@ -10,7 +10,8 @@ use crate::Error;
 
 /// When the shard leader accepted the write: timestamp in microseconds.
 pub const WRITE_TIME: &str = "write_time";
-/// When the request arrived at the router: timestamp in microseconds.
+/// The same time as [`WRITE_TIME`]. SageMaker's query for the latest row sorts by this column first, and concurrent
+/// requests may arrive at routers in another order than at the leader.
 pub const API_INVOCATION_TIME: &str = "api_invocation_time";
 /// Whether the row is a delete of either kind.
 pub const IS_DELETED: &str = "is_deleted";

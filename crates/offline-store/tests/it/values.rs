@@ -49,7 +49,7 @@ async fn values_are_typed_and_provenance_is_complete() {
     assert_eq!(micros("granary_event_time"), 1_706_689_800_123_456);
     assert_eq!(column("granary_event_nanos").as_primitive::<Int32Type>().value(0), 789);
     assert_eq!(micros("write_time"), 1_700_000_000_000_000);
-    assert_eq!(micros("api_invocation_time"), 1_700_000_000_000_123);
+    assert_eq!(micros("api_invocation_time"), micros("write_time"));
     assert_eq!(column("granary_write_stamp").as_primitive::<Int64Type>().value(0), 1_700_000_000_000_000_001);
     assert_eq!((text("granary_operation", 0), text("granary_operation", 1)), ("put".into(), "reset".into()));
     assert_eq!(text("granary_write_id", 0), format!("{:032x}", 1));

@@ -59,7 +59,7 @@ pub(super) fn check_type(column: &str, data_type: &DataType) -> Result<(), Error
 pub(super) fn parse(column: &str, array: &ArrayRef, now: EventTime) -> Result<Vec<Option<EventTime>>, Error> {
     check_type(column, array.data_type())?;
     let value_error = |reason: String| Error::CutOffValue { column: column.to_owned(), reason };
-    let numbers = NumberParser { latest_seconds: now.seconds().saturating_add(AHEAD_MAX_SECONDS) };
+    let numbers = NumberParser { now, latest_seconds: now.seconds().saturating_add(AHEAD_MAX_SECONDS) };
     let array = &match array.data_type() {
         DataType::Dictionary(_, values) => cast(array, values)?,
         _ => ArrayRef::clone(array),
@@ -108,6 +108,7 @@ pub(super) fn parse(column: &str, array: &ArrayRef, now: EventTime) -> Result<Ve
 /// Parses numbers of Unix seconds. Errors are the reason for users.
 #[derive(Clone, Copy)]
 struct NumberParser {
+    now: EventTime,
     /// The latest time that is accepted.
     latest_seconds: i64,
 }
@@ -136,7 +137,9 @@ impl NumberParser {
     /// Checks the result of parsing `number` as seconds. `time` is `None` if it is no possible event time.
     fn checked(self, time: Option<EventTime>, number: &dyn Display) -> Result<EventTime, String> {
         match time {
-            Some(time) if time.seconds() <= self.latest_seconds => Ok(time),
+            Some(time) if time.seconds() <= self.latest_seconds => {
+                time.check_not_a_date(self.now.micros()).map(|()| time).map_err(|error| error.message)
+            }
             Some(time) => Err(format!(
                 "{number} in Unix seconds is {time}, more than ten years ahead: {}",
                 self.in_other_unit(number).unwrap_or_else(|| "use a timestamp if that is meant".to_owned())
@@ -302,6 +305,7 @@ mod tests {
     #[test]
     fn values_that_are_no_time_must_be_refused() {
         assert!(refusal(StringArray::from(vec!["yesterday"])).contains("ISO-8601"));
+        assert!(refusal(Int64Array::from(vec![20_260_601])).contains("looks like the date 2026-06-01"));
         assert!(refusal(StringArray::from(vec!["1704189600"])).contains("cast it to a number"));
         let flags = Arc::new(BooleanArray::from(vec![true])) as ArrayRef;
         assert!(matches!(parse_at_2026(flags), Err(Error::CutOffType { .. })));
