@@ -32,7 +32,7 @@ from .errors import (
 )
 from .features import AsyncFeatureQuery, FeatureMatrix, FeatureQuery
 from .ingest import PutResult, RefusedRow, RefusedRowsWarning
-from .load import LoadResult
+from .load import EarlierLoad, LoadResult, RepeatedLoadWarning
 from .profile import Distribution, Drift, ExpectationResult, FeatureProfile, Profile
 from .schema import Schema
 from .selection import ServiceVersion
@@ -53,6 +53,7 @@ __all__ = [
     "DevStore",
     "Distribution",
     "Drift",
+    "EarlierLoad",
     "ExpectationResult",
     "FeatureGroup",
     "FeatureMatrix",
@@ -72,6 +73,7 @@ __all__ = [
     "PutResult",
     "RefusedRow",
     "RefusedRowsWarning",
+    "RepeatedLoadWarning",
     "Schema",
     "ServerError",
     "ServiceVersion",

@@ -4,7 +4,7 @@
 - Times need a time zone, their own or the connection's `time_zone`. They are stored in UTC, to the nanosecond.
 - Integers that pandas made floats are integers again if the feature is Integral. Other fractions are refused by row.
 - Booleans are 1 and 0, or `true` and `false` in a String feature. Decimals are taken digit by digit.
-- Categories are their values. Dates are midnight in UTC.
+- Categories are their values. Dates are midnight in UTC; as event times, in the connection's `time_zone` if it has one.
 - A named index of pandas becomes columns. One without a name is left out.
 """
 
@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 
 #: Larger integers may have no float of 64 bits.
 MAX_EXACT = 2**53
+TICKS_PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
+#: The Unix seconds of the years 0000 to 9999.
+_SECONDS = range(-62_167_219_200, 253_402_300_800)
 
 
 def is_missing(value: object) -> bool:
@@ -168,6 +171,8 @@ def prepare_put(
         if types.get(field.name) == "Fractional":
             _check_exact(field.name, table.column(index))
         column = _prepare_column(field.name, table.column(index), time_zone)
+        if field.name == event_time and require("pyarrow").types.is_date(column.type):
+            column = with_zone(event_time, column.cast("timestamp[ms]"), time_zone or "UTC")
         if field.name == event_time and types.get(event_time) == "String":
             _check_time_format(event_time, column)
         table = table.set_column(index, field.name, column)
@@ -183,11 +188,19 @@ def _prepare_column(name: str, column: pyarrow.ChunkedArray, time_zone: str | No
         # Periods would be stored as the numbers that pandas keeps for them.
         raise FrameError(f"no feature holds values of type {kind.extension_name}: convert it or drop it", name)
     if arrow.types.is_timestamp(kind):
-        return with_zone(name, column, time_zone)
+        return _check_years(name, with_zone(name, column, time_zone))
     if arrow.types.is_floating(kind):
         return compute.if_else(compute.is_nan(column), arrow.scalar(None, kind), column)
     if arrow.types.is_list(kind) or arrow.types.is_large_list(kind):
         _check_elements(name, column)
+    return column
+
+
+def _check_years(name: str, column: pyarrow.ChunkedArray) -> pyarrow.ChunkedArray:
+    """The server would refuse a whole batch for such a time, after the batches before it were written."""
+    limits = require("pyarrow.compute").min_max(column.cast("int64")).as_py().values()
+    if any((ticks or 0) // TICKS_PER_SECOND[column.type.unit] not in _SECONDS for ticks in limits):
+        raise FrameError("a time is outside of the years 0000 to 9999", name)
     return column
 
 

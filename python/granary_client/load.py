@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import hashlib
 import os
+import warnings
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
-from pathlib import Path
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from . import errors
 from .connection import Call, Connection, Method
+from .files import InputFile, find_files
 from .frames import check_keys, is_frame, prepare_put, to_arrow
 from .schema import Schema
-from .table import ipc_parts, require
+from .table import ipc_parts, write_ipc
 from .wire import query as wire
 
 if TYPE_CHECKING:
@@ -25,50 +27,140 @@ _LOAD = Method("/granary.v1.Query/Load", wire.LoadResponse, streams=(True, False
 _MESSAGE_ROWS = 16_384
 _MESSAGE_BYTES = 4 << 20
 
+_CSV_ESCAPES = {
+    None: wire.CSV_ESCAPE_UNSPECIFIED,
+    "quote": wire.CSV_ESCAPE_QUOTE,
+    "backslash": wire.CSV_ESCAPE_BACKSLASH,
+}
+
+
+class RepeatedLoadWarning(UserWarning):
+    """A load has skipped a file or a frame that was loaded before, or has loaded a file that has changed since."""
+
 
 @dataclass(frozen=True)
+class EarlierLoad:
+    """When a file or a frame was loaded before.
+
+    Attributes:
+        file: Its absolute path or URL, or `the frame`.
+        load_id: The id of that load.
+        loaded_at: When that load was committed, in UTC.
+        later_loads: The number of loads of the group since then.
+    """
+
+    file: str
+    load_id: str
+    loaded_at: dt.datetime
+    later_loads: int
+
+
+@dataclass
 class LoadResult:
-    """What a load has done. `already_loaded` says that its id was loaded before, and that nothing has changed."""
+    """What a load has done.
+
+    Attributes:
+        id: The id of the load, which its rows have in `granary_stream` as `load-<id>`.
+        rows: The number of rows that were loaded.
+        online_records: With `online`, the number of records whose newest row was put.
+        already_loaded: Whether everything was loaded before, so that nothing has changed.
+        skipped: The files that were left out, because they were loaded before.
+        changed: The files that were loaded with all their rows, although their path was loaded before.
+        duplicates: The files that were left out, because a later file of this load is the same.
+    """
 
     id: str
-    rows: int
-    online_records: int
-    already_loaded: bool
+    rows: int = 0
+    online_records: int = 0
+    already_loaded: bool = True
+    skipped: list[EarlierLoad] = field(default_factory=list)
+    changed: list[EarlierLoad] = field(default_factory=list)
+    duplicates: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
 class _Source:
-    """A frame or a file."""
+    """A frame or a file. `read` returns tables, or the bytes of a text."""
 
     name: str
-    tables: Callable[[], Iterator[pyarrow.Table]]
-    content: Callable[[], Iterator[bytes]]
+    description: wire.LoadFile
+    read: Callable[[], Iterator[bytes | pyarrow.Table]]
 
 
-def load(
-    connection: Connection,
+def load_options(
     schema: Schema,
-    data: Any,
-    time_zone: str | None,
+    *,
     online: bool,
+    again: bool,
     load_id: str | None,
-    timeout: float,
-) -> LoadResult:
-    """Loads a frame, a file or a list of files."""
-    sources = _sources(schema, data, time_zone)
-    load_id = load_id or _hash(sources)
-    options = wire.LoadOptions(feature_group=schema.name, load_id=load_id, online=online)
-    rows = [0] * len(sources)
+    time_zone: str | None,
+    csv_escape: str | None,
+    csv_null: str,
+) -> wire.LoadOptions:
+    """Checks the arguments of `FeatureGroup.load`."""
+    if csv_escape not in _CSV_ESCAPES:
+        raise errors.InvalidRequest(f"csv_escape is 'quote', 'backslash' or None, got {csv_escape!r}")
+    return wire.LoadOptions(
+        feature_group=schema.name,
+        load_id=load_id or os.urandom(16).hex(),
+        online=online,
+        again=again,
+        time_zone=time_zone,
+        csv_escape=_CSV_ESCAPES[csv_escape],
+        csv_null=csv_null,
+    )
+
+
+def load(connection: Connection, schema: Schema, data: Any, options: wire.LoadOptions, timeout: float) -> LoadResult:
+    """Loads a frame, or files and directories. First asks which of them the group knows, and sends only the others."""
+    sources, result = _sources(schema, data, options.time_zone or None), LoadResult(options.load_id)
+    plan = _call(connection, _with(options, options.load_id, sources, plan_only=True), [], timeout)
+    _add_known(result, plan, sources)
+    for load_id, own in _calls(plan, sources, options.load_id):
+        response = _call(connection, _with(options, load_id, own, plan_only=False), own, timeout)
+        if response.invalid_rows:
+            reasons = "; ".join(f"{own[it.file].name}, row {it.row}: {it.reason}" for it in response.first_invalid_rows)
+            raise errors.InvalidRequest(
+                f"nothing was loaded, because {response.invalid_rows} rows are invalid: {reasons}"
+            )
+        # A concurrent load may have taken files since the plan.
+        _add_known(result, response, own, only_skipped=True)
+        result.id, result.already_loaded = load_id, result.already_loaded and response.already_loaded
+        result.rows += response.rows
+        result.online_records += response.online_records
+    _warn(result, len(sources))
+    return result
+
+
+def _with(options: wire.LoadOptions, load_id: str, sources: Sequence[_Source], plan_only: bool) -> wire.LoadOptions:
+    own = wire.LoadOptions(files=[source.description for source in sources], plan_only=plan_only)
+    own.MergeFrom(options)
+    own.load_id = load_id
+    return own
+
+
+def _calls(plan: wire.LoadResponse, sources: Sequence[_Source], load_id: str) -> list[tuple[str, list[_Source]]]:
+    """The id and the files of each call: first those of interrupted loads, and then the new files."""
+    calls: dict[str, list[_Source]] = {}
+    for known in sorted(plan.known_files, key=lambda known: known.loaded_at_ms):
+        if known.state == wire.KNOWN_FILE_STATE_UNFINISHED:
+            calls.setdefault(known.load_id, []).append(sources[known.file])
+    not_new = {known.file for known in plan.known_files if known.state != wire.KNOWN_FILE_STATE_CHANGED}
+    new = [source for index, source in enumerate(sources) if index not in not_new]
+    return [*calls.items(), *([(load_id, new)] if new else [])]
+
+
+def _call(
+    connection: Connection, options: wire.LoadOptions, sources: Sequence[_Source], timeout: float
+) -> wire.LoadResponse:
     failures: list[Exception] = []
 
     def requests() -> Iterator[wire.LoadRequest]:
         yield wire.LoadRequest(options=options)
         try:
             for index, source in enumerate(sources):
-                rows[index] = 0
-                for _, count, content in (part for table in source.tables() for part in _parts(table)):
-                    rows[index] += count
-                    yield wire.LoadRequest(ipc=content)
+                yield wire.LoadRequest(file=index)
+                yield from _messages(source.read())
         except Exception as failure:  # gRPC would hide it. Without the commit, the server loads nothing.
             failures.append(failure)
             return
@@ -80,77 +172,68 @@ def load(
         if failures:
             raise failures[0] from None
         raise
-    if response.invalid_rows:
-        reasons = "; ".join(_describe(invalid, sources, rows) for invalid in response.first_invalid_rows)
-        raise errors.InvalidRequest(f"nothing was loaded, because {response.invalid_rows} rows are invalid: {reasons}")
-    return LoadResult(load_id, response.rows, response.online_records, response.already_loaded)
+    return response
 
 
-def _parts(table: pyarrow.Table) -> Iterator[tuple[int, int, bytes]]:
-    return ipc_parts(table, _MESSAGE_ROWS, _MESSAGE_BYTES)
+def _messages(parts: Iterator[bytes | pyarrow.Table]) -> Iterator[wire.LoadRequest]:
+    for part in parts:
+        if isinstance(part, bytes):
+            yield wire.LoadRequest(text=part)
+        elif part.num_rows == 0:
+            yield wire.LoadRequest(ipc=write_ipc(part))  # only the columns
+        else:
+            yield from (
+                wire.LoadRequest(ipc=content) for _, _, content in ipc_parts(part, _MESSAGE_ROWS, _MESSAGE_BYTES)
+            )
 
 
 def _sources(schema: Schema, data: Any, time_zone: str | None) -> list[_Source]:
     if is_frame(data):
         table = to_arrow(data)
         check_keys(table, schema.record_identifier, schema.event_time)
-        table = prepare_put(table, schema.types, schema.event_time, time_zone)
-        return [_Source("the frame", lambda: iter([table]), lambda: (content for _, _, content in _parts(table)))]
+        table, digest = prepare_put(table, schema.types, schema.event_time, time_zone), hashlib.sha256()
+        for _, _, content in ipc_parts(table, _MESSAGE_ROWS, _MESSAGE_BYTES):
+            digest.update(content)
+        return [
+            _Source("the frame", wire.LoadFile(sha256=digest.digest()), lambda: iter([table] if len(table) else []))
+        ]
     paths = [data] if isinstance(data, (str, os.PathLike)) else data
     if not isinstance(paths, Sequence) or not paths or not all(isinstance(it, (str, os.PathLike)) for it in paths):
         raise errors.InvalidRequest(f"a load takes a frame, a path or a list of paths, got {type(data).__name__}")
-    return [_file(os.fspath(path)) for path in paths]
+    return [_file_source(file) for path in paths for file in find_files(os.fspath(path))]
 
 
-def _file(name: str) -> _Source:
-    """A local file, or one in a bucket. Its values are sent as they are, as `granary load` does."""
-    arrow, kind = require("pyarrow"), Path(name).suffix.lower()
-    if kind not in (".parquet", ".pq", ".arrow", ".feather", ".ipc", ".csv"):
-        raise errors.InvalidRequest(f"{name}: the name must end in .parquet, .arrow or .csv")
-    system, path = require("pyarrow.fs").FileSystem.from_uri(name if "://" in name else os.path.abspath(name))
-
-    def batches(file: Any) -> Iterator[pyarrow.RecordBatch]:
-        if kind in (".parquet", ".pq"):
-            yield from require("pyarrow.parquet").ParquetFile(file).iter_batches(_MESSAGE_ROWS)
-        elif kind == ".csv":
-            yield from _read_csv(file, lambda: system.open_input_file(path))
-        else:
-            reader = arrow.ipc.open_file(file)
-            yield from (reader.get_batch(index) for index in range(reader.num_record_batches))
-
-    def tables() -> Iterator[pyarrow.Table]:
-        with system.open_input_file(path) as file:
-            yield from (arrow.Table.from_batches([batch]) for batch in batches(file))
-
-    def content() -> Iterator[bytes]:
-        with system.open_input_file(path) as file:
-            yield from iter(lambda: file.read(1 << 20), b"")
-
-    return _Source(name, tables, content)
+def _file_source(file: InputFile) -> _Source:
+    modified_at_ms = max(0, file.info.mtime_ns or 0) // 1_000_000
+    description = wire.LoadFile(
+        path=file.path, directory=file.directory, sha256=file.sha256(), modified_at_ms=modified_at_ms
+    )
+    return _Source(file.path, description, file.read)
 
 
-def _read_csv(file: Any, open_again: Callable[[], Any]) -> Iterator[pyarrow.RecordBatch]:
-    """Reads all fields as texts, because `007` must not become a number. Only an empty field is missing."""
-    csv = require("pyarrow.csv")
-    parse = csv.ParseOptions(newlines_in_values=True)
-    texts = dict.fromkeys(csv.open_csv(open_again(), parse_options=parse).schema.names, require("pyarrow").string())
-    convert = csv.ConvertOptions(column_types=texts, null_values=[""], strings_can_be_null=True)
-    yield from csv.open_csv(file, parse_options=parse, convert_options=convert)
+def _add_known(
+    result: LoadResult, response: wire.LoadResponse, sources: Sequence[_Source], only_skipped: bool = False
+) -> None:
+    for known in response.known_files:
+        loaded_at = dt.datetime.fromtimestamp(known.loaded_at_ms / 1_000, dt.timezone.utc)
+        earlier = EarlierLoad(sources[known.file].name, known.load_id, loaded_at, known.later_loads)
+        if known.state == wire.KNOWN_FILE_STATE_LOADED:
+            result.skipped.append(earlier)
+        elif known.state == wire.KNOWN_FILE_STATE_CHANGED and not only_skipped:
+            result.changed.append(earlier)
+        elif known.state == wire.KNOWN_FILE_STATE_DUPLICATE:
+            result.duplicates.append(earlier.file)
 
 
-def _hash(sources: Sequence[_Source]) -> str:
-    """For files, the same id as `granary load` computes."""
-    everything = hashlib.sha256()
-    for source in sources:
-        one = hashlib.sha256()
-        for part in source.content():
-            one.update(part)
-        everything.update(one.digest())
-    return everything.hexdigest()[:32]
-
-
-def _describe(invalid: wire.InvalidRow, sources: Sequence[_Source], rows: Sequence[int]) -> str:
-    row, index = invalid.row, 0
-    while row > rows[index]:
-        row, index = row - rows[index], index + 1
-    return f"{sources[index].name}, row {row}: {invalid.reason}"
+def _warn(result: LoadResult, total: int) -> None:
+    messages = {
+        "were loaded before and are skipped, so values that were written or reverted since then stay; again=True loads "
+        "them again": result.skipped,
+        "have changed since they were loaded, and all their rows were loaded, also the old ones": result.changed,
+    }
+    for what, files in messages.items():
+        if files:
+            first = f"{files[0].file}, loaded at {files[0].loaded_at:%Y-%m-%dT%H:%M:%SZ}"
+            warnings.warn(
+                f"{len(files)} of {total} inputs {what}; the first: {first}", RepeatedLoadWarning, stacklevel=4
+            )

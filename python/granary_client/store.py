@@ -17,7 +17,7 @@ from .errors import AlreadyExists, Conflict, InvalidRequest
 from .features import FeatureQuery, FeatureRead, ServiceGroups, get_many, join_tables, parse_entities
 from .frames import check_dicts, check_keys, is_frame, prepare_put, to_arrow
 from .ingest import PutResult, put_many, put_one
-from .load import LoadResult, load
+from .load import LoadResult, load, load_options
 from .profile import Profile, profile
 from .schema import Schema
 from .selection import Selection, ServiceVersion, identifier, is_single, parse_features, parse_service
@@ -463,21 +463,49 @@ class FeatureGroup:
             if not token:
                 return
 
-    def load(self, data: Any, *, online: bool = False, id: str | None = None, timeout: float = 1_800.0) -> LoadResult:
+    def load(
+        self,
+        data: Any,
+        *,
+        online: bool = False,
+        again: bool = False,
+        id: str | None = None,
+        csv_escape: Literal["quote", "backslash"] | None = None,
+        csv_null: str = "",
+        timeout: float = 1_800.0,
+    ) -> LoadResult:
         """Writes history directly into the offline store, much faster than `put`: all rows, or none.
 
+        The group remembers each file and frame by its content. What was loaded before is skipped, with a
+        `RepeatedLoadWarning`, so a load that failed can be repeated. Files are read as by `granary load`. Times without
+        a zone, in frames and in files, are in the `time_zone` of `connect`.
+
         Args:
-            data: A frame of pandas or Polars, a PyArrow table, or one or several files that end in `.parquet`, `.arrow`
-                or `.csv`. Files may be `s3://` URLs, which PyArrow reads with the credentials of the environment.
+            data: A frame of pandas or Polars, a PyArrow table, or one or several files or directories of Parquet, Arrow,
+                CSV or JSON lines. They may be `s3://` URLs, which PyArrow reads with the credentials of the environment.
             online: Also makes the newest row of each record its online value, unless the record has a newer event time.
-            id: A feature group loads each id once, so a load that failed can be repeated. By default a hash of the
-                data; for files it is the same as that of `granary load`.
+            again: Also loads what was loaded before, so that its rows win over those that were written since.
+            id: With the same id, also a load with `again` is made only once. By default the id is random.
+            csv_escape: How a quoted field of CSV contains a quote: `quote` as pandas writes it, or `backslash` as Spark
+                does. By default the only way in which the file can be read.
+            csv_null: An unquoted field of CSV with this text is null, as an empty field is.
             timeout: Seconds.
 
         Raises:
-            InvalidRequest: If a row is invalid. The message has the first 20, counted from 1 in each file.
+            InvalidRequest: If a file cannot be read, or a row is invalid. The message has the first 20 rows, counted
+                from 1 in each file.
+            AlreadyExists: If `id` was used for other data, or if `online` is set and a file was loaded without it.
         """
-        return load(self._connection, self.schema, data, self._time_zone, online, id, timeout)
+        options = load_options(
+            self.schema,
+            online=online,
+            again=again,
+            load_id=id,
+            time_zone=self._time_zone,
+            csv_escape=csv_escape,
+            csv_null=csv_null,
+        )
+        return load(self._connection, self.schema, data, options, timeout)
 
     def history(self, record: str | int, *, wait: bool = True) -> Table:
         """Returns every version of a record, the oldest event time first.

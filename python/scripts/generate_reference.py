@@ -29,6 +29,8 @@ CLASSES = [
     granary.Table,
     granary.PutResult,
     granary.RefusedRow,
+    granary.LoadResult,
+    granary.EarlierLoad,
     granary.Profile,
     granary.FeatureProfile,
     granary.Distribution,

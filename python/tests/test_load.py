@@ -1,5 +1,6 @@
 """Bulk loads of frames and files."""
 
+import datetime as dt
 import json
 import os
 import subprocess
@@ -11,6 +12,9 @@ import pyarrow.parquet
 import pytest
 
 import granary_client as granary
+from granary_client.connection import Call
+from granary_client.load import _LOAD
+from granary_client.wire import query as wire
 
 ROWS = {
     "user_id": ["007", "007", "8"],
@@ -33,14 +37,15 @@ def write(path: Path) -> Path:
 def test_a_frame_is_loaded_once_and_its_newest_rows_go_online(users: granary.FeatureGroup) -> None:
     first = users.load(pyarrow.table(ROWS), online=True)
     assert (first.rows, first.online_records, first.already_loaded) == (3, 2, False)
-    assert users.load(pyarrow.table(ROWS), online=True).already_loaded
+    with pytest.warns(granary.RepeatedLoadWarning, match="again=True.*the frame, loaded at"):
+        assert users.load(pyarrow.table(ROWS), online=True).already_loaded
     assert users.history("007").arrow()["trips"].to_pylist() == [1, 2]
     record = users.get("007")
     assert record is not None and record["trips"] == 2
 
 
 @pytest.mark.parametrize("name", ["rows.parquet", "rows.arrow", "rows.csv"])
-def test_a_file_has_the_same_id_as_on_the_command_line(
+def test_the_command_line_skips_a_file_that_python_has_loaded(
     store: granary.DevStore, users: granary.FeatureGroup, tmp_path: Path, name: str
 ) -> None:
     path = write(tmp_path / name)
@@ -48,7 +53,7 @@ def test_a_file_has_the_same_id_as_on_the_command_line(
     assert users.history("007").arrow()["trips"].to_pylist() == [1, 2] and users.get("007") is None
     command = [os.environ["GRANARY"], "load", users.name, str(path), "--endpoint", store.endpoint, "--output=json"]
     again = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
-    assert (again["id"], again["already_loaded"]) == (loaded.id, True)
+    assert again["already_loaded"] and [file["load_id"] for file in again["skipped_files"]] == [loaded.id]
 
 
 def test_an_invalid_row_or_a_damaged_file_loads_nothing(users: granary.FeatureGroup, tmp_path: Path) -> None:
@@ -57,6 +62,58 @@ def test_an_invalid_row_or_a_damaged_file_loads_nothing(users: granary.FeatureGr
     with pytest.raises(granary.InvalidRequest, match=r"bad.csv, row 2: .*trips.*one"):
         users.load([good, bad])
     damaged.write_text(CSV)
-    with pytest.raises(pyarrow.ArrowInvalid):
+    with pytest.raises(granary.InvalidRequest, match="damaged.parquet: is not a complete Parquet file"):
         users.load([good, damaged])
     assert users.history("007").arrow().num_rows == 0
+
+
+def trips(users: granary.FeatureGroup) -> list[int]:
+    return list(users.history("7", wait=False).arrow()["trips"].to_pylist())
+
+
+def one_row(path: Path, trips: int) -> Path:
+    path.write_text(f"user_id,updated,trips\n7,2024-01-01T00:00:00Z,{trips}\n")
+    return path
+
+
+def test_skipped_and_changed_files_are_reported(users: granary.FeatureGroup, tmp_path: Path) -> None:
+    began, path = dt.datetime.now(dt.timezone.utc).replace(microsecond=0), one_row(tmp_path / "rows.csv", 1)
+    good = users.load(tmp_path)
+    with pytest.warns(granary.RepeatedLoadWarning, match="have changed"):
+        assert [file.load_id for file in users.load(one_row(path, 666)).changed] == [good.id]
+    with pytest.warns(granary.RepeatedLoadWarning, match="are skipped"):
+        [skipped] = users.load(one_row(path, 1)).skipped
+    assert (skipped.file, skipped.load_id, skipped.later_loads) == (str(path), good.id, 1)
+    assert began <= skipped.loaded_at <= dt.datetime.now(dt.timezone.utc) and trips(users) == [1, 666]
+    assert users.load(path, again=True, id="repair").rows == 1
+    with pytest.warns(granary.RepeatedLoadWarning):
+        assert users.load(path, again=True, id="repair").already_loaded
+    with pytest.raises(granary.AlreadyExists, match="other files"):
+        users.load(one_row(tmp_path / "other.csv", 2), id="repair")
+    assert trips(users) == [1, 666, 1]
+
+
+def test_grpc_refuses_a_load_that_would_lose_rows(store: granary.DevStore, users: granary.FeatureGroup) -> None:
+    def load(*parts: wire.LoadRequest, **options: object) -> wire.LoadResponse:
+        first = wire.LoadRequest(options={"feature_group": users.name, "load_id": "one", **options})
+        return store._connection.run(
+            Call(_LOAD, lambda: iter([first, *parts, wire.LoadRequest(commit=True)]), lambda it: it)
+        )
+
+    def rows(trips: int) -> wire.LoadRequest:
+        return wire.LoadRequest(text=f"user_id,updated,trips\n7,2024-01-01T00:00:00Z,{trips}".encode())
+
+    files, first, second = (
+        [{"sha256": bytes([it] * 32)} for it in (1, 2)],
+        wire.LoadRequest(file=0),
+        wire.LoadRequest(file=1),
+    )
+    for parts in ([first, rows(1)], [second, rows(2)], [rows(1), first, second], [first, second, first]):
+        with pytest.raises(granary.InvalidRequest):
+            load(*parts, files=files)
+    assert load(rows(1)).rows == 1 and load(rows(1)).already_loaded
+    with pytest.raises(granary.AlreadyExists, match="other rows"):
+        load(rows(2))
+    assert load(first, rows(3), files=files[:1], load_id="two").rows == 1
+    response = load(first, rows(3), second, rows(4), files=files, load_id="three")
+    assert [(it.file, it.load_id) for it in response.known_files] == [(0, "two")] and trips(users) == [1, 3, 4]

@@ -48,10 +48,10 @@ def test_a_frame_is_the_same_from_every_file(server, name, tmp_path):
         group, path = f"{name}-{number}", tmp_path / f"frame.{kind}"
         write(path)
         create(server, group)
-        written = server.granary("ingest", str(path), "--group", group)
+        written = server.granary("ingest", str(path), "--group", group, "--time-zone=UTC")
         assert (written["written"], written["refused"]) == (4, 0), (kind, written)
-        found[kind] = [{**row, "at": row["at"].replace(".000000Z", "Z")[:22]} for row in rows(server, group)]
-    times = ["2024-01-31T08:30:00Z", "2024-01-31T08:30:00.25", "2024-02-01T00:00:00Z", "1999-12-31T23:59:59Z"]
+        found[kind] = [{**row, "at": pandas.Timestamp(row["at"])} for row in rows(server, group)]
+    times = frame["at"].dt.tz_localize("UTC")
     expected = [
         {key: value for key, value in {**row, "at": time}.items() if not pandas.isna(value)}
         for row, time in zip(frame.to_dict("records"), times, strict=True)
@@ -63,7 +63,7 @@ def test_a_parquet_stream_is_ingested_and_wrong_rows_are_reported(server, name, 
     create(server, name, kinds={**KINDS, "trips": "String", "note": "Integral"})
     path = tmp_path / "frame.parquet"
     FRAME.drop(columns="is_new").assign(note=["1", "x", None, "2.5"]).to_parquet(path, index=False)
-    command = [str(binary()), "ingest", "-", "--group", name, "--endpoint", server.endpoint, "--output", "json"]
+    command = [str(binary()), "ingest", "-", "--group", name, "--endpoint", server.endpoint, "--output", "json", "--time-zone=UTC"]
     done = subprocess.run(command, stdin=path.open("rb"), capture_output=True, text=True, timeout=90)
     answer = json.loads(done.stdout)
     assert (done.returncode, answer["written"], answer["refused"]) == (2, 2, 2), done

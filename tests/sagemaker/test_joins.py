@@ -136,8 +136,8 @@ def test_a_failure_names_its_cause_and_leaves_the_old_result(server, group, tmp_
         file.seek(last.data_page_offset)
         file.write(bytes(8))
     for spine, says in [("no-cut.parquet", 'no column "cut"'), ("lists.parquet", 'column "tags"'),
-                        ("ragged.csv", "line: 3"), ("text.parquet", "text.parquet"), ("absent.csv", "absent.csv"),
-                        ("damaged.parquet", "damaged.parquet"), ("labels.xlsx", "must end in")]:
+                        ("ragged.csv", "line 3"), ("text.parquet", "text.parquet"), ("absent.csv", "absent.csv"),
+                        ("damaged.parquet", "damaged.parquet"), ("labels.xlsx", "labels.xlsx")]:
         done = training_set(server, "--spine-file", tmp_path / spine, "--with", group, "--to", result)
         assert done.returncode == 2 and says in done.stderr, done
         assert list(result.parent.iterdir()) == [result] and result.read_text() == "old"

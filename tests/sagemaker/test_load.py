@@ -1,7 +1,9 @@
 """`granary load`: history in bulk, compared with what `granary ingest` makes of the same files."""
 
+import concurrent.futures
 import datetime as dt
 import json
+import pathlib
 import subprocess
 
 import polars
@@ -12,6 +14,7 @@ import pytest
 from conftest import binary, running, wait_until
 from test_iceberg import Books, create, sorted_rows
 
+TIME = "2024-01-01T00:00:00Z"
 FEATURES = "id, at, n, x, text, tags, granary_event_time, granary_event_nanos, is_deleted, granary_operation"
 
 
@@ -51,7 +54,7 @@ def counts(server, name):
 
 @pytest.mark.parametrize("event_time", ["String", "Fractional"])
 def test_load_and_ingest_give_the_same_history_and_online_values(server, name, tmp_path, event_time):
-    nanos = pa.array([1_706_689_800_123_456_789, 1_700_000_000 * 10**9, 1_706_689_800_123_456_789], pa.timestamp("ns"))
+    nanos = pa.array([1_706_689_800_123_456_789, 1_700_000_000 * 10**9, 1_706_689_800_123_456_789], pa.timestamp("ns", "UTC"))
     typed = write(tmp_path / "typed.parquet", id=pa.array(["a", "a", "a"]).dictionary_encode(), at=nanos,
                   n=[1.0, None, 3.0], x=pa.array([1, 2, None], pa.int32()), text=[True, False, None], tags=[[1, 2], [], None])
     texts = tmp_path / "texts.csv"
@@ -85,9 +88,6 @@ def test_invalid_rows_are_named_and_nothing_is_loaded(server, name, tmp_path):
         assert (invalid["file"], invalid["row"]) == (str(bad), row) and word in invalid["reason"], invalid
     unknown = server.run("load", name, good, write(tmp_path / "other.parquet", id=["a"], at=[time], y=[1]))
     assert unknown.returncode == 2 and "other.parquet" in unknown.stderr
-    (tmp_path / "text=DE").mkdir()
-    partitioned = server.run("load", name, versions(tmp_path / "text=DE" / "part.parquet", 1, 1))
-    assert partitioned.returncode == 2 and "takes no values from paths" in partitioned.stderr
     assert counts(server, name) == (0, 0, 0) and not list(Books(server, name).directory.rglob("*Z_*.parquet"))
 
 
@@ -110,14 +110,116 @@ def test_a_load_is_made_once_and_read_by_other_engines(server, name, tmp_path):
 def test_a_load_that_is_killed_among_its_puts_is_completed_by_the_next(server, name, tmp_path):
     create_group(server, name)
     file = versions(tmp_path / "rows.parquet", 12_000, 2)
-    command = [binary(), "load", name, file, "--online", "--id=one", "--endpoint", server.endpoint]
+    command = [binary(), "load", name, tmp_path, "--online", "--id=one", "--endpoint", server.endpoint]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as interrupted:
         wait_until(lambda: server.run("get", name, "r0").returncode == 0, 120, "the first put")
         server.kill()
     assert interrupted.returncode != 0
     server.start()
     assert 0 < counts(server, name)[2] < 12_000
-    assert server.run("load", name, versions(tmp_path / "other.parquet", 10, 2), "--online", "--id=one").returncode == 5
-    assert server.granary("load", name, file, "--online", "--id=one")["online_records"] == 12_000
-    assert counts(server, name) == (24_000, 24_000, 12_000)
+    other = write(tmp_path / "other.parquet", id=["new"], at=[TIME], n=[-1])
+    assert server.run("load", name, other, "--online", "--id=one").returncode == 5
+    assert server.run("load", name, file).returncode == 5
+    assert server.granary("load", name, tmp_path, "--online")["online_records"] == 12_001
+    assert counts(server, name) == (24_001, 24_001, 12_001)
     assert server.granary("load", name, file, "--online", "--id=one")["already_loaded"]
+
+
+def value(server, name, record="a"):
+    """The value of `n` in a training set."""
+    spine = f"SELECT '{record}' AS id, now() AS cut"
+    return server.rows("training-set", "--spine", spine, "--cut-off=cut", f"--with={name}:n", "--wait")[0].get("n")
+
+
+def skipped(result):
+    return [pathlib.Path(file["file"]).name for file in result["skipped_files"]]
+
+
+def test_a_good_file_after_a_bad_one_is_skipped_aloud_and_loaded_again_on_request(server, name, tmp_path):
+    create_group(server, name)
+    good, bad = (write(tmp_path / f"{n}.parquet", id=["a"], at=[TIME], n=[n]) for n in (1, 666))
+    first, _ = (server.granary("load", name, file, "--online") for file in (good, bad))
+    done = server.run("load", name, good, "--online")
+    [known] = json.loads(done.stdout)["skipped_files"]
+    assert (known["load_id"], known["later_loads"]) == (first["id"], 1) and "--again" in done.stderr
+    text = subprocess.check_output([binary(), "load", name, good, "--endpoint", server.endpoint], text=True)
+    assert f"skipped {good}: loaded at {known['loaded_at']}" in text and "--again" in text
+    assert value(server, name) == 666
+    server.granary("load", name, good, "--online", "--again")
+    assert value(server, name) == 1 and server.granary("get", name, "a")["record"]["n"] == "1"
+    assert skipped(server.granary("load", name, bad, good, bad, "--again")) == [bad.name]
+    assert value(server, name) == 666, "of two equal files the later counts"
+    for file in (good, bad, good):
+        server.granary("ingest", file, "--group", name)
+    assert value(server, name) == 1, "ingest remembers nothing"
+
+
+def test_a_directory_that_grows_undoes_no_correction_revert_or_purge(server, name, tmp_path):
+    create_group(server, name)
+    (export := tmp_path / "export").mkdir()
+    write(export / "1.parquet", id=["a", "erased"], at=[TIME] * 2, n=[1, 2])
+    server.granary("load", name, export)
+    server.granary("load", name, write(tmp_path / "correction.parquet", id=["a"], at=[TIME], n=[3]))
+    now = lambda: dt.datetime.now(dt.UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    began = now()
+    write(export / "2.parquet", id=["reverted"], at=[TIME], n=[666])
+    assert skipped(server.granary("load", name, export)) == ["1.parquet"]
+    server.granary("feature-group", "revert", name, "--written-between", began, now(), "--apply")
+    server.granary("offline", "rewrite", name, "--data-dir", server.data_dir)
+    server.granary("purge", name, "--record=erased")
+    for number in (4, 5):
+        # The same bytes in two partitions are two files.
+        (export / f"n={number}").mkdir()
+        write(export / f"n={number}" / "3.parquet", id=["b"], at=[TIME])
+    result = server.granary("load", name, export)
+    assert (result["rows"], skipped(result)) == (2, ["1.parquet", "2.parquet"])
+    assert [value(server, name, record) for record in ("a", "b", "erased", "reverted")] == [3, 5, None, None]
+
+    [history] = server.data_dir.rglob(f"{name}-*/data/_granary/loads/*")
+    assert b"parquet" not in history.read_bytes(), "a path may name a person"
+    history.unlink()
+    forgotten = server.run("load", name, export)
+    assert forgotten.returncode == 5 and "no longer remembers" in forgotten.stderr
+    assert server.granary("load", name, write(tmp_path / "c.parquet", id=["c"], at=[TIME]), "--again")["rows"] == 1
+
+
+def test_concurrent_loads_of_one_file_add_its_rows_once(server, name, tmp_path):
+    create_group(server, name)
+    file = versions(tmp_path / "rows.parquet", 5_000, 2)
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        results = list(threads.map(lambda _: server.granary("load", name, file), range(2)))
+    assert sorted(result["rows"] for result in results) == [0, 10_000] and counts(server, name)[0] == 10_000
+
+
+@pytest.mark.parametrize("online", [[], ["--online"]])
+def test_sagemakers_query_picks_the_row_that_joins_pick(server, name, tmp_path, online):
+    """Ties within a batch, between batches and files, and with the loads and puts before and after."""
+    create_group(server, name)
+    put = lambda record, n: server.granary("put", name, f"id={record}", f"at={TIME}", f"n={n}")
+    rows = lambda file, ids, first: write(tmp_path / file, id=ids, at=[TIME] * len(ids), n=range(first, first + len(ids)))
+    put("put-before", 0)
+    server.granary("load", name, rows("earlier.parquet", ["load-before"], 1), *online)
+    files = rows("1.parquet", ["many", "files"] * 10_000, 10), rows("2.parquet", ["files", "put-before", "load-before", "put-after"], 30_000)
+    server.granary("load", name, *files, *online)
+    put("put-after", 2)
+    expected = {"many": 20_008, "files": 30_000, "put-before": 30_001, "load-before": 30_002, "put-after": 2}
+    assert {record: value(server, name, record) for record in expected} == expected
+    for order in ("write_time DESC", "api_invocation_time DESC, write_time DESC"):
+        ranked = f'SELECT id, n, rank() OVER (PARTITION BY id ORDER BY at DESC, {order}) AS place FROM "{name}"'
+        assert sorted((row["id"], row["n"]) for row in server.rows("sql", f"SELECT * FROM ({ranked}) WHERE place = 1")) == sorted(expected.items())
+    assert server.rows("sql", f'SELECT n FROM "{name}" WHERE api_invocation_time <> write_time') == []
+    if online:
+        assert {record: int(server.granary("get", name, record)["record"]["n"]) for record in expected} == expected
+
+
+def test_a_date_in_digits_is_no_event_time(server, name, tmp_path):
+    create_group(server, name, "Fractional")
+    (tmp_path / "rows.csv").write_text("id,at\na,20260601\n")
+    typed = write(tmp_path / "rows.parquet", id=["a"], at=[20260601.0])
+    for command in [
+        ["put", name, "id=a", "at=20260601"], ["delete", name, "a", "--event-time=20260601"],
+        ["load", name, tmp_path / "rows.csv"], ["load", name, typed], ["ingest", typed, "--group", name],
+        ["training-set", "--spine-file", tmp_path / "rows.csv", "--cut-off=at", f"--with={name}:n"],
+    ]:
+        done = server.run(*command)
+        assert done.returncode == 2 and "looks like the date 2026-06-01" in done.stdout + done.stderr, done

@@ -220,9 +220,10 @@ def test_history_from_the_bucket_is_loaded_rewritten_joined_and_purged(store, la
     environment = os.environ | {"AWS_ENDPOINT_URL": store.endpoint, "AWS_ALLOW_HTTP": "true", "AWS_REGION": "us-east-1",
                                 "AWS_ACCESS_KEY_ID": ADMIN[0], "AWS_SECRET_ACCESS_KEY": ADMIN[1]}
 
-    def with_the_bucket(*arguments):
+    def with_the_bucket(*arguments, code=0):
         done = subprocess.run([binary(), *arguments, "--endpoint", lake.endpoint], env=environment, capture_output=True)
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == code, done.stderr
+        return done.stderr
 
     with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export/1/rows.csv")
     with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export/2/")
@@ -233,6 +234,11 @@ def test_history_from_the_bucket_is_loaded_rewritten_joined_and_purged(store, la
     assert store.s3.get_object(Bucket=BUCKET, Key="sets/train.csv")["Body"].read().endswith(b",2\n")
     lake.granary("purge", "s3-bulk", "--record=erased")
     assert sorted(store.events(location)) == [("kept", "1"), ("kept", "2")]
+    assert b"table of Delta" in with_the_bucket("load", "s3-bulk", f"{location}/year=2026/", code=2)
+    store.s3.put_object(Bucket=BUCKET, Key="export/user_id=a%2Fb/rows.csv", Body=b"event_time,trips\n2026-01-01,3\n")
+    with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export/user_id=a%2Fb")
+    with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export")
+    assert sorted(store.events(location)) == [("a/b", "3"), ("kept", "1"), ("kept", "2")]
 
 
 def test_an_outage_is_reported_and_loses_nothing(store, lake):

@@ -3,13 +3,12 @@
 
 use std::collections::HashSet;
 
-use arrow::array::RecordBatch;
-use arrow::array::timezone::Tz;
-use arrow::compute::kernels::cast_utils::string_to_datetime;
+use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::datatypes::{Field, Schema};
+use granary_ingest::{LocalZone, parse_json_list};
 use granary_router::{PutColumn, Values};
 use granary_types::record::RawValue;
-use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, NumberText};
-use serde_json::Value as Json;
+use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType};
 
 use crate::grpc::put_columns;
 
@@ -25,9 +24,12 @@ pub fn features_of(group: &FeatureGroup, columns: &[&str]) -> Result<Vec<Feature
     let unknown: Vec<&str> = columns.iter().copied().filter(|name| group.schema.by_name(name).is_none()).collect();
     if !unknown.is_empty() {
         let is_index = unknown.iter().any(|name| name.is_empty() || name.starts_with("__index_level_"));
-        let hint = match is_index {
-            true => "to leave out the index of a pandas frame, write it with index=False",
-            false => "remove them, or add the features by `granary feature-group update`",
+        let hint = if unknown.len() == columns.len() {
+            "a CSV file needs a header, which Spark writes only with header=True"
+        } else if is_index {
+            "to leave out the index of a pandas frame, write it with index=False"
+        } else {
+            "remove them, or add the features by `granary feature-group update`"
         };
         let (names, group) = (listed(&unknown), &group.name);
         return Err(Error::invalid(format!("feature group {group:?} has no features for columns {names}: {hint}")));
@@ -52,77 +54,75 @@ fn listed(names: &[&str]) -> String {
     if more > 0 { format!("{} and {more} more", quoted.join(", ")) } else { quoted.join(", ") }
 }
 
-/// Converts the text of a field to a value of the feature. A text that does not match the type is not changed; the
-/// router refuses it.
-pub fn value_of(group: &FeatureGroup, feature: &Feature, text: &str) -> RawValue {
-    if feature.collection.is_some() {
-        let elements = serde_json::from_str::<Vec<Json>>(text).ok();
-        let texts = elements.and_then(|elements| elements.iter().map(json_text).collect());
-        return texts.map_or_else(|| text.into(), RawValue::List);
-    }
-    if feature.ordinal == group.event_time {
-        return event_time(feature.kind, text).into();
-    }
-    match feature.kind {
-        FeatureType::Integral => integer(text).into(),
-        FeatureType::String | FeatureType::Fractional => text.into(),
-    }
+/// Converts the text of a field to a value of the feature; `None` for no value. A text that does not match the type is
+/// not changed; the router refuses it.
+fn value_of(group: &FeatureGroup, feature: &Feature, text: String, zone: LocalZone) -> Result<Option<RawValue>, Error> {
+    let is_event_time = feature.ordinal == group.event_time;
+    let holds_any_text = feature.kind == FeatureType::String && feature.collection.is_none() && !is_event_time;
+    Ok(Some(match text.as_str() {
+        _ if holds_any_text => text.into(),
+        "" | "NaN" | "nan" => return Ok(None),
+        _ if feature.collection.is_some() => parse_json_list(&text).map_or_else(|| text.into(), RawValue::List),
+        _ if is_event_time && EventTime::parse(feature.kind, &text).is_ok() => text.into(),
+        _ if is_event_time => {
+            zone.parse_time(&feature.name, &text)?.map_or(text, |time| time.text(feature.kind)).into()
+        }
+        "true" | "True" | "TRUE" => "1".into(),
+        "false" | "False" | "FALSE" => "0".into(),
+        _ if feature.kind == FeatureType::Integral => without_zero_fraction(&text).into(),
+        _ => text.into(),
+    }))
 }
 
-/// Converts a usual timestamp such as `2024-01-31 08:30:00+01:00` to the format of the event time feature. Without a
-/// time zone it is in UTC.
-fn event_time(kind: FeatureType, text: &str) -> String {
-    if EventTime::parse(kind, text).is_ok() {
-        return text.to_owned();
-    }
-    let utc: Tz = "+00:00".parse().expect("an offset");
-    let time = string_to_datetime(&utc, text).ok();
-    let time = time.and_then(|time| EventTime::from_parts(time.timestamp(), time.timestamp_subsec_nanos()).ok());
-    time.map_or_else(|| text.to_owned(), |time| time.text(kind))
-}
-
-/// Converts what data frames write for integers: `True`, and `7.0` if the column has missing values.
-fn integer(text: &str) -> &str {
-    match text {
-        "true" | "True" | "TRUE" => "1",
-        "false" | "False" | "FALSE" => "0",
-        _ => match text.split_once('.') {
-            Some((whole, zeros)) if !zeros.is_empty() && zeros.bytes().all(|digit| digit == b'0') => whole,
-            _ => text,
-        },
-    }
-}
-
-/// The text of a JSON value that a feature can take; `None` for null, arrays and objects.
-pub fn json_text(value: &Json) -> Option<String> {
-    match value {
-        Json::String(text) => Some(text.clone()),
-        // Data frames write integers as 7.0 if the column has missing values.
-        Json::Number(number) if number.is_f64() => Some(NumberText::default().fraction(number.as_f64()?).to_owned()),
-        Json::Number(_) | Json::Bool(_) => Some(value.to_string()),
-        Json::Null | Json::Array(_) | Json::Object(_) => None,
+/// Data frames write the integer 7 as `7.0` if its column has missing values.
+fn without_zero_fraction(text: &str) -> &str {
+    match text.split_once('.') {
+        Some((whole, zeros)) if !zeros.is_empty() && zeros.bytes().all(|digit| digit == b'0') => whole,
+        _ => text,
     }
 }
 
 /// The values of one feature, by row. `None` for a row without one.
 pub type FeatureValues<'a> = (&'a Feature, Vec<Option<RawValue>>);
 
-/// Converts each column of a batch to the values of its feature.
+/// Converts each column of a batch to the values of its feature. NaN is no value. Times without a zone are in `zone`.
 ///
 /// # Errors
-/// Those of [`put_columns`].
-pub fn values_of<'a>(group: &'a FeatureGroup, batch: &RecordBatch) -> Result<Vec<FeatureValues<'a>>, Error> {
+/// Those of [`put_columns`] and of [`LocalZone`].
+pub fn values_of<'a>(
+    group: &'a FeatureGroup,
+    batch: &RecordBatch,
+    zone: LocalZone,
+) -> Result<Vec<FeatureValues<'a>>, Error> {
     let feature_of = |name: &str| group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name));
     let convert = |PutColumn { feature, present, values }| {
         let feature = feature_of(&feature)?;
         let values = raw_values(values).into_iter().enumerate().map(|(row, value)| match value {
-            _ if !present.get(row) => None,
-            RawValue::Text(text) => Some(value_of(group, feature, &text)),
-            value => Some(value),
+            _ if !present.get(row) => Ok(None),
+            RawValue::Fractional(number) if number.is_nan() => Ok(None),
+            RawValue::Text(text) => value_of(group, feature, text, zone),
+            value => Ok(Some(value)),
         });
-        Ok((feature, values.collect()))
+        Ok((feature, values.collect::<Result<_, Error>>()?))
     };
-    put_columns(batch, |name| Ok(feature_of(name)?.kind))?.into_iter().map(convert).collect()
+    let columns = put_columns(&with_instants(group, batch, zone)?, |name| Ok(feature_of(name)?.kind))?;
+    columns.into_iter().map(convert).collect()
+}
+
+/// Gives all timestamps a zone.
+fn with_instants(group: &FeatureGroup, batch: &RecordBatch, zone: LocalZone) -> Result<RecordBatch, Error> {
+    let (mut fields, mut columns) = (Vec::new(), Vec::<ArrayRef>::new());
+    for (field, column) in batch.schema_ref().fields().iter().zip(batch.columns()) {
+        let column = match *field.name() == group.event_time_feature().name {
+            true => zone.to_event_times(field.name(), column)?,
+            false => zone.to_instants(field.name(), column)?,
+        };
+        fields.push(Field::clone(field).with_data_type(column.data_type().clone()));
+        columns.push(column);
+    }
+    let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
+    RecordBatch::try_new_with_options(Schema::new(fields).into(), columns, &options)
+        .map_err(|error| Error::invalid(error.to_string()))
 }
 
 /// The values of a column, by row.
@@ -144,6 +144,100 @@ fn raw_values(values: Values) -> Vec<RawValue> {
             let mut next =
                 |length: u32| elements.by_ref().take(length as usize).flat_map(RawValue::into_texts).collect();
             lengths.into_iter().map(|length| RawValue::List(next(length))).collect()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use granary_proto::convert::feature_group_from_wire;
+    use granary_proto::v1;
+
+    use super::*;
+
+    /// A group with a feature of each type.
+    fn group(event_time: v1::FeatureType) -> FeatureGroup {
+        let feature = |name: &str, kind: v1::FeatureType, collection: v1::CollectionType| v1::Feature {
+            name: name.to_owned(),
+            r#type: kind.into(),
+            collection: collection.into(),
+            ..v1::Feature::default()
+        };
+        use v1::CollectionType::{List, Unspecified as Scalar};
+        use v1::FeatureType::{Fractional, Integral, String};
+        feature_group_from_wire(&v1::FeatureGroup {
+            id: 1,
+            name: "users".to_owned(),
+            features: vec![
+                feature("id", String, Scalar),
+                feature("at", event_time, Scalar),
+                feature("n", Integral, Scalar),
+                feature("x", Fractional, Scalar),
+                feature("tags", String, List),
+            ],
+            record_identifier_feature: "id".to_owned(),
+            event_time_feature: "at".to_owned(),
+            online: Some(v1::OnlineConfig::default()),
+            ..v1::FeatureGroup::default()
+        })
+        .expect("a group")
+    }
+
+    #[test]
+    fn unknown_and_missing_columns_are_refused() {
+        let group = group(v1::FeatureType::String);
+        let names = |columns: &[&str]| {
+            let features = features_of(&group, columns).map_err(|error| error.message)?;
+            Ok::<_, String>(features.into_iter().map(|feature| feature.name).collect::<Vec<_>>())
+        };
+        assert_eq!(names(&["x", "at", "id"]).expect("known"), ["x", "at", "id"]);
+        for (columns, word) in [
+            (&["id", "at", "y"][..], "columns \"y\": remove them, or add the features"),
+            (&["a", "2024-01-31"], "header=True"),
+            (&["", "id", "at"], "index=False"),
+            (&["id", "at", "__index_level_0__"], "index=False"),
+            (&["id", "at", "id"], "\"id\" occurs twice"),
+            (&["id", "x"], "no column \"at\""),
+            (&["at"], "no column \"id\""),
+        ] {
+            let refused = names(columns).expect_err(word);
+            assert!(refused.contains(word), "{refused}");
+        }
+    }
+
+    #[test]
+    fn texts_are_converted_to_the_type_of_the_feature() {
+        let text = |kind, name: &str, text: &str| {
+            let group = group(kind);
+            let utc = LocalZone::parse("UTC").expect("a zone");
+            value_of(&group, group.schema.by_name(name).expect("a feature"), text.to_owned(), utc).expect("no error")
+        };
+        let (iso, seconds) = (v1::FeatureType::String, v1::FeatureType::Fractional);
+        for (kind, name, given, taken) in [
+            (iso, "at", "2024-01-31T08:30:00Z", "2024-01-31T08:30:00Z"),
+            (iso, "at", "2024-01-31 08:30:00", "2024-01-31T08:30:00.000000000Z"),
+            (iso, "at", "2024-01-31 08:30:00.25+02:00", "2024-01-31T06:30:00.250000000Z"),
+            (iso, "at", "2024-01-31", "2024-01-31T00:00:00.000000000Z"),
+            (iso, "at", "31.01.2024", "31.01.2024"),
+            (iso, "at", "1706689800", "1706689800"),
+            (seconds, "at", "1706689800.5", "1706689800.5"),
+            (seconds, "at", "2024-01-31 08:30:00", "1706689800"),
+            (iso, "n", "7.0", "7"),
+            (iso, "n", "7.5", "7.5"),
+            (iso, "n", "007", "007"),
+            (iso, "n", "7.", "7."),
+            (iso, "n", "True", "1"),
+            (iso, "x", "7.0", "7.0"),
+            (iso, "id", "True", "True"),
+            (iso, "id", "NaN", "NaN"),
+            (iso, "tags", "a", "a"),
+        ] {
+            assert_eq!(text(kind, name, given), Some(taken.into()), "{name} {given}");
+        }
+        let list = RawValue::List(vec!["a".to_owned(), "1".to_owned()]);
+        assert_eq!(text(iso, "tags", r#"["a", 1]"#), Some(list));
+        for (name, given) in [("x", "NaN"), ("n", "nan"), ("n", ""), ("tags", "")] {
+            assert_eq!(text(iso, name, given), None, "{name} {given}");
         }
     }
 }

@@ -161,7 +161,7 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Offline(command) => Box::pin(offline::run(command, &config, &runtime, &global)).await,
         Command::Status(args) => status::run(&args, &config, &global).await,
         Command::Cluster(args) => Box::pin(cluster::run(args, &config, &runtime, &global)).await,
-        Command::Ingest(args) => Box::pin(ingest::run(args, &global)).await,
+        Command::Ingest(args) => Box::pin(ingest::run(args, &config, &global)).await,
         Command::Load(args) => Box::pin(load::run(&Context::for_long_calls(&global)?, args, &config, &runtime)).await,
         Command::Purge(args) => purge::run(&Context::for_long_calls(&global)?, args).await,
         Command::FeatureGroup(FeatureGroupCommand::Check(args)) => {

@@ -356,7 +356,7 @@ fn ingest_detects_formats_and_explains_refused_files() {
         encoder.write_all(content).expect("packed");
         encoder.finish().expect("packed")
     };
-    let csv = b"id,event_time,x\na,2024-01-31 08:30:00,\nb,2024-01-31 08:30:00,1\n".as_slice();
+    let csv = b"id,event_time,x\na,2024-01-31 08:30:00Z,\nb,2024-01-31 08:30:00Z,1\n".as_slice();
     let lines = br#"{"id": "a"}"#;
     for (name, content) in
         [("x.csv", csv.to_vec()), ("x.csv.gz", gzip(csv)), ("x.txt", csv.to_vec()), ("x.jsonl.gz", gzip(lines))]
@@ -375,11 +375,12 @@ fn ingest_detects_formats_and_explains_refused_files() {
         ("x.csv", b"id,event_time,y\n", &["--group", "users"], "no features for columns \"y\""),
         ("x.csv", b"id,x\n", &["--group", "users"], "no column \"event_time\""),
         ("x.csv", b"id,event_time\na,1\nb\nc,1\n", &["--group", "users"], "line 3: expected 2 fields"),
-        ("x.csv.gz", half, &["--group", "users"], "lines before it were sent"),
+        ("x.csv.gz", half, &["--group", "users"], "the file cannot be read"),
         ("x.json", b"[{\"id\": 1}]", &["--group", "users"], "one object per line"),
         ("x.jsonl", b"nonsense\n", &["--group", "users"], "line 1: expected one JSON object per line"),
+        ("x.jsonl", b"{\"id\": 1}\n\n{\"y\": 1}", &["--group", "users"], "line 3: "),
         ("x.jsonl", lines, &[], "name their feature group by --group"),
-        ("x.feather", b"ARROW1\0\0", &["--group", "users"], "is an Arrow file"),
+        ("x.feather", b"ARROW1\0\0", &["--group", "users"], "the file is damaged"),
         ("x.parquet", b"PAR1 and no more", &["--group", "users"], "not a complete Parquet file"),
         ("x.csv", b"PAR1 and no more", &["--format", "csv", "--group", "users"], "is a Parquet file"),
     ] {

@@ -1,37 +1,35 @@
 //! Bulk loads: rows that enter a table as files, and not through a change log.
 //!
-//! All files of a load are added by one commit, together with an application transaction that is named after the load.
-//! So a load is in the table completely or not at all, and at most once.
+//! All files of a load are added by one commit, together with its entry in the load [`history`]. So a load is in the
+//! table completely or not at all, and at most once.
 
+pub(crate) mod history;
+
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::{
-    ArrayRef, BooleanArray, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray, new_null_array,
+    Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
+    new_null_array,
 };
-use arrow::datatypes::{DataType, Schema, SchemaRef};
-use deltalake_core::kernel::{Action, Transaction};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, Schema, SchemaRef};
+use deltalake_core::kernel::Action;
 use futures::future::BoxFuture;
 use granary_types::{EventTime, StampUnit, WriteStamp};
 
+use self::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
 use crate::file_writer::FileWriter;
 use crate::parquet_file::BATCH_ROWS;
 use crate::rewrite::replacement::UNCOMMITTED_AGE_MAX;
 use crate::sorted_file::Constants;
-use crate::table::append_operation;
-use crate::table::schema::{API_INVOCATION_TIME, IS_DELETED, OPERATION, PRINCIPAL, SEQUENCE, STREAM, WRITE_ID};
+use crate::table::schema::{IS_DELETED, OPERATION, PRINCIPAL, SEQUENCE, STREAM, WRITE_ID};
 use crate::table_file::event_time_columns;
 use crate::{Error, OfflineTable};
 
-/// How far a load has come. The numbers are the versions of its transaction.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LoadState {
-    /// Its files are committed, and the newest row of each record is still to be put.
-    PutsPending = 1,
-    /// These puts were made too.
-    CompleteOnline = 2,
-    /// Its files have all its rows.
-    CompleteOffline = 3,
-}
+/// The longest wait for the clock to pass the write times of a load. Imported files may be a minute ahead. If the table
+/// is further ahead, a clock is wrong, and waiting does not help.
+const CLOCK_WAIT_MAX: Duration = Duration::from_mins(2);
 
 /// A load that is being written.
 #[derive(Debug)]
@@ -41,38 +39,35 @@ pub struct Load {
     /// The columns that differ between rows.
     varying: SchemaRef,
     writer: FileWriter,
-    /// The stamp of the next row. Each gets one nanosecond more, so that the later of two equal rows wins.
-    next_stamp: WriteStamp,
+    /// Later than the write time of every row so far, in microseconds.
+    next_write_us: i64,
     began_at_ms: u64,
     last_erasure: Option<u64>,
-    fingerprint: Option<u32>,
+}
+
+/// What the load history shall say about a load.
+#[derive(Debug, Clone)]
+pub struct LoadRecord {
+    /// [`LoadState::PutsPending`] or [`LoadState::CompleteOffline`].
+    pub state: LoadState,
+    /// At least one, and at most [`LoadHistory::FILES_MAX`].
+    pub files: Vec<LoadedFile>,
+    /// See [`PastLoad::fingerprint`].
+    pub fingerprint: Option<u32>,
+    /// Whether the load is committed also if the history has some of its files.
+    pub again: bool,
+}
+
+/// The outcome of [`Load::commit`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoadOutcome {
+    /// The table has got this number of files.
+    Committed(usize),
+    /// Another call has committed a load with this id, or with one of its input files. This call has changed nothing.
+    Overtaken,
 }
 
 impl OfflineTable {
-    /// The state of a load in the loaded version; `None` if nothing of it is committed.
-    ///
-    /// # Errors
-    /// [`Error::Table`].
-    pub fn load_state<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<LoadState>, Error>> {
-        Box::pin(async move {
-            Ok(self.transaction_version(&transaction_of(id)).await?.map(|version| match version {
-                1 => LoadState::PutsPending,
-                2 => LoadState::CompleteOnline,
-                _ => LoadState::CompleteOffline,
-            }))
-        })
-    }
-
-    /// What [`Load::with_fingerprint`] has stored with a load.
-    ///
-    /// # Errors
-    /// [`Error::Table`].
-    pub fn load_fingerprint<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<u32>, Error>> {
-        Box::pin(async move {
-            Ok(self.transaction_version(&fingerprint_of(id)).await?.and_then(|number| number.try_into().ok()))
-        })
-    }
-
     /// Begins a load that needs about `memory_bytes`. Its rows win over those in the table that have the same event time.
     ///
     /// # Errors
@@ -85,39 +80,32 @@ impl OfflineTable {
     ) -> BoxFuture<'a, Result<Load, Error>> {
         Box::pin(async move {
             let (mut table, runtime) = (self.clone(), self.warehouse.runtime());
-            let next_stamp = table.latest_stamp().await?.next(WriteStamp(runtime.now_nanos()), StampUnit::Microsecond);
+            let first = table.latest_stamp().await?.next(WriteStamp(runtime.now_nanos()), StampUnit::Microsecond);
             let (began_at_ms, last_erasure, schema) =
                 (runtime.now_millis(), table.last_erasure().await?, table.schema());
-            let columns = constant_columns(id, principal.as_deref(), began_at_ms)?;
+            let columns = constant_columns(id, principal.as_deref())?;
             let varying = schema.fields().iter().filter(|field| columns.column_by_name(field.name()).is_none());
             let varying = Arc::new(Schema::new(varying.cloned().collect::<Vec<_>>()));
             let writer = FileWriter::for_load(&table, memory_bytes, Constants { schema, columns });
-            Ok(Load {
-                table,
-                id: id.to_owned(),
-                varying,
-                writer,
-                next_stamp,
-                began_at_ms,
-                last_erasure,
-                fingerprint: None,
-            })
+            let (id, next_write_us) = (id.to_owned(), first.micros());
+            Ok(Load { table, id, varying, writer, next_write_us, began_at_ms, last_erasure })
         })
     }
 
     /// Records that the puts of a load were made.
     ///
     /// # Errors
-    /// [`Error::Table`], [`Error::Busy`].
+    /// [`Error::Table`], [`Error::ObjectStore`], [`Error::Busy`].
     pub fn complete_load<'a>(&'a mut self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let attempts = self.warehouse.settings().commit_attempts_max;
             self.refresh().await?;
             for _ in 0..attempts {
-                if self.load_state(id).await? != Some(LoadState::PutsPending) {
-                    return Ok(());
-                }
-                self.try_commit(vec![state_action(id, LoadState::CompleteOnline)], append_operation()).await?;
+                let mut history = self.load_history().await?;
+                let pending = history.loads.iter_mut().find(|it| it.id == id && it.state == LoadState::PutsPending);
+                let Some(pending) = pending else { return Ok(()) };
+                pending.state = LoadState::CompleteOnline;
+                self.commit_with_history(history, &[]).await?;
             }
             Err(Error::Busy { attempts })
         })
@@ -135,59 +123,85 @@ impl Load {
     }
 
     fn with_provenance(&mut self, features: &[ArrayRef], event_times: &[EventTime]) -> Result<RecordBatch, Error> {
-        let (rows, first) = (event_times.len(), self.next_stamp.0.cast_signed());
-        self.next_stamp.0 += rows as u64;
-        let stamps = Int64Array::from_iter_values(first..first + rows as i64);
-        let write_times: TimestampMicrosecondArray = stamps.unary(|stamp| stamp / 1_000);
+        let identifiers = &features[usize::from(self.table.group.record_identifier.0)];
+        let write_times = self.write_times(identifiers, event_times);
+        let stamps: Int64Array = write_times.unary(|micros| micros * 1_000);
+        let write_times: ArrayRef = Arc::new(write_times.with_timezone("UTC"));
         let [micros, nanos] = event_time_columns(&event_times.iter().copied().map(Some).collect::<Vec<_>>());
-        let provenance: [ArrayRef; 4] = [Arc::new(write_times.with_timezone("UTC")), micros, nanos, Arc::new(stamps)];
+        let provenance: [ArrayRef; 5] = [Arc::clone(&write_times), write_times, micros, nanos, Arc::new(stamps)];
         Ok(RecordBatch::try_new(Arc::clone(&self.varying), features.iter().cloned().chain(provenance).collect())?)
     }
 
-    /// Stores a checksum of the input with the load, by which a repetition can tell whether it has the same.
-    #[must_use]
-    pub fn with_fingerprint(self, fingerprint: u32) -> Self {
-        Self { fingerprint: Some(fingerprint), ..self }
+    /// Gives a row a later write time than all earlier rows of its record and event time, so that `write_time` orders
+    /// them in SQL. Other rows share their write times: a microsecond for each row would run ahead of the clock.
+    fn write_times(&mut self, identifiers: &dyn Array, event_times: &[EventTime]) -> TimestampMicrosecondArray {
+        // A collision of hashes only makes a write time later than necessary.
+        let (first, hasher) = (self.next_write_us, ahash::RandomState::new());
+        let mut counts: HashMap<u64, i64, _> = HashMap::with_capacity_and_hasher(event_times.len(), hasher.clone());
+        let write_times = event_times.iter().enumerate().map(|(row, time)| {
+            let hash = match identifiers.data_type() {
+                DataType::Int64 => hasher.hash_one((time, identifiers.as_primitive::<Int64Type>().value(row))),
+                // Adding zero turns -0 into 0.
+                DataType::Float64 => {
+                    hasher.hash_one((time, (identifiers.as_primitive::<Float64Type>().value(row) + 0.0).to_bits()))
+                }
+                _ => hasher.hash_one((time, identifiers.as_string::<i32>().value(row))),
+            };
+            let count = counts.entry(hash).or_default();
+            *count += 1;
+            self.next_write_us = self.next_write_us.max(first + *count);
+            first + *count - 1
+        });
+        TimestampMicrosecondArray::from_iter_values(write_times)
     }
 
-    /// Commits all rows. Returns the number of files, or `None` if another call has committed this load first.
+    /// Commits all rows, and adds the load to the history.
     ///
     /// # Errors
     /// [`Error::LoadOutdated`], [`Error::Busy`], and those of [`Self::write`]. After [`Error::Table`] the load may have
     /// been committed.
-    pub fn commit(mut self, state: LoadState) -> BoxFuture<'static, Result<Option<usize>, Error>> {
+    pub fn commit(mut self, record: LoadRecord) -> BoxFuture<'static, Result<LoadOutcome, Error>> {
         Box::pin(async move {
-            let prepared = async { self.writer.flush().await.and(self.table.refresh().await) }.await;
-            if let Err(error) = prepared {
+            if let Err(error) = self.prepare_commit().await {
                 self.abort().await;
                 return Err(error);
             }
-            let attempts = self.table.warehouse.settings().commit_attempts_max;
-            for attempt in 0..attempts {
-                if self.table.load_state(&self.id).await?.is_some() {
-                    if attempt == 0 {
-                        self.abort().await;
-                        return Ok(None);
-                    }
-                    let is_named =
-                        |path: &str| Ok::<_, Error>(self.table.files()?.iter().any(|file| file.path == path));
-                    let is_own = self.writer.files.first().map_or(Ok(true), |first| is_named(&first.path))?;
-                    return Ok(is_own.then_some(self.writer.files.len()));
+            let (runtime, attempts) =
+                (self.table.warehouse.runtime().clone(), self.table.warehouse.settings().commit_attempts_max);
+            let (call, features) = (runtime.random_id() as u64, self.table.group.schema.features().len());
+            let actions: Vec<Action> = self.writer.files.iter().map(|file| Action::Add(file.to_add())).collect();
+            for _ in 0..attempts {
+                let mut history = self.table.load_history().await?;
+                if history.find(&self.id).is_some_and(|load| load.call == call) {
+                    return Ok(LoadOutcome::Committed(actions.len()));
+                }
+                if history.find(&self.id).is_some() || (!record.again && has_any(&history, &record.files)) {
+                    self.abort().await;
+                    return Ok(LoadOutcome::Overtaken);
                 }
                 if let Some(reason) = self.why_outdated().await? {
                     self.abort().await;
                     return Err(Error::LoadOutdated { reason });
                 }
-                let fingerprint = self
-                    .fingerprint
-                    .map(|number| Action::Txn(Transaction::new(fingerprint_of(&self.id), number.into())));
-                let files = self.writer.files.iter().map(|file| Action::Add(file.to_add())).chain(fingerprint);
-                self.table
-                    .try_commit(files.chain([state_action(&self.id, state)]).collect(), append_operation())
-                    .await?;
+                let LoadRecord { state, files, fingerprint, .. } = record.clone();
+                let (id, loaded_at_ms, last_erasure) = (self.id.clone(), runtime.now_millis(), self.last_erasure);
+                history.push(PastLoad { id, loaded_at_ms, state, features, files, fingerprint, last_erasure, call });
+                self.table.commit_with_history(history, &actions).await?;
             }
             Err(Error::Busy { attempts })
         })
+    }
+
+    /// Writes the last files, and waits until the clock has passed all write times. A put that follows the load then has
+    /// a later write time, and wins in the history as it does online.
+    async fn prepare_commit(&mut self) -> Result<(), Error> {
+        self.writer.flush().await?;
+        let runtime = self.table.warehouse.runtime();
+        let ahead = Duration::from_micros(u64::try_from(self.next_write_us - runtime.now_micros()).unwrap_or(0));
+        if !ahead.is_zero() && ahead <= CLOCK_WAIT_MAX {
+            runtime.sleep(ahead).await;
+        }
+        self.table.refresh().await
     }
 
     /// Deletes the files that were written.
@@ -210,29 +224,21 @@ impl Load {
     }
 }
 
-fn constant_columns(id: &str, principal: Option<&str>, began_at_ms: u64) -> Result<RecordBatch, Error> {
+/// Whether the history has one of these input files.
+fn has_any(history: &LoadHistory, files: &[LoadedFile]) -> bool {
+    let files: HashSet<_> = files.iter().map(|file| (file.content, file.partition)).collect();
+    history.loads.iter().flat_map(|load| &load.files).any(|file| files.contains(&(file.content, file.partition)))
+}
+
+fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Error> {
     let text =
         |text: Option<&str>| -> ArrayRef { Arc::new(std::iter::repeat_n(text, BATCH_ROWS).collect::<StringArray>()) };
-    let began_at = TimestampMicrosecondArray::from_value(began_at_ms.cast_signed() * 1_000, BATCH_ROWS);
     Ok(RecordBatch::try_from_iter([
-        (API_INVOCATION_TIME, Arc::new(began_at.with_timezone("UTC")) as ArrayRef),
-        (IS_DELETED, Arc::new(BooleanArray::from(vec![false; BATCH_ROWS]))),
+        (IS_DELETED, Arc::new(BooleanArray::from(vec![false; BATCH_ROWS])) as ArrayRef),
         (OPERATION, text(Some("put"))),
         (WRITE_ID, text(None)),
         (STREAM, text(Some(&format!("load-{id}")))),
         (SEQUENCE, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (PRINCIPAL, text(principal)),
     ])?)
-}
-
-fn transaction_of(id: &str) -> String {
-    format!("granary.load.{id}")
-}
-
-fn fingerprint_of(id: &str) -> String {
-    format!("granary.loadFingerprint.{id}")
-}
-
-fn state_action(id: &str, state: LoadState) -> Action {
-    Action::Txn(Transaction::new(transaction_of(id), state as i64))
 }

@@ -7,11 +7,33 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class CsvEscape(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CSV_ESCAPE_UNSPECIFIED: _ClassVar[CsvEscape]
+    CSV_ESCAPE_QUOTE: _ClassVar[CsvEscape]
+    CSV_ESCAPE_BACKSLASH: _ClassVar[CsvEscape]
+
+class KnownFileState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    KNOWN_FILE_STATE_UNSPECIFIED: _ClassVar[KnownFileState]
+    KNOWN_FILE_STATE_LOADED: _ClassVar[KnownFileState]
+    KNOWN_FILE_STATE_DUPLICATE: _ClassVar[KnownFileState]
+    KNOWN_FILE_STATE_UNFINISHED: _ClassVar[KnownFileState]
+    KNOWN_FILE_STATE_CHANGED: _ClassVar[KnownFileState]
+
 class ExpectationState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     EXPECTATION_STATE_UNKNOWN: _ClassVar[ExpectationState]
     EXPECTATION_STATE_PASSED: _ClassVar[ExpectationState]
     EXPECTATION_STATE_FAILED: _ClassVar[ExpectationState]
+CSV_ESCAPE_UNSPECIFIED: CsvEscape
+CSV_ESCAPE_QUOTE: CsvEscape
+CSV_ESCAPE_BACKSLASH: CsvEscape
+KNOWN_FILE_STATE_UNSPECIFIED: KnownFileState
+KNOWN_FILE_STATE_LOADED: KnownFileState
+KNOWN_FILE_STATE_DUPLICATE: KnownFileState
+KNOWN_FILE_STATE_UNFINISHED: KnownFileState
+KNOWN_FILE_STATE_CHANGED: KnownFileState
 EXPECTATION_STATE_UNKNOWN: ExpectationState
 EXPECTATION_STATE_PASSED: ExpectationState
 EXPECTATION_STATE_FAILED: ExpectationState
@@ -153,48 +175,94 @@ class PinTrainingSetRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., pinned: bool = ...) -> None: ...
 
 class LoadRequest(_message.Message):
-    __slots__ = ("options", "ipc", "commit")
+    __slots__ = ("options", "ipc", "commit", "file", "text")
     OPTIONS_FIELD_NUMBER: _ClassVar[int]
     IPC_FIELD_NUMBER: _ClassVar[int]
     COMMIT_FIELD_NUMBER: _ClassVar[int]
+    FILE_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
     options: LoadOptions
     ipc: bytes
     commit: bool
-    def __init__(self, options: _Optional[_Union[LoadOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ..., commit: bool = ...) -> None: ...
+    file: int
+    text: bytes
+    def __init__(self, options: _Optional[_Union[LoadOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ..., commit: bool = ..., file: _Optional[int] = ..., text: _Optional[bytes] = ...) -> None: ...
 
 class LoadOptions(_message.Message):
-    __slots__ = ("feature_group", "load_id", "online")
+    __slots__ = ("feature_group", "load_id", "online", "files", "again", "plan_only", "time_zone", "csv_escape", "csv_null")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     LOAD_ID_FIELD_NUMBER: _ClassVar[int]
     ONLINE_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    AGAIN_FIELD_NUMBER: _ClassVar[int]
+    PLAN_ONLY_FIELD_NUMBER: _ClassVar[int]
+    TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
+    CSV_ESCAPE_FIELD_NUMBER: _ClassVar[int]
+    CSV_NULL_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     load_id: str
     online: bool
-    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: bool = ...) -> None: ...
+    files: _containers.RepeatedCompositeFieldContainer[LoadFile]
+    again: bool
+    plan_only: bool
+    time_zone: str
+    csv_escape: CsvEscape
+    csv_null: str
+    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: bool = ..., files: _Optional[_Iterable[_Union[LoadFile, _Mapping]]] = ..., again: bool = ..., plan_only: bool = ..., time_zone: _Optional[str] = ..., csv_escape: _Optional[_Union[CsvEscape, str]] = ..., csv_null: _Optional[str] = ...) -> None: ...
+
+class LoadFile(_message.Message):
+    __slots__ = ("path", "directory", "sha256", "modified_at_ms")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    MODIFIED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    directory: str
+    sha256: bytes
+    modified_at_ms: int
+    def __init__(self, path: _Optional[str] = ..., directory: _Optional[str] = ..., sha256: _Optional[bytes] = ..., modified_at_ms: _Optional[int] = ...) -> None: ...
 
 class LoadResponse(_message.Message):
-    __slots__ = ("already_loaded", "rows", "files", "online_records", "invalid_rows", "first_invalid_rows")
+    __slots__ = ("already_loaded", "rows", "files", "online_records", "invalid_rows", "first_invalid_rows", "known_files")
     ALREADY_LOADED_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     FILES_FIELD_NUMBER: _ClassVar[int]
     ONLINE_RECORDS_FIELD_NUMBER: _ClassVar[int]
     INVALID_ROWS_FIELD_NUMBER: _ClassVar[int]
     FIRST_INVALID_ROWS_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_FILES_FIELD_NUMBER: _ClassVar[int]
     already_loaded: bool
     rows: int
     files: int
     online_records: int
     invalid_rows: int
     first_invalid_rows: _containers.RepeatedCompositeFieldContainer[InvalidRow]
-    def __init__(self, already_loaded: bool = ..., rows: _Optional[int] = ..., files: _Optional[int] = ..., online_records: _Optional[int] = ..., invalid_rows: _Optional[int] = ..., first_invalid_rows: _Optional[_Iterable[_Union[InvalidRow, _Mapping]]] = ...) -> None: ...
+    known_files: _containers.RepeatedCompositeFieldContainer[KnownFile]
+    def __init__(self, already_loaded: bool = ..., rows: _Optional[int] = ..., files: _Optional[int] = ..., online_records: _Optional[int] = ..., invalid_rows: _Optional[int] = ..., first_invalid_rows: _Optional[_Iterable[_Union[InvalidRow, _Mapping]]] = ..., known_files: _Optional[_Iterable[_Union[KnownFile, _Mapping]]] = ...) -> None: ...
 
 class InvalidRow(_message.Message):
-    __slots__ = ("row", "reason")
+    __slots__ = ("row", "reason", "file")
     ROW_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
+    FILE_FIELD_NUMBER: _ClassVar[int]
     row: int
     reason: str
-    def __init__(self, row: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
+    file: int
+    def __init__(self, row: _Optional[int] = ..., reason: _Optional[str] = ..., file: _Optional[int] = ...) -> None: ...
+
+class KnownFile(_message.Message):
+    __slots__ = ("file", "state", "load_id", "loaded_at_ms", "later_loads")
+    FILE_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    LOAD_ID_FIELD_NUMBER: _ClassVar[int]
+    LOADED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    LATER_LOADS_FIELD_NUMBER: _ClassVar[int]
+    file: int
+    state: KnownFileState
+    load_id: str
+    loaded_at_ms: int
+    later_loads: int
+    def __init__(self, file: _Optional[int] = ..., state: _Optional[_Union[KnownFileState, str]] = ..., load_id: _Optional[str] = ..., loaded_at_ms: _Optional[int] = ..., later_loads: _Optional[int] = ...) -> None: ...
 
 class PurgeRequest(_message.Message):
     __slots__ = ("feature_group", "records")

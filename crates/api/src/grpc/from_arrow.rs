@@ -110,6 +110,11 @@ fn feature_types(
             let message = format!("column {:?}: no feature holds values of type {}", field.name(), field.data_type());
             return Err(Error::invalid(message));
         }
+        // Periods would be stored as the numbers that pandas keeps for them.
+        if let Some(extension) = field.extension_type_name().filter(|name| name.starts_with("pandas.")) {
+            let message = format!("column {:?}: no feature holds values of type {extension}", field.name());
+            return Err(Error::invalid(message));
+        }
         if !names.insert(field.name()) {
             return Err(Error::invalid(format!("column {:?} is there twice", field.name())));
         }
@@ -156,7 +161,9 @@ fn is_supported(of: &DataType) -> bool {
     match of {
         DataType::Null => true,
         DataType::Dictionary(_, of) => is_scalar(of),
-        DataType::List(of) | DataType::LargeList(of) | DataType::FixedSizeList(of, _) => is_scalar(of.data_type()),
+        DataType::List(of) | DataType::LargeList(of) | DataType::FixedSizeList(of, _) => {
+            of.data_type().is_null() || is_scalar(of.data_type())
+        }
         of => is_scalar(of),
     }
 }
@@ -246,12 +253,12 @@ fn event_times(array: &ArrayRef, unit: TimeUnit, kind: FeatureType) -> Result<Te
         TimeUnit::Microsecond => 1_000,
         TimeUnit::Nanosecond => 1,
     };
-    // A time that is not a valid event time is refused later, with its record.
     let text = |time: i64| {
-        EventTime::from_nanos(i128::from(time) * nanos).map_or_else(|_| time.to_string(), |time| time.text(kind))
+        let time = EventTime::from_nanos(i128::from(time) * nanos);
+        time.map(|time| time.text(kind)).map_err(|_| invalid_stream("a time is outside of the years 0000 to 9999"))
     };
     let times = cast(array, &DataType::Int64)?;
-    Ok(times.as_primitive::<Int64Type>().iter().map(|time| time.map(text).unwrap_or_default()).collect())
+    times.as_primitive::<Int64Type>().iter().map(|time| time.map_or(Ok(String::new()), text)).collect()
 }
 
 #[cfg(test)]
@@ -356,6 +363,7 @@ mod tests {
         let cases: Vec<(ArrayRef, &str)> = vec![
             (Arc::new(BinaryArray::from_vec(vec![&b"x"[..]])), "Binary"),
             (Arc::new(DurationSecondArray::from(vec![1])), "Duration"),
+            (Arc::new(TimestampMillisecondArray::from(vec![i64::MAX])), "outside of the years"),
             (Arc::new(lists), "without a value"),
             (Arc::new(same), "more bytes than"),
             (Arc::new(nested), "of type List"),

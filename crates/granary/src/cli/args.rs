@@ -11,6 +11,7 @@ use super::bench::args::BenchArgs;
 use super::cluster::args::ClusterArgs;
 use super::consistency::ConsistencyArg;
 use super::feature::FeatureArg;
+use super::ingest::args::IngestArgs;
 use super::load::LoadArgs;
 use super::purge::PurgeArgs;
 use super::quality::{CheckArgs, ExpectArgs};
@@ -508,48 +509,6 @@ pub(crate) struct PutArgs {
     /// Id of the write, 32 hex digits; retries with the same id are applied once
     #[arg(long, value_name = "HEX", value_parser = super::hex::parse_write_id)]
     pub(crate) write_id: Option<[u8; 16]>,
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "\
-Reads Parquet, CSV and JSON lines; CSV and JSON lines can be compressed with gzip. Column names are names of features. A
-missing column, a null and an empty CSV field mean that the feature has no value. Timestamps are converted to the event
-time format of the group; without a time zone they are in UTC.
-
-Each JSON line is one object. With --group it is a record: features and their values. Without --group it names its
-group, and can also be a delete:
-  {\"feature_group\": \"users\", \"record\": {\"user_id\": \"42\", \"trips\": 7, \"event_time\": \"2026-01-01T00:00:00Z\"}}
-  {\"feature_group\": \"users\", \"delete\": \"42\", \"event_time\": \"2026-01-02T00:00:00Z\", \"hard\": false}
-
-Rows of one record are applied in order. Refused rows are reported, and the others are still written; the first refusal
-determines the exit code. The command stops at a row that cannot be parsed. After a lost connection, rows are sent again
-and applied once. --timeout limits the time without any response.
-
-Examples:
-  granary ingest users.parquet --group users
-  granary ingest users.csv.gz --group users
-  zcat history.jsonl.gz | granary ingest -")]
-pub(crate) struct IngestArgs {
-    /// The file to read; - for standard input
-    pub(crate) file: PathBuf,
-    /// Feature group of all rows
-    #[arg(long, value_name = "GROUP")]
-    pub(crate) group: Option<String>,
-    /// Format of the file [default: detected from its first bytes and its name]
-    #[arg(long, value_enum, value_name = "FORMAT")]
-    pub(crate) format: Option<FormatArg>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum FormatArg {
-    /// One JSON object per line
-    #[value(name = "jsonl", alias = "ndjson", alias = "json")]
-    JsonLines,
-    /// Fields separated by commas, tabs or semicolons, with a header that names the features
-    #[value(alias = "tsv")]
-    Csv,
-    /// Apache Parquet
-    Parquet,
 }
 
 #[derive(Debug, Args)]

@@ -1,45 +1,62 @@
-//! Files with rows, on the local disk or in a bucket, and the messages in which their rows are sent.
+//! The options of the commands that read files, and the messages in which rows are sent.
 
-mod bucket;
-mod format;
-
-use std::fs::File;
-use std::path::Path;
 use std::sync::Arc;
 
-use arrow::array::{RecordBatch, RecordBatchReader};
-use arrow::datatypes::Schema;
-use arrow::error::ArrowError;
-use arrow::ipc::reader::FileReader;
+use arrow::array::RecordBatch;
 use arrow::ipc::writer::StreamWriter;
-use granary_types::{Error, with_causes};
-use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use clap::{Args, ValueEnum};
+use granary_ingest::{CsvEscape, CsvOptions, LocalZone};
+use granary_types::Error;
+use object_store::ObjectStore;
+use url::Url;
 
-pub(super) use self::bucket::BucketPath;
-pub(super) use self::format::Format;
+use crate::config::Config;
 
-/// The number of rows that are read at a time, where the file does not decide it.
-const BATCH_ROWS: usize = 8_192;
 /// The approximate size of a message. The server takes eight times as much, for rows of different sizes.
 const MESSAGE_BYTES: usize = 8 << 20;
 
-/// Opens a file. `csv_schema` finds the columns of a CSV file.
-pub(super) fn read(
-    path: &Path,
-    format: Format,
-    csv_schema: impl FnOnce(File) -> Result<Schema, csv::Error>,
-) -> anyhow::Result<Box<dyn RecordBatchReader + Send>> {
-    let file = File::open(path)?;
-    Ok(match format {
-        Format::Parquet => {
-            Box::new(ParquetRecordBatchReaderBuilder::try_new(file)?.with_batch_size(BATCH_ROWS).build()?)
-        }
-        Format::Arrow => Box::new(FileReader::try_new_buffered(file, None)?),
-        Format::Csv => {
-            let schema = Arc::new(csv_schema(File::open(path)?)?);
-            Box::new(arrow::csv::ReaderBuilder::new(schema).with_header(true).with_batch_size(BATCH_ROWS).build(file)?)
-        }
-    })
+/// What files do not say about themselves.
+#[derive(Debug, Args)]
+pub(crate) struct ReadArgs {
+    /// Zone of the times in files that have none, such as UTC or Europe/Berlin [default: such times are refused]
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    pub(super) time_zone: Option<String>,
+    /// How a quoted field of CSV contains a quote [default: the only way in which the file can be read]
+    #[arg(long, value_enum, value_name = "HOW")]
+    csv_escape: Option<CsvEscapeArg>,
+    /// An unquoted field of CSV with this text is null, as an empty field is
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    csv_null: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum CsvEscapeArg {
+    /// As two quotes, as pandas, Polars and DuckDB write it
+    Quote,
+    /// After a backslash, as Spark writes it
+    Backslash,
+}
+
+impl ReadArgs {
+    pub(super) fn zone(&self) -> Result<LocalZone, Error> {
+        LocalZone::parse(self.time_zone.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn csv(&self) -> CsvOptions {
+        let escape = self.csv_escape.map(|escape| match escape {
+            CsvEscapeArg::Quote => CsvEscape::Quote,
+            CsvEscapeArg::Backslash => CsvEscape::Backslash,
+        });
+        CsvOptions { escape, null: self.csv_null.clone().unwrap_or_default() }
+    }
+}
+
+/// Opens buckets with the credentials of the environment and of `[object_store]`.
+pub(super) fn bucket_opener(config: &Config) -> impl Fn(&Url) -> Result<Arc<dyn ObjectStore>, Error> + Sync {
+    |url| {
+        let options = config.object_store.options().map_err(Error::invalid)?.into_iter().collect();
+        granary_offline_store::open_bucket(url, options).map_err(|error| Error::invalid(error.to_string()))
+    }
 }
 
 /// Splits a batch into at least one slice, each of about [`MESSAGE_BYTES`] or less.
@@ -51,12 +68,11 @@ pub(super) fn split(batch: &RecordBatch) -> impl Iterator<Item = RecordBatch> {
     (0..rows.max(1)).step_by(step).map(move |offset| batch.slice(offset, step.min(rows - offset)))
 }
 
-pub(super) fn encode(rows: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
-    let mut writer = StreamWriter::try_new(Vec::new(), rows.schema_ref())?;
-    writer.write(rows)?;
-    writer.into_inner()
-}
-
-pub(super) fn unreadable(path: &Path, error: &(dyn std::error::Error + 'static)) -> Error {
-    Error::invalid(format!("read {}: {}", path.display(), with_causes(error)))
+/// Encodes rows as an Arrow IPC stream.
+pub(super) fn encode(rows: &RecordBatch) -> Result<Vec<u8>, Error> {
+    let stream = StreamWriter::try_new(Vec::new(), rows.schema_ref()).and_then(|mut writer| {
+        writer.write(rows)?;
+        writer.into_inner()
+    });
+    stream.map_err(|error| Error::invalid(format!("the rows cannot be sent: {error}")))
 }

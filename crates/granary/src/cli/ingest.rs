@@ -1,44 +1,45 @@
-//! `granary ingest`: writes the rows of a file to the store, in order and as fast as the store accepts them.
+//! `granary ingest`: writes the rows of files to the store, in order and as fast as the store accepts them.
 
-mod columns;
-mod csv;
-mod json_lines;
-mod parquet;
+pub(super) mod args;
 mod reader;
-mod source;
+mod records;
+mod writes;
 
-use std::path::Path;
+use std::sync::Arc;
 
 use futures::TryStreamExt;
 use granary_client::{Ingest, Outcomes, Session};
+use granary_ingest::{BytesRead, Format, InputFile, find_files};
 use granary_proto::convert::{feature_group_from_wire, kind_code};
 use granary_proto::v1::DescribeFeatureGroupRequest;
 use granary_types::{Error, FeatureGroup};
 use serde_json::{Value as Json, json};
 
-use self::reader::{FileReader, Rows};
-use self::source::Source;
-use super::args::{FormatArg, Global, IngestArgs};
+use self::args::{FormatArg, IngestArgs};
+use self::reader::{FileReader, Position, Rows};
+use self::records::RecordReader;
+use super::args::Global;
+use super::files::bucket_opener;
 use super::hex;
 use crate::client::Client;
+use crate::config::Config;
 use crate::output::Output;
 use crate::progress::Progress;
 
 /// The number of refusals that are reported one by one.
 const REFUSALS_REPORTED_MAX: usize = 20;
 
-pub(super) async fn run(args: IngestArgs, global: &Global) -> anyhow::Result<()> {
+pub(super) async fn run(args: IngestArgs, config: &Config, global: &Global) -> anyhow::Result<()> {
     let ingest = Ingest::through_with(&global.endpoint, &global.client.credentials)?.idle_timeout(global.timeout);
-    let source = Source::open(&args.file, args.format)?;
-    let progress = Progress::new();
-    let step = match source.length {
+    let files: Arc<[InputFile]> = find_files(std::slice::from_ref(&args.file), &bucket_opener(config)).await?.into();
+    let (progress, bytes_read) = (Progress::new(), BytesRead::default());
+    let step = match files.iter().map(|file| file.length).sum() {
         Some(length) => progress.file("ingest", length),
         None => progress.wait("ingest"),
     };
-    let (unit, bytes_read) = (source.format.unit(), source.bytes_read.clone());
-    let (writes, reader) = FileReader::start(rows_of(source, args, global).await?)?;
+    let (writes, reader) = FileReader::start(rows_of(&files, &args, &bytes_read, global).await?)?;
     let mut outcomes = ingest.run(writes);
-    let mut tally = Tally::new(unit);
+    let mut tally = Tally::new(files);
     let result = loop {
         match outcomes.try_next().await {
             Ok(Some(outcomes)) => {
@@ -53,38 +54,54 @@ pub(super) async fn run(args: IngestArgs, global: &Global) -> anyhow::Result<()>
     step.finish(&format!("{} written, {} refused", tally.written, tally.refused));
     Output::new(global.output).write_result(|| tally.to_text(), || tally.to_json())?;
     result?;
-    reader.result(unit)?;
+    reader.result()?;
     tally.verdict()
 }
 
-impl FormatArg {
-    /// The word for a row of the file in messages.
-    fn unit(self) -> &'static str {
-        match self {
-            Self::JsonLines | Self::Csv => "line",
-            Self::Parquet => "row",
-        }
-    }
-}
-
-/// Opens the rows of the file. If the file has columns, checks them against the feature group.
-async fn rows_of(source: Source, args: IngestArgs, global: &Global) -> anyhow::Result<Rows> {
-    if source.format == FormatArg::JsonLines {
-        return Ok(json_lines::rows(source.input, args.group));
-    }
-    let group = describe(args.group.as_deref(), &args.file, global).await?;
-    match source.format {
-        FormatArg::Parquet => parquet::rows(source, &args.file, group),
-        FormatArg::Csv | FormatArg::JsonLines => csv::rows(source.input, group),
-    }
-}
-
-/// Gets the feature group of a file whose rows do not name one.
-async fn describe(group: Option<&str>, file: &Path, global: &Global) -> anyhow::Result<FeatureGroup> {
-    let Some(name) = group else {
-        let message = format!("{}: the feature group is missing, name it by --group", file.display());
-        return Err(Error::invalid(message).into());
+/// The writes of all files. The columns of each file are checked against the feature group before anything is sent.
+async fn rows_of(
+    files: &Arc<[InputFile]>,
+    args: &IngestArgs,
+    bytes_read: &BytesRead,
+    global: &Global,
+) -> anyhow::Result<Rows> {
+    let format = args.format.map(|format| match format {
+        FormatArg::JsonLines => Format::JsonLines,
+        FormatArg::Csv => Format::Csv,
+        FormatArg::Parquet => Format::Parquet,
+    });
+    let records = match &args.group {
+        Some(name) => Some(RecordReader {
+            group: Arc::new(describe(name, global).await?),
+            csv: args.read.csv(),
+            zone: args.read.zone()?,
+        }),
+        None => None,
     };
+    let all = Arc::clone(files);
+    let open = move |index: usize, bytes_read: &BytesRead| {
+        let file = &all[index];
+        let rows = file.open(format, bytes_read).and_then(|opened| match &records {
+            Some(records) => records.rows(file, opened, index),
+            None => writes::rows(opened, index),
+        });
+        rows.map_err(|error| file.named(error))
+    };
+    // Only the first file can be a pipe, which can be opened only once.
+    let first = open(0, bytes_read)?;
+    (1..files.len()).try_for_each(|index| open(index, &BytesRead::default()).map(drop))?;
+    let (files, bytes_read) = (Arc::clone(files), bytes_read.clone());
+    let others = (1..files.len()).map(move |index| open(index, &bytes_read));
+    Ok(Box::new(std::iter::once(Ok(first)).chain(others).enumerate().flat_map(move |(index, rows)| -> Rows {
+        let files = Arc::clone(&files);
+        match rows {
+            Ok(rows) => Box::new(rows.map(move |row| row.map_err(|error| files[index].named(error)))),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
+    })))
+}
+
+async fn describe(name: &str, global: &Global) -> anyhow::Result<FeatureGroup> {
     let client = Client::new(&global.endpoint, &global.client)?;
     let request = DescribeFeatureGroupRequest { name: name.to_owned() };
     let response = client.store.clone().describe_feature_group(request).await;
@@ -94,23 +111,22 @@ async fn describe(group: Option<&str>, file: &Path, global: &Global) -> anyhow::
 /// Counts the outcomes of the rows.
 #[derive(Debug)]
 struct Tally {
-    /// The word for a row of the file in messages.
-    unit: &'static str,
+    files: Arc<[InputFile]>,
     written: u64,
     refused: u64,
     /// The refusals that were reported, with the line or row in the file.
-    reported: Vec<(u64, Error)>,
+    reported: Vec<(Position, Error)>,
     /// The number of written rows that did not become the online value, because the record has a newer event time.
     superseded: u64,
     /// The first of them, with that event time.
-    first_superseded: Option<(u64, String)>,
+    first_superseded: Option<(Position, String)>,
     session: Session,
 }
 
 impl Tally {
-    fn new(unit: &'static str) -> Self {
+    fn new(files: Arc<[InputFile]>) -> Self {
         Self {
-            unit,
+            files,
             written: 0,
             refused: 0,
             reported: Vec::new(),
@@ -124,25 +140,34 @@ impl Tally {
         self.written += outcomes.written_count();
         self.session.merge(&outcomes.session);
         self.superseded += outcomes.superseded.len() as u64;
-        let lines = outcomes.superseded.into_iter().map(|(index, newer)| (reader.number_of(index), newer));
+        let lines = outcomes.superseded.into_iter().map(|(index, newer)| (reader.position_of(index), newer));
         self.first_superseded = self.first_superseded.take().into_iter().chain(lines).min();
         for (index, error) in outcomes.refused {
             self.refused += 1;
             if self.reported.len() < REFUSALS_REPORTED_MAX {
-                let number = reader.number_of(index);
-                progress.print(&format!("{} {number}: {error}", self.unit));
-                self.reported.push((number, error));
+                let position = reader.position_of(index);
+                progress.print(&format!("{}: {error}", self.describe(position)));
+                self.reported.push((position, error));
             }
         }
     }
 
+    /// Names the file only if there are several.
+    fn describe(&self, Position { file, unit, number }: Position) -> String {
+        match self.files.len() {
+            1 => format!("{unit} {number}"),
+            _ => format!("{}, {unit} {number}", self.files[file].name.display()),
+        }
+    }
+
     fn to_text(&self) -> String {
-        let superseded = self.first_superseded.as_ref().map(|(line, newer)| {
+        let superseded = self.first_superseded.as_ref().map(|(position, newer)| {
             format!(
                 "; {} written rows did not become the online value, because their records have newer event times, in \
-                 {} {line} {newer}. If that time is wrong, run `granary delete --hard` with it and write the record \
+                 {} {newer}. If that time is wrong, run `granary delete --hard` with it and write the record \
                  again",
-                self.superseded, self.unit
+                self.superseded,
+                self.describe(*position)
             )
         });
         // The session has 24 digits for each shard that was written to.
@@ -157,11 +182,9 @@ impl Tally {
     }
 
     fn to_json(&self) -> Json {
-        let refusal = |(number, error): &(u64, Error)| {
-            let (kind, message) = (kind_code(error.kind), &error.message);
-            json!({ self.unit: number, "kind": kind, "message": message })
-        };
-        let superseded = |(line, newer): &(u64, String)| json!({ self.unit: line, "newer_event_time": newer });
+        let file = |position: &Position| self.files[position.file].name.to_string_lossy();
+        let refusal = |(at, error): &(Position, Error)| json!({ "file": file(at), at.unit: at.number, "kind": kind_code(error.kind), "message": error.message });
+        let superseded = |(at, newer): &(Position, String)| json!({ "file": file(at), at.unit: at.number, "newer_event_time": newer });
         json!({
             "written": self.written,
             "refused": self.refused,
@@ -174,9 +197,9 @@ impl Tally {
 
     /// Returns the first refusal, whose kind determines the exit code.
     fn verdict(&self) -> anyhow::Result<()> {
-        let Some((number, error)) = self.reported.first() else { return Ok(()) };
-        let (refused, unit) = (self.refused, self.unit);
-        let message = format!("{refused} {unit}s were refused, first in {unit} {number}: {error}");
+        let Some((position, error)) = self.reported.first() else { return Ok(()) };
+        let (refused, unit) = (self.refused, position.unit);
+        let message = format!("{refused} {unit}s were refused, first in {}: {error}", self.describe(*position));
         Err(Error::new(error.kind, message).into())
     }
 }

@@ -1,148 +1,160 @@
 //! `granary load`: sends the rows of files to a query service, which writes them directly into the offline store.
 
-mod input;
+mod report;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use clap::Args;
-use granary_api::file_columns::{features_of, values_of};
-use granary_proto::convert::feature_group_from_wire;
+use granary_ingest::{BytesRead, CsvOptions, InputFile, find_files};
 use granary_proto::v1::load_request::Part;
-use granary_proto::v1::{DescribeFeatureGroupRequest, InvalidRow, LoadOptions, LoadRequest, LoadResponse};
+use granary_proto::v1::{KnownFileState, LoadFile, LoadOptions, LoadRequest, LoadResponse};
 use granary_runtime::Runtime;
-use granary_types::{Error, FeatureGroup};
-use serde_json::json;
+use granary_types::Error;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use self::input::Input;
+use self::report::Report;
 use super::Context;
-use super::files::{encode, split, unreadable};
+use super::files::{ReadArgs, bucket_opener, encode, split};
 use crate::config::Config;
 use crate::progress::{Progress, Step};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each row is checked as by `granary ingest`. If one is invalid, nothing is loaded. A load that was interrupted can be
-repeated, and one that was completed is not made again.
+Files are read, and each row is checked, as by `granary ingest`. If one row is invalid, nothing is loaded. The group
+remembers each file by its content, and skips the files that it has loaded before. So a load that was interrupted can be
+repeated, and so can the load of a directory that has gained files.
 
 Examples:
   granary load users history/2025.parquet history/2026.parquet
-  granary load users s3://lake/export/users/ --online")]
+  granary load users s3://lake/export/users/ --online
+  granary load users good.parquet --again")]
 pub(crate) struct LoadArgs {
     /// Name of the feature group
     group: String,
-    /// Files that end in .parquet, .arrow or .csv, or directories with such files; local, or s3:// URLs
+    /// Files of Parquet, Arrow, CSV or JSON lines, or directories with such files; local, or s3:// URLs
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Also make the newest row of each record its online value, unless the record has a later event time
     #[arg(long)]
     online: bool,
-    /// Id of the load; a feature group loads each id once [default: a hash of the files]
+    /// Also load the files that were loaded before, so that their rows win over those written since
+    #[arg(long)]
+    again: bool,
+    /// Id of the load; with the same id, also a load with --again is made only once [default: random]
     #[arg(long)]
     id: Option<String>,
+    #[command(flatten)]
+    read: ReadArgs,
+}
+
+/// Makes the calls of one command.
+struct Loader<'a> {
+    context: &'a Context,
+    runtime: &'a Runtime,
+    inputs: Arc<[InputFile]>,
+    csv: CsvOptions,
+    /// With all files.
+    options: LoadOptions,
 }
 
 pub(super) async fn run(context: &Context, args: LoadArgs, config: &Config, runtime: &Runtime) -> anyhow::Result<()> {
-    let inputs = input::find(&args.files, config).await?;
-    let described = context
-        .client
-        .store
-        .clone()
-        .describe_feature_group(DescribeFeatureGroupRequest { name: args.group.clone() })
-        .await;
-    // A query service alone does not describe groups. It checks the columns too, but cannot name the file.
-    if let Ok(group) = described {
-        let group = feature_group_from_wire(&group.into_inner())?;
-        inputs.iter().try_for_each(|input| check_columns(&group, input))?;
+    let mut inputs = find_files(&args.files, &bucket_opener(config)).await?;
+    let options = LoadOptions {
+        feature_group: args.group,
+        load_id: args.id.unwrap_or_else(|| format!("{:032x}", runtime.random_id())),
+        online: args.online,
+        again: args.again,
+        time_zone: args.read.time_zone.clone().unwrap_or_default(),
+        files: inputs.iter_mut().map(describe).collect::<Result<_, _>>()?,
+        ..LoadOptions::default()
+    };
+    let loader = Loader { context, runtime, inputs: inputs.into(), csv: args.read.csv(), options };
+    let plan = loader.plan().await?;
+    let mut report = Report::new(&loader.options, &loader.inputs, &plan);
+    for (id, files) in calls(&loader.options, &plan) {
+        if !report.add(&id, &files, loader.load(&id, &files).await?) {
+            break;
+        }
     }
-    inputs.iter().try_for_each(Input::check_not_partitioned)?;
-    let id = args.id.map_or_else(|| input::hash(&inputs), Ok)?;
-    let options = LoadOptions { feature_group: args.group.clone(), load_id: id.clone(), online: args.online };
-    let (sender, messages) = mpsc::channel(2);
-    sender.try_send(LoadRequest { part: Some(Part::Options(options)) }).expect("the channel is empty");
-    let step = Progress::new().count("load", inputs.len(), "files");
-    let reader = runtime.blocking(move || (send(&inputs, &sender, &step), inputs, step));
-    let mut query = context.client.query.clone();
-    let (read, response) = tokio::join!(reader, query.load(ReceiverStream::new(messages)));
-    let (rows_by_input, inputs, step) = read?;
-    let rows_by_input = rows_by_input?;
-    let response = response.map_err(|status| context.client.error(&status))?.into_inner();
-    step.finish("done");
-    let invalid: Vec<_> = response.first_invalid_rows.iter().map(|row| locate(row, &inputs, &rows_by_input)).collect();
-    report(context, &args.group, &id, &response, &invalid)
+    report.write(context.output)
 }
 
-fn check_columns(group: &FeatureGroup, input: &Input) -> Result<(), Error> {
-    let schema = input.read()?.schema();
-    let names: Vec<&str> = schema.fields().iter().map(|field| field.name().as_str()).collect();
-    let checked = features_of(group, &names).and_then(|_| values_of(group, &RecordBatch::new_empty(schema.clone())));
-    checked.map(drop).map_err(|error| Error::invalid(format!("{}: {}", input.name.display(), error.message)))
+fn describe(input: &mut InputFile) -> Result<LoadFile, Error> {
+    let sha256 = input.keep_content().and_then(|()| input.sha256()).map_err(|error| input.named(error))?;
+    let (path, directory) = (input.path.clone(), input.directory.clone());
+    Ok(LoadFile { path, directory, sha256: sha256.into(), modified_at_ms: input.modified_at_ms() })
 }
 
-/// Sends all rows and then the commit, or less if the call has ended. Returns the number of rows of each file. Blocks.
-fn send(inputs: &[Input], messages: &mpsc::Sender<LoadRequest>, step: &Step) -> Result<Vec<u64>, Error> {
+/// The id and the indexes of the files of each call: first those of interrupted loads, and then the new files.
+fn calls(options: &LoadOptions, plan: &LoadResponse) -> Vec<(String, Vec<usize>)> {
+    let (mut unfinished, mut is_new) = (BTreeMap::<_, Vec<usize>>::new(), vec![true; options.files.len()]);
+    for known in &plan.known_files {
+        is_new[known.file as usize] = known.state() == KnownFileState::Changed;
+        if known.state() == KnownFileState::Unfinished {
+            unfinished.entry((known.loaded_at_ms, known.load_id.clone())).or_default().push(known.file as usize);
+        }
+    }
+    let new: Vec<usize> = (0..is_new.len()).filter(|index| is_new[*index]).collect();
+    let new = (!new.is_empty()).then(|| (options.load_id.clone(), new));
+    unfinished.into_iter().map(|((_, id), files)| (id, files)).chain(new).collect()
+}
+
+impl Loader<'_> {
+    /// Asks which files the group knows.
+    async fn plan(&self) -> anyhow::Result<LoadResponse> {
+        let options = LoadOptions { plan_only: true, ..self.options.clone() };
+        let messages = tokio_stream::once(LoadRequest { part: Some(Part::Options(options)) });
+        let response = self.context.client.query.clone().load(messages).await;
+        Ok(response.map_err(|status| self.context.client.error(&status))?.into_inner())
+    }
+
+    /// Loads the files with these indexes.
+    async fn load(&self, id: &str, indexes: &[usize]) -> anyhow::Result<LoadResponse> {
+        let files = indexes.iter().map(|index| self.options.files[*index].clone()).collect();
+        let options = LoadOptions { load_id: id.to_owned(), files, ..self.options.clone() };
+        let (sender, messages) = mpsc::channel(2);
+        sender.try_send(LoadRequest { part: Some(Part::Options(options)) }).expect("the channel is empty");
+        let step = Progress::new().count("load", indexes.len(), "files");
+        let (inputs, indexes, csv) = (Arc::clone(&self.inputs), indexes.to_vec(), self.csv.clone());
+        let reader = self.runtime.blocking(move || {
+            let inputs = indexes.iter().map(|index| &inputs[*index]);
+            send(inputs, &csv, &sender, &step).map(|()| step)
+        });
+        let mut query = self.context.client.query.clone();
+        let (read, response) = tokio::join!(reader, query.load(ReceiverStream::new(messages)));
+        let (step, response) = (read??, response.map_err(|status| self.context.client.error(&status))?);
+        step.finish("done");
+        Ok(response.into_inner())
+    }
+}
+
+/// Sends all rows and then the commit, or less if the call has ended. Blocks.
+fn send<'a>(
+    inputs: impl Iterator<Item = &'a InputFile>,
+    csv: &CsvOptions,
+    messages: &mpsc::Sender<LoadRequest>,
+    step: &Step,
+) -> Result<(), Error> {
     let send = |part| messages.blocking_send(LoadRequest { part: Some(part) }).is_ok();
-    let mut rows_by_input = vec![0; inputs.len()];
-    for (input, sent) in inputs.iter().zip(&mut rows_by_input) {
-        for batch in input.read()? {
-            for rows in split(&batch.map_err(|error| unreadable(&input.name, &error))?) {
-                if !send(Part::Ipc(encode(&rows).map_err(|error| unreadable(&input.name, &error))?.into())) {
-                    return Ok(Vec::new());
+    let send_rows = |input: &InputFile| {
+        for rows in input.open(None, &BytesRead::default())?.rows(csv)? {
+            for rows in split(&rows?.batch) {
+                if !send(Part::Ipc(encode(&rows)?.into())) {
+                    return Ok(false);
                 }
-                *sent += rows.num_rows() as u64;
             }
+        }
+        input.check_unchanged().map(|()| true)
+    };
+    for (index, input) in (0..).zip(inputs) {
+        if !send(Part::File(index)) || !send_rows(input).map_err(|error| input.named(error))? {
+            return Ok(());
         }
         step.add(1);
     }
     send(Part::Commit(true));
-    Ok(rows_by_input)
-}
-
-/// The file of an invalid row, its number there, and the reason.
-fn locate(invalid: &InvalidRow, inputs: &[Input], rows_by_input: &[u64]) -> (String, u64, String) {
-    let (mut row, mut name) = (invalid.row, String::new());
-    for (input, rows) in inputs.iter().zip(rows_by_input) {
-        name = input.name.display().to_string();
-        if row <= *rows {
-            break;
-        }
-        row -= rows;
-    }
-    (name, row, invalid.reason.clone())
-}
-
-fn report(
-    context: &Context,
-    group: &str,
-    id: &str,
-    response: &LoadResponse,
-    invalid: &[(String, u64, String)],
-) -> anyhow::Result<()> {
-    let LoadResponse { already_loaded, rows, files, online_records, invalid_rows, .. } = *response;
-    let text = || match (already_loaded, online_records) {
-        _ if invalid_rows > 0 => {
-            invalid.iter().map(|(file, row, reason)| format!("{file}, row {row}: {reason}\n")).collect()
-        }
-        (true, _) => format!("{group}: load {id} was made before, nothing has changed"),
-        (false, 0) => format!("{group}: loaded {rows} rows into {files} files (load {id})"),
-        (false, _) => format!(
-            "{group}: loaded {rows} rows, of which {online_records} were put as the newest of their records (load {id})"
-        ),
-    };
-    let first: Vec<_> =
-        invalid.iter().map(|(file, row, reason)| json!({"file": file, "row": row, "reason": reason})).collect();
-    context.output.write_result(text, || {
-        json!({
-            "feature_group": group, "id": id, "already_loaded": already_loaded, "rows": rows, "files": files,
-            "online_records": online_records, "invalid_rows": invalid_rows, "first_invalid_rows": first,
-        })
-    })?;
-    match invalid_rows {
-        0 => Ok(()),
-        _ => {
-            Err(Error::invalid(format!("nothing was loaded, because {invalid_rows} of {rows} rows are invalid")).into())
-        }
-    }
+    Ok(())
 }

@@ -1,20 +1,21 @@
 //! `granary training-set`: builds a training set by a point-in-time join.
 
 pub(super) mod args;
-mod csv_schema;
 mod result_file;
+mod result_format;
 mod saved;
 mod spine_file;
 
-use std::path::Path;
 use std::time::Duration;
 
+use granary_ingest::{LabelFiles, find_files};
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::training_set_request::Part;
 use granary_proto::v1::{
     ArrowBatch, JoinedFeatureGroup, PointInTimeJoinRequest, SaveOptions, TrainingSetName, TrainingSetOptions,
     TrainingSetRequest,
 };
+use granary_runtime::Runtime;
 use granary_types::{Error, EventTime};
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -22,13 +23,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 use super::assignment::Assignment;
+use super::files::bucket_opener;
 use super::{Context, sql, statement};
 use crate::client::arrow_batches;
 use crate::config::Config;
 use crate::progress::Progress;
 use args::{ResultArgs, SavedCommand, TrainingSetArgs};
 use result_file::ResultFile;
-use spine_file::SpineFile;
 
 /// The start of a response with joined rows.
 type Joined = Result<Response<Streaming<ArrowBatch>>, Status>;
@@ -41,7 +42,7 @@ pub(super) async fn run(
     wait_timeout: Duration,
 ) -> anyhow::Result<()> {
     match args.saved.take() {
-        None => write(context, &args.result, config, async || build(context, &args, wait_timeout).await).await,
+        None => write(context, &args.result, config, async || build(context, &args, config, wait_timeout).await).await,
         Some(SavedCommand::Rebuild { name, result }) => {
             let rebuild =
                 async || Ok((context.client.query.clone().rebuild_training_set(TrainingSetName { name }).await, None));
@@ -58,6 +59,7 @@ pub(super) async fn run(
 async fn build(
     context: &Context,
     args: &TrainingSetArgs,
+    config: &Config,
     wait_timeout: Duration,
 ) -> anyhow::Result<(Joined, Option<usize>)> {
     let labels = args.spine_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
@@ -74,7 +76,11 @@ async fn build(
     }
     match (&args.spine, &args.spine_file) {
         (Some(spine), _) => Ok((join_to_query(context, options, statement::read(spine).await?).await, None)),
-        (None, Some(path)) => join_to_file(context, options, path).await.map(|(joined, rows)| (joined, Some(rows))),
+        (None, Some(path)) => {
+            let files = find_files(std::slice::from_ref(path), &bucket_opener(config)).await?;
+            let labels = LabelFiles::open(files, &options.cut_off_column, args.read.csv(), args.read.zone()?)?;
+            join_to_files(context, options, labels).await.map(|(joined, rows)| (joined, Some(rows)))
+        }
         (None, None) => unreachable!("clap requires one of them"),
     }
 }
@@ -100,14 +106,18 @@ async fn join_to_query(context: &Context, options: TrainingSetOptions, spine_sql
     context.client.query.clone().point_in_time_join(request).await
 }
 
-/// Sends the rows of a file. Returns the response and the number of rows.
-async fn join_to_file(context: &Context, options: TrainingSetOptions, path: &Path) -> anyhow::Result<(Joined, usize)> {
-    let spine = SpineFile::open(path, &options.cut_off_column)?;
+/// Sends the rows of files. Returns the response and the number of rows.
+async fn join_to_files(
+    context: &Context,
+    options: TrainingSetOptions,
+    labels: LabelFiles,
+) -> anyhow::Result<(Joined, usize)> {
     let (sender, messages) = mpsc::channel(1);
     sender.try_send(TrainingSetRequest { part: Some(Part::Options(options)) }).expect("the channel is empty");
-    let mut client = context.client.query.clone();
-    let (joined, rows) = tokio::join!(client.training_set(ReceiverStream::new(messages)), spine.send(sender));
-    Ok((joined, rows?))
+    let (mut client, runtime) = (context.client.query.clone(), Runtime::system());
+    let reader = runtime.blocking(move || spine_file::send(&labels, &sender));
+    let (joined, rows) = tokio::join!(client.training_set(ReceiverStream::new(messages)), reader);
+    Ok((joined, rows??))
 }
 
 /// Prints the rows of a join, or writes them to files as they arrive. `start` is called when these can be written.

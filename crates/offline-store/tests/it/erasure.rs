@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, StringArray, new_null_array};
-use granary_offline_store::{AsOf, Error, Load, LoadState, OfflineTable, RewriteScope};
+use granary_offline_store::{
+    AsOf, Error, Load, LoadOutcome, LoadRecord, LoadState, LoadedFile, OfflineTable, RewriteScope,
+};
 use granary_types::WriteStamp;
 
 use crate::rewrite::{flush, six_files};
@@ -14,6 +16,15 @@ const ERASED: &str = "r97";
 
 async fn erase(table: &mut OfflineTable, before: WriteStamp) -> u64 {
     table.erase(&[(ERASED.to_owned(), before)]).await.expect("an erasure").rows
+}
+
+fn record() -> LoadRecord {
+    LoadRecord {
+        state: LoadState::CompleteOffline,
+        files: vec![LoadedFile::default()],
+        fingerprint: None,
+        again: false,
+    }
 }
 
 async fn load_of_the_record(table: &OfflineTable) -> Load {
@@ -63,11 +74,16 @@ async fn a_load_is_committed_once_and_not_across_an_erasure() {
     let mut table = six_files(&warehouse).await;
     let outdated = load_of_the_record(&table).await;
     erase(&mut table, WriteStamp(u64::MAX)).await;
-    outdated.commit(LoadState::CompleteOffline).await.expect_err("its files may have been deleted");
+    outdated.commit(record()).await.expect_err("its files may have been deleted");
 
     let mut table = warehouse.table(&group()).await.expect("the table");
     let (first, second) = (load_of_the_record(&table).await, load_of_the_record(&table).await);
-    assert_eq!(first.commit(LoadState::CompleteOffline).await.expect("a commit"), Some(1));
-    assert_eq!(second.commit(LoadState::CompleteOffline).await.expect("no commit"), None);
+    assert_eq!(first.commit(record()).await.expect("a commit"), LoadOutcome::Committed(1));
+    assert_eq!(second.commit(record()).await.expect("no commit"), LoadOutcome::Overtaken);
     assert_eq!(erase(&mut table, WriteStamp(0)).await, 1, "loaded rows are erased whatever their stamp is");
+    let mut table = warehouse.table(&group()).await.expect("the table");
+    assert!(
+        table.load_history().await.expect("a history").find("one").is_some(),
+        "or a repetition would restore the rows"
+    );
 }

@@ -1,79 +1,88 @@
 //! `Load`: writes the rows that a client sends directly into the offline table (`docs/api/load.md`).
 //!
-//! With `online`, the newest row of each record is put instead, after the files of all others are committed. Its write id
-//! follows from the load's id, so a repeated call finds in the history which puts were made.
+//! The table's load history says which files were loaded before, and these are skipped. With `online`, the newest row of
+//! each record is put instead of written, after the files of all others are committed. Its write id follows from the
+//! load's id, so a repeated call finds in the table which puts were made.
 
 mod check;
 mod online;
+mod plan;
+mod receive;
 
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
-use granary_offline_store::{Load, LoadState, OfflineTable};
+use granary_ingest::LocalZone;
+use granary_offline_store::{Load, LoadHistory, LoadOutcome, LoadRecord, LoadState, OfflineTable, PastLoad};
 use granary_proto::v1::load_request::Part;
-use granary_proto::v1::{InvalidRow, LoadOptions, LoadRequest, LoadResponse};
+use granary_proto::v1::{KnownFileState, LoadOptions, LoadRequest, LoadResponse};
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup};
 use tonic::Streaming;
 
-use self::check::{CheckedRows, RowChecker};
+use self::check::RowChecker;
 use self::online::NewestRows;
+use self::plan::{ListedFile, Plan, plan};
+use self::receive::{Destination, Received, Receiver, next_part};
 use super::Inner;
-use super::spine_file::decode;
 use super::tables::check_name;
-use super::training_set::next_message;
 use crate::Error;
 
-/// The most invalid rows that a response lists.
-const INVALID_ROWS_LISTED: usize = 20;
-/// The most values, and the most rows, that are checked at a time.
-const SLICE_VALUES: usize = 1 << 20;
-const SLICE_ROWS_MAX: usize = 16_384;
 /// The most memory for the files of a load. More would only make them larger than they should be.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 
-/// Where valid rows go while they arrive.
-enum Destination<'a> {
-    Files(&'a mut Load),
-    /// Which row of a record is the newest is only known at the end.
-    TemporaryFile(&'a mut NewestRows),
+/// A call whose options are checked.
+struct Call {
+    options: LoadOptions,
+    files: Vec<ListedFile>,
+    plan: Plan,
+    checker: RowChecker,
+    table: OfflineTable,
+    messages: Streaming<LoadRequest>,
 }
 
 impl Inner {
     pub(super) fn load(
         self: Arc<Self>,
         caller: Caller,
-        mut messages: Streaming<LoadRequest>,
+        messages: Streaming<LoadRequest>,
     ) -> BoxFuture<'static, Result<LoadResponse, Error>> {
         Box::pin(async move {
-            let Part::Options(options) = next_part(&mut messages).await? else {
-                return Err(Refusal::invalid("the first message of a load must have its options").into());
-            };
-            let group = self.group_to_load(&caller, &options).await?;
-            let table = self.intact_table(&group).await?;
-            let state = table.load_state(&options.load_id).await?;
-            check_repetition(&options, state)?;
-            if state.is_some_and(|state| state != LoadState::PutsPending) {
-                return Ok(LoadResponse { already_loaded: true, ..LoadResponse::default() });
+            let mut call = self.begin_call(&caller, messages).await?;
+            if call.options.plan_only || call.has_nothing_to_load() {
+                return call.finish_without_loading().await;
             }
             let (memory, memory_bytes) =
                 (self.engine.reserve_memory("load"), MEMORY_BYTES_MAX.min(self.settings.memory_bytes_max / 2));
             memory
                 .try_resize(memory_bytes)
                 .map_err(|_| Refusal::new(ErrorKind::Overloaded, "other queries have the memory for a load"))?;
-            let load = table
-                .begin_load(&options.load_id, caller.principal().map(|it| Arc::clone(it.name())), memory_bytes)
-                .await?;
-            let ahead_max = self.warehouse.settings().event_time_ahead_max;
-            let checker = RowChecker { group, now_us: self.runtime.now_micros(), ahead_max, is_online: options.online };
-            match options.online {
-                false => load_offline(load, &checker, &mut messages).await,
-                true => {
-                    self.load_online(&caller, (table, load, state), &options.load_id, &checker, &mut messages).await
-                }
-            }
+            let principal = caller.principal().map(|it| Arc::clone(it.name()));
+            let load = call.table.begin_load(&call.options.load_id, principal, memory_bytes).await?;
+            let response = match call.options.online {
+                false => call.load_offline(load).await?,
+                true => self.load_online(&caller, &mut call, load).await?,
+            };
+            Ok(LoadResponse { known_files: call.plan.known_files, ..response })
         })
+    }
+
+    async fn begin_call(&self, caller: &Caller, mut messages: Streaming<LoadRequest>) -> Result<Call, Error> {
+        let Part::Options(options) = next_part(&mut messages).await? else {
+            return Err(Refusal::invalid("the first message of a load must have its options").into());
+        };
+        let group = self.group_to_load(caller, &options).await?;
+        if options.files.len() > LoadHistory::FILES_MAX {
+            let (most, files) = (LoadHistory::FILES_MAX, options.files.len());
+            return Err(Refusal::invalid(format!("a load has at most {most} files, so split it: files={files}")).into());
+        }
+        let files = options.files.iter().map(|file| ListedFile::parse(file, &group)).collect::<Result<Vec<_>, _>>()?;
+        let (zone, mut table) = (LocalZone::parse(&options.time_zone)?, self.intact_table(&group).await?);
+        let plan = plan(&table.load_history().await?, &group, &options, &files)?;
+        let ahead_max = self.warehouse.settings().event_time_ahead_max;
+        let checker =
+            RowChecker { group, now_us: self.runtime.now_micros(), ahead_max, is_online: options.online, zone };
+        Ok(Call { options, files, plan, checker, table, messages })
     }
 
     async fn group_to_load(&self, caller: &Caller, options: &LoadOptions) -> Result<Arc<FeatureGroup>, Error> {
@@ -91,122 +100,118 @@ impl Inner {
         Err(Refusal::invalid(format!("feature group {:?} has no {missing} store to load into", group.name)).into())
     }
 
-    async fn load_online(
-        &self,
-        caller: &Caller,
-        (mut table, mut load, state): (OfflineTable, Load, Option<LoadState>),
-        id: &str,
-        checker: &RowChecker,
-        messages: &mut Streaming<LoadRequest>,
-    ) -> Result<LoadResponse, Error> {
+    async fn load_online(&self, caller: &Caller, call: &mut Call, mut load: Load) -> Result<LoadResponse, Error> {
         let mut newest =
-            NewestRows::new(&checker.group, self.engine.temporary_file()?, self.engine.reserve_memory("load"))?;
-        let mut response = receive(checker, messages, Destination::TemporaryFile(&mut newest)).await?;
+            NewestRows::new(&call.checker.group, self.engine.temporary_file()?, self.engine.reserve_memory("load"))?;
+        let Received { mut response, files } = call.receive(Destination::TemporaryFile(&mut newest)).await?;
         if response.invalid_rows > 0 {
             return Ok(response);
         }
-        let rows = newest.finish()?;
-        let mut is_first_call = false;
-        if state.is_none() {
+        let (rows, is_first_call) = (newest.finish()?, call.plan.earlier.is_none());
+        if is_first_call {
             if let Err(error) = rows.write_older(&mut load).await {
                 load.abort().await;
                 return Err(error);
             }
-            let files = load.with_fingerprint(rows.fingerprint).commit(LoadState::PutsPending).await?;
-            (response.files, is_first_call) = (files.unwrap_or(0) as u64, files.is_some());
+            let (state, fingerprint) = (LoadState::PutsPending, Some(rows.fingerprint));
+            match load
+                .commit(LoadRecord { state, files: files.clone(), fingerprint, again: call.loads_again() })
+                .await?
+            {
+                LoadOutcome::Committed(files) => response.files = files as u64,
+                LoadOutcome::Overtaken => return call.overtaken(&Received { response, files }).await,
+            }
         }
-        table.refresh().await?;
-        // Another call may have committed first, or the input may have changed since the interrupted one.
-        if table.load_fingerprint(id).await? != Some(rows.fingerprint) {
-            let message = format!("load {id} was begun with other rows, in another order, or without `online`");
-            return Err(Refusal::new(ErrorKind::InUse, message).into());
+        call.table.refresh().await?;
+        if let Some(earlier) = &call.plan.earlier {
+            check_resumable(earlier, rows.fingerprint, call.table.last_erasure().await?)?;
         }
         let unfinished = |error: Error| {
             let error = Refusal::from(error);
             Refusal { message: format!("the load is not complete and must be repeated: {}", error.message), ..error }
         };
+        let id = &call.options.load_id;
         response.online_records = self.put_newest(caller, &rows, id, is_first_call).await.map_err(unfinished)?;
-        table.complete_load(id).await.map_err(|error| unfinished(error.into()))?;
+        call.table.complete_load(id).await.map_err(|error| unfinished(error.into()))?;
         Ok(response)
     }
 }
 
-async fn load_offline(
-    mut load: Load,
-    checker: &RowChecker,
-    messages: &mut Streaming<LoadRequest>,
-) -> Result<LoadResponse, Error> {
-    match receive(checker, messages, Destination::Files(&mut load)).await {
-        Ok(response) if response.invalid_rows == 0 => Ok(match load.commit(LoadState::CompleteOffline).await? {
-            Some(files) => LoadResponse { files: files as u64, ..response },
-            None => LoadResponse { already_loaded: true, ..LoadResponse::default() },
-        }),
-        not_loaded => {
-            load.abort().await;
-            not_loaded
+impl Call {
+    fn has_nothing_to_load(&self) -> bool {
+        match &self.plan.earlier {
+            Some(earlier) => earlier.state != LoadState::PutsPending,
+            None => !self.files.is_empty() && !self.plan.is_loaded.contains(&true),
         }
+    }
+
+    /// Rows that come without files are never skipped, so only the id says whether they were loaded.
+    fn loads_again(&self) -> bool {
+        self.options.again || self.files.is_empty()
+    }
+
+    async fn receive(&mut self, destination: Destination<'_>) -> Result<Received, Error> {
+        let receiver = Receiver::new(&self.checker, &self.options, (&self.files, &self.plan.is_loaded), destination);
+        receiver.run(&mut self.messages).await
+    }
+
+    async fn finish_without_loading(mut self) -> Result<LoadResponse, Error> {
+        if self.files.is_empty() && !self.options.plan_only {
+            let received = self.receive(Destination::Nowhere).await?;
+            self.check_same_rows(&received)?;
+        }
+        let has_unfinished = self.plan.known_files.iter().any(|file| file.state() == KnownFileState::Unfinished);
+        let already_loaded = self.has_nothing_to_load() && !has_unfinished;
+        Ok(LoadResponse { already_loaded, known_files: self.plan.known_files, ..LoadResponse::default() })
+    }
+
+    /// Refuses a call without files that has the id of an earlier load, and other rows.
+    fn check_same_rows(&self, received: &Received) -> Result<(), Refusal> {
+        match self.plan.earlier.as_ref().filter(|earlier| self.files.is_empty() && earlier.files != received.files) {
+            Some(PastLoad { id, .. }) => {
+                Err(Refusal::new(ErrorKind::InUse, format!("load {id} was made with other rows: use another id")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    async fn load_offline(&mut self, mut load: Load) -> Result<LoadResponse, Error> {
+        let received = match self.receive(Destination::Files(&mut load)).await {
+            Ok(received) if received.response.invalid_rows == 0 => received,
+            not_loaded => {
+                load.abort().await;
+                return not_loaded.map(|received| received.response);
+            }
+        };
+        let (state, files) = (LoadState::CompleteOffline, received.files.clone());
+        match load.commit(LoadRecord { state, files, fingerprint: None, again: self.loads_again() }).await? {
+            LoadOutcome::Committed(files) => Ok(LoadResponse { files: files as u64, ..received.response }),
+            LoadOutcome::Overtaken => self.overtaken(&received).await,
+        }
+    }
+
+    /// The response after a concurrent call has committed some of the same files, or the same id.
+    async fn overtaken(&mut self, received: &Received) -> Result<LoadResponse, Error> {
+        self.table.refresh().await?;
+        self.plan = plan(&self.table.load_history().await?, &self.checker.group, &self.options, &self.files)?;
+        if !self.has_nothing_to_load() {
+            let message =
+                "nothing was loaded, because another call has loaded some of the files meanwhile: repeat the load";
+            return Err(Refusal::new(ErrorKind::Unavailable, message).into());
+        }
+        self.check_same_rows(received)?;
+        Ok(LoadResponse { already_loaded: true, ..LoadResponse::default() })
     }
 }
 
-/// Checks all rows up to the message `commit`. Passes them on until one is invalid.
-async fn receive(
-    checker: &RowChecker,
-    messages: &mut Streaming<LoadRequest>,
-    mut destination: Destination<'_>,
-) -> Result<LoadResponse, Error> {
-    let mut response = LoadResponse::default();
-    loop {
-        let stream = match next_part(messages).await? {
-            Part::Ipc(stream) => stream,
-            Part::Commit(true) => return Ok(response),
-            Part::Commit(false) | Part::Options(_) => {
-                return Err(Refusal::invalid("the messages of a load are options, rows, and commit").into());
-            }
-        };
-        let (schema, batches) = decode(stream, "the rows")?;
-        checker.check_columns(&schema)?;
-        // A slice with a column for each feature of the group has a bounded size.
-        let step = (SLICE_VALUES / checker.group.schema.features().len()).clamp(1, SLICE_ROWS_MAX);
-        let slices = |batch: RecordBatch| {
-            (0..batch.num_rows()).step_by(step).map(move |first| batch.slice(first, step.min(batch.num_rows() - first)))
-        };
-        for batch in batches.into_iter().flat_map(slices) {
-            match (checker.check(&batch)?, &mut destination) {
-                (Err(invalid), _) => add_invalid(&mut response, invalid),
-                (Ok(_), _) if response.invalid_rows > 0 => {}
-                (Ok(CheckedRows { features, event_times }), Destination::Files(load)) => {
-                    load.write(&features, &event_times).await?
-                }
-                (Ok(rows), Destination::TemporaryFile(newest)) => newest.add(rows)?,
-            }
-            response.rows += batch.num_rows() as u64;
-        }
-    }
-}
-
-/// Counts the invalid rows of the batch that comes after `response.rows`.
-fn add_invalid(response: &mut LoadResponse, invalid: check::InvalidRows) {
-    response.invalid_rows += invalid.len() as u64;
-    let (before, room) = (response.rows, INVALID_ROWS_LISTED - response.first_invalid_rows.len());
-    let rows = invalid.into_iter().map(|(row, reason)| InvalidRow { row: before + row as u64 + 1, reason });
-    response.first_invalid_rows.extend(rows.take(room));
-}
-
-/// Refuses a load that was made before with another `online`. It would seem to succeed without doing what it says.
-fn check_repetition(options: &LoadOptions, state: Option<LoadState>) -> Result<(), Refusal> {
-    let Some(was_online) = state.map(|state| state != LoadState::CompleteOffline).filter(|was| *was != options.online)
-    else {
+/// Checks that a call may make the remaining puts of an interrupted load.
+fn check_resumable(earlier: &PastLoad, fingerprint: u32, last_erasure: Option<u64>) -> Result<(), Refusal> {
+    let reason = if earlier.fingerprint != Some(fingerprint) {
+        "was begun with other rows, in another order, or with other options"
+    } else if earlier.last_erasure != last_erasure {
+        "was interrupted before a purge, and its remaining puts could bring an erased record back"
+    } else {
         return Ok(());
     };
-    let advice = if was_online {
-        "with `online`: repeat it in the same way"
-    } else {
-        "without `online`: use `ingest` for the online store"
-    };
-    Err(Refusal::new(ErrorKind::InUse, format!("load {} was made {advice}", options.load_id)))
-}
-
-async fn next_part(messages: &mut Streaming<LoadRequest>) -> Result<Part, Refusal> {
-    let part = next_message(messages, "the load").await?.and_then(|message| message.part);
-    part.ok_or_else(|| Refusal::invalid("the load ended without the message `commit`, so nothing was loaded"))
+    Err(Refusal::new(ErrorKind::InUse, format!("load {} {reason}; `again` starts anew", earlier.id)))
 }

@@ -20,6 +20,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use granary_api::file_columns::values_of;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::DATA_QUALITY_VERSION;
+use granary_ingest::LocalZone;
 use granary_offline_store::{
     EVENT_NANOS, EVENT_TIME, OPERATION, Operation, PRINCIPAL, SEQUENCE, WRITE_ID, WRITE_STAMP, WRITE_TIME,
 };
@@ -196,7 +197,8 @@ impl Inner {
 /// The identifier, the event and the value of the event time feature of each row.
 fn events_of(group: &FeatureGroup, batch: &RecordBatch) -> Result<Vec<(String, Event, RawValue)>, Error> {
     let features = batch.project(&(0..group.schema.features().len()).collect::<Vec<_>>())?;
-    let mut columns: Vec<_> = values_of(group, &features)?.into_iter().map(|(_, values)| values.into_iter()).collect();
+    let mut columns: Vec<_> =
+        values_of(group, &features, LocalZone::default())?.into_iter().map(|(_, values)| values.into_iter()).collect();
     let column = |name: &str| batch.column_by_name(name).expect("it was selected");
     let [operations, write_ids] = [OPERATION, WRITE_ID].map(|name| cast(column(name), &DataType::Utf8));
     let (operations, write_ids) = (operations?, write_ids?);

@@ -14,18 +14,19 @@ const READ_AHEAD_MAX: usize = 256;
 /// The number of jumps that are remembered. More than the number of writes without an outcome.
 const JUMPS_MAX: usize = 1 << 14;
 
-/// The number of a line or row in the file, from 1, and its write.
-pub(super) type Row = (u64, Write);
+/// The writes of files, until their end or the first row that cannot be parsed. Reading stops there, because the start of
+/// the next row is unknown.
+pub(super) type Rows = Box<dyn Iterator<Item = Result<(Position, Write), Error>> + Send>;
 
-/// The rows of a file, until its end or the first row that cannot be parsed.
-pub(super) type Rows = Box<dyn Iterator<Item = Result<Row, RowError>> + Send>;
-
-/// A line or row that cannot be parsed. Reading stops there, because the start of the next one is unknown.
-#[derive(Debug)]
-pub(super) struct RowError {
-    /// Its number, from 1.
+/// Where a write comes from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    /// The index of the file.
+    pub(super) file: usize,
+    /// `line` or `row`.
+    pub(super) unit: &'static str,
+    /// Counts from 1.
     pub(super) number: u64,
-    pub(super) reason: anyhow::Error,
 }
 
 /// A file that a thread reads.
@@ -35,9 +36,9 @@ pub(super) struct FileReader(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     /// Where line numbers jump, for example after empty lines: the index of a write, and its line.
-    jumps: VecDeque<(u64, u64)>,
+    jumps: VecDeque<(u64, Position)>,
     /// The result of the thread; `None` while it runs, or if it panicked.
-    result: Option<Result<(), RowError>>,
+    result: Option<Result<(), Error>>,
 }
 
 impl FileReader {
@@ -50,8 +51,8 @@ impl FileReader {
         let work = move || {
             for (index, row) in (0..).zip(rows) {
                 match row {
-                    Ok((number, write)) => {
-                        writer.add_line(index, number);
+                    Ok((position, write)) => {
+                        writer.add_position(index, position);
                         if sender.blocking_send(write).is_err() {
                             return;
                         }
@@ -66,31 +67,28 @@ impl FileReader {
     }
 
     /// The line or row of the write with this index. Only for writes without an outcome yet.
-    pub(super) fn number_of(&self, index: u64) -> u64 {
+    pub(super) fn position_of(&self, index: u64) -> Position {
         let state = self.state();
         let later = state.jumps.partition_point(|(from, _)| *from <= index);
-        let (from, number) = state.jumps.get(later.saturating_sub(1)).copied().unwrap_or((0, 1));
-        number + index.saturating_sub(from)
+        let (from, first) = state.jumps.get(later.saturating_sub(1)).copied().unwrap_or_default();
+        Position { number: first.number + index.saturating_sub(from), ..first }
     }
 
-    /// Whether the whole file was read.
+    /// Whether all files were read.
     ///
     /// # Errors
-    /// `Invalid` with the line or row at which reading stopped.
-    pub(super) fn result(&self, unit: &str) -> Result<(), Error> {
-        match self.state().result.take() {
-            Some(Ok(())) => Ok(()),
-            Some(Err(RowError { number, reason })) => {
-                Err(Error::invalid(format!("{unit} {number}: {reason:#}; the {unit}s before it were sent")))
-            }
-            None => Err(Error::invalid(format!("reading the file stopped unexpectedly; the {unit}s before were sent"))),
-        }
+    /// `Invalid` with the file, and the line or row, at which reading stopped.
+    pub(super) fn result(&self) -> Result<(), Error> {
+        let result = self.state().result.take().unwrap_or_else(|| Err(Error::invalid("reading stopped unexpectedly")));
+        result.map_err(|error| Error::invalid(format!("{}; the rows before were sent", error.message)))
     }
 
-    fn add_line(&self, index: u64, number: u64) {
+    fn add_position(&self, index: u64, position: Position) {
         let mut state = self.state();
-        if state.jumps.back().is_none_or(|(from, first)| number - first != index - from) {
-            state.jumps.push_back((index, number));
+        let follows =
+            |(from, first): &(u64, Position)| position == Position { number: first.number + index - from, ..*first };
+        if !state.jumps.back().is_some_and(follows) {
+            state.jumps.push_back((index, position));
             if state.jumps.len() > JUMPS_MAX {
                 state.jumps.pop_front();
             }
@@ -109,11 +107,12 @@ mod tests {
     #[test]
     fn each_write_has_its_line_number() {
         let reader = FileReader::default();
-        let lines = [2, 3, 6, 7, 9];
+        let lines =
+            [(0, 2), (0, 3), (0, 6), (0, 7), (1, 8)].map(|(file, number)| Position { file, unit: "line", number });
         for (index, line) in (0..).zip(lines) {
-            reader.add_line(index, line);
+            reader.add_position(index, line);
         }
-        assert_eq!([0, 1, 2, 3, 4].map(|index| reader.number_of(index)), lines);
+        assert_eq!([0, 1, 2, 3, 4].map(|index| reader.position_of(index)), lines);
         assert_eq!(reader.state().jumps.len(), 3);
     }
 }

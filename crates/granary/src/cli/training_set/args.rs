@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::cli::assignment::Assignment;
+use crate::cli::files::ReadArgs;
 use crate::cli::selection::ServiceArg;
 use crate::config::units::parse_duration;
 
@@ -27,9 +28,11 @@ pub(crate) struct TrainingSetArgs {
     /// A SELECT for the rows to join features to, or @FILE to read it from a file, @- from standard input
     #[arg(long, required_unless_present = "spine_file", value_name = "SQL")]
     pub(super) spine: Option<String>,
-    /// A file with the rows to join features to: .parquet, .arrow or .csv
+    /// A file or a directory with the rows to join features to: Parquet, Arrow, CSV or JSON lines; local, or an s3:// URL
     #[arg(long, conflicts_with = "spine", value_name = "FILE")]
     pub(super) spine_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) read: ReadArgs,
     /// Column of the spine that holds the cut-off
     #[arg(long, required = true, value_name = "COLUMN")]
     pub(super) cut_off: Option<String>,

@@ -12,17 +12,20 @@ use arrow::array::RecordBatch;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use arrow::ipc::writer::FileWriter;
+use granary_ingest::BucketPath;
 use granary_types::{Error, ErrorKind};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
 
-use crate::cli::files::{BucketPath, Format};
+use super::result_format::Format;
+use crate::cli::files::bucket_opener;
 use crate::config::Config;
 
 /// A row group of Parquet is in memory until it has this size.
 const ROW_GROUP_BYTES: usize = 128 << 20;
+const CSV_TIME: &str = "%Y-%m-%dT%H:%M:%S%.9f";
 /// The empty object that says that a prefix has all files, as Spark writes it.
 const SUCCESS: &str = "_SUCCESS";
 
@@ -54,7 +57,7 @@ impl<'a> ResultFile<'a> {
         rows_per_file: Option<NonZeroUsize>,
         config: &Config,
     ) -> anyhow::Result<Self> {
-        let (format, bucket) = (Format::of(path)?, BucketPath::parse(path, config)?);
+        let (format, bucket) = (Format::of(path)?, BucketPath::parse(path, &bucket_opener(config))?);
         let is_taken = match &bucket {
             Some(bucket) => !bucket.list().await?.is_empty(),
             None => path.is_dir() || (rows_per_file.is_some() && path.exists()),
@@ -143,7 +146,9 @@ impl Writer {
                     let message = format!("CSV cannot hold the collections in column {:?}: use .parquet", field.name());
                     return Err(Error::invalid(message).into());
                 }
-                Self::Csv(arrow::csv::Writer::new(file))
+                // Texts of one width sort as their times do.
+                let format = arrow::csv::WriterBuilder::new().with_timestamp_format(CSV_TIME.to_owned());
+                Self::Csv(format.with_timestamp_tz_format(format!("{CSV_TIME}%:z")).build(file))
             }
         })
     }

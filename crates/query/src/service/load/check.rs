@@ -14,12 +14,13 @@ use arrow::array::{
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef};
 use granary_api::file_columns::{features_of, values_of};
+use granary_ingest::LocalZone;
 use granary_offline_store::arrow_schema;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_statistics::observed;
 use granary_types::record::{RECORD_LEN_MAX, RawValue, check_len};
 use granary_types::{
-    Error as Refusal, EventTime, Feature, FeatureGroup, FeatureValue, NumberText, RecordIdentifier, Value,
+    Error as Refusal, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue, NumberText, RecordIdentifier, Value,
 };
 
 use crate::Error;
@@ -40,6 +41,7 @@ pub(super) struct RowChecker {
     pub(super) now_us: i64,
     pub(super) ahead_max: Duration,
     pub(super) is_online: bool,
+    pub(super) zone: LocalZone,
 }
 
 impl RowChecker {
@@ -47,7 +49,7 @@ impl RowChecker {
     /// `Invalid` for a column that is no feature or has a type that none takes, and for a missing one that is needed.
     pub(super) fn check_columns(&self, schema: &SchemaRef) -> Result<(), Refusal> {
         features_of(&self.group, &schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>())?;
-        values_of(&self.group, &RecordBatch::new_empty(Arc::clone(schema))).map(drop)
+        values_of(&self.group, &RecordBatch::new_empty(Arc::clone(schema)), self.zone).map(drop)
     }
 
     /// Converts a batch whose columns were checked.
@@ -60,6 +62,7 @@ impl RowChecker {
                 features.push(new_null_array(kind, batch.num_rows()));
                 continue;
             };
+            self.zone.check_known(&feature.name, batch.column(index))?;
             let whole = as_a_whole(batch.column(index), kind)?;
             let times = whole.as_ref().filter(|_| is_event_time).and_then(parse_event_times);
             if let Some(column) = whole.filter(|_| !is_event_time || times.is_some()) {
@@ -93,7 +96,8 @@ impl RowChecker {
         column: &RecordBatch,
         invalid: &mut InvalidRows,
     ) -> Vec<Option<FeatureValue>> {
-        let raw_values = |rows: &RecordBatch| values_of(&self.group, rows).map(|mut columns| columns.remove(0).1);
+        let raw_values =
+            |rows: &RecordBatch| values_of(&self.group, rows, self.zone).map(|mut columns| columns.remove(0).1);
         let raw: Vec<Option<RawValue>> = raw_values(column).unwrap_or_else(|_| {
             // One value spoils the conversion of all, so each is tried alone. Many rows may share one long text.
             let mut bytes = 0;
@@ -132,6 +136,7 @@ impl RowChecker {
         let identifiers = &features[usize::from(feature.ordinal.0)];
         let texts = identifiers.as_string_opt::<i32>();
         let latest = event_times.iter().max().map_or(Ok(()), |time| time.check_ahead(self.now_us, self.ahead_max));
+        let is_number = self.group.event_time_feature().kind == FeatureType::Fractional;
         let may_be_long = features.iter().map(|column| text_len_max(column)).sum::<usize>() > RECORD_LEN_MAX;
         for (row, time) in event_times.iter().enumerate() {
             let check = || {
@@ -141,6 +146,9 @@ impl RowChecker {
                 texts.map_or(Ok(()), |texts| RecordIdentifier::check(texts.value(row).as_bytes()))?;
                 if latest.is_err() {
                     time.check_ahead(self.now_us, self.ahead_max)?;
+                }
+                if is_number {
+                    time.check_not_a_date(self.now_us)?;
                 }
                 self.group.expectations.enforce(|feature| Some(observed(&features[usize::from(feature.0)], row)))?;
                 if may_be_long { check_len(features.iter().map(|column| text_len(column, row)).sum()) } else { Ok(()) }

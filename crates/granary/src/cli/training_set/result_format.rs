@@ -1,4 +1,4 @@
-//! The formats of the files that `granary training-set` and `granary load` read and write.
+//! The formats of the files that `granary training-set` writes.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use granary_types::Error;
 
 /// The format of a file with rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cli) enum Format {
+pub(super) enum Format {
     Parquet,
     /// Arrow's IPC file format, also called Feather.
     Arrow,
@@ -16,7 +16,7 @@ pub(in crate::cli) enum Format {
 
 impl Format {
     /// The format that the extension of `file` names.
-    pub(in crate::cli) fn of(file: &Path) -> Result<Self, Error> {
+    pub(super) fn of(file: &Path) -> Result<Self, Error> {
         match file.extension().map(|extension| extension.to_string_lossy().to_lowercase()).as_deref() {
             Some("parquet" | "pq") => Ok(Self::Parquet),
             Some("arrow" | "feather" | "ipc") => Ok(Self::Arrow),

@@ -1,0 +1,28 @@
+//! Reads the files of other programs as Arrow batches, by the rules of `docs/api/files.md`.
+//!
+//! `granary ingest`, `granary load` and the label files of `granary training-set` all use this one reader: [`find_files`]
+//! lists the files, and [`InputFile::open`] reads one. The Python client sends CSV and JSON lines to the query service,
+//! which parses them with the same [`TextDecoder`], and which applies [`PartitionValues`] and [`LocalZone`] to every load.
+//!
+//! A file that can be read in two ways is refused, and the error names the option that decides.
+//!
+//! Not here: the conversion of columns to the types of features (`granary_api::file_columns`).
+
+mod format;
+mod labels;
+mod partition;
+mod source;
+mod time;
+
+pub use format::csv::{CsvEscape, CsvOptions};
+pub use format::json::{parse_json_list, parse_json_record};
+pub use format::parquet::{is_int96, with_exact_int96};
+pub use format::text::TextDecoder;
+pub use format::{Format, RECORD_BYTES_MAX, Rows};
+pub use labels::LabelFiles;
+pub use partition::{PartitionValues, partition_columns};
+pub use source::bucket::{BucketOpener, BucketPath};
+pub use source::file::{BytesRead, InputFile, OpenFile, RowReader};
+pub use source::find_files;
+pub use source::tables::{TableFormat, table_in_store};
+pub use time::LocalZone;

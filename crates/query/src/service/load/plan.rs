@@ -1,0 +1,280 @@
+//! Decides by the load history which files of a call are loaded, and which are skipped. Pure computation.
+
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
+
+use granary_ingest::PartitionValues;
+use granary_offline_store::{LoadHistory, LoadState, LoadedFile, PastLoad};
+use granary_proto::v1::{KnownFile, KnownFileState, LoadFile, LoadOptions};
+use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+/// The longest path of a file, in bytes.
+const PATH_LEN_MAX: usize = 4_096;
+
+/// A file that a call lists.
+#[derive(Debug)]
+pub(super) struct ListedFile {
+    pub(super) path: String,
+    pub(super) partition: PartitionValues,
+    /// How the history will remember the file. The rows are counted when they arrive.
+    pub(super) entry: LoadedFile,
+    modified_at_ms: u64,
+}
+
+/// What a call does.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// For each listed file, whether its rows are taken.
+    pub(super) is_loaded: Vec<bool>,
+    pub(super) known_files: Vec<KnownFile>,
+    /// The load with the call's id, if its files are committed.
+    pub(super) earlier: Option<PastLoad>,
+}
+
+impl ListedFile {
+    /// # Errors
+    /// `Invalid` for a malformed entry, and for partition values that do not fit the group.
+    pub(super) fn parse(file: &LoadFile, group: &FeatureGroup) -> Result<Self, Refusal> {
+        let LoadFile { path, directory, sha256, modified_at_ms } = file;
+        if sha256.len() != 32 || path.len() > PATH_LEN_MAX {
+            let message = format!("a file of a load has a SHA-256 of 32 bytes, and a path of at most {PATH_LEN_MAX}");
+            return Err(Refusal::invalid(message));
+        }
+        let partition = PartitionValues::of_features(path, directory, group).map_err(|error| in_file(path, error))?;
+        let entry = LoadedFile {
+            content: content_of(sha256),
+            partition: partition_hash(&partition, group, usize::MAX),
+            path: xxh3_64(path.as_bytes()),
+            rows: 0,
+        };
+        Ok(Self { path: path.clone(), partition, entry, modified_at_ms: *modified_at_ms })
+    }
+
+    fn identity(&self) -> (u128, u64) {
+        (self.entry.content, self.entry.partition)
+    }
+}
+
+/// [`LoadedFile::content`] for a SHA-256.
+pub(super) fn content_of(sha256: &[u8]) -> u128 {
+    u128::from_be_bytes(*sha256.first_chunk().expect("a hash has 32 bytes"))
+}
+
+/// A hash of the values for the group's first `features`.
+fn partition_hash(partition: &PartitionValues, group: &FeatureGroup, features: usize) -> u64 {
+    let mut hash = Xxh3::new();
+    for (column, value) in partition.iter() {
+        if let Some(feature) = group.schema.by_name(column).filter(|it| usize::from(it.ordinal.0) < features) {
+            hash.update(&feature.ordinal.0.to_le_bytes());
+            hash.update(&value.map_or(u64::MAX, |value| value.len() as u64).to_le_bytes());
+            hash.update(value.unwrap_or_default().as_bytes());
+        }
+    }
+    hash.digest()
+}
+
+/// Puts the path of a file before an error's message.
+pub(super) fn in_file(path: &str, error: Refusal) -> Refusal {
+    if path.is_empty() { error } else { Refusal { message: format!("{path}: {}", error.message), ..error } }
+}
+
+/// Plans a call.
+///
+/// # Errors
+/// `InUse` if the call would seem to succeed without doing what it says, or might load a file for the second time.
+pub(super) fn plan(
+    history: &LoadHistory,
+    group: &FeatureGroup,
+    options: &LoadOptions,
+    files: &[ListedFile],
+) -> Result<Plan, Refusal> {
+    let planner = Planner::new(history, group, options);
+    let mut plan = Plan { earlier: history.find(&options.load_id).cloned(), ..Plan::default() };
+    // Of equal files the last is loaded, because its rows would win.
+    let last: HashMap<_, _> = files.iter().map(ListedFile::identity).zip(0_u32..).collect();
+    if let Some(earlier) = &plan.earlier {
+        planner.check_repetition(earlier, &last.values().map(|index| &files[*index as usize]).collect::<Vec<_>>())?;
+    }
+    for (index, file) in (0..).zip(files) {
+        let known = match last[&file.identity()] == index {
+            true => planner.judge(file, plan.earlier.is_some()).map_err(|error| in_file(&file.path, error))?,
+            false => Some(KnownFile { state: KnownFileState::Duplicate.into(), ..KnownFile::default() }),
+        };
+        plan.is_loaded.push(known.as_ref().is_none_or(|known| known.state() == KnownFileState::Changed));
+        plan.known_files.extend(known.map(|known| KnownFile { file: index, ..known }));
+    }
+    Ok(plan)
+}
+
+struct Planner<'a> {
+    history: &'a LoadHistory,
+    group: &'a FeatureGroup,
+    options: &'a LoadOptions,
+    /// The files with this content and these partition values, each with the index of its load.
+    by_identity: HashMap<(u128, u64), Vec<(usize, &'a LoadedFile)>>,
+    /// The index of the last load that has had a file with this path.
+    by_path: HashMap<u64, usize>,
+}
+
+impl<'a> Planner<'a> {
+    fn new(history: &'a LoadHistory, group: &'a FeatureGroup, options: &'a LoadOptions) -> Self {
+        let (mut by_identity, mut by_path) = (HashMap::<_, Vec<_>>::new(), HashMap::new());
+        for (index, load) in history.loads.iter().enumerate() {
+            for file in &load.files {
+                by_identity.entry((file.content, file.partition)).or_default().push((index, file));
+                by_path.insert(file.path, index);
+            }
+        }
+        Self { history, group, options, by_identity, by_path }
+    }
+
+    /// The loads that have had a file, each with its entry, the newest first. A directory for a feature that was added
+    /// after a load makes it no other file.
+    fn loads_of(&self, file: &ListedFile) -> Vec<(usize, &'a LoadedFile)> {
+        let features = file.partition.iter().filter_map(|(column, _)| self.group.schema.by_name(column));
+        let (mut found, mut fewest) = (Vec::new(), 0);
+        // The values are in the order of the features, so a load has used the first few of them.
+        for most in features.map(|feature| usize::from(feature.ordinal.0)).chain([usize::MAX]) {
+            let same = self.by_identity.get(&(file.entry.content, partition_hash(&file.partition, self.group, most)));
+            let has_as_many = |(load, _): &&(usize, _)| (fewest..=most).contains(&self.history.loads[*load].features);
+            found.extend(same.into_iter().flatten().filter(has_as_many));
+            fewest = most.saturating_add(1);
+        }
+        found.sort_by_key(|(load, _)| Reverse(*load));
+        found
+    }
+
+    /// Refuses a call that has the id of an earlier load, and another `online` or other files.
+    fn check_repetition(&self, earlier: &PastLoad, files: &[&ListedFile]) -> Result<(), Refusal> {
+        let id = &earlier.id;
+        if self.options.online != (earlier.state != LoadState::CompleteOffline) {
+            let how = if self.options.online { "without" } else { "with" };
+            return Err(in_use(format!(
+                "load {id} was made {how} `online`: repeat it in the same way, or use another id"
+            )));
+        }
+        let own =
+            files.iter().flat_map(|file| self.loads_of(file)).filter(|(load, _)| self.history.loads[*load].id == *id);
+        let own: HashSet<_> = own.map(|(_, past)| (past.content, past.partition)).collect();
+        let has_new = files.iter().any(|file| self.loads_of(file).is_empty());
+        if files.is_empty() || (own.len() == earlier.files.len() && !has_new) {
+            return Ok(());
+        }
+        Err(in_use(match earlier.state {
+            LoadState::PutsPending => {
+                let count = earlier.files.len();
+                format!("load {id} was interrupted: repeat it with the same {count} files, or start anew with `again`")
+            }
+            _ => format!("load {id} was made with other files: use another id, or none"),
+        }))
+    }
+
+    /// What is to be said about a file; `None` if it is simply loaded.
+    fn judge(&self, file: &ListedFile, is_repetition: bool) -> Result<Option<KnownFile>, Refusal> {
+        if self.options.again && !is_repetition {
+            return Ok(None);
+        }
+        let loads = self.loads_of(file);
+        let is_own = |(load, _): &&(usize, _)| self.history.loads[*load].id == self.options.load_id;
+        let Some((index, past)) = loads.iter().find(is_own).or(loads.first()).copied() else {
+            return self.judge_unknown(file);
+        };
+        let PastLoad { id, state, loaded_at_ms, .. } = &self.history.loads[index];
+        let state = match state {
+            LoadState::PutsPending if *id == self.options.load_id => return Ok(None),
+            LoadState::PutsPending if self.options.online && self.options.plan_only => KnownFileState::Unfinished,
+            LoadState::PutsPending if past.rows > 0 => {
+                return Err(in_use(format!(
+                    "its load {id} is running, or was interrupted: repeat that load with `online`"
+                )));
+            }
+            LoadState::CompleteOffline if self.options.online && past.rows > 0 => {
+                return Err(in_use(format!(
+                    "was loaded without `online` at {}: leave the file out, load it with `again`, or use `ingest`",
+                    time_of(*loaded_at_ms)
+                )));
+            }
+            _ => KnownFileState::Loaded,
+        };
+        Ok(Some(self.known(index, state)))
+    }
+
+    fn judge_unknown(&self, file: &ListedFile) -> Result<Option<KnownFile>, Refusal> {
+        if (1..=self.history.forgotten_until_ms).contains(&file.modified_at_ms) {
+            return Err(in_use(format!(
+                "may have been loaded before, because the group no longer remembers its loads up to {}: leave the file \
+                 out, or load it with `again`",
+                time_of(self.history.forgotten_until_ms)
+            )));
+        }
+        let same_path = self.by_path.get(&file.entry.path).filter(|_| !file.path.is_empty());
+        Ok(same_path.map(|index| self.known(*index, KnownFileState::Changed)))
+    }
+
+    fn known(&self, index: usize, state: KnownFileState) -> KnownFile {
+        let (load, later_loads) = (&self.history.loads[index], (self.history.loads.len() - index - 1) as u32);
+        KnownFile {
+            file: 0,
+            state: state.into(),
+            load_id: load.id.clone(),
+            loaded_at_ms: load.loaded_at_ms,
+            later_loads,
+        }
+    }
+}
+
+fn in_use(message: String) -> Refusal {
+    Refusal::new(ErrorKind::InUse, message)
+}
+
+fn time_of(ms: u64) -> EventTime {
+    EventTime::from_nanos(i128::from(ms) * 1_000_000).unwrap_or(EventTime::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use granary_proto::convert::feature_group_from_wire;
+    use granary_proto::v1;
+
+    use super::*;
+
+    fn group(features: &[&str]) -> FeatureGroup {
+        let feature = |name: &&str| v1::Feature {
+            name: (*name).to_owned(),
+            r#type: v1::FeatureType::String.into(),
+            ..v1::Feature::default()
+        };
+        let group = v1::FeatureGroup {
+            name: "users".to_owned(),
+            features: features.iter().map(feature).collect(),
+            record_identifier_feature: "id".to_owned(),
+            event_time_feature: "at".to_owned(),
+            online: Some(v1::OnlineConfig::default()),
+            ..v1::FeatureGroup::default()
+        };
+        feature_group_from_wire(&group).expect("a group")
+    }
+
+    #[test]
+    fn file_stays_known_when_its_directory_becomes_a_feature() {
+        let (before, after) = (group(&["id", "at", "country"]), group(&["id", "at", "country", "month"]));
+        let listed = |path: &str, group| {
+            let file = LoadFile { path: path.to_owned(), sha256: vec![7; 32].into(), ..LoadFile::default() };
+            ListedFile::parse(&file, group).expect("a file")
+        };
+        let mut history = LoadHistory::default();
+        history.loads.push(PastLoad {
+            id: "first".to_owned(),
+            loaded_at_ms: 1,
+            state: LoadState::CompleteOffline,
+            features: 3,
+            files: vec![listed("/month=3/country=DE/0.csv", &before).entry],
+            fingerprint: None,
+            last_erasure: None,
+            call: 0,
+        });
+        let files = ["/moved/month=3/country=DE/0.csv", "/month=3/country=FR/0.csv"].map(|path| listed(path, &after));
+        assert_eq!(plan(&history, &after, &LoadOptions::default(), &files).expect("a plan").is_loaded, [false, true]);
+    }
+}
