@@ -6,6 +6,7 @@ import time
 
 import deltalake
 import duckdb
+import polars
 import pyarrow
 import pyarrow.dataset
 import pyarrow.parquet
@@ -225,9 +226,45 @@ def test_files_that_pyarrow_cannot_read_are_refused_and_reported(server, name):
     wait_until(lambda: status()["refused_files"] == 2, 30, "both are refused")
     reasons = {file["path"]: file["reason"] for file in status()["refused"]}
     assert "write_time 2024-01-01T08:00:00.123456789Z has digits below the microsecond" in reasons["finer.parquet"]
-    assert '"2024-01-01T08:00:00.500Z"' in reasons["instants.parquet"]
+    assert '"2024-01-01T08:00:00.500000000Z"' in reasons["instants.parquet"]
     assert delta(directory).to_pyarrow_table().num_rows == 1
     assert (status()["imported_files"], status()["imported_rows"]) == (1, 1)
     next(directory.rglob("part-*.parquet")).unlink()
     wait_until(lambda: len(status()["removed"]) == 1, 30, "its file is gone")
     assert status()["imported_files"] == 0
+
+
+def test_files_that_the_table_would_show_wrongly_are_refused_until_they_fit(server, name):
+    control = server.client("sagemaker")
+    create_users(control, name)
+    directory = prefix(server, control, name)
+    last = datetime.datetime(9999, 12, 31, tzinfo=datetime.UTC)
+    files = {
+        "score.parquet": ({"score": [2.7]}, 'no feature for column "score"'),
+        "rating.parquet": ({"rating": [2.7]}, 'no feature for column "rating"'),
+        "trips=3/part.parquet": ({}, 'only the path has the values of "trips"'),
+        "far.parquet": ({"write_time": [last]}, "INT96 time outside"),
+        "000000_0": ({}, "end in .parquet"),
+        "copy/month=1/part.parquet": ({}, "table of Delta"),
+    }
+    (directory / "copy" / "_delta_log").mkdir(parents=True)
+    (directory / "copy" / "_delta_log" / "0.json").write_text("{}")
+    for path, (columns, _) in files.items():
+        (directory / path).parent.mkdir(parents=True, exist_ok=True)
+        table = pyarrow.table({"user_id": ["a"], "event_time": ["2024-01-01T08:00:00Z"], **columns})
+        pyarrow.parquet.write_table(table, directory / ".writing", use_deprecated_int96_timestamps=True)
+        (directory / ".writing").rename(directory / path)
+
+    def are_refused(expected):
+        [table] = server.granary("offline", "status", name)["tables"]
+        reasons = {file["path"]: file["reason"] for file in table.get("refused", [])}
+        return reasons.keys() == expected.keys() and all(expected[path] in reason for path, reason in reasons.items())
+
+    expected = {path: reason for path, (_, reason) in files.items()}
+    wait_until(lambda: are_refused(expected), 30, "all files are refused")
+    control.update_feature_group(FeatureGroupName=name, FeatureAdditions=[
+        {"FeatureName": "score", "FeatureType": "Integral"}, {"FeatureName": "rating", "FeatureType": "Fractional"}])
+    del expected["rating.parquet"]
+    wait_until(lambda: are_refused(expected | {"score.parquet": "not read as Int64"}), 30, "the files are checked again")
+    assert server.rows("sql", f'SELECT score, rating FROM "{name}"') == [{"rating": 2.7}]
+    assert polars.read_delta(str(directory)).select("score", "rating").rows() == [(None, 2.7)]

@@ -78,7 +78,7 @@ def test_a_rewrite_of_imported_files_changes_no_row_that_queries_see(server, nam
     load(server, name, tmp_path, 1)
     times = ["2024-01-01T00:00:00Z", "2023-06-01T00:00:00.123456789Z"]
     files = [import_file(server, name, "plain.parquet", id=["a", "c"], at=times, n=pa.array([2, 3], pa.int8())),
-             import_file(server, name, "wider.parquet", id=["b"], at=times[:1], is_deleted=[True], later=["kept"])]
+             import_file(server, name, "wider.parquet", id=["b"], at=times[:1], is_deleted=[True])]
     wait_until(lambda: status(server, name)["imported_files"] == 2, 60, "the import")
     everything = ["sql", f'SELECT * FROM "{name}" ORDER BY id, n']
     before = server.rows(*everything)
@@ -88,8 +88,6 @@ def test_a_rewrite_of_imported_files_changes_no_row_that_queries_see(server, nam
     assert table["is_deleted"].null_count() == table["write_time"].null_count() == 0
     offline(server, "vacuum", name, "--grace=0s")
     assert not any(file.exists() for file in files) and server.rows(*everything) == before
-    server.granary("feature-group", "update", name, "--feature=later:String")
-    assert server.rows("sql", f'SELECT later FROM "{name}" WHERE is_deleted') == [{"later": "kept"}]
 
 
 def test_small_files_are_combined_by_themselves_except_in_sagemakers_layout(server, name, tmp_path):

@@ -51,6 +51,8 @@ pub struct RejectedFiles {
     files: BTreeMap<FileVersion, Option<String>>,
     /// The table version at the last scan that covered the whole directory.
     scanned_version: Option<u64>,
+    /// The number of features at the last scan. A file that was refused may fit once a feature is added.
+    features: usize,
     /// The report that was written last.
     report: Option<ImportReport>,
 }
@@ -83,6 +85,10 @@ impl OfflineTable {
     ) -> BoxFuture<'a, Result<ImportSummary, Error>> {
         Box::pin(async move {
             self.refresh().await?;
+            let features = self.group.schema.features().len();
+            if std::mem::replace(&mut rejected.features, features) != features {
+                rejected.files.retain(|_, reason| reason.is_none());
+            }
             let mut scan = self.scan_directory(rejected).await?;
             let (files, refused) = self.check_candidates(&mut scan).await?;
             self.commit_imports(&files, rejected.scanned_version).await?;

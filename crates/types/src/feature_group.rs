@@ -405,7 +405,11 @@ pub fn check_name(what: &str, name: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn check_feature_name(name: &str) -> Result<(), Error> {
+/// Checks that a feature may have this name.
+///
+/// # Errors
+/// `Invalid` for a malformed or a reserved name.
+pub fn check_feature_name(name: &str) -> Result<(), Error> {
     check_name("feature", name)?;
     let folded = name.to_ascii_lowercase();
     if RESERVED_FEATURE_NAMES.contains(&folded.as_str()) || folded.starts_with(RESERVED_FEATURE_PREFIX) {

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Schema};
 use chrono::{DateTime, Utc};
 use deltalake_core::logstore::ObjectStoreRef;
+use granary_ingest::{is_int96, partition_columns, table_in_store, with_exact_int96};
+use granary_types::feature_group::check_feature_name;
 use granary_types::{FeatureGroup, WriteStamp};
 use object_store::ObjectMeta;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
-use parquet::basic::Type as PhysicalType;
 use parquet::file::metadata::ParquetMetaData;
 
-use super::check_rows::{TimeLimits, check_rows, example_event_time};
+use super::check_rows::{TimeLimits, check_int96_years, check_rows, example_event_time};
 use super::rejection::Rejection;
+use super::scan::is_data_file;
 use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::read_footer;
 use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, arrow_schema};
@@ -55,6 +57,9 @@ pub(super) async fn check_file(
         let reason = "the first part of the path has a colon, so readers would take it for a URL: rename the file";
         return Err(Rejection::Refused(reason.to_owned()));
     }
+    if !is_data_file(path) {
+        return Err(Rejection::Refused("only Parquet files whose names end in .parquet are imported".to_owned()));
+    }
     let footer = Arc::new(read_footer(store, meta).await?);
     if is_own_file(&footer) {
         return Err(Rejection::OwnFile);
@@ -67,7 +72,14 @@ pub(super) async fn check_file(
         return Err(Rejection::Refused(reason + &advice));
     }
     check_readers(&metadata, group).map_err(Rejection::Refused)?;
+    check_other_columns(path, metadata.schema(), group).map_err(Rejection::Refused)?;
+    check_not_in_another_table(store, meta).await?;
     let rows = u64::try_from(metadata.metadata().file_metadata().num_rows()).unwrap_or(0);
+    // Read as nanoseconds, INT96 shows digits below the microsecond. Only read as microseconds is it right in every year.
+    let has_int96 = |name| metadata.schema().index_of(name).is_ok_and(|column| is_int96(&metadata, column));
+    if has_int96(WRITE_TIME) || has_int96(API_INVOCATION_TIME) {
+        check_int96_years(store, meta, with_exact_int96(&metadata)?).await?;
+    }
     let checked = check_rows(store, meta, metadata, group, times).await?;
     Ok(ExternalFile {
         path: path.to_owned(),
@@ -134,6 +146,40 @@ fn check_columns(file: &Schema, group: &FeatureGroup) -> Result<(), String> {
     Ok(())
 }
 
+/// Refuses values that the table would not show. A column that is no feature yet would be read with the type of a
+/// feature that is added later, whatever it holds. Readers of the table take no values from paths.
+fn check_other_columns(path: &str, file: &Schema, group: &FeatureGroup) -> Result<(), String> {
+    let table = arrow_schema(group);
+    let may_become_feature = |name: &&String| table.field_with_name(name).is_err() && check_feature_name(name).is_ok();
+    if let Some(name) = file.fields().iter().map(|field| field.name()).find(may_become_feature) {
+        return Err(format!("the group has no feature for column {name:?}: add the feature, or leave the column out"));
+    }
+    let is_only_in_path = |name: &String| {
+        table.fields().iter().any(|it| it.name().eq_ignore_ascii_case(name) && file.field_with_name(it.name()).is_err())
+    };
+    match partition_columns(path).find(is_only_in_path) {
+        Some(name) => Err(format!(
+            "only the path has the values of {name:?}, where readers of the table would not find them: write the column \
+             into the file, or use `granary load`"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Refuses the files of a table that was copied into a directory of this table. They include removed files.
+async fn check_not_in_another_table(store: &ObjectStoreRef, meta: &ObjectMeta) -> Result<(), Rejection> {
+    for depth in 1..meta.location.parts().count() {
+        let directory = meta.location.parts().take(depth).collect();
+        let found = table_in_store(&**store, &directory).await.map_err(|error| Rejection::Unreadable(error.into()))?;
+        if let Some(format) = found {
+            let reason =
+                format!("{directory} is a table of {format:?}, whose files also hold deleted and replaced rows");
+            return Err(Rejection::Refused(reason));
+        }
+    }
+    Ok(())
+}
+
 /// Checks that other readers can still read the whole table when it contains this file.
 fn check_readers(file: &ArrowReaderMetadata, group: &FeatureGroup) -> Result<(), String> {
     let table = arrow_schema(group);
@@ -145,6 +191,7 @@ fn check_readers(file: &ArrowReaderMetadata, group: &FeatureGroup) -> Result<(),
                  the whole table: write them with the zone UTC"
             ));
         }
+        // Spark's INT96 is always in UTC, without saying so, and has no statistics, which would make PyArrow fail.
         if [WRITE_TIME, API_INVOCATION_TIME].contains(&name.as_str())
             && matches!(kind, DataType::Timestamp(_, None))
             && !is_int96(file, index)
@@ -193,14 +240,6 @@ fn has_dictionary(kind: &DataType) -> bool {
         DataType::List(item) | DataType::LargeList(item) => has_dictionary(item.data_type()),
         _ => false,
     }
-}
-
-/// Whether a column has the timestamps that Spark writes. They are always in UTC, without saying so, and have no
-/// statistics, which would make PyArrow fail.
-fn is_int96(file: &ArrowReaderMetadata, column: usize) -> bool {
-    let columns = file.parquet_schema();
-    let mut leaves = (0..columns.num_columns()).filter(|leaf| columns.get_column_root_idx(*leaf) == column);
-    leaves.any(|leaf| columns.column(leaf).physical_type() == PhysicalType::INT96)
 }
 
 /// Whether values of the file's type can be converted to the table's type without loss.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
 use arrow::compute::{cast, max};
-use arrow::datatypes::{DataType, Int64Type, TimeUnit, TimestampNanosecondType};
+use arrow::datatypes::{DataType, Int64Type, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType};
 use arrow::error::ArrowError;
 use chrono::{DateTime, SecondsFormat};
 use deltalake_core::logstore::ObjectStoreRef;
@@ -36,6 +36,14 @@ pub(super) struct TimeLimits {
     pub(super) now_us: i64,
     /// How far ahead of `now_us` event times may be.
     pub(super) event_time_ahead_max: Duration,
+}
+
+impl TimeLimits {
+    /// Checks an event time of a feature of type `kind` as a put does.
+    fn check(self, kind: FeatureType, time: EventTime) -> Result<(), granary_types::Error> {
+        time.check_ahead(self.now_us, self.event_time_ahead_max)?;
+        if kind == FeatureType::Fractional { time.check_not_a_date(self.now_us) } else { Ok(()) }
+    }
 }
 
 /// Checks the rows of a file batch by batch, and collects their statistics.
@@ -74,6 +82,26 @@ pub(super) async fn check_rows(
     Ok(checker)
 }
 
+/// Refuses timestamps that wrap around when a reader takes INT96 as nanoseconds, as most do. `exact` reads microseconds.
+pub(super) async fn check_int96_years(
+    store: &ObjectStoreRef,
+    meta: &ObjectMeta,
+    exact: ArrowReaderMetadata,
+) -> Result<(), Rejection> {
+    let mut batches = read_columns(store, meta, exact, |name| TIMESTAMP_COLUMNS.contains(&name))?;
+    while let Some(batch) = batches.next().await {
+        let batch = batch?;
+        for (field, column) in batch.schema_ref().fields().iter().zip(batch.columns()) {
+            let mut micros = column.as_primitive_opt::<TimestampMicrosecondType>().into_iter().flatten().flatten();
+            if micros.any(|micros| micros.checked_mul(1_000).is_none()) {
+                let reason = format!("column {:?} has an INT96 time outside of the years 1678 to 2261", field.name());
+                return Err(Rejection::Refused(reason));
+            }
+        }
+    }
+    Ok(())
+}
+
 impl RowChecker {
     /// Checks more rows.
     fn add(&mut self, batch: &RecordBatch) -> Result<(), Rejection> {
@@ -97,7 +125,7 @@ impl RowChecker {
             RecordIdentifier::check(id.as_bytes()).map_err(|error| wrong(&error.message))?;
             let time = time.ok_or_else(|| wrong("it has no event time"))?;
             EventTime::parse(event_time.kind, time)
-                .and_then(|time| time.check_ahead(self.times.now_us, self.times.event_time_ahead_max))
+                .and_then(|time| self.times.check(event_time.kind, time))
                 .map_err(|error| wrong(&error.message))?;
         }
         for name in TIMESTAMP_COLUMNS {

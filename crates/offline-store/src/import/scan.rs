@@ -101,7 +101,8 @@ impl OfflineTable {
                     scan.outdated.insert(path.to_owned(), known);
                 }
                 Some(_) => continue,
-                None if !is_data_file(path) => continue,
+                // An empty object may stand for a directory.
+                None if is_hidden(path) || (meta.size == 0 && !is_data_file(path)) => continue,
                 None if meta.last_modified.timestamp_millis() < oldest => {
                     scan.old += u64::from(!is_granary_file_name(name_of(path)));
                     continue;
@@ -205,7 +206,11 @@ impl Warehouse {
 
 /// Whether a path is that of a Parquet file, and not hidden as in Hive and Spark: no part of it begins with `_` or `.`.
 pub fn is_data_file(path: &str) -> bool {
-    path.ends_with(".parquet") && !path.split('/').any(|part| part.starts_with(['_', '.']))
+    path.ends_with(".parquet") && !is_hidden(path)
+}
+
+fn is_hidden(path: &str) -> bool {
+    path.split('/').any(|part| part.starts_with(['_', '.']))
 }
 
 /// Whether one of Granary's first versions imported a file without tags. The log has only the row count of such a file,

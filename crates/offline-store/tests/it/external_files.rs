@@ -35,7 +35,8 @@ pub(crate) fn text(values: &[&str]) -> ArrayRef {
     Arc::new(StringArray::from(values.to_vec()))
 }
 
-/// A file as Spark writes it: no provenance, nanoseconds, narrow integers, an unknown column, and a missing one.
+/// A file as Spark writes it: no provenance, nanoseconds, narrow integers, a column that can be no feature, and a
+/// missing column.
 pub(crate) fn from_spark(ids: &[&str]) -> Bytes {
     let written = TimestampNanosecondArray::from(vec![1_706_688_000_000_000_000; ids.len()]).with_timezone("UTC");
     let ages: Vec<i32> = ids.iter().zip(30..).map(|(_, age)| age).collect();
@@ -43,7 +44,7 @@ pub(crate) fn from_spark(ids: &[&str]) -> Bytes {
         ("id", text(ids)),
         ("at", text(&vec!["2024-01-31T08:00:00Z"; ids.len()])),
         ("age", Arc::new(Int32Array::from(ages))),
-        ("unknown", text(&vec!["x"; ids.len()])),
+        ("_unknown", text(&vec!["x"; ids.len()])),
         ("write_time", Arc::new(written)),
     ])
 }
@@ -344,7 +345,7 @@ async fn files_that_would_break_other_readers_are_refused_with_advice() {
             "instants.parquet",
             parquet(vec![("id", text(&["a"])), ("at", nanos(1_706_688_000_500_000_000))]),
             "column \"at\" has type Timestamp(ns), which is not read as Utf8; write event times as \
-             \"2024-01-31T08:00:00.500Z\"",
+             \"2024-01-31T08:00:00.500000000Z\"",
         ),
         (
             "view.parquet",
@@ -473,13 +474,13 @@ async fn files_that_only_iceberg_readers_cannot_read_are_refused_only_for_iceber
         let (warehouse, mut group) = (memory_warehouse().await, group());
         group.offline.as_mut().expect("an offline store").table_format = format.map(str::to_owned);
         let mut table = warehouse.table(&group).await.expect("a table");
-        put(&table, "more.parquet", parquet(vec![("id", text(&["a"])), ("at", at()), ("z", text(&["x"]))])).await;
+        put(&table, "more.parquet", parquet(vec![("id", text(&["a"])), ("at", at()), ("_z", text(&["x"]))])).await;
         put(&table, "dictionary.parquet", parquet(vec![("id", Arc::new(dictionary.clone())), ("at", at())])).await;
         let ImportSummary { files, refused, .. } = import_files(&mut table, &mut RejectedFiles::default()).await;
         let expected = if format.is_some() { (0, 2) } else { (2, 0) };
         assert_eq!((files.len(), refused.len()), expected, "{refused:?}");
         let why = |path| refused.iter().find(|(refused, _)| refused == path).map(|(_, why)| why.as_str());
-        assert!(why("more.parquet").is_none_or(|why| why.contains("has no column \"z\"")));
+        assert!(why("more.parquet").is_none_or(|why| why.contains("has no column \"_z\"")));
         assert!(why("dictionary.parquet").is_none_or(|why| why.contains("write plain values")));
     }
 }
