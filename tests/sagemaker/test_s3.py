@@ -237,6 +237,7 @@ def test_history_from_the_bucket_is_loaded_rewritten_joined_and_purged(store, la
     assert b"table of Delta" in with_the_bucket("load", "s3-bulk", f"{location}/year=2026/", code=2)
     store.s3.put_object(Bucket=BUCKET, Key="export/user_id=a%2Fb/rows.csv", Body=b"event_time,trips\n2026-01-01,3\n")
     with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export/user_id=a%2Fb")
+    store.s3.put_object(Bucket=BUCKET, Key="export/empty/")
     with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export")
     assert sorted(store.events(location)) == [("a/b", "3"), ("kept", "1"), ("kept", "2")]
 

@@ -58,16 +58,25 @@ impl BucketPath {
         let mut objects: Vec<ObjectMeta> =
             self.store.list(Some(&self.key)).try_collect().await.map_err(|error| self.failed(&error))?;
         objects.sort_by(|one, other| one.location.parts().cmp(other.location.parts()));
-        let is_directory = |index: usize| {
-            let (ObjectMeta { location, size, .. }, next) = (&objects[index], objects.get(index + 1));
-            *size == 0 && (*location == self.key || next.is_some_and(|next| next.location.prefix_matches(location)))
-        };
+        let mut files = Vec::new();
+        for ObjectMeta { location, size, .. } in objects {
+            if size > 0 || !self.is_directory(&location).await? {
+                files.push(location);
+            }
+        }
         let below = |key: &Key| {
             let name = self.name.join(key.as_ref()[self.key.as_ref().len()..].trim_start_matches('/'));
             Self { store: Arc::clone(&self.store), key: key.clone(), name }
         };
-        let files = (0..objects.len()).filter(|index| !is_directory(*index));
-        Ok(files.map(|index| below(&objects[index].location)).collect())
+        Ok(files.iter().map(below).collect())
+    }
+
+    /// Whether a listed empty object stands for a directory. Its key ends with a slash, which the listing has dropped.
+    async fn is_directory(&self, key: &Key) -> Result<bool, Error> {
+        match self.store.head(key).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(true),
+            found => found.map(|_| *key == self.key).map_err(|error| self.failed(&error)),
+        }
     }
 
     pub(super) async fn download(&self, to: &mut impl Write) -> Result<ObjectMeta, Error> {
