@@ -78,8 +78,10 @@ fn placement(criterion: &mut Criterion) {
 fn batch(first: u64, count: u64) -> Bytes {
     let writes = (first..first + count).map(|key| {
         let record = record(key % KEYS);
+        let id = WriteId(u128::from(key) + 1);
         write_to_wire(&Write {
-            id: WriteId(u128::from(key) + 1),
+            id,
+            idempotency: granary_types::Idempotency::of_unique(id),
             slot: Slot(1),
             epoch: Epoch(1),
             group: FeatureGroupId(1),

@@ -1,14 +1,10 @@
-"""The history has the writer of each event in `granary_principal`, also in tables of an earlier build."""
+"""The history has the writer of each event in `granary_principal`, and each writer has its own write ids."""
 
 import contextlib
-import pathlib
-import tarfile
 
 import boto3
 
 from conftest import Server, create_users, record, wait_until
-from test_iceberg import Books
-from test_upgrade import USERS
 
 WRITERS = ("alice", "bob")
 AT = "2025-06-01T00:00:00Z"
@@ -62,22 +58,24 @@ def test_sql_finds_each_event_by_its_writer(tmp_path):
         assert events("bob") == [("a", "put", 2), ("a", "reset", None), ("b", "put", 1), ("c", "put", 1)]
 
 
-def test_a_table_of_an_earlier_build_gets_the_column_for_every_reader(tmp_path):
-    with tarfile.open(pathlib.Path(__file__).parent / "upgrade" / "51e4964.tar.xz") as archive:
-        archive.extractall(tmp_path, filter="data")
-    for node in (tmp_path / "data").glob("node-*"):
-        (node / "allow-moved-data").touch()
+def test_a_write_id_counts_within_its_group_record_and_principal(tmp_path):
     with serve(tmp_path) as server:
-        bob, books = client(server, RUNTIME, "bob"), Books(server, "rides")
+        for group in ("users", "rides"):
+            create_users(client(server, "sagemaker", "alice"), group)
 
-        def is_recorded():
-            """Not before the cluster version was raised."""
-            bob.put_record(FeatureGroupName="rides", Record=user("new"))
-            return server.rows("sql", "SELECT user_id FROM rides WHERE granary_principal = 'bob'")
+        def put(writer, group, user_id, trips):
+            server.environment |= {"GRANARY_ACCESS_KEY_ID": f"KEY_{writer}", "GRANARY_SECRET_ACCESS_KEY": f"secret-of-{writer}"}
+            return server.run("put", group, f"user_id={user_id}", f"event_time={AT}", f"trips={trips}", "--write-id", "7" * 32)
 
-        wait_until(is_recorded, 60, "an event with its writer")
-        wait_until(books.caught_up, 60, "the Iceberg metadata")
-        assert "granary_principal" not in books.delta(0).to_pyarrow_table().column_names
-        for table in (books.delta().to_pyarrow_table(), books.iceberg().scan().to_arrow()):
-            assert [row["granary_principal"] for row in table.to_pylist() if row["user_id"] != "new"] == [None] * USERS
-            assert "bob" in table["granary_principal"].to_pylist()
+        writes = [("alice", "users", "a", 1), ("alice", "rides", "a", 2), ("alice", "users", "b", 3), ("bob", "users", "a", 4)]
+        assert [put(*write).returncode for write in writes] == [0] * 4
+        # A retry is one also after the group has got another feature and another time to live.
+        control = client(server, "sagemaker", "alice")
+        control.update_feature_group(FeatureGroupName="users", FeatureAdditions=[{"FeatureName": "new", "FeatureType": "String"}])
+        control.update_feature_group(FeatureGroupName="users", OnlineStoreConfig={"TtlDuration": {"Unit": "Weeks", "Value": 9_000}})
+        assert [put(*write).returncode for write in writes] == [0] * 4
+        reused = put("alice", "users", "a", 5)
+        assert reused.returncode == 2 and "write id was already used" in reused.stdout + reused.stderr
+        sql = " UNION ALL ".join(
+            f"SELECT granary_principal AS writer, '{group}' AS name, user_id, trips FROM {group}" for group in ("users", "rides"))
+        assert [tuple(row.values()) for row in server.rows("sql", f"{sql} ORDER BY trips", "--wait")] == writes

@@ -12,6 +12,6 @@ pub use feature_group::{
 };
 pub use value::{value_from_wire, value_to_wire};
 pub use write::{
-    cluster_from_wire, cluster_to_wire, stream_from_wire, stream_to_wire, u128_from_wire, u128_to_wire,
-    write_from_wire, write_to_wire,
+    cluster_from_wire, cluster_to_wire, idempotency_from_wire, stream_from_wire, stream_to_wire, u128_from_wire,
+    u128_to_wire, write_from_wire, write_to_wire,
 };

@@ -3,6 +3,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod encoded_record;
+mod idempotency;
 pub(crate) mod key_order;
 pub(crate) mod outcome;
 pub(crate) mod put_records;

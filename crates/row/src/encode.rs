@@ -7,7 +7,7 @@ use granary_types::record::RecordUpdate;
 use granary_types::{FeatureGroup, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, SchemaVersion, Ttl};
 use rkyv::rancor;
 
-use crate::format::{Row, Text, kind};
+use crate::format::{ArchivedRow, Row, Text, kind};
 use crate::{Error, FORMAT_VERSION, RowView, ValueRef};
 
 /// Encodes the record of a put, which was checked against its group's schema at `schema_version`.
@@ -93,6 +93,13 @@ pub fn project(bytes: &[u8], ordinals: &[FeatureOrdinal]) -> Result<Bytes, Error
 /// When `bytes` is not a valid row.
 pub fn decode(bytes: &[u8]) -> Result<Vec<(FeatureOrdinal, FeatureValue)>, Error> {
     Ok(RowView::open(bytes)?.values().map(|(ordinal, value)| (ordinal, value.to_value())).collect())
+}
+
+/// The part of a valid row that has its values. It is equal for two rows exactly if they have the same values with the
+/// same texts, whatever their schema versions and times to live are.
+pub fn value_bytes(row: &[u8]) -> &[u8] {
+    // An archive ends with its root, which has these two fields, and pointers to all else.
+    &row[..row.len().saturating_sub(size_of::<ArchivedRow<'static>>())]
 }
 
 /// Approximate size of a row without its values.

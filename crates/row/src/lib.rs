@@ -16,7 +16,7 @@ mod encode;
 mod format;
 mod view;
 
-pub use encode::{decode, encode, encode_delete, encode_update, encode_values, merge, project};
+pub use encode::{decode, encode, encode_delete, encode_update, encode_values, merge, project, value_bytes};
 pub use view::{Elements, Layout, RowView, TypedIndex, ValueRef, Values};
 
 /// The format version that this build writes: the first byte of every row.

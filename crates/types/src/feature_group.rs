@@ -314,6 +314,11 @@ pub struct FeatureGroup {
 }
 
 impl FeatureGroup {
+    /// The time to live of records that are written without their own, in seconds.
+    pub fn ttl_seconds(&self) -> Option<u64> {
+        Some(self.online.as_ref()?.ttl?.seconds())
+    }
+
     /// The feature that identifies a record.
     pub fn record_identifier_feature(&self) -> &Feature {
         &self.schema.features()[usize::from(self.record_identifier.0)]

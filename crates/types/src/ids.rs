@@ -54,7 +54,8 @@ id!(
     SchemaVersion(u32)
 );
 id!(
-    /// A write. Chosen by the client, or once by the router, and the same on every retry.
+    /// A write. Chosen by the client, or once by the router, and the same on every retry. A client's id counts only
+    /// within its feature group, record and principal.
     WriteId(u128)
 );
 

@@ -37,4 +37,4 @@ pub use record::{Record, RecordIdentifier};
 pub use ttl::{Ttl, TtlUnit};
 pub use value::{FeatureValue, Value};
 pub use version::{Cell, StampUnit, Version, Versioned, WriteStamp, supersedes};
-pub use write::{Targets, Write, WriteKind};
+pub use write::{Idempotency, Targets, Write, WriteKind};

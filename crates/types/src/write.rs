@@ -51,11 +51,29 @@ pub struct Targets {
     pub offline: bool,
 }
 
+/// What a shard remembers of an accepted write, to recognise its retries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Idempotency {
+    /// Equal for two writes only if they have the same write id, feature group, record and principal.
+    pub key: u128,
+    /// A hash of what the write asks for. A write with a known key and another hash is no retry, and is refused.
+    pub content_hash: u64,
+}
+
+impl Idempotency {
+    /// For a random id that Granary has chosen for one write, so that no other write can have it.
+    pub fn of_unique(id: WriteId) -> Self {
+        Self { key: id.0, content_hash: 0 }
+    }
+}
+
 /// A write, as in a Raft entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// The same on every retry, for deduplication.
+    /// The same on every retry, and stored in the history.
     pub id: WriteId,
+    /// By what the shard recognises a retry.
+    pub idempotency: Idempotency,
     /// The slot of the record identifier.
     pub slot: Slot,
     /// The epoch of the slot's placement that the router knew.

@@ -15,8 +15,8 @@ use granary_proto::convert::write_to_wire;
 use granary_proto::internal::{self, write_outcome::Status};
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::{
-    Epoch, ErrorKind, FeatureGroup, FeatureGroupStatus, RecordIdentifier, ShardId, Targets, Write, WriteId, WriteKind,
-    WriteStamp,
+    Epoch, ErrorKind, FeatureGroup, FeatureGroupStatus, Idempotency, RecordIdentifier, ShardId, Targets, Write,
+    WriteId, WriteKind, WriteStamp,
 };
 use prost::Message;
 use tokio::sync::watch;
@@ -163,8 +163,10 @@ impl ExpirySweeper {
         let row = row
             .inspect_err(|error| tracing::error!(%error, group = group.name, "expired record cannot be removed"))
             .ok()?;
+        let id = WriteId(self.runtime.random_id());
         let write = Write {
-            id: WriteId(self.runtime.random_id()),
+            id,
+            idempotency: Idempotency::of_unique(id),
             slot: record.slot,
             // Set by `confirm_expiry`.
             epoch: Epoch(0),

@@ -16,14 +16,12 @@ use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{self as wire, ShardReply, WriteOutcome, shard_command};
 use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
-use granary_types::{
-    Epoch, EventTime, FeatureGroupId, Slot, StampUnit, Version, Write, WriteId, WriteKind, WriteStamp,
-};
+use granary_types::{Epoch, EventTime, FeatureGroupId, Slot, StampUnit, Version, Write, WriteKind, WriteStamp};
 
 use crate::Error;
 use crate::change_log::Pressure;
 use crate::state_machine::control::Control;
-use crate::state_machine::dedup::DedupWindow;
+use crate::state_machine::dedup::{DedupWindow, KnownId};
 use crate::storage::cell::{self, HardDelete, StoredCell};
 use crate::storage::rows::{LOOKUP_BATCH_KEYS, Rows};
 
@@ -106,9 +104,12 @@ impl Apply<'_> {
         budget: u64,
     ) -> Result<WriteOutcome, Error> {
         let write = convert::write_from_wire(message.clone()).map_err(|error| self.entry_error(error.to_string()))?;
-        if let Some(stamp) = self.control.recent.stamp_of(write.id) {
-            let newer = self.newer_than(&write, &key)?;
-            return Ok(outcome(Status::Duplicate, 0, stamp.0).with_newer(newer));
+        match self.control.recent.look_up(write.idempotency) {
+            Some(KnownId::Retry(stamp)) => {
+                return Ok(outcome(Status::Duplicate, 0, stamp.0).with_newer(self.newer_than(&write, &key)?));
+            }
+            Some(KnownId::Reused) => return Ok(outcome(Status::WriteIdReused, 0, 0)),
+            None => {}
         }
         let owned = self.control.slots.epoch_of(write.slot);
         if owned != Some(write.epoch) {
@@ -144,7 +145,7 @@ impl Apply<'_> {
         if status == Status::StaleHardDelete {
             return Ok(outcome(status, 0, 0).with_newer(newer));
         }
-        self.control.recent.insert(write.id, stamp, self.window);
+        self.control.recent.insert(write.idempotency, stamp, self.window);
         if write.targets.offline {
             self.control.change_log.append(stamp, event_of(message));
         }
@@ -248,9 +249,9 @@ fn key_of(write: &wire::Write) -> Bytes {
     cell::key(Slot(slot), FeatureGroupId(write.feature_group), &write.record)
 }
 
-/// The write's id. Meaningless if the bytes are invalid; such a write is refused as malformed.
-fn id_of(write: &wire::Write) -> WriteId {
-    WriteId(convert::u128_from_wire("write id", &write.id).unwrap_or_default())
+/// The write's idempotency key. Meaningless if the bytes are invalid; such a write is refused as malformed.
+fn id_of(write: &wire::Write) -> u128 {
+    convert::idempotency_from_wire(write).map_or(0, |idempotency| idempotency.key)
 }
 
 /// The event of an accepted write in the change log. There, an update is a put of the merged row, and an expiry is a
@@ -261,7 +262,7 @@ fn event_of(write: wire::Write) -> wire::Write {
         wire::WriteKind::Expiry => wire::WriteKind::HardDelete,
         kind => kind,
     };
-    wire::Write { kind: kind.into(), based_on: 0, ..write }
+    wire::Write { kind: kind.into(), based_on: 0, idempotency_key: Bytes::new(), content_hash: 0, ..write }
 }
 
 /// Reads the clock, which apply must never do. Only for the mutant that tests it.

@@ -1,5 +1,8 @@
 //! Deduplication of writes: remembers the ids of recently accepted writes, so that a retry has no effect.
 //!
+//! An id is here the key of a write's [`Idempotency`], in which the router has combined the caller's write id with
+//! feature group, record and principal.
+//!
 //! The ids are part of the replicated state, so which ones are remembered depends on the entries alone. An id is
 //! forgotten when newer writes displace it, by their number or by the distance of their stamps, never by a clock. But
 //! stamps come from the leaders' clocks, and a new leader's clock may be far ahead. So age alone never empties the
@@ -11,7 +14,7 @@ use std::sync::Arc;
 
 use ahash::RandomState;
 use bytes::{Buf, BufMut, Bytes};
-use granary_types::{WriteId, WriteStamp};
+use granary_types::{Idempotency, WriteStamp};
 use hashbrown::HashTable;
 
 /// The index consists of this many tables. Each of them grows, and rehashes after many removals, on its own. With a
@@ -20,7 +23,7 @@ const TABLES: usize = 64;
 /// Ids are stored by age in chunks that snapshots share: pinning a snapshot of a million ids copies a few hundred
 /// pointers.
 const CHUNK_LEN: usize = 4_096;
-const WIRE_LEN: usize = 16 + 8;
+const WIRE_LEN: usize = 16 + 8 + 8;
 
 // How long ids are remembered is part of the state machine: replicas that disagree about it diverge (RG-2). To change
 // any of these is to change the format of the state, for all replicas of a shard at the same entry.
@@ -53,7 +56,24 @@ impl DedupWindow {
     }
 }
 
-type Chunk = Arc<Vec<(WriteId, WriteStamp)>>;
+/// An accepted write, in 32 bytes.
+#[derive(Debug, Clone, Copy)]
+struct Accepted {
+    id: u128,
+    content_hash: u64,
+    stamp: WriteStamp,
+}
+
+type Chunk = Arc<Vec<Accepted>>;
+
+/// What the window knows of a write whose id it has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KnownId {
+    /// The write was accepted with this stamp.
+    Retry(WriteStamp),
+    /// A write with other content was accepted.
+    Reused,
+}
 
 /// The ids and stamps of recently accepted writes.
 #[derive(Debug, Default)]
@@ -92,25 +112,25 @@ impl Default for IdIndex {
 
 impl IdIndex {
     /// The table of an id, and the id's entry there.
-    fn entry(&self, id: WriteId, number: u32) -> (usize, IndexEntry) {
+    fn entry(&self, id: u128, number: u32) -> (usize, IndexEntry) {
         let hash = self.hasher.hash_one(id);
         let [high, low] = [hash >> 32, hash & u64::from(u32::MAX)].map(|half| u32::try_from(half).expect("32 bits"));
         (high as usize % TABLES, IndexEntry { hash: low, number })
     }
 
     /// The number of an id. `is_it` checks whether a number belongs to the id.
-    fn find(&self, id: WriteId, is_it: impl Fn(u32) -> bool) -> Option<u32> {
+    fn find(&self, id: u128, is_it: impl Fn(u32) -> bool) -> Option<u32> {
         let (table, wanted) = self.entry(id, 0);
         let found = self.tables[table].find(wanted.table_hash(), |it| it.hash == wanted.hash && is_it(it.number));
         found.map(|entry| entry.number)
     }
 
-    fn insert(&mut self, id: WriteId, number: u32) {
+    fn insert(&mut self, id: u128, number: u32) {
         let (table, entry) = self.entry(id, number);
         self.tables[table].insert_unique(entry.table_hash(), entry, |it| it.table_hash());
     }
 
-    fn remove(&mut self, id: WriteId, number: u32) {
+    fn remove(&mut self, id: u128, number: u32) {
         let (table, entry) = self.entry(id, number);
         if let Ok(found) = self.tables[table].find_entry(entry.table_hash(), |it| it.number == number) {
             found.remove();
@@ -130,22 +150,27 @@ pub(crate) struct DedupSnapshot {
 }
 
 impl RecentWrites {
-    /// The stamp that the write got when it was accepted.
-    pub(crate) fn stamp_of(&self, id: WriteId) -> Option<WriteStamp> {
-        let number = self.index.find(id, |number| self.oldest_first.by_number(number).0 == id)?;
-        Some(self.oldest_first.by_number(number).1)
+    /// `None` if no accepted write has the id.
+    pub(crate) fn look_up(&self, write: Idempotency) -> Option<KnownId> {
+        let Accepted { content_hash, stamp, .. } = self.accepted(write.key)?;
+        Some(if content_hash == write.content_hash { KnownId::Retry(stamp) } else { KnownId::Reused })
+    }
+
+    fn accepted(&self, id: u128) -> Option<Accepted> {
+        let number = self.index.find(id, |number| self.oldest_first.by_number(number).id == id)?;
+        Some(self.oldest_first.by_number(number))
     }
 
     /// Prefetches ids that are looked up next. This changes nothing but is faster, because the processor then waits for
     /// several cache misses at a time.
-    pub(crate) fn prefetch(&self, ids: &[WriteId]) {
-        ids.iter().for_each(|id| _ = black_box(self.stamp_of(*id)));
+    pub(crate) fn prefetch(&self, ids: &[u128]) {
+        ids.iter().for_each(|id| _ = black_box(self.accepted(*id)));
     }
 
     /// Remembers an accepted write, which must be unknown and have the latest stamp, and forgets those outside the
     /// window.
-    pub(crate) fn insert(&mut self, id: WriteId, stamp: WriteStamp, window: DedupWindow) {
-        self.push(id, stamp);
+    pub(crate) fn insert(&mut self, write: Idempotency, stamp: WriteStamp, window: DedupWindow) {
+        self.push(Accepted { id: write.key, content_hash: write.content_hash, stamp });
         self.forget_while(|len, oldest| window.is_exceeded(len, stamp.0.saturating_sub(oldest.0)));
     }
 
@@ -156,7 +181,7 @@ impl RecentWrites {
 
     /// Forgets the oldest id while a condition on the number of ids and on its stamp holds.
     fn forget_while(&mut self, condition: impl Fn(usize, WriteStamp) -> bool) {
-        while let Some((id, oldest)) = self.oldest_first.front() {
+        while let Some(Accepted { id, stamp: oldest, .. }) = self.oldest_first.front() {
             if !condition(self.len(), oldest) {
                 break;
             }
@@ -165,9 +190,9 @@ impl RecentWrites {
         }
     }
 
-    fn push(&mut self, id: WriteId, stamp: WriteStamp) {
-        let number = self.oldest_first.push(id, stamp);
-        self.index.insert(id, number);
+    fn push(&mut self, write: Accepted) {
+        let number = self.oldest_first.push(write);
+        self.index.insert(write.id, number);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -187,11 +212,11 @@ impl RecentWrites {
         let mut recent = Self::default();
         let mut last = None;
         while bytes.has_remaining() {
-            let (id, stamp) = (WriteId(bytes.get_u128()), WriteStamp(bytes.get_u64()));
-            if recent.stamp_of(id).is_some() || last >= Some(stamp) {
+            let (id, content_hash, stamp) = (bytes.get_u128(), bytes.get_u64(), WriteStamp(bytes.get_u64()));
+            if recent.accepted(id).is_some() || last >= Some(stamp) {
                 return None;
             }
-            recent.push(id, stamp);
+            recent.push(Accepted { id, content_hash, stamp });
             last = Some(stamp);
         }
         Some(recent)
@@ -205,24 +230,24 @@ impl DedupSnapshot {
     }
 
     /// Returns the id's number.
-    fn push(&mut self, id: WriteId, stamp: WriteStamp) -> u32 {
+    fn push(&mut self, write: Accepted) -> u32 {
         if self.chunks.back().is_none_or(|chunk| chunk.len() == CHUNK_LEN) {
             self.chunks.push_back(Arc::default());
         }
         let number = self.first.wrapping_add(number_of(self.skipped + self.len()));
         let chunk = self.chunks.back_mut().expect("pushed above");
         // Copies the chunk once if a snapshot shares it.
-        Arc::make_mut(chunk).push((id, stamp));
+        Arc::make_mut(chunk).push(write);
         number
     }
 
     /// The id with a number that is in the window.
-    fn by_number(&self, number: u32) -> (WriteId, WriteStamp) {
+    fn by_number(&self, number: u32) -> Accepted {
         let position = number.wrapping_sub(self.first) as usize;
         self.chunks[position / CHUNK_LEN][position % CHUNK_LEN]
     }
 
-    fn front(&self) -> Option<(WriteId, WriteStamp)> {
+    fn front(&self) -> Option<Accepted> {
         self.chunks.front()?.get(self.skipped).copied()
     }
 
@@ -239,11 +264,13 @@ impl DedupSnapshot {
         }
     }
 
-    /// Ids and stamps, oldest first, big endian.
+    /// Ids, content hashes and stamps, oldest first, big endian.
     pub(crate) fn to_wire(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.chunks.len() * CHUNK_LEN * WIRE_LEN);
-        for (id, stamp) in self.chunks.iter().flat_map(|chunk| chunk.iter()).skip(self.skipped) {
-            out.put_u128(id.0);
+        for Accepted { id, content_hash, stamp } in self.chunks.iter().flat_map(|chunk| chunk.iter()).skip(self.skipped)
+        {
+            out.put_u128(*id);
+            out.put_u64(*content_hash);
             out.put_u64(stamp.0);
         }
         out.into()
@@ -260,28 +287,48 @@ mod tests {
 
     const WINDOW: DedupWindow = DedupWindow { count_max: 5_000, kept_min: 100, age_nanos: 1_000_000 };
 
+    fn write(key: u128) -> Idempotency {
+        Idempotency { key, content_hash: 5 }
+    }
+
+    impl RecentWrites {
+        fn stamp_of(&self, id: u128) -> Option<WriteStamp> {
+            self.accepted(id).map(|accepted| accepted.stamp)
+        }
+    }
+
+    #[test]
+    fn an_id_with_other_content_is_no_retry_also_after_a_snapshot() {
+        let mut recent = RecentWrites::default();
+        recent.insert(write(1), WriteStamp(7), WINDOW);
+        let restored = RecentWrites::from_wire(recent.snapshot().to_wire()).expect("own bytes");
+        assert_eq!(restored.look_up(write(1)), Some(KnownId::Retry(WriteStamp(7))));
+        assert_eq!(restored.look_up(Idempotency { key: 1, content_hash: 6 }), Some(KnownId::Reused));
+        assert_eq!(restored.look_up(write(2)), None);
+    }
+
     #[test]
     fn ids_are_forgotten_by_count_and_by_age() {
         let mut recent = RecentWrites::default();
         for stamp in 1..=12_000_u64 {
-            recent.insert(WriteId(u128::from(stamp)), WriteStamp(stamp), WINDOW);
+            recent.insert(write(u128::from(stamp)), WriteStamp(stamp), WINDOW);
         }
         assert_eq!(recent.len(), 5_000);
-        assert_eq!(recent.stamp_of(WriteId(7_000)), None);
-        assert_eq!(recent.stamp_of(WriteId(7_001)), Some(WriteStamp(7_001)));
-        recent.insert(WriteId(99), WriteStamp(1_010_000), WINDOW);
-        assert_eq!(recent.stamp_of(WriteId(9_999)), None);
-        assert_eq!(recent.stamp_of(WriteId(10_000)), Some(WriteStamp(10_000)));
+        assert_eq!(recent.stamp_of(7_000), None);
+        assert_eq!(recent.stamp_of(7_001), Some(WriteStamp(7_001)));
+        recent.insert(write(99), WriteStamp(1_010_000), WINDOW);
+        assert_eq!(recent.stamp_of(9_999), None);
+        assert_eq!(recent.stamp_of(10_000), Some(WriteStamp(10_000)));
     }
 
     #[test]
     fn only_old_ids_beyond_the_budget_are_forgotten_for_memory() {
         let mut recent = RecentWrites::default();
-        (1..=100).for_each(|stamp| recent.insert(WriteId(u128::from(stamp)), WriteStamp(stamp), WINDOW));
+        (1..=100).for_each(|stamp| recent.insert(write(u128::from(stamp)), WriteStamp(stamp), WINDOW));
         recent.forget(10, WriteStamp(41));
-        assert_eq!((recent.len(), recent.stamp_of(WriteId(41))), (60, Some(WriteStamp(41))));
+        assert_eq!((recent.len(), recent.stamp_of(41)), (60, Some(WriteStamp(41))));
         recent.forget(10, WriteStamp(1_000));
-        assert_eq!((recent.len(), recent.stamp_of(WriteId(90))), (10, None));
+        assert_eq!((recent.len(), recent.stamp_of(90)), (10, None));
     }
 
     #[test]
@@ -292,10 +339,10 @@ mod tests {
             ..RecentWrites::default()
         };
         for stamp in 1..=20_000_u64 {
-            recent.insert(WriteId(u128::from(stamp)), WriteStamp(stamp), WINDOW);
+            recent.insert(write(u128::from(stamp)), WriteStamp(stamp), WINDOW);
             let oldest = stamp.saturating_sub(4_999).max(1);
-            assert_eq!(recent.stamp_of(WriteId(u128::from(oldest))), Some(WriteStamp(oldest)));
-            assert_eq!(recent.stamp_of(WriteId(u128::from(oldest - 1))), None);
+            assert_eq!(recent.stamp_of(u128::from(oldest)), Some(WriteStamp(oldest)));
+            assert_eq!(recent.stamp_of(u128::from(oldest - 1)), None);
         }
         assert_eq!(recent.index.tables.iter().map(HashTable::len).sum::<usize>(), 5_000);
     }
@@ -304,25 +351,25 @@ mod tests {
     fn newest_ids_stay_after_a_jump_of_the_stamps() {
         let mut recent = RecentWrites::default();
         for stamp in 1..=1_000_u64 {
-            recent.insert(WriteId(u128::from(stamp)), WriteStamp(stamp), WINDOW);
+            recent.insert(write(u128::from(stamp)), WriteStamp(stamp), WINDOW);
         }
         let jumped = WriteStamp(3_600_000_000_000);
-        recent.insert(WriteId(5_000), jumped, WINDOW);
+        recent.insert(write(5_000), jumped, WINDOW);
         assert_eq!(recent.len(), 100);
-        assert_eq!(recent.stamp_of(WriteId(901)), None);
-        assert_eq!(recent.stamp_of(WriteId(902)), Some(WriteStamp(902)));
-        assert_eq!(recent.stamp_of(WriteId(5_000)), Some(jumped));
+        assert_eq!(recent.stamp_of(901), None);
+        assert_eq!(recent.stamp_of(902), Some(WriteStamp(902)));
+        assert_eq!(recent.stamp_of(5_000), Some(jumped));
     }
 
     #[test]
     fn snapshot_does_not_change_and_survives_encoding() {
         let mut recent = RecentWrites::default();
         for stamp in 1..=9_000_u64 {
-            recent.insert(WriteId(u128::from(stamp)), WriteStamp(stamp), WINDOW);
+            recent.insert(write(u128::from(stamp)), WriteStamp(stamp), WINDOW);
         }
         let snapshot = recent.snapshot();
         let before = snapshot.to_wire();
-        recent.insert(WriteId(1), WriteStamp(9_001), WINDOW);
+        recent.insert(write(1), WriteStamp(9_001), WINDOW);
         assert_eq!(snapshot.to_wire(), before);
         let restored = RecentWrites::from_wire(before.clone()).expect("own bytes");
         assert_eq!(restored.snapshot().to_wire(), before);

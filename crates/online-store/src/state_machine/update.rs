@@ -18,6 +18,7 @@ use granary_types::{Cell, EventTime, Version, WriteKind, WriteStamp};
 
 use crate::inner::Inner;
 use crate::reads::expiry::has_passed;
+use crate::state_machine::dedup::KnownId;
 use crate::storage::cell::{self, StoredCell};
 use crate::{Error, ShardStore};
 
@@ -53,12 +54,14 @@ impl ShardStore {
 impl Inner {
     fn merge_update(&self, update: &wire::Write, write: &granary_types::Write) -> Result<MergeResult, Error> {
         self.check_usable()?;
-        let (based_on, accepted) = {
+        let (based_on, known) = {
             let control = self.control.lock();
-            (control.last_stamp, control.recent.stamp_of(write.id))
+            (control.last_stamp, control.recent.look_up(write.idempotency))
         };
-        if let Some(stamp) = accepted {
-            return Ok(settled(Status::Duplicate, 0, stamp.0));
+        match known {
+            Some(KnownId::Retry(stamp)) => return Ok(settled(Status::Duplicate, 0, stamp.0)),
+            Some(KnownId::Reused) => return Ok(settled(Status::WriteIdReused, 0, 0)),
+            None => {}
         }
         // Not from the control state, which is still the old one while all rows are replaced (see `ShardStore::read`).
         let owned = self.slots.read().epoch_of(write.slot);

@@ -85,6 +85,7 @@ fn deletes_follow_event_time() {
                 delete(6, "r", 7, SoftDelete),
                 put(7, "r", 6),
                 delete(8, "r", 1, HardDelete),
+                delete(9, "r", 7, HardDelete),
             ],
         ),
     );
@@ -98,11 +99,12 @@ fn deletes_follow_event_time() {
             Status::Applied,
             Status::Applied,
             Status::Superseded,
-            // A hard delete is only stale if there is a live record.
+            // A soft delete has an event time like any version.
+            Status::StaleHardDelete,
             Status::Applied,
         ]
     );
-    assert_eq!(store.change_log().last_sequence, 7, "all but the refused one");
+    assert_eq!(store.change_log().last_sequence, 7, "all but the refused ones");
     assert_eq!(read(&store, "r").status(), row_result::Status::NotFound);
 }
 

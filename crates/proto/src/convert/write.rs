@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use granary_types::{
-    ClusterId, Epoch, Error, EventTime, FeatureGroupId, RecordIdentifier, ShardId, Slot, StreamId, Targets, Write,
-    WriteId, WriteKind, WriteStamp,
+    ClusterId, Epoch, Error, EventTime, FeatureGroupId, Idempotency, RecordIdentifier, ShardId, Slot, StreamId,
+    Targets, Write, WriteId, WriteKind, WriteStamp,
 };
 
 use crate::internal as wire;
@@ -81,8 +81,11 @@ pub fn write_to_wire(write: &Write) -> wire::Write {
         WriteKind::Expiry { .. } => wire::WriteKind::Expiry,
     };
     let principal = write.principal.as_deref().filter(|_| write.targets.offline);
+    let is_unique = write.idempotency == Idempotency::of_unique(write.id);
     wire::Write {
         id: u128_to_wire(write.id.0),
+        idempotency_key: if is_unique { Bytes::new() } else { u128_to_wire(write.idempotency.key) },
+        content_hash: write.idempotency.content_hash,
         slot: u32::from(write.slot.0),
         epoch: write.epoch.0,
         feature_group: write.group.0,
@@ -98,6 +101,15 @@ pub fn write_to_wire(write: &Write) -> wire::Write {
         based_on: write.kind.based_on().map_or(0, |stamp| stamp.0),
         ..wire::Write::default()
     }
+}
+
+/// By what the retries of a write are recognised.
+///
+/// # Errors
+/// `Invalid` for an id or a key that does not have 16 bytes.
+pub fn idempotency_from_wire(write: &wire::Write) -> Result<Idempotency, Error> {
+    let key = if write.idempotency_key.is_empty() { &write.id } else { &write.idempotency_key };
+    Ok(Idempotency { key: u128_from_wire("write id", key)?, content_hash: write.content_hash })
 }
 
 /// A write from a message.
@@ -120,6 +132,7 @@ pub fn write_from_wire(write: wire::Write) -> Result<Write, Error> {
     let principal = str::from_utf8(&write.principal).map_err(|_| Error::invalid("principal is not UTF-8"))?;
     Ok(Write {
         id: WriteId(u128_from_wire("write id", &write.id)?),
+        idempotency: idempotency_from_wire(&write)?,
         slot: Slot(u16::try_from(write.slot).map_err(|_| Error::invalid("slot is out of range"))?),
         epoch: Epoch(write.epoch),
         group: FeatureGroupId(write.feature_group),

@@ -106,6 +106,7 @@ mod tests {
     fn sequenced(number: u64, record: u8, seconds: i64, kind: WriteKind) -> SequencedWrite {
         let write = Write {
             id: WriteId(number.into()),
+            idempotency: granary_types::Idempotency::of_unique(WriteId(number.into())),
             slot: Slot(0),
             epoch: Epoch(1),
             group: FeatureGroupId(1),

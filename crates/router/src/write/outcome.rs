@@ -86,6 +86,10 @@ fn write_result(shard: ShardId, raft_index: u64, outcome: &internal::WriteOutcom
             let error = Error::new(ErrorKind::Conflict, "the record was written to in the meantime");
             return Err(AttemptError::permanent("changed", error));
         }
+        Status::WriteIdReused => {
+            let message = "the write id was already used for another write to this record: give each write its own id";
+            return Err(AttemptError::permanent("write_id_reused", Error::invalid(message)));
+        }
         Status::RecordTooLong => {
             let message = format!("with the update the record would have more than {RECORD_LEN_MAX} bytes");
             return Err(AttemptError::permanent("record_too_long", Error::invalid(message)));
@@ -130,6 +134,7 @@ mod tests {
             (Status::NoRecord, ErrorKind::NotFound),
             (Status::OlderEventTime, ErrorKind::Conflict),
             (Status::RecordTooLong, ErrorKind::Invalid),
+            (Status::WriteIdReused, ErrorKind::Invalid),
             (Status::RowUnreadable, ErrorKind::Internal),
         ];
         for (status, kind) in refused {

@@ -71,11 +71,10 @@ impl Router {
         let records = columns.first().map_or(0, |column| column.values.len());
         self.check_batch(records)?;
         let table = Table::of(&group, columns)?;
-        let first_id = write_id.map_or_else(|| self.context.runtime.random_id(), |id| id.0);
         let prepared = (0..records).map(|index| {
             self.prepare(timeout, || {
-                let id = WriteId(first_id.wrapping_add(index as u128));
-                self.complete(&group, table.record(index, ttl)?, targets, Some(id))
+                let id = write_id.map(|first| WriteId(first.0.wrapping_add(index as u128)));
+                self.complete(&group, table.record(index, ttl)?, targets, id)
             })
         });
         Ok(self.execute_batch(prepared).await)

@@ -5,12 +5,13 @@ use granary_placement::slot_of;
 use granary_row::RowView;
 use granary_types::expectation::Observed;
 use granary_types::{
-    Epoch, Error, EventTime, FeatureGroup, FeatureType, FeatureValue, RecordIdentifier, Targets, Ttl, Write, WriteId,
-    WriteKind,
+    Epoch, Error, EventTime, FeatureGroup, FeatureType, FeatureValue, Idempotency, RecordIdentifier, Targets, Ttl, Write,
+    WriteId, WriteKind,
 };
 
 use crate::catalog::find_group;
 use crate::write::encoded_record::EncodedRecord;
+use crate::write::idempotency;
 use crate::{DeleteCommand, PutCommand, Router};
 
 impl Router {
@@ -79,10 +80,12 @@ impl Router {
         group: &FeatureGroup,
         record: EncodedRecord,
         targets: Targets,
-        id: Option<WriteId>,
+        chosen_id: Option<WriteId>,
     ) -> Write {
-        Write {
-            id: id.unwrap_or_else(|| WriteId(self.context.runtime.random_id())),
+        let id = chosen_id.unwrap_or_else(|| WriteId(self.context.runtime.random_id()));
+        let mut write = Write {
+            id,
+            idempotency: Idempotency::of_unique(id),
             slot: slot_of(record.identifier.as_bytes()),
             // Each attempt sets it from the catalog.
             epoch: Epoch(0),
@@ -94,7 +97,11 @@ impl Router {
             invoked_at_us: self.context.runtime.now_micros(),
             principal: self.writer(),
             row: record.row,
+        };
+        if chosen_id.is_some() {
+            write.idempotency = idempotency::of(&write, group, self.caller.principal().map_or("", |it| it.name()));
         }
+        write
     }
 }
 
