@@ -227,6 +227,11 @@ impl OfflineTable {
     }
 }
 
+/// The same bytes for -0 and 0, which are one record.
+fn bytes_of(identifier: f64) -> [u8; 8] {
+    (identifier + 0.0).to_le_bytes()
+}
+
 impl ErasedRecords {
     fn new(group: &Arc<FeatureGroup>, records: &[(String, WriteStamp)]) -> Self {
         let mut stamps: HashMap<Vec<u8>, WriteStamp> = HashMap::new();
@@ -234,7 +239,7 @@ impl ErasedRecords {
             let key = match group.record_identifier_feature().kind {
                 FeatureType::String => Some(text.as_bytes().to_vec()),
                 FeatureType::Integral => text.parse().ok().map(|number: i64| number.to_le_bytes().to_vec()),
-                FeatureType::Fractional => text.parse().ok().map(|number: f64| number.to_le_bytes().to_vec()),
+                FeatureType::Fractional => text.parse().ok().map(|number| bytes_of(number).to_vec()),
             };
             let Some(key) = key else { continue };
             let latest = stamps.entry(key).or_default();
@@ -254,7 +259,7 @@ impl ErasedRecords {
                 identifiers.as_primitive::<Int64Type>().iter().map(|id| find(&id?.to_le_bytes())).collect()
             }
             FeatureType::Fractional => {
-                identifiers.as_primitive::<Float64Type>().iter().map(|id| find(&id?.to_le_bytes())).collect()
+                identifiers.as_primitive::<Float64Type>().iter().map(|id| find(&bytes_of(id?))).collect()
             }
         };
         let numbers = |name| batch.column_by_name(name).map(|column| cast(column, &DataType::Int64)).transpose();

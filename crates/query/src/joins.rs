@@ -46,6 +46,7 @@ mod execution;
 mod finished_groups;
 mod group_join;
 mod history;
+mod key_conversion;
 mod key_index;
 mod key_ranges;
 mod lookups;
@@ -137,6 +138,19 @@ pub enum Error {
         data_type: String,
         /// The type of record identifiers.
         wanted: String,
+    },
+    /// The spine's key is a float that may stand for several identifiers.
+    #[error(
+        "spine column {column:?} of type {data_type} has the key {number}, which is no whole number or may have lost \
+         digits: give the keys as integers or texts"
+    )]
+    KeyValue {
+        /// Its name.
+        column: String,
+        /// Its type.
+        data_type: String,
+        /// The key.
+        number: f64,
     },
     /// Two output columns would have the same name.
     #[error("the join would give two columns called {column:?}: rename it in the spine, or join the feature only once")]

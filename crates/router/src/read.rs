@@ -8,6 +8,7 @@ pub(crate) mod record;
 pub(crate) mod session;
 pub(crate) mod tensor;
 
+use std::borrow::Cow;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,10 @@ use granary_placement::slot_of;
 use granary_proto::internal::row_result::Status;
 use granary_proto::internal::{Projection, ReadLevel, RecordKey, RowResult, ShardReadRequest, ShardRows};
 use granary_shard_client::{Deadline, ReplicaCallError, ShardCallError, TIMED_OUT};
-use granary_types::{Epoch, Error, ErrorKind, FeatureGroup, FeatureOrdinal, RecordIdentifier, ShardId, Slot};
+use granary_types::identifier::canonical_key;
+use granary_types::{
+    Epoch, Error, ErrorKind, FeatureGroup, FeatureOrdinal, FeatureType, RecordIdentifier, ShardId, Slot,
+};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::refuse_if_all_forbidden;
@@ -186,15 +190,20 @@ pub(crate) struct RequestedKey {
 }
 
 impl RequestedKey {
-    /// Converts the texts of record identifiers; `Invalid` for a text that cannot be one.
-    pub(crate) fn all(texts: &[String]) -> impl Iterator<Item = Result<Self, Error>> {
+    /// Converts keys to the identifiers of a group, which have the type `kind`. `Invalid` for a key that is empty or too
+    /// long. A key that is no number stays as it is, and so finds no numeric identifier.
+    pub(crate) fn all(texts: &[String], kind: FeatureType) -> impl Iterator<Item = Result<Self, Error>> {
         // All identifiers share one allocation, because they are cloned and dropped several times.
         let all = Bytes::from(texts.concat());
         let mut end = 0;
         texts.iter().map(move |text| {
             let start = end;
             end += text.len();
-            let record = RecordIdentifier::new(all.slice(start..end))?.as_bytes().clone();
+            RecordIdentifier::check(text.as_bytes())?;
+            let record = match canonical_key(kind, text) {
+                Some(Cow::Owned(canonical)) => canonical.into(),
+                Some(Cow::Borrowed(_)) | None => all.slice(start..end),
+            };
             Ok(Self { slot: slot_of(&record), record })
         })
     }
@@ -274,9 +283,10 @@ impl BatchRead {
             let resolve = |group, hidden| resolve_projection(&router.caller, group, &hidden, &keys.features);
             let projection = router.resolve(action, &keys.group, resolve).await;
             let error = projection.as_ref().err().cloned();
+            let kind = projection.as_ref().map_or(FeatureType::String, |it| it.group.record_identifier_feature().kind);
             batch.add_entry(projection.ok());
             batch.reserve(keys.identifiers.len());
-            for (index, key) in RequestedKey::all(&keys.identifiers).enumerate() {
+            for (index, key) in RequestedKey::all(&keys.identifiers, kind).enumerate() {
                 batch.add(entry, index, error.clone().map_or(key, Err));
             }
         }

@@ -10,6 +10,7 @@ pub mod expectation;
 mod expectation_syntax;
 pub mod feature_group;
 pub mod feature_type;
+pub mod identifier;
 pub mod ids;
 pub mod invariants;
 pub mod mutants;
@@ -28,12 +29,13 @@ pub use feature_group::{
     Feature, FeatureGroup, FeatureGroupStatus, Granularity, OfflineConfig, OnlineConfig, Schema, ThroughputConfig,
 };
 pub use feature_type::{CollectionType, FeatureType};
+pub use identifier::RecordIdentifier;
 pub use ids::{
     ClusterId, Epoch, FeatureGroupId, FeatureOrdinal, NodeId, ReplicaId, SchemaVersion, ShardId, Slot, StreamId,
     StreamPosition, WriteId,
 };
 pub use number::NumberText;
-pub use record::{Record, RecordIdentifier};
+pub use record::Record;
 pub use ttl::{Ttl, TtlUnit};
 pub use value::{FeatureValue, Value};
 pub use version::{Cell, StampUnit, Version, Versioned, WriteStamp, supersedes};

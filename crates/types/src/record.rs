@@ -1,63 +1,12 @@
 //! Records and updates of records, checked against the schema of their feature group.
 
-use std::fmt;
-
-use bytes::Bytes;
-
 use crate::{
-    Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, NumberText, Ttl, Value,
+    Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, NumberText, RecordIdentifier,
+    Ttl, Value,
 };
 
-/// The longest record identifier, in bytes. The same as SageMaker's limit.
-pub const RECORD_IDENTIFIER_LEN_MAX: usize = 2_048;
 /// The longest record, in bytes of its values' texts. The same as SageMaker's limit.
 pub const RECORD_LEN_MAX: usize = 350 * 1_024;
-
-/// The bytes that identify a record in its group: the text of its record identifier feature.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RecordIdentifier(Bytes);
-
-impl RecordIdentifier {
-    /// Creates an identifier from the text of the record identifier feature.
-    ///
-    /// # Errors
-    /// `Invalid` when it is empty or too long.
-    pub fn new(text: impl Into<Bytes>) -> Result<Self, Error> {
-        let bytes = text.into();
-        Self::check(&bytes)?;
-        Ok(Self(bytes))
-    }
-
-    /// Checks the length of an identifier's text.
-    ///
-    /// # Errors
-    /// `Invalid` when it is empty or too long.
-    pub fn check(text: &[u8]) -> Result<(), Error> {
-        if text.is_empty() || text.len() > RECORD_IDENTIFIER_LEN_MAX {
-            return Err(Error::invalid(format!(
-                "a record identifier has 1 to {RECORD_IDENTIFIER_LEN_MAX} bytes, got {}",
-                text.len()
-            )));
-        }
-        Ok(())
-    }
-
-    /// The UTF-8 bytes.
-    pub fn as_bytes(&self) -> &Bytes {
-        &self.0
-    }
-
-    /// The text.
-    pub fn text(&self) -> String {
-        String::from_utf8_lossy(&self.0).into_owned()
-    }
-}
-
-impl fmt::Debug for RecordIdentifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RecordIdentifier({:?})", String::from_utf8_lossy(&self.0))
-    }
-}
 
 /// A record that was checked against the schema of its group.
 #[derive(Debug, Clone, PartialEq)]
@@ -226,8 +175,8 @@ pub fn identifier_and_event_time<V>(
             Error::invalid(format!("the record lacks feature {:?}, which every record must have", feature.name))
         })
     };
-    let identifier = RecordIdentifier::new(text_of(group.record_identifier_feature())?)?;
-    let event_time = group.event_time_feature();
+    let (identifier, event_time) = (group.record_identifier_feature(), group.event_time_feature());
+    let identifier = RecordIdentifier::parse(identifier, text_of(identifier)?)?;
     Ok((identifier, EventTime::parse(event_time.kind, &text_of(event_time)?)?))
 }
 
@@ -268,14 +217,15 @@ impl RecordUpdate {
         values: impl IntoIterator<Item = (impl AsRef<str>, RawValue)>,
         ttl: Option<Ttl>,
     ) -> Result<Self, Error> {
-        FeatureValue::parse(group.record_identifier_feature(), identifier)?;
+        let identifier_feature = group.record_identifier_feature();
+        let identifier = RecordIdentifier::parse(identifier_feature, identifier.to_owned())?;
         let mut parsed = parse_values(group, values)?;
         let at = |ordinal: FeatureOrdinal, values: &[(FeatureOrdinal, FeatureValue)]| {
             values.binary_search_by_key(&ordinal, |(ordinal, _)| *ordinal).ok()
         };
         if let Some(place) = at(group.record_identifier, &parsed) {
-            if parsed[place].1.text().as_deref() != Some(identifier) {
-                let name = &group.record_identifier_feature().name;
+            if RecordIdentifier::parse(identifier_feature, parsed[place].1.text().unwrap_or_default())? != identifier {
+                let name = &identifier_feature.name;
                 return Err(Error::invalid(format!("an update cannot change the record identifier feature {name:?}")));
             }
             parsed.remove(place);
@@ -294,7 +244,7 @@ impl RecordUpdate {
                 event_time_feature.name
             )));
         }
-        Ok(Self { identifier: RecordIdentifier::new(identifier.to_owned())?, event_time, values: parsed, ttl })
+        Ok(Self { identifier, event_time, values: parsed, ttl })
     }
 }
 

@@ -101,7 +101,7 @@ mod tests {
     fn a_listing_continues_at_its_token() {
         let first = parse(&json!({})).expect("valid");
         assert_eq!((first.limit, first.after, first.soft_deleted), (100, None, false));
-        let record = Bytes::from("x".repeat(granary_types::record::RECORD_IDENTIFIER_LEN_MAX));
+        let record = Bytes::from("x".repeat(granary_types::identifier::RECORD_IDENTIFIER_LEN_MAX));
         let cursor = ListCursor { group: FeatureGroupId(7), slot: Slot(4_095), record };
         let token = response(ListResponse { records: vec![], next: Some(cursor.clone()) }).next_token.expect("more");
         assert!(token.len() <= TOKEN_LEN_MAX);

@@ -119,10 +119,7 @@ impl RowChecker {
         for (row, (id, time)) in (self.rows + 1..).zip(rows) {
             let id = id.ok_or_else(|| Rejection::Refused(format!("row {row} has no record identifier")))?;
             let wrong = |why: &str| wrong_row(row, id, why);
-            if identifier.kind == FeatureType::Fractional && !id.parse().is_ok_and(f64::is_finite) {
-                return Err(wrong("its record identifier is not a finite number"));
-            }
-            RecordIdentifier::check(id.as_bytes()).map_err(|error| wrong(&error.message))?;
+            RecordIdentifier::parse(identifier, id.to_owned()).map_err(|error| wrong(&error.message))?;
             let time = time.ok_or_else(|| wrong("it has no event time"))?;
             EventTime::parse(event_time.kind, time)
                 .and_then(|time| self.times.check(event_time.kind, time))

@@ -8,14 +8,13 @@ use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use datafusion::common::ScalarValue;
 
 use super::Error;
+use super::key_conversion::to_identifiers;
 
 type Ids<Key> = HashMap<Key, u32, ahash::RandomState>;
 
 /// The distinct keys of a spine, with ids from 0.
 ///
-/// Keys are converted to the type of the history's identifier column. A key that cannot be converted matches no record.
-/// Doubles are refused unless identifiers are doubles, too: a key such as `7.0` is a mistake, mostly a column of
-/// integers with nulls, and rounding could find the wrong record.
+/// Keys are converted to the type of the history's identifier column (`key_conversion`).
 #[derive(Debug)]
 pub(super) struct KeyIndex {
     kind: DataType,
@@ -68,16 +67,9 @@ impl KeyIndex {
     /// Converts keys of the spine to identifiers. Those that can be no identifier become null.
     ///
     /// # Errors
-    /// `KeyType`.
+    /// `KeyType`, `KeyValue`.
     pub(super) fn identifiers(&self, column: &str, keys: &ArrayRef) -> Result<ArrayRef, Error> {
-        if !self.is_comparable(keys.data_type()) {
-            return Err(Error::KeyType {
-                column: column.to_owned(),
-                data_type: keys.data_type().to_string(),
-                wanted: self.kind.to_string(),
-            });
-        }
-        Ok(cast(keys, &self.kind)?)
+        to_identifiers(column, keys, &self.kind)
     }
 
     /// Adds keys of the spine and returns their ids. Null, and keys that can be no identifier, have no id.
@@ -133,20 +125,12 @@ impl KeyIndex {
             None => find_runs(numbers(&identifiers).iter(), number_of, |number| self.numbers.get(&number).copied()),
         })
     }
-
-    fn is_comparable(&self, spine: &DataType) -> bool {
-        match spine {
-            DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View | DataType::Null => true,
-            DataType::Dictionary(_, values) => self.is_comparable(values),
-            DataType::Float32 | DataType::Float64 => self.kind == DataType::Float64,
-            other => other.is_integer(),
-        }
-    }
 }
 
 fn numbers(keys: &ArrayRef) -> Int64Array {
     match keys.as_primitive_opt::<Float64Type>() {
-        Some(doubles) => doubles.unary(|double| double.to_bits().cast_signed()),
+        // The sum makes 0 of -0.
+        Some(doubles) => doubles.unary(|double| (double + 0.0).to_bits().cast_signed()),
         None => keys.as_primitive::<Int64Type>().clone(),
     }
 }

@@ -80,8 +80,7 @@ impl Inner {
         let (zone, mut table) = (LocalZone::parse(&options.time_zone)?, self.intact_table(&group).await?);
         let plan = plan(&table.load_history().await?, &group, &options, &files)?;
         let ahead_max = self.warehouse.settings().event_time_ahead_max;
-        let checker =
-            RowChecker { group, now_us: self.runtime.now_micros(), ahead_max, is_online: options.online, zone };
+        let checker = RowChecker { group, now_us: self.runtime.now_micros(), ahead_max, zone };
         Ok(Call { options, files, plan, checker, table, messages })
     }
 

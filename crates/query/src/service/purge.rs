@@ -17,7 +17,7 @@ use granary_runtime::Backoff;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, not_leader};
 use granary_statistics::StatisticsStore;
 use granary_transport::{Channel, ChannelPool};
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureValue, RecordIdentifier, ShardId, WriteStamp};
+use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, RecordIdentifier, ShardId, WriteStamp};
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 
@@ -47,11 +47,11 @@ impl Inner {
     ) -> BoxFuture<'static, Result<PurgeReceipt, Error>> {
         Box::pin(async move {
             let group = self.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
-            check_records(&group, &request.records)?;
-            let record_hashes: Vec<_> = request.records.iter().map(|record| hash(&group.name, record)).collect();
+            let records = parse_records(&group, &request.records)?;
+            let record_hashes: Vec<_> = records.iter().map(|record| hash(&group.name, record)).collect();
             let details = json!({ "record_hashes": record_hashes });
             let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
-            let receipt = audit.finish(self.erase(&group, &request.records).await.map_err(unfinished))?;
+            let receipt = audit.finish(self.erase(&group, &records).await.map_err(unfinished))?;
             Ok(PurgeReceipt { record_hashes, ..receipt })
         })
     }
@@ -162,16 +162,16 @@ impl Inner {
     }
 }
 
-fn check_records(group: &FeatureGroup, records: &[String]) -> Result<(), Refusal> {
+/// The canonical texts of the identifiers.
+fn parse_records(group: &FeatureGroup, records: &[String]) -> Result<Vec<String>, Refusal> {
     let (count, bytes) = (records.len(), records.iter().map(String::len).sum::<usize>());
     if !(1..=RECORDS_MAX).contains(&count) || bytes > IDENTIFIER_BYTES_MAX {
         let limit = format!("a purge takes 1 to {RECORDS_MAX} identifiers with at most {IDENTIFIER_BYTES_MAX} bytes");
         return Err(Refusal::invalid(format!("{limit}: records={count} bytes={bytes}")));
     }
-    records.iter().try_for_each(|record| {
-        RecordIdentifier::check(record.as_bytes())?;
-        FeatureValue::parse(group.record_identifier_feature(), record).map(drop)
-    })
+    let parse =
+        |record: &String| Ok(RecordIdentifier::parse(group.record_identifier_feature(), record.clone())?.text());
+    records.iter().map(parse).collect()
 }
 
 fn by_shard<'a>(catalog: &CatalogView, records: &'a [String]) -> Result<BTreeMap<ShardId, Vec<&'a str>>, Refusal> {

@@ -9,7 +9,7 @@ use granary_proto::internal::RowResult;
 use granary_proto::internal::row_result::Status;
 use granary_proto::v1;
 use granary_row::RowView;
-use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal};
+use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal, FeatureType};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::read::columns::{Column, ColumnBuilder};
@@ -190,12 +190,17 @@ impl Router {
         }
         let mut tensor = tensor.map(|number_type| new_tensor(number_type, keys, selected)).transpose()?;
         let mut batch = BatchRead::new(self, consistency);
-        let keys: Vec<Vec<_>> = keys.iter().map(|list| RequestedKey::all(list).collect()).collect();
+        let mut converted: Vec<((usize, FeatureType), Vec<_>)> = Vec::new();
         let mut builders = Vec::with_capacity(selected.len());
         for (index, (ResolvedSelection { projection, ordinals }, list)) in selected.iter().enumerate() {
-            let list = keys
-                .get(*list)
-                .ok_or_else(|| Error::invalid("a selection refers to a list of keys that does not exist"))?;
+            let missing = || Error::invalid("a selection refers to a list of keys that does not exist");
+            let (texts, kind) =
+                (keys.get(*list).ok_or_else(missing)?, projection.group.record_identifier_feature().kind);
+            let known = converted.iter().position(|(of, _)| *of == (*list, kind)).unwrap_or_else(|| {
+                converted.push(((*list, kind), RequestedKey::all(texts, kind).collect()));
+                converted.len() - 1
+            });
+            let list = &converted[known].1;
             let columns = if tensor.is_some() { &[] } else { ordinals.as_slice() };
             builders.push(FeatureColumnsBuilder::new(index, Arc::clone(&projection.group), columns, list.len()));
             batch.add_entry(Some(projection.clone()));

@@ -40,7 +40,6 @@ pub(super) struct RowChecker {
     pub(super) group: Arc<FeatureGroup>,
     pub(super) now_us: i64,
     pub(super) ahead_max: Duration,
-    pub(super) is_online: bool,
     pub(super) zone: LocalZone,
 }
 
@@ -116,25 +115,14 @@ impl RowChecker {
             };
             (0..column.num_rows()).map(alone).collect()
         });
-        let parse = |raw: RawValue| {
-            let value = FeatureValue::of(feature, raw)?;
-            match &value.original {
-                Some(text) if self.is_online && feature.ordinal == self.group.record_identifier => {
-                    Err(Refusal::invalid(format!(
-                        "the identifier {text:?} is stored as a number, and would be another record online: write it in its shortest form"
-                    )))
-                }
-                _ => Ok(value),
-            }
-        };
-        raw.into_iter().enumerate().map(|(row, raw)| note(invalid, row, parse(raw?))).collect()
+        raw.into_iter().enumerate().map(|(row, raw)| note(invalid, row, FeatureValue::of(feature, raw?))).collect()
     }
 
     /// Checks what concerns a record as a whole.
     fn check_records(&self, features: &[ArrayRef], event_times: &[EventTime], invalid: &mut InvalidRows) {
         let feature = self.group.record_identifier_feature();
         let identifiers = &features[usize::from(feature.ordinal.0)];
-        let texts = identifiers.as_string_opt::<i32>();
+        let (texts, fractions) = (identifiers.as_string_opt::<i32>(), identifiers.as_primitive_opt::<Float64Type>());
         let latest = event_times.iter().max().map_or(Ok(()), |time| time.check_ahead(self.now_us, self.ahead_max));
         let is_number = self.group.event_time_feature().kind == FeatureType::Fractional;
         let may_be_long = features.iter().map(|column| text_len_max(column)).sum::<usize>() > RECORD_LEN_MAX;
@@ -144,6 +132,7 @@ impl RowChecker {
                     return Err(missing(feature));
                 }
                 texts.map_or(Ok(()), |texts| RecordIdentifier::check(texts.value(row).as_bytes()))?;
+                fractions.map_or(Ok(()), |numbers| RecordIdentifier::check_fractional(feature, numbers.value(row)))?;
                 if latest.is_err() {
                     time.check_ahead(self.now_us, self.ahead_max)?;
                 }
