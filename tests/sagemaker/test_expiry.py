@@ -68,9 +68,14 @@ def test_an_expired_record_is_marked_as_deleted_when_it_expired(server, name):
     spine = f"SELECT 'soon' AS user_id, at FROM (VALUES ('{later(at, 102)}'), ('{later(at, 103)}')) AS t(at)"
     joined = server.rows("training-set", "--spine", spine, "--cut-off", "at", "--with", f"{name}:trips")
     assert [row.get("trips") for row in joined] == [1, None], joined
-    # The online store has forgotten it: what is older than it was counts again.
+    # The expired version still outranks older events, and hides none that is newer, in both stores.
     put(runtime, name, "soon", later(at, -50), trips="4")
+    assert not get(runtime, name, "soon")
+    put(runtime, name, "soon", later(at, 50), trips="5")
     assert get(runtime, name, "soon")
+    spine = "SELECT 'soon' AS user_id, at FROM (VALUES " + ", ".join(f"('{later(at, s)}')" for s in (-1, 1, 200)) + ") AS t(at)"
+    joined = server.rows("training-set", "--spine", spine, "--cut-off", "at", "--with", f"{name}:trips")
+    assert [row.get("trips") for row in joined] == [4, 1, 5], joined
 
 
 def test_a_record_that_gets_more_time_stays(server, name):

@@ -114,5 +114,32 @@ def test_retention_removes_whole_periods_also_from_imported_files(server, name, 
     server.granary("offline", "retention", name, "10d")
     wait_until(lambda: numbers(server, name) == [1, 2, 9], 60, "the retention")
     assert status(server, name)["retention_seconds"] == 864_000
+    # Record c may have had a row among the removed ones, which a model could still be served.
+    join = ["training-set", "--cut-off=cut", f"--with={name}:n", "--spine"]
+    labels = lambda *ids: "SELECT id, now() AS cut FROM (VALUES " + ", ".join(f"('{id}')" for id in ids) + ") AS t(id)"
+    assert [row["n"] for row in server.rows(*join, labels("a", "b"))] == [1, 2]
+    refused = server.run(*join, labels("a", "c"))
+    assert refused.returncode == 2 and "set a look-back" in refused.stdout + refused.stderr
+    assert [row.get("n") for row in server.rows(*join, labels("a", "c"), "--look-back=11d")] == [1, None]
     server.granary("offline", "retention", name, "forever")
     assert status(server, name)["retention_seconds"] is None
+
+
+def test_imported_rows_keep_the_time_to_live_of_their_import(server, name, tmp_path):
+    create_group(server, name, "--ttl=1d")
+    load(server, name, tmp_path, 1, ids="a")
+    import_file(server, name, "short.parquet", id=["b"], at=["2024-01-01T00:00:00Z"], n=[2])
+    wait_until(lambda: numbers(server, name) == [1, 2], 60, "the import")
+    server.client("sagemaker").update_feature_group(FeatureGroupName=name, OnlineStoreConfig={"TtlDuration": {}})
+    load(server, name, tmp_path, 3, ids="c")
+    import_file(server, name, "lasting.parquet", id=["d"], at=["2024-01-01T00:00:00Z"], n=[4])
+    wait_until(lambda: numbers(server, name) == [1, 2, 3, 4], 60, "the import")
+
+    def joined(cut_off, *flags):
+        labels = f"SELECT id, '{cut_off}' AS cut FROM (VALUES ('a'), ('b'), ('c'), ('d')) AS t(id)"
+        return [row.get("n") for row in server.rows("training-set", "--spine", labels, "--cut-off=cut", f"--with={name}:n", *flags)]
+
+    for _ in ("as imported", "rewritten"):
+        assert joined("2024-01-01T23:59:59.999999999Z") == joined("2024-01-02T00:00:00Z", "--ignore-ttl") == [1, 2, 3, 4]
+        assert joined("2024-01-02T00:00:00Z") == [None, None, 3, 4]
+        offline(server, "rewrite", name)

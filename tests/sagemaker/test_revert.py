@@ -76,7 +76,7 @@ def test_each_kind_of_event_is_taken_back(cluster, name):
 
     shown = revert(cluster, name, since, "--by=job")
     counts = [shown[key] for key in ("events", "puts", "deletes", "corrected_events")]
-    assert counts == [8, 6, 2, 1] and online(cluster, name, records) == before
+    assert counts == [8, 7, 1, 1] and online(cluster, name, records) == before
     assert shown["examples"][0]["values"] == [{"feature": "trips", "present": "666", "restored": "10"}]
     assert revert(cluster, name, since, "--by=job", "--apply") == shown | {"applied": True}
 
@@ -84,7 +84,7 @@ def test_each_kind_of_event_is_taken_back(cluster, name):
     assert trained(cluster, name, records, [1, 2, 3]) == [
         [10, 10, 10], [None] * 3, [10, 20, 20], [10, 10, 30], [10] * 3, [10] * 3, [10, 10, None], [10] * 3, [10, 20, 20]]
     again = revert(cluster, name, since, "--by=job", "--apply")
-    assert (again["puts"], again["deletes"], again["reverted_events"]) == (0, 0, 7)
+    assert (again["puts"], again["deletes"], again["reverted_events"]) == (0, 0, 8)
 
 
 def test_a_value_that_is_itself_reverted_does_not_stay(cluster, name):
@@ -116,8 +116,19 @@ def test_a_write_that_the_history_does_not_show_is_not_overwritten(cluster, name
     values = [{"FeatureName": key, "ValueAsString": value} for key, value in {"id": "1", "at": day(2), "trips": "20"}.items()]
     runtime = cluster.good.aws("sagemaker-featurestore-runtime")
     runtime.put_record(FeatureGroupName=name, Record=values, TargetStores=["OnlineStore"])
-    assert revert(cluster, name, since, "--apply", code=8)["unrestored_examples"] == ["1"]
-    assert online(cluster, name, [1]) == [20]
+    assert revert(cluster, name, since, "--apply")["online_records"] == 0
+    assert (online(cluster, name, [1]), trained(cluster, name, [1], [2])) == ([20], [[None]])
+
+
+def test_a_bad_event_time_does_not_block_the_good_events_that_follow(cluster, name):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    put(cluster.good, name, "007", 1, 10)
+    since = now()
+    put(cluster.bad, name, "07", 20, 666)
+    assert revert(cluster, name, since, "--apply")["online_records"] == 1
+    assert online(cluster, name, [7, "007"]) == [10, 10]
+    put(cluster.good, name, 7, 5, 50)
+    assert (online(cluster, name, [7]), trained(cluster, name, [7], [2, 5, 25])) == ([50], [[10, 50, 50]])
 
 
 def test_corrections_during_a_revert_win(cluster, name):

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use granary_catalog::CatalogView;
-use granary_offline_store::OfflineRow;
+use granary_offline_store::{OfflineRow, Operation};
 use granary_proto::convert::write_from_wire;
 use granary_proto::internal::{ChangeEvent, Segment};
 use granary_row::RowView;
@@ -68,6 +68,7 @@ impl DecodedEvents {
     /// Adds an event to the rows of its group, or sets `blocked` if it has to wait.
     fn add(&mut self, event: ChangeEvent, catalog: &CatalogView) -> Result<(), String> {
         let write = event.write.ok_or("it holds no write")?;
+        let reverted_stamp = write.reverted_stamp.map(WriteStamp);
         let write = write_from_wire(write).map_err(|error| error.message)?;
         let blocked = BlockedEvent { sequence: event.sequence, group: write.group };
         let Some(group) = catalog.group_by_id(write.group) else {
@@ -82,21 +83,27 @@ impl DecodedEvents {
             self.blocked = Some(blocked);
             return Ok(());
         }
-        let row = offline_row(self.stream, event.sequence, event.stamp, write);
+        let row = offline_row(self.stream, event.sequence, event.stamp, write, reverted_stamp);
         let rows = self.groups.entry(group.id);
         rows.or_insert_with(|| GroupRows { group: group.clone(), rows: Vec::new() }).rows.push(row);
         Ok(())
     }
 }
 
-fn offline_row(stream: StreamId, sequence: u64, stamp: u64, write: Write) -> OfflineRow {
+fn offline_row(
+    stream: StreamId,
+    sequence: u64,
+    stamp: u64,
+    write: Write,
+    reverted_stamp: Option<WriteStamp>,
+) -> OfflineRow {
     OfflineRow {
         stream,
         sequence,
         stamp: WriteStamp(stamp),
         invoked_at_us: write.invoked_at_us,
         event_time: write.event_time,
-        operation: write.kind.into(),
+        operation: Operation::of(write.kind, reverted_stamp),
         write_id: write.id,
         row: write.row,
         principal: write.principal,

@@ -172,7 +172,9 @@ impl OfflineTable {
             }
             let latest = self.latest_stamp().await?;
             let stamps = assign_import_stamps(self.now_ms(), latest, &mut missing);
-            let actions = missing.iter().zip(stamps).map(|(file, stamp)| Action::Add(file.to_add(stamp))).collect();
+            let ttl_seconds = self.group.ttl_seconds();
+            let actions =
+                missing.iter().zip(stamps).map(|(file, stamp)| Action::Add(file.to_add(stamp, ttl_seconds))).collect();
             self.try_commit(actions, append_operation()).await?;
         }
         Err(Error::Busy { attempts })
@@ -228,9 +230,14 @@ impl ExternalFile {
         u64::try_from(committed.size) == Ok(self.size) && committed.modified_ms == self.modified.timestamp_millis()
     }
 
-    fn to_add(&self, imported_at: WriteStamp) -> Add {
+    fn to_add(&self, imported_at: WriteStamp, ttl_seconds: Option<u64>) -> Add {
         let latest_stamp = Some(imported_at.max(self.latest_write));
-        let tags = FileTags { imported_at: Some(imported_at), latest_stamp, latest_import: None };
+        let tags = FileTags {
+            imported_at: Some(imported_at),
+            latest_stamp,
+            latest_import: None,
+            ttl_seconds: ttl_seconds.or(Some(0)),
+        };
         Add {
             path: self.path.clone(),
             partition_values: HashMap::new(),

@@ -55,15 +55,17 @@ pub use load::{Load, LoadOutcome, LoadRecord};
 pub use parquet_file::WrittenFile;
 pub use profiling::{DataFile, TableState};
 pub use record_batch::{OfflineRow, Operation, record_batch};
+pub use retention::RemovedHistory;
 pub use rewrite::{RewritePlan, RewriteScope, RewriteSummary};
 pub use settings::{Options, Settings};
 pub use table::OfflineTable;
 pub use table::commit::{CommitOutcome, OffsetMove};
 pub use table::layout::is_granary_file_name;
 pub use table::schema::{
-    API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, IS_DELETED, OPERATION, PRINCIPAL, SEQUENCE, STREAM, WRITE_ID,
-    WRITE_STAMP, WRITE_TIME, arrow_schema,
+    API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, PRINCIPAL, REVERTED_STAMP,
+    SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME, arrow_schema,
 };
+pub use table_file::{expiry_micros, ttl_of};
 pub use time_travel::{AsOf, TableVersion};
 pub use vacuum::VacuumPlan;
 pub use warehouse::Warehouse;

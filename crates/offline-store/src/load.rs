@@ -23,8 +23,8 @@ use crate::file_writer::FileWriter;
 use crate::parquet_file::BATCH_ROWS;
 use crate::rewrite::replacement::UNCOMMITTED_AGE_MAX;
 use crate::sorted_file::Constants;
-use crate::table::schema::{IS_DELETED, OPERATION, PRINCIPAL, SEQUENCE, STREAM, WRITE_ID};
-use crate::table_file::event_time_columns;
+use crate::table::schema::{IS_DELETED, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID};
+use crate::table_file::{event_time_columns, expiry_column};
 use crate::{Error, OfflineTable};
 
 /// The longest wait for the clock to pass the write times of a load. Imported files may be a minute ahead. If the table
@@ -68,7 +68,8 @@ pub enum LoadOutcome {
 }
 
 impl OfflineTable {
-    /// Begins a load that needs about `memory_bytes`. Its rows win over those in the table that have the same event time.
+    /// Begins a load that needs about `memory_bytes`. Its rows win over those in the table that have the same event time,
+    /// and get the time to live of the group.
     ///
     /// # Errors
     /// [`Error::Table`], [`Error::ObjectStore`].
@@ -128,7 +129,9 @@ impl Load {
         let stamps: Int64Array = write_times.unary(|micros| micros * 1_000);
         let write_times: ArrayRef = Arc::new(write_times.with_timezone("UTC"));
         let [micros, nanos] = event_time_columns(&event_times.iter().copied().map(Some).collect::<Vec<_>>());
-        let provenance: [ArrayRef; 5] = [Arc::clone(&write_times), write_times, micros, nanos, Arc::new(stamps)];
+        let expiries = expiry_column(&micros, self.table.group.ttl_seconds());
+        let provenance: [ArrayRef; 6] =
+            [Arc::clone(&write_times), write_times, micros, nanos, Arc::new(stamps), expiries];
         Ok(RecordBatch::try_new(Arc::clone(&self.varying), features.iter().cloned().chain(provenance).collect())?)
     }
 
@@ -240,5 +243,6 @@ fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Er
         (STREAM, text(Some(&format!("load-{id}")))),
         (SEQUENCE, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (PRINCIPAL, text(principal)),
+        (REVERTED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
     ])?)
 }

@@ -140,7 +140,7 @@ impl OfflineTable {
             let (group, imported_at) = (Arc::clone(&self.group), file.imported_at);
             let completed = reader.build()?.err_into().and_then(move |batch| {
                 let (group, names) = (Arc::clone(&group), Arc::clone(&names));
-                run_blocking(move || complete(&group, &batch, imported_at, |name| is_wanted(&names, name)))
+                run_blocking(move || complete(&group, &batch, imported_at, None, |name| is_wanted(&names, name)))
             });
             Ok(completed.boxed())
         })

@@ -12,6 +12,7 @@ use arrow::array::{
 use arrow::datatypes::{DataType, Field};
 use bytes::Bytes;
 use granary_row::{Layout, RowView, TypedIndex, ValueRef};
+use granary_types::ttl::expires_at;
 use granary_types::{EventTime, FeatureGroup, FeatureOrdinal, StreamId, WriteId, WriteKind, WriteStamp};
 
 use crate::Error;
@@ -30,28 +31,49 @@ pub enum Operation {
     Delete,
     /// The record was removed from the online store.
     Reset,
+    /// A marker: the row of an expired put was freed. Joins go by the put's own expiry instead.
+    Expire,
+    /// A marker: a revert takes back the events with this stamp. For SQL it has the values that stood before, if any did.
+    Revert {
+        /// The stamp of the events, which have the marker's record and event time.
+        stamp: WriteStamp,
+        /// Whether the record does not exist at this event time without them.
+        is_deleted: bool,
+    },
 }
 
 impl Operation {
+    /// The operation of an event in a change log.
+    pub fn of(kind: WriteKind, reverted_stamp: Option<WriteStamp>) -> Self {
+        match (kind, reverted_stamp) {
+            (_, Some(stamp)) => Self::Revert { stamp, is_deleted: kind != WriteKind::Put },
+            // An update's event is a put of the merged row.
+            (WriteKind::Put | WriteKind::Update { .. }, None) => Self::Put,
+            (WriteKind::SoftDelete, None) => Self::Delete,
+            (WriteKind::HardDelete, None) => Self::Reset,
+            (WriteKind::Expiry { .. }, None) => Self::Expire,
+        }
+    }
+
     /// The value in the table.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Put => "put",
             Self::Delete => "delete",
             Self::Reset => "reset",
+            Self::Expire => "expire",
+            Self::Revert { .. } => "revert",
         }
     }
-}
 
-impl From<WriteKind> for Operation {
-    fn from(kind: WriteKind) -> Self {
-        match kind {
-            // An update's event is a put of the merged row.
-            WriteKind::Put | WriteKind::Update { .. } => Self::Put,
-            WriteKind::SoftDelete => Self::Delete,
-            // An expiry's event is a hard delete at the time of expiry.
-            WriteKind::HardDelete | WriteKind::Expiry { .. } => Self::Reset,
-        }
+    /// Whether the row has no values of features.
+    pub fn is_deleted(self) -> bool {
+        !matches!(self, Self::Put | Self::Revert { is_deleted: false, .. })
+    }
+
+    /// The stamp of the events that the marker of a revert takes back.
+    pub fn reverted_stamp(self) -> Option<WriteStamp> {
+        if let Self::Revert { stamp, .. } = self { Some(stamp) } else { None }
     }
 }
 
@@ -145,24 +167,29 @@ pub fn record_batch(group: &FeatureGroup, rows: &[&OfflineRow]) -> Result<Record
         group.schema.features().iter().map(|f| Column::new(&feature_type(f), rows.len())).collect();
     let mut provenance = Provenance::default();
     for chunk in rows.chunks(CHUNK_ROWS) {
-        append_rows(group, chunk, &mut features)?;
-        chunk.iter().for_each(|row| provenance.append(row));
+        let views = chunk.iter().map(|row| row.open(group)).collect::<Result<Vec<_>, _>>()?;
+        append_rows(group, chunk, &views, &mut features)?;
+        chunk.iter().zip(&views).for_each(|(row, view)| provenance.append(row, view.ttl_seconds()));
     }
     let columns = features.into_iter().map(Column::finish).chain(provenance.finish()).collect();
     Ok(RecordBatch::try_new(schema, columns)?)
 }
 
-fn append_rows(group: &FeatureGroup, rows: &[&OfflineRow], columns: &mut [Column]) -> Result<(), Error> {
-    let views = rows.iter().map(|row| row.open(group)).collect::<Result<Vec<_>, _>>()?;
+fn append_rows(
+    group: &FeatureGroup,
+    rows: &[&OfflineRow],
+    views: &[RowView<'_>],
+    columns: &mut [Column],
+) -> Result<(), Error> {
     let Some(layout) = views.first().map(RowView::layout) else { return Ok(()) };
     let fits = |(ordinal, index): &(FeatureOrdinal, TypedIndex)| {
         columns.get(usize::from(ordinal.0)).is_some_and(|column| column.accepts(*index))
     };
     if layout.indexes.iter().all(fits) && views.iter().all(|view| view.has_layout(&layout)) {
-        append_columns(&layout, &views, columns);
+        append_columns(&layout, views, columns);
         return Ok(());
     }
-    rows.iter().zip(&views).try_for_each(|(row, view)| append_values(group, row, view, columns))
+    rows.iter().zip(views).try_for_each(|(row, view)| append_values(group, row, view, columns))
 }
 
 /// Appends rows of the same layout column by column. The values must fit the columns.
@@ -292,15 +319,17 @@ struct Provenance {
     stream: StringBuilder,
     sequence: Int64Builder,
     principal: StringBuilder,
+    expires_at: TimestampMicrosecondBuilder,
+    reverted_stamp: Int64Builder,
     /// The streams as text. There are few of them.
     streams: HashMap<StreamId, String>,
 }
 
 impl Provenance {
-    fn append(&mut self, row: &OfflineRow) {
+    fn append(&mut self, row: &OfflineRow, ttl_seconds: Option<u64>) {
         let below_micros = row.event_time.subsec_nanos() % 1_000;
         self.write_time.append_value(row.stamp.micros());
-        self.is_deleted.append_value(row.operation != Operation::Put);
+        self.is_deleted.append_value(row.operation.is_deleted());
         self.event_time.append_value(row.event_time.micros());
         self.event_nanos.append_value(i32::try_from(below_micros).expect("below 1000"));
         // Stamps are nanoseconds since 1970: they fit until the year 2262.
@@ -311,9 +340,11 @@ impl Provenance {
         self.stream.append_value(self.streams.entry(row.stream).or_insert_with(|| row.stream.to_string()));
         self.sequence.append_value(i64::try_from(row.sequence).expect("a stream never has 2^63 events"));
         self.principal.append_option(row.principal.as_deref());
+        self.expires_at.append_option(ttl_seconds.map(|seconds| expires_at(row.event_time, seconds).micros()));
+        self.reverted_stamp.append_option(row.operation.reverted_stamp().map(|stamp| stamp.0.cast_signed()));
     }
 
-    fn finish(mut self) -> [ArrayRef; 11] {
+    fn finish(mut self) -> [ArrayRef; 13] {
         let timestamps = |column: TimestampMicrosecondBuilder| column.with_timezone("UTC").finish();
         let write_time: ArrayRef = Arc::new(timestamps(self.write_time));
         [
@@ -328,6 +359,8 @@ impl Provenance {
             Arc::new(self.stream.finish()),
             Arc::new(self.sequence.finish()),
             Arc::new(self.principal.finish()),
+            Arc::new(timestamps(self.expires_at)),
+            Arc::new(self.reverted_stamp.finish()),
         ]
     }
 }

@@ -1,27 +1,72 @@
 //! Retention by event time: removes whole time directories from a table once their period is old enough.
 //!
 //! Single files are never removed, because one that stays could have an older version of a record than one that goes,
-//! and joins would then return it.
+//! and joins would then return it. The table remembers how far the removed rows reach, so that a join which would have
+//! needed one of them is refused.
 
 use std::time::Duration;
 
+use arrow::array::{AsArray, RecordBatch};
+use arrow::compute::max;
+use arrow::datatypes::TimestampMicrosecondType;
 use deltalake_core::DeltaTableError;
 use deltalake_core::kernel::{Action, MetadataExt};
 use deltalake_core::protocol::DeltaOperation;
+use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_types::EventTime;
 
 use crate::parquet_file::directory;
+use crate::parquet_reader::{open_committed, read_columns};
 use crate::rewrite::replacement::Replacement;
 use crate::table::file_tags::import_stamp;
 use crate::table::layout::{is_granary_file_path, time_directory_of};
-use crate::table_file::TableFile;
+use crate::table::schema::{EVENT_TIME, EXPIRES_AT, IS_DELETED};
+use crate::table_file::{TableFile, complete};
 use crate::{Error, OfflineTable, RewriteScope};
 
 /// The table property with the retention in seconds. Without it, or with 0, rows stay forever.
 const PROPERTY: &str = "granary.retentionSeconds";
+/// The table property with the two numbers of a [`RemovedHistory`], separated by a space.
+const REMOVED_PROPERTY: &str = "granary.removedHistory";
+
+/// The rows that retention has removed from a table. Times are microseconds since the Unix epoch, rounded down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RemovedHistory {
+    /// Their latest event time.
+    pub last_event_us: i64,
+    /// The latest expiry of the puts among them; `i64::MAX` if one had no time to live.
+    pub last_expiry_us: i64,
+}
+
+impl RemovedHistory {
+    const NONE: Self = Self { last_event_us: i64::MIN, last_expiry_us: i64::MIN };
+
+    /// Adds rows of a file of Granary.
+    fn add(&mut self, rows: &RecordBatch) {
+        let column = |name| rows.column_by_name(name).expect("Granary's files have all columns");
+        let [events, expiries] =
+            [EVENT_TIME, EXPIRES_AT].map(|name| column(name).as_primitive::<TimestampMicrosecondType>());
+        self.last_event_us = max(events).unwrap_or(i64::MIN).max(self.last_event_us);
+        let puts =
+            expiries.iter().zip(column(IS_DELETED).as_boolean()).filter(|(_, is_deleted)| *is_deleted != Some(true));
+        self.last_expiry_us = puts.map(|(expiry, _)| expiry.unwrap_or(i64::MAX)).fold(self.last_expiry_us, i64::max);
+    }
+}
 
 impl OfflineTable {
+    /// The rows that retention has removed up to the loaded version; `None` if there are none.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn removed_history(&self) -> Result<Option<RemovedHistory>, Error> {
+        let parse = |text: &String| {
+            let (event, expiry) = text.split_once(' ')?;
+            Some(RemovedHistory { last_event_us: event.parse().ok()?, last_expiry_us: expiry.parse().ok()? })
+        };
+        Ok(self.delta.snapshot()?.metadata().configuration().get(REMOVED_PROPERTY).and_then(parse))
+    }
+
     /// For how long after their event time rows stay; `None` for forever.
     ///
     /// # Errors
@@ -43,11 +88,7 @@ impl OfflineTable {
                 if self.retention()?.unwrap_or_default().as_secs() == retention.as_secs() {
                     return Ok(());
                 }
-                let (key, value) = (PROPERTY.to_owned(), retention.as_secs().to_string());
-                let metadata = self.delta.snapshot()?.metadata().clone().add_config_key(key.clone(), value.clone());
-                let action = Action::Metadata(metadata.map_err(DeltaTableError::from)?);
-                self.try_commit(vec![action], DeltaOperation::SetTableProperties { properties: [(key, value)].into() })
-                    .await?;
+                self.try_set_property(PROPERTY, retention.as_secs().to_string()).await?;
             }
             Err(Error::Busy { attempts })
         })
@@ -69,10 +110,44 @@ impl OfflineTable {
             if old.is_empty() {
                 return Ok(0);
             }
+            self.note_removal(&old).await?;
             let (written_at_ms, version) = (self.warehouse.runtime().now_millis(), self.version());
             let removal = Replacement { old, new: Vec::new(), written_at_ms, version };
             Ok(self.commit_replacements(vec![removal]).await?.iter().map(|removed| removed.old.len()).sum())
         })
+    }
+
+    /// Extends the table's [`RemovedHistory`] by files that are about to be removed.
+    async fn note_removal(&mut self, files: &[TableFile]) -> Result<(), Error> {
+        let (store, mut removed) = (self.delta.object_store(), RemovedHistory::NONE);
+        for file in files {
+            let opened = open_committed(&store, &file.location).await?;
+            let (meta, footer) = opened.ok_or_else(|| Error::FileMissing { path: file.path.clone() })?;
+            let mut batches =
+                read_columns(&store, &meta, footer, |name| [EVENT_TIME, EXPIRES_AT, IS_DELETED].contains(&name))?;
+            while let Some(rows) = batches.try_next().await? {
+                removed.add(&complete(&self.group, &rows, None, None, |_| false)?);
+            }
+        }
+        let attempts = self.warehouse.settings().commit_attempts_max;
+        for _ in 0..attempts {
+            let known = self.removed_history()?.unwrap_or(RemovedHistory::NONE);
+            let (event, expiry) =
+                (known.last_event_us.max(removed.last_event_us), known.last_expiry_us.max(removed.last_expiry_us));
+            if (event, expiry) == (known.last_event_us, known.last_expiry_us) {
+                return Ok(());
+            }
+            self.try_set_property(REMOVED_PROPERTY, format!("{event} {expiry}")).await?;
+        }
+        Err(Error::Busy { attempts })
+    }
+
+    /// Makes one attempt to commit a property. The caller finds in the table whether it has succeeded.
+    async fn try_set_property(&mut self, key: &str, value: String) -> Result<(), Error> {
+        let metadata = self.delta.snapshot()?.metadata().clone().add_config_key(key.to_owned(), value.clone());
+        let action = Action::Metadata(metadata.map_err(DeltaTableError::from)?);
+        let operation = DeltaOperation::SetTableProperties { properties: [(key.to_owned(), value)].into() };
+        self.try_commit(vec![action], operation).await.map(drop)
     }
 
     fn expired_files(&self) -> Result<Vec<TableFile>, Error> {

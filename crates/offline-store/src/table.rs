@@ -232,11 +232,11 @@ impl OfflineTable {
     /// [`Error::Table`], [`Error::TableMismatch`].
     pub fn evolve_schema<'a>(&'a mut self, group: &'a Arc<FeatureGroup>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            if group.schema.version <= self.group.schema.version {
-                return Ok(());
+            let has_new_features = group.schema.version > self.group.schema.version;
+            if group.schema.version >= self.group.schema.version {
+                self.group = group.clone();
             }
-            self.group = group.clone();
-            self.add_missing_columns().await
+            if has_new_features { self.add_missing_columns().await } else { Ok(()) }
         })
     }
 

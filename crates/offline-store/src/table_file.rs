@@ -1,7 +1,7 @@
 //! Reads a file of a table as rows with all columns, so that they mean the same in a file that Granary writes.
 //!
-//! Rows of other programs get the values that queries fill in for them: `is_deleted`, `write_time` and the columns of
-//! the event time. Their `granary_sequence` stays null, by which joins know them.
+//! Rows of other programs get the values that queries fill in for them: `is_deleted`, `write_time`, the expiry and the
+//! columns of the event time. Their `granary_sequence` stays null, by which joins know them.
 
 use std::sync::Arc;
 
@@ -20,9 +20,10 @@ use object_store::path::Path;
 
 use crate::blocking::run_blocking;
 use crate::parquet_reader::{open_committed, read_columns};
-use crate::table::file_tags::ImportStamps;
+use crate::table::file_tags::{FileTags, ImportStamps, import_ttl};
 use crate::table::schema::{
-    API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, IS_DELETED, OPERATION, WRITE_STAMP, WRITE_TIME, arrow_schema,
+    API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, WRITE_STAMP, WRITE_TIME,
+    arrow_schema,
 };
 use crate::{Error, OfflineTable};
 
@@ -37,6 +38,8 @@ pub(crate) struct TableFile {
     pub(crate) rows: Option<usize>,
     /// Whether some of its rows are not part of the table.
     pub(crate) has_deletion_vector: bool,
+    /// The tag with the time to live of its imported rows.
+    pub(crate) ttl_tag: Option<u64>,
 }
 
 impl TableFile {
@@ -48,6 +51,7 @@ impl TableFile {
             modified_ms: file.modification_time(),
             rows: file.num_records(),
             has_deletion_vector: file.deletion_vector_descriptor().is_some(),
+            ttl_tag: FileTags::of(file).ttl_seconds,
         }
     }
 }
@@ -72,19 +76,22 @@ impl OfflineTable {
             return Err(mismatch(format!("file {path} has a deletion vector, which its writer must apply first")));
         }
         let (group, imported_at) = (Arc::clone(&self.group), stamps.get(path).copied());
+        let ttl_seconds = import_ttl(file.ttl_tag, &group);
         let completed = read_columns(&store, &meta, footer, |_| true)?.then(move |batch| {
             let group = Arc::clone(&group);
-            run_blocking(move || complete(&group, &batch?, imported_at, |_| true))
+            run_blocking(move || complete(&group, &batch?, imported_at, ttl_seconds, |_| true))
         });
         Ok(completed.boxed())
     }
 }
 
-/// Gives a batch the wanted features and all columns of provenance, with the types of the table.
+/// Gives a batch the wanted features and all columns of provenance, with the types of the table. `imported_at` and
+/// `ttl_seconds` are for rows of other programs.
 pub(crate) fn complete(
     group: &FeatureGroup,
     batch: &RecordBatch,
     imported_at: Option<WriteStamp>,
+    ttl_seconds: Option<u64>,
     is_wanted: impl Fn(&str) -> bool,
 ) -> Result<RecordBatch, Error> {
     let (own, strict) = (arrow_schema(group), CastOptions { safe: false, ..CastOptions::default() });
@@ -98,11 +105,16 @@ pub(crate) fn complete(
     };
     let columns = schema.fields().iter().map(column).collect::<Result<_, _>>()?;
     let rows = RecordBatch::try_new(schema, columns)?;
-    imported_at.map_or(Ok(rows.clone()), |stamp| fill_imported(group, &rows, stamp))
+    imported_at.map_or(Ok(rows.clone()), |stamp| fill_imported(group, &rows, stamp, ttl_seconds))
 }
 
 /// Fills the nulls in the rows of other programs, which are those without `granary_event_time`.
-fn fill_imported(group: &FeatureGroup, rows: &RecordBatch, imported_at: WriteStamp) -> Result<RecordBatch, Error> {
+fn fill_imported(
+    group: &FeatureGroup,
+    rows: &RecordBatch,
+    imported_at: WriteStamp,
+    ttl_seconds: Option<u64>,
+) -> Result<RecordBatch, Error> {
     let column = |name: &str| rows.column_by_name(name).expect("the rows have all columns");
     let micros = |name: &str| column(name).as_primitive::<TimestampMicrosecondType>().iter();
     let timestamps = |micros: Vec<i64>| Arc::new(TimestampMicrosecondArray::from(micros).with_timezone("UTC"));
@@ -112,7 +124,8 @@ fn fill_imported(group: &FeatureGroup, rows: &RecordBatch, imported_at: WriteSta
     let deleted: Vec<bool> = column(IS_DELETED).as_boolean().iter().map(Option::unwrap_or_default).collect();
     let operations = deleted.iter().map(|deleted| if *deleted { "delete" } else { "put" });
     let [event_micros, event_nanos] = event_time_columns(&event_times(column(&group.event_time_feature().name)));
-    let filled: [(&str, ArrayRef); 7] = [
+    let filled: [(&str, ArrayRef); 8] = [
+        (EXPIRES_AT, expiry_column(&event_micros, ttl_seconds)),
         (API_INVOCATION_TIME, timestamps(invoked.collect())),
         (WRITE_STAMP, Arc::new(Int64Array::from_iter_values(stamps))),
         (OPERATION, Arc::new(StringArray::from_iter_values(operations))),
@@ -143,4 +156,21 @@ pub(crate) fn event_time_columns(times: &[Option<EventTime>]) -> [ArrayRef; 2] {
     let micros: TimestampMicrosecondArray = times.iter().map(|time| time.map(EventTime::micros)).collect();
     let nanos: Int32Array = times.iter().map(|time| time.map(|time| (time.subsec_nanos() % 1_000) as i32)).collect();
     [Arc::new(micros.with_timezone("UTC")), Arc::new(nanos)]
+}
+
+/// The value of `granary_expires_at` for a row with this `granary_event_time`.
+pub fn expiry_micros(event_micros: i64, ttl_seconds: u64) -> i64 {
+    event_micros.saturating_add_unsigned(ttl_seconds.saturating_mul(1_000_000)).min(EventTime::MAX.micros())
+}
+
+/// The time to live, in seconds, of a row with these values of `granary_event_time` and `granary_expires_at`.
+pub fn ttl_of(event_micros: i64, expiry_micros: i64) -> u64 {
+    expiry_micros.abs_diff(event_micros).div_ceil(1_000_000).max(1)
+}
+
+/// The column `granary_expires_at` for rows that have `event_times` as their `granary_event_time`.
+pub(crate) fn expiry_column(event_times: &ArrayRef, ttl_seconds: Option<u64>) -> ArrayRef {
+    let Some(seconds) = ttl_seconds else { return new_null_array(event_times.data_type(), event_times.len()) };
+    let micros = event_times.as_primitive::<TimestampMicrosecondType>();
+    Arc::new(micros.unary::<_, TimestampMicrosecondType>(|micros| expiry_micros(micros, seconds)).with_timezone("UTC"))
 }

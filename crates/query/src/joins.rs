@@ -3,18 +3,19 @@
 //! Training data must not contain values from after the moment that a label describes. This join is also called an
 //! "as-of join" or "point-in-time correct join".
 //!
-//! `docs/adr/0004-point-in-time-join.md` has the reasons for these rules. For a spine row with key `k` and cut-off `c`:
+//! A row gets what an online read at its cut-off would have returned, had every event arrived at its event time (TS-1).
+//! `docs/adr/0004-point-in-time-join.md` has the reasons. For a spine row with key `k` and cut-off `c`:
 //!
-//! 1. The join sees the events of `k` whose event time is at or before `c`. With `only_written_by_cut_off` they
-//!    must also be written (by their stamp) at or before `c`.
-//! 2. The newest version wins, by the same rules as in the online store: events with the stamp of the last visible
-//!    reset or an earlier one are ignored, and among the others the version wins that no other supersedes. Imported
-//!    rows are ignored if their event time is at or before that of a reset, whenever they were written.
-//! 3. If the newest version is a soft delete, or is older than the look-back before `c`, there is no record.
+//! 1. The join sees the puts and deletes of `k` whose event time is at or before `c`, and that no revert has taken back.
+//! 2. The version wins that no other supersedes, as in the online store.
+//! 3. If the winner is a delete, has expired at `c`, or is older than the look-back before `c`, there is no record.
 //! 4. Without a record, a key or a cut-off, the features are null. The result has each spine row once, in the same
 //!    order.
 //!
-//! Invariants: PIT-1 (nothing from after the cut-off) and PIT-2 (nothing newer left out).
+//! With `only_written_by_cut_off`, events and reverts count only from their write stamps on. A hard delete is then no
+//! version, but hides the versions that were written before it, as it did online.
+//!
+//! Invariants: TS-1, PIT-1 (nothing from after the cut-off) and PIT-2 (nothing newer left out).
 //!
 //! A block of the spine is indexed, and the history streams past it in any order. A spine of several blocks is spilled and
 //! joined in the order of the record identifier (`docs/adr/0029-streaming-join.md`). So memory depends on the length of
@@ -24,15 +25,15 @@
 //! * `operator` is the join in DataFusion's plan, and `table_function` its name in SQL.
 //! * `execution` runs it: in `blocks` that fit into memory, and with `sorted_join` in the order of the identifier.
 //!   `finished_groups` holds or spills the results of a block.
-//! * `lookups`, `resets`, `candidates` and `group_join` join one block: pure computation over Arrow batches.
+//! * `lookups`, `hidden_events`, `candidates` and `group_join` join one block: pure computation over Arrow batches.
 //! * `distributed` lets other query services scan shares of a history, for which they run `partial`.
 //! * `baselines` samples the result of a training set that is saved.
 
 use std::sync::Arc;
 
 use arrow::error::ArrowError;
-use granary_offline_store::AsOf;
-use granary_types::FeatureGroup;
+use granary_offline_store::{AsOf, RemovedHistory};
+use granary_types::{EventTime, FeatureGroup};
 use thiserror::Error as ThisError;
 
 mod baselines;
@@ -45,6 +46,7 @@ mod event;
 mod execution;
 mod finished_groups;
 mod group_join;
+mod hidden_events;
 mod history;
 mod key_conversion;
 mod key_index;
@@ -57,7 +59,6 @@ mod output_names;
 mod partial;
 mod plan;
 mod request;
-mod resets;
 mod sorted_join;
 mod spill;
 mod spine;
@@ -80,18 +81,12 @@ const HISTORY: &str = "the feature group's history";
 
 /// The columns of offline tables that say when and how an event was written. No feature may have these names.
 pub mod provenance {
-    /// Event time, `timestamp(us, UTC)`, rounded down.
-    pub const EVENT_TIME: &str = "granary_event_time";
-    /// The nanoseconds of the event time within its microsecond, 0 to 999.
-    pub const EVENT_NANOS: &str = "granary_event_nanos";
-    /// The write stamp, `bigint`.
-    pub const WRITE_STAMP: &str = "granary_write_stamp";
-    /// `put`, `delete` or `reset`.
-    pub const OPERATION: &str = "granary_operation";
-    /// The event's sequence number in its change log; null in imported rows.
-    pub const SEQUENCE: &str = "granary_sequence";
-    /// All of these columns.
-    pub const ALL: [&str; 5] = [EVENT_TIME, EVENT_NANOS, WRITE_STAMP, OPERATION, SEQUENCE];
+    pub use granary_offline_store::{
+        EVENT_NANOS, EVENT_TIME, EXPIRES_AT, OPERATION, REVERTED_STAMP, SEQUENCE, WRITE_STAMP,
+    };
+
+    /// The columns that describe an event. [`REVERTED_STAMP`] is only read for markers.
+    pub const ALL: [&str; 6] = [EVENT_TIME, EVENT_NANOS, WRITE_STAMP, OPERATION, SEQUENCE, EXPIRES_AT];
 }
 
 /// The reason why a join fails.
@@ -158,6 +153,19 @@ pub enum Error {
         /// The name.
         column: String,
     },
+    /// A row may need an event that retention has removed.
+    #[error(
+        "the retention of feature group {group:?} has removed the events up to {removed_until}, and the row with the \
+         cut-off {cut_off} may need one of them: leave out older labels, and set a look-back that ends after that time"
+    )]
+    BeyondRetention {
+        /// Its name.
+        group: String,
+        /// The latest event time that was removed.
+        removed_until: EventTime,
+        /// The row's cut-off.
+        cut_off: EventTime,
+    },
     /// The history has rows that an offline table cannot have.
     #[error("history is damaged: {reason}")]
     Damaged {
@@ -190,6 +198,10 @@ pub(crate) struct JoinSpec {
     look_back_seconds: Option<u64>,
     /// Ignores events that were written after the row's cut-off.
     only_written_by_cut_off: bool,
+    /// Also joins records that had expired at the row's cut-off.
+    ignores_ttl: bool,
+    /// The name of the feature group and what retention has removed from its table, if anything.
+    removed: Option<(String, RemovedHistory)>,
 }
 
 /// A feature and the name of its output column.

@@ -52,7 +52,7 @@ pub use read::tensor::{Tensor, TensorType};
 pub use read::{BatchFailure, BatchGetCommand, BatchGetResponse, BatchKeys, BatchRecord, Consistency, GetCommand};
 pub use settings::Settings;
 pub use write::put_records::{PutColumn, PutRecordsCommand};
-pub use write::restore::RestoreCommand;
+pub use write::revert::{OnlineState, RevertTarget, RevertWrite};
 pub use write::stream::{IngestItem, IngestOutcome, IngestWrite};
 pub use write::update::UpdateCommand;
 pub use write::{DeleteCommand, PutCommand, WriteAck};

@@ -7,7 +7,7 @@ mod idempotency;
 pub(crate) mod key_order;
 pub(crate) mod outcome;
 pub(crate) mod put_records;
-pub(crate) mod restore;
+pub(crate) mod revert;
 pub(crate) mod stream;
 pub(crate) mod update;
 pub(crate) mod validate;

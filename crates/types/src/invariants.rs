@@ -26,6 +26,9 @@ pub enum Invariant {
     NothingAfterCutOff,
     /// PIT-2: a point-in-time join returns the newest record as of its cut-off.
     NothingNewerLeftOut,
+    /// TS-1: a row of a training set holds what an online read at its cut-off would have returned, had every event
+    /// arrived at its event time.
+    TrainingEqualsServing,
     /// RG-1: at any time at most one shard acknowledges writes of a slot.
     OneOwnerPerSlot,
     /// RG-2: replicas at the same applied index hold the same rows (equal state hash).
@@ -38,7 +41,7 @@ pub enum Invariant {
 
 impl Invariant {
     /// All invariants, in the order of the table in `docs/architecture.md`.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::AcknowledgedIsDurable,
         Self::NothingSupersedesOnline,
         Self::OneEventPerWrite,
@@ -48,6 +51,7 @@ impl Invariant {
         Self::WatermarkMonotone,
         Self::NothingAfterCutOff,
         Self::NothingNewerLeftOut,
+        Self::TrainingEqualsServing,
         Self::OneOwnerPerSlot,
         Self::EqualReplicas,
         Self::TrustedState,
@@ -66,6 +70,7 @@ impl Invariant {
             Self::WatermarkMonotone => "CP-2",
             Self::NothingAfterCutOff => "PIT-1",
             Self::NothingNewerLeftOut => "PIT-2",
+            Self::TrainingEqualsServing => "TS-1",
             Self::OneOwnerPerSlot => "RG-1",
             Self::EqualReplicas => "RG-2",
             Self::TrustedState => "ST-1",

@@ -1,5 +1,7 @@
-//! Time to live (TTL). A record has expired when its event time plus its TTL is in the past. Routers check that when
-//! they read, because apply never reads a clock.
+//! Time to live (TTL) and look-back: for how long after its event time a record is returned.
+//!
+//! Routers apply [`is_fresh`] when they read, because apply never reads a clock. Point-in-time joins apply the same
+//! function at each cut-off (TS-1).
 
 use crate::{Error, EventTime};
 
@@ -39,6 +41,14 @@ impl Ttl {
         Ok(Self { unit, value })
     }
 
+    /// The shortest time to live of at least `seconds`.
+    pub fn at_least(seconds: u64) -> Self {
+        match u32::try_from(seconds) {
+            Ok(seconds) => Self { unit: TtlUnit::Seconds, value: seconds.max(1) },
+            Err(_) => Self { unit: TtlUnit::Hours, value: seconds.div_ceil(3_600).try_into().unwrap_or(u32::MAX) },
+        }
+    }
+
     /// The time to live in seconds.
     pub fn seconds(self) -> u64 {
         let unit = match self.unit {
@@ -56,6 +66,21 @@ impl Ttl {
 pub fn expires_at(event_time: EventTime, ttl_seconds: u64) -> EventTime {
     let nanos = event_time.nanos() + i128::from(ttl_seconds) * 1_000_000_000;
     EventTime::from_nanos(nanos).unwrap_or(EventTime::MAX)
+}
+
+/// Whether a read at `read_nanos` since the Unix epoch returns a record with this event time.
+///
+/// A record of 12:00 with a TTL of one hour is returned until just before 13:00. With a look-back of one hour it is
+/// returned up to and including 13:00.
+pub fn is_fresh(
+    event_time: EventTime,
+    expires_at: Option<EventTime>,
+    look_back_seconds: Option<u64>,
+    read_nanos: i128,
+) -> bool {
+    expires_at.is_none_or(|end| read_nanos < end.nanos())
+        && look_back_seconds
+            .is_none_or(|seconds| read_nanos - event_time.nanos() <= i128::from(seconds) * 1_000_000_000)
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@ pub enum WriteKind {
         /// The last stamp of the shard when the record was read.
         based_on: WriteStamp,
     },
-    /// A hard delete of an expired record, at the time of its expiry. It is refused if the record was written to after
-    /// it was read.
+    /// Frees the row of an expired version, which still outranks older events. The event time is that of the expiry. It
+    /// is refused if the record was written to after it was read.
     Expiry {
         /// The last stamp of the shard when the record was read.
         based_on: WriteStamp,

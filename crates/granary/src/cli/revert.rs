@@ -51,12 +51,13 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
 }
 
 fn to_text(response: &RevertResponse, is_applied: bool) -> String {
-    let RevertResponse { events, records, puts, deletes, corrected_events, reverted_events, .. } = response;
+    let RevertResponse { events, records, puts, deletes, corrected_events, reverted_events, online_records, .. } =
+        response;
     let verb = if is_applied { "written" } else { "to write" };
     let mut text = format!(
         "selected events  {events}, of records: {records}\n\
-         {verb:<15}  puts of earlier values: {puts}, deletes: {deletes}\n\
-         left alone       corrected since: {corrected_events}, reverted before: {reverted_events}\n"
+         of these         corrected since: {corrected_events}, reverted before: {reverted_events}\n\
+         {verb:<15}  puts of earlier values: {puts}, deletes: {deletes}, online values: {online_records}\n"
     );
     let value = |value: &Option<String>| value.clone().unwrap_or_else(|| "null".to_owned());
     let row = |change: &RevertChange| {
@@ -78,12 +79,12 @@ fn to_text(response: &RevertResponse, is_applied: bool) -> String {
     }
     if response.unrestored_records > 0 {
         text += &format!(
-            "\nnot restored, because they are being written to or were written again after a hard delete: {}, such as {}\n",
+            "\nnot restored, because they are being written to: {}, such as {}\n",
             response.unrestored_records,
             response.unrestored_examples.join(", ")
         );
     }
-    if !is_applied && puts + deletes > 0 {
+    if !is_applied && puts + deletes + online_records > 0 {
         text += "\nNothing was written. Add --apply to write these changes.\n";
     }
     text
@@ -103,6 +104,7 @@ fn to_json(response: &RevertResponse, is_applied: bool) -> serde_json::Value {
         "deletes": response.deletes,
         "corrected_events": response.corrected_events,
         "reverted_events": response.reverted_events,
+        "online_records": response.online_records,
         "unrestored_records": response.unrestored_records,
         "unrestored_examples": response.unrestored_examples,
         "examples": response.examples.iter().map(change).collect::<Vec<_>>(),

@@ -135,6 +135,7 @@ mod tests {
             modified_ms: 0,
             rows: Some(rows),
             has_deletion_vector: false,
+            ttl_tag: None,
         };
         let groups = choose(scope, files.iter().map(file).collect(), 100);
         groups.iter().map(|files| files.iter().map(|file| file.path.as_str()).collect()).collect()

@@ -183,6 +183,8 @@ async fn measure(
         }
         _ => FileTags { latest_import: import_stamp, latest_stamp: Some(latest_stamp.max(modified_at(file))), ..tags },
     };
+    let ttl_seconds = import_stamp.map(|_| tags.ttl_seconds.or(group.ttl_seconds()).unwrap_or(0));
+    let tags = FileTags { ttl_seconds: ttl_seconds.filter(|_| !is_own), ..tags };
     if indexed_columns(group).iter().all(|(column, _)| covers(&stats, column)) {
         return Ok(Some(FileStatistics { size: file.size(), stats: file.stats().unwrap_or_default(), tags }));
     }

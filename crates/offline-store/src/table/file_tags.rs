@@ -15,7 +15,7 @@ use arrow::compute::{cast, max};
 use arrow::datatypes::{DataType, Int64Type};
 use deltalake_core::kernel::LogicalFileView;
 use futures::{StreamExt, TryStreamExt, stream};
-use granary_types::WriteStamp;
+use granary_types::{FeatureGroup, WriteStamp};
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use serde_json::Value;
@@ -31,6 +31,8 @@ const IMPORTED_AT: &str = "granary.importedAt";
 const LATEST_WRITE_STAMP: &str = "granary.latestWriteStamp";
 /// The latest import stamp among the files that another program rewrote into this one.
 const LATEST_IMPORT: &str = "granary.latestImport";
+/// The time to live of the group when a file of another program became part of the table, in seconds; 0 for none.
+const TTL_SECONDS: &str = "granary.ttlSeconds";
 /// The number of footers that are read at the same time.
 const FOOTERS_IN_FLIGHT: usize = 16;
 
@@ -42,24 +44,29 @@ pub(crate) struct FileTags {
     pub(crate) latest_stamp: Option<WriteStamp>,
     /// Only for files that another program committed: the write stamp of their rows that have none.
     pub(crate) latest_import: Option<WriteStamp>,
+    /// For files of other programs: the time to live of their rows, where 0 is none.
+    pub(crate) ttl_seconds: Option<u64>,
 }
 
 impl FileTags {
     pub(crate) fn to_map(self) -> HashMap<String, Option<String>> {
-        let tags = [
+        let stamps = [
             (IMPORTED_AT, self.imported_at),
             (LATEST_WRITE_STAMP, self.latest_stamp),
             (LATEST_IMPORT, self.latest_import),
         ];
-        tags.into_iter().filter_map(|(name, stamp)| Some((name.to_owned(), Some(stamp?.to_string())))).collect()
+        let tags = stamps.map(|(name, stamp)| (name, stamp.map(|stamp| stamp.0)));
+        let tags = tags.into_iter().chain([(TTL_SECONDS, self.ttl_seconds)]);
+        tags.filter_map(|(name, number)| Some((name.to_owned(), Some(number?.to_string())))).collect()
     }
 
     pub(crate) fn from_map(tags: &HashMap<String, Option<String>>) -> Self {
-        let stamp = |name: &str| tags.get(name)?.as_deref()?.parse().ok().map(WriteStamp);
+        let number = |name: &str| tags.get(name)?.as_deref()?.parse().ok();
         Self {
-            imported_at: stamp(IMPORTED_AT),
-            latest_stamp: stamp(LATEST_WRITE_STAMP),
-            latest_import: stamp(LATEST_IMPORT),
+            imported_at: number(IMPORTED_AT).map(WriteStamp),
+            latest_stamp: number(LATEST_WRITE_STAMP).map(WriteStamp),
+            latest_import: number(LATEST_IMPORT).map(WriteStamp),
+            ttl_seconds: number(TTL_SECONDS),
         }
     }
 
@@ -113,6 +120,20 @@ impl OfflineTable {
         Ok(self.import_stamps.get_or_init(|| Arc::new(stamps)).clone())
     }
 
+    /// The time to live of the rows of other programs, in seconds, by the paths of [`Self::import_stamps`]. A file whose
+    /// rows never expire is left out.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn import_ttls(&self) -> Result<HashMap<String, u64>, Error> {
+        let files = self.delta.snapshot()?.log_data();
+        let imported = files.iter().filter(|file| import_stamp(file).is_some());
+        let with_ttl = |file: LogicalFileView| {
+            Some((file.path().into_owned(), import_ttl(FileTags::of(&file).ttl_seconds, &self.group)?))
+        };
+        Ok(imported.filter_map(with_ttl).collect())
+    }
+
     /// The latest write stamp in the loaded version. Reads the footers of files without tags, once for each handle.
     ///
     /// # Errors
@@ -156,6 +177,12 @@ pub(crate) fn import_stamp(file: &LogicalFileView) -> Option<WriteStamp> {
         _ if is_untagged_own(&file.path(), file.stats().as_deref()) => None,
         _ => Some(modified_at(file)),
     }
+}
+
+/// The time to live of a file's imported rows, given its tag. A file that another program has committed gets the tag at
+/// the next scan, and has the group's time to live until then.
+pub(crate) fn import_ttl(tag: Option<u64>, group: &FeatureGroup) -> Option<u64> {
+    tag.or(group.ttl_seconds()).filter(|seconds| *seconds > 0)
 }
 
 /// Whether one of Granary's first versions wrote a file, which has no tags. SageMaker's own files have names of the
@@ -202,11 +229,12 @@ mod tests {
         for tags in [
             FileTags::default(),
             FileTags { latest_stamp: Some(WriteStamp(1)), ..FileTags::default() },
-            FileTags { latest_import: Some(WriteStamp(2)), latest_stamp: Some(WriteStamp(3)), imported_at: None },
+            FileTags { latest_import: Some(WriteStamp(2)), latest_stamp: Some(WriteStamp(3)), ..FileTags::default() },
             FileTags {
                 imported_at: Some(WriteStamp(u64::MAX)),
                 latest_stamp: Some(WriteStamp(u64::MAX)),
                 latest_import: None,
+                ttl_seconds: Some(0),
             },
         ] {
             assert_eq!(FileTags::from_map(&tags.to_map()), tags);

@@ -21,7 +21,7 @@ pub const EVENT_TIME: &str = "granary_event_time";
 pub const EVENT_NANOS: &str = "granary_event_nanos";
 /// The version's write stamp, nanoseconds.
 pub const WRITE_STAMP: &str = "granary_write_stamp";
-/// `put`, `delete` or `reset`.
+/// `put`, `delete`, `reset`, `expire` or `revert`.
 pub const OPERATION: &str = "granary_operation";
 /// The write id as 32 hex digits.
 pub const WRITE_ID: &str = "granary_write_id";
@@ -31,6 +31,10 @@ pub const STREAM: &str = "granary_stream";
 pub const SEQUENCE: &str = "granary_sequence";
 /// The principal that made the write.
 pub const PRINCIPAL: &str = "granary_principal";
+/// When a put expires: timestamp in microseconds. Its nanoseconds below that are those of the event time.
+pub const EXPIRES_AT: &str = "granary_expires_at";
+/// In the marker of a revert: the write stamp of the record's events that it takes back.
+pub const REVERTED_STAMP: &str = "granary_reverted_stamp";
 
 /// The type of a timestamp column.
 pub(crate) fn timestamp() -> DataType {
@@ -68,6 +72,8 @@ pub fn arrow_schema(group: &FeatureGroup) -> SchemaRef {
         (STREAM, DataType::Utf8),
         (SEQUENCE, DataType::Int64),
         (PRINCIPAL, DataType::Utf8),
+        (EXPIRES_AT, timestamp()),
+        (REVERTED_STAMP, DataType::Int64),
     ];
     let fields = features.chain(added).map(|(name, kind)| Field::new(name, kind, true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))

@@ -169,7 +169,7 @@ proptest! {
 
     #[test]
     fn ranges_hold_every_fraction(
-        ids in vec(prop_oneof![any::<f64>().prop_filter("finite", |n| n.is_finite()), Just(0.0), Just(-0.0)], 1..12),
+        ids in vec(prop_oneof![any::<f64>().prop_filter_map("an identifier", granary_types::identifier::fractional_key), Just(0.0), Just(-0.0)], 1..12),
     ) {
         let times = vec![EventTime::MIN; ids.len()];
         let texts: Vec<String> = ids.iter().map(|id| format!("{id}")).collect();

@@ -1,7 +1,7 @@
 //! Scans for expired records, which the leader then removes by proposing entries (`docs/adr/0014-expiry.md`).
 //!
 //! A scan reads a page of the tree in key order and finds the records that have expired at a given time. Each of them
-//! is then read again, and a hard delete is proposed that is valid only if nothing has written to the record since.
+//! is then read again, and an expiry is proposed that is valid only if nothing has written to the record since.
 //! Apply checks that against the control state, as for an update ([`crate::state_machine::write_timestamps`]), and
 //! reads no clock.
 

@@ -98,10 +98,19 @@ impl Inner {
 
 /// The result of reading a stored cell.
 fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Result<RowResult, Error> {
-    let cell = StoredCell::decode(key, stored)?.cell;
-    let Some((version, row)) = cell.latest.and_then(|latest| Some((latest.version, latest.value?))) else {
-        return Ok(status(Status::NotFound));
+    let StoredCell { cell, is_expired, is_reverted, origin, .. } = StoredCell::decode(key, stored)?;
+    let version = cell.latest.as_ref().map(|latest| latest.version);
+    let without_row = RowResult {
+        event_seconds: version.map_or(0, |version| version.event_time.seconds()),
+        event_nanos: version.map_or(0, |version| version.event_time.subsec_nanos()),
+        stamp: version.map_or(0, |version| version.stamp.0),
+        expired: is_expired,
+        origin: origin.map(|origin| origin.0),
+        reset: cell.reset.map_or(0, |reset| reset.0),
+        reverted: is_reverted,
+        ..status(Status::NotFound)
     };
+    let Some(row) = cell.latest.and_then(|latest| latest.value) else { return Ok(without_row) };
     let row = if projection.is_empty() {
         row
     } else {
@@ -114,13 +123,7 @@ fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Resu
             }
         }
     };
-    Ok(RowResult {
-        row,
-        event_seconds: version.event_time.seconds(),
-        event_nanos: version.event_time.subsec_nanos(),
-        stamp: version.stamp.0,
-        ..status(Status::Found)
-    })
+    Ok(RowResult { status: Status::Found.into(), row, ..without_row })
 }
 
 fn status(status: Status) -> RowResult {

@@ -162,7 +162,8 @@ impl<'a> ListPage<'a> {
         if cell::is_tombstone(stored) {
             return Ok(());
         }
-        let Some(latest) = StoredCell::decode(key, stored)?.cell.latest else { return Ok(()) };
+        let StoredCell { cell, is_expired, .. } = StoredCell::decode(key, stored)?;
+        let Some(latest) = cell.latest.filter(|_| !is_expired) else { return Ok(()) };
         let Some(row) = latest.value else {
             if self.request.soft_deleted {
                 self.listed.records.push(ListedRecord { place: Some(self.position.clone()), row: None });

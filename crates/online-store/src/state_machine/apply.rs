@@ -16,7 +16,9 @@ use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{self as wire, ShardReply, WriteOutcome, shard_command};
 use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
-use granary_types::{Epoch, EventTime, FeatureGroupId, Slot, StampUnit, Version, Write, WriteKind, WriteStamp};
+use granary_types::{
+    Epoch, EventTime, FeatureGroupId, Slot, StampUnit, Version, Versioned, Write, WriteKind, WriteStamp,
+};
 
 use crate::Error;
 use crate::change_log::Pressure;
@@ -120,7 +122,7 @@ impl Apply<'_> {
             return Ok(outcome(Status::ChangeLogFull, 0, 0));
         }
         let key = write.targets.online.then_some(key);
-        // A put or a delete is conditional if it belongs to a revert.
+        // A put or a delete is conditional if it is the online write of a revert.
         let based_on = write.kind.based_on().or((message.based_on != 0).then_some(WriteStamp(message.based_on)));
         if let (Some(based_on), Some(key)) = (based_on, &key)
             && self.control.write_timestamps.last(key) > based_on
@@ -131,13 +133,17 @@ impl Apply<'_> {
         // Assigned even if a hard delete turns out to be stale. So a stamp belongs to one write, by which a cell that
         // is ahead during a replay knows the decision on that write, and no stamp depends on a row.
         let proposed = if is_planted(Mutant::ApplyReadsClock) { from_own_clock() } else { proposed };
-        let stamp = self.control.last_stamp.next(proposed, unit);
+        let mut stamp = self.control.last_stamp.next(proposed, unit);
+        if message.revert.is_some() {
+            // It needs the stamp before its own for a reset.
+            stamp = stamp.next(proposed, unit);
+        }
         self.control.last_stamp = stamp;
         let (status, newer) = match key {
             Some(key) => {
                 // Recorded whatever the outcome of the write, because it must not depend on the row.
                 self.control.write_timestamps.record(&key, stamp);
-                self.online(key, &write, stamp)?
+                self.online(key, &write, stamp, message.revert)?
             }
             // The write only goes to the offline store.
             None => (Status::Superseded, None),
@@ -163,29 +169,38 @@ impl Apply<'_> {
 
     /// Merges the write into its cell. If nothing changes because the record's event time is newer, returns that event
     /// time too.
-    fn online(&mut self, key: Bytes, write: &Write, stamp: WriteStamp) -> Result<(Status, Option<EventTime>), Error> {
+    fn online(
+        &mut self,
+        key: Bytes,
+        write: &Write,
+        stamp: WriteStamp,
+        revert: Option<wire::OnlineRevert>,
+    ) -> Result<(Status, Option<EventTime>), Error> {
         let stored = self.rows.get(&key)?;
         let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?.unwrap_or_default();
         let version = Version { event_time: write.event_time, stamp };
-        let new = match write.kind {
-            WriteKind::HardDelete => match old.hard_delete(stamp, write.event_time) {
+        let is_ahead = old.changed_at() >= stamp;
+        let new = match (write.kind, revert) {
+            // The control state has decided that these are valid. A cell that is ahead already has their effect.
+            (WriteKind::Expiry { .. }, _) | (_, Some(_)) if is_ahead => return Ok((Status::Applied, None)),
+            (WriteKind::Expiry { .. }, _) if old.cell.live().is_none() => return Ok((Status::Applied, None)),
+            (WriteKind::Expiry { .. }, _) => old.expire(stamp),
+            (_, Some(revert)) => old.revert(stamp, reverted_to(write, revert)),
+            (WriteKind::HardDelete, None) => match old.hard_delete(stamp, write.event_time) {
                 HardDelete::Reset => old.reset(stamp),
                 HardDelete::Done => return Ok((Status::Applied, None)),
                 HardDelete::Stale => return Ok((Status::StaleHardDelete, newer_event_time(&old, write))),
                 HardDelete::Unknown => return Err(Error::RowsAhead { index: self.index }),
             },
-            // The control state has decided that the expiry is valid. A cell that is ahead already has this reset.
-            WriteKind::Expiry { .. } if old.cell.reset >= Some(stamp) => return Ok((Status::Applied, None)),
-            WriteKind::Expiry { .. } => old.reset(stamp),
-            WriteKind::Put | WriteKind::Update { .. } | WriteKind::SoftDelete
-                if !old.cell.accepts(&version) && !is_planted(Mutant::ForgetsEventTime) =>
-            {
+            _ if !old.cell.accepts(&version) && !is_planted(Mutant::ForgetsEventTime) => {
                 return Ok((Status::Superseded, newer_event_time(&old, write)));
             }
-            WriteKind::Put | WriteKind::Update { .. } => old.write(version, Some(write.row.clone())),
-            WriteKind::SoftDelete => old.write(version, None),
+            (WriteKind::Put | WriteKind::Update { .. }, None) => old.write(version, Some(write.row.clone())),
+            (WriteKind::SoftDelete, None) => old.write(version, None),
         };
-        check(Invariant::NothingSupersedesOnline, !new.cell.accepts(&version), || {
+        // The event time of an expiry is no version of its record.
+        let is_stored = matches!(write.kind, WriteKind::Expiry { .. }) || !new.cell.accepts(&version);
+        check(Invariant::NothingSupersedesOnline, is_stored, || {
             format!("{version:?} supersedes what was stored for it at index {}", self.index)
         });
         let encoded = new.encode(&key);
@@ -237,6 +252,13 @@ impl Apply<'_> {
     }
 }
 
+/// The event whose version the online write of a revert gives its record; `None` if the record is to have no version.
+fn reverted_to(write: &Write, revert: wire::OnlineRevert) -> Option<Versioned<Bytes>> {
+    let version = Version { event_time: write.event_time, stamp: WriteStamp(revert.origin) };
+    let value = (write.kind == WriteKind::Put).then(|| write.row.clone());
+    (write.kind != WriteKind::HardDelete).then_some(Versioned { version, value })
+}
+
 /// The record's event time if it is newer than the write's.
 fn newer_event_time(cell: &StoredCell, write: &Write) -> Option<EventTime> {
     let latest = cell.cell.latest.as_ref()?.version.event_time;
@@ -254,12 +276,10 @@ fn id_of(write: &wire::Write) -> u128 {
     convert::idempotency_from_wire(write).map_or(0, |idempotency| idempotency.key)
 }
 
-/// The event of an accepted write in the change log. There, an update is a put of the merged row, and an expiry is a
-/// hard delete.
+/// The event of an accepted write in the change log. There, an update is a put of the merged row.
 fn event_of(write: wire::Write) -> wire::Write {
     let kind = match write.kind() {
         wire::WriteKind::Update => wire::WriteKind::Put,
-        wire::WriteKind::Expiry => wire::WriteKind::HardDelete,
         kind => kind,
     };
     wire::Write { kind: kind.into(), based_on: 0, idempotency_key: Bytes::new(), content_hash: 0, ..write }

@@ -1,8 +1,8 @@
 //! Merges an update into its record at the leader, before it is proposed (`docs/adr/0011-update-record.md`).
 //!
 //! The result is a write of the whole merged row, with the last stamp before the record was read. Apply accepts it only
-//! if nothing was written to the record after that stamp, so the decision never depends on the row. The writes of a
-//! revert are checked against their record in the same way (`docs/adr/0033-revert.md`).
+//! if nothing was written to the record after that stamp, so the decision never depends on the row. The online
+//! write of a revert is checked against its record in the same way (`docs/adr/0033-revert.md`).
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +14,7 @@ use granary_proto::internal::write_outcome::Status;
 use granary_row::RowView;
 use granary_types::record::RECORD_LEN_MAX;
 use granary_types::ttl::expires_at;
-use granary_types::{Cell, EventTime, Version, WriteKind, WriteStamp};
+use granary_types::{EventTime, Version, WriteKind, WriteStamp};
 
 use crate::inner::Inner;
 use crate::reads::expiry::has_passed;
@@ -69,14 +69,12 @@ impl Inner {
             return Ok(settled(Status::WrongShard, owned.map_or(0, |epoch| epoch.0), 0));
         }
         let key = cell::key(write.slot, write.group, write.record.as_bytes());
-        if let Some(condition) = update.restore {
+        if let Some(revert) = update.revert {
             let stored = self.rows.get(&key).inspect_err(|error| self.fail(error.clone()))?;
-            let stored = stored.map(|stored| StoredCell::decode(&key, &stored)).transpose()?.unwrap_or_default();
-            let Some(online) = restores_online(&stored.cell, write.event_time, condition) else {
+            if stored.map(|stored| cell::changed_at(&stored)) != Some(WriteStamp(revert.changed_at)) {
                 return Ok(settled(Status::Changed, 0, 0));
-            };
-            let (online, based_on) = (online && update.online, based_on.0);
-            return Ok(MergeResult::Write(wire::Write { online, based_on, restore: None, ..update.clone() }));
+            }
+            return Ok(MergeResult::Write(wire::Write { based_on: based_on.0, ..update.clone() }));
         }
         // Read after the stamp, so the row is at least as new.
         let live = self.live(&key).inspect_err(|error| self.fail(error.clone()))?;
@@ -113,17 +111,6 @@ impl Inner {
         let latest = StoredCell::decode(key, &stored)?.cell.latest;
         Ok(latest.and_then(|latest| Some((latest.version, latest.value?))))
     }
-}
-
-/// Whether a write of a revert changes the online store, which it does if that has the reverted event. `None` if the
-/// record was deleted, or written to at this event time, since the revert has read its history.
-fn restores_online(cell: &Cell<Bytes>, event_time: EventTime, condition: wire::RestoreCondition) -> Option<bool> {
-    let (seen, latest) = (WriteStamp(condition.unchanged_since), cell.latest.as_ref().map(|latest| latest.version));
-    let at_event_time = latest.filter(|latest| latest.event_time == event_time);
-    if cell.reset > Some(seen) || at_event_time.is_some_and(|latest| latest.stamp > seen) {
-        return None;
-    }
-    Some(at_event_time.is_some() || (condition.replaces_hard_delete && cell.reset.is_some()))
 }
 
 /// Returns the merged row, or the status with which the update is refused.

@@ -7,18 +7,19 @@
 //! | bytes | what |
 //! |---|---|
 //! | 16 | digest: xxh3-128 of everything that follows, seeded with xxh3-64 of the key |
-//! | 1 | format version, 1 |
-//! | 1 | flags: 1 has a reset, 2 has a latest version, 4 that version is a soft delete, 8 even earlier resets are forgotten |
+//! | 1 | format version, 2 |
+//! | 1 | flags: 1 has a reset, 2 has a latest version, 4 that version has no row, 8 even earlier resets are forgotten, 16 the version has expired, 32 the reset is a revert's, 64 has an origin |
 //! | 1 | n, the number of earlier resets |
 //! | 8 | the reset's stamp, if there is one |
 //! | 8 n | stamps of earlier resets, ascending |
 //! | 20 | the latest version, if there is one: event time seconds (i64), nanoseconds (u32), stamp (u64) |
+//! | 8 | the origin, if there is one: the stamp of the version's event |
 //! | rest | the row, for a live record |
 //!
 //! The digest is both a checksum and an identity. It verifies that the cell is intact and stored under its own key. And
 //! the state hash is a sum of digests, so that replacing a cell does not require hashing the old one.
 //!
-//! A hard delete leaves a cell with a reset. Only an erasure removes a cell. In the memtable a tombstone then takes its
+//! A hard delete leaves a cell with a reset, and an expiry leaves the version without its row. Only an erasure removes a cell. In the memtable a tombstone then takes its
 //! place, which consists of the erasure's stamp.
 
 use bytes::{Buf, BufMut, Bytes};
@@ -27,14 +28,18 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use crate::Error;
 
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 const DIGEST_LEN: usize = 16;
 const HEADER_LEN: usize = DIGEST_LEN + 3;
 const VERSION_LEN: usize = 20;
 const HAS_RESET: u8 = 1;
 const HAS_LATEST: u8 = 2;
-const SOFT_DELETE: u8 = 4;
+const NO_ROW: u8 = 4;
 const FORGOT_RESETS: u8 = 8;
+const EXPIRED: u8 = 16;
+const REVERTED: u8 = 32;
+const HAS_ORIGIN: u8 = 64;
+const UNKNOWN_FLAGS: u8 = 128;
 
 /// How many resets before the last one a cell remembers. Only this many hard deletes of one record between two
 /// snapshots can be replayed when the rows are ahead. With more, the rows are rebuilt ([`Error::RowsAhead`]).
@@ -110,7 +115,7 @@ pub(crate) enum HardDelete {
     Reset,
     /// It has already reset the cell, which is ahead of the entry.
     Done,
-    /// It is older than the live record, or was when it was first applied.
+    /// It is older than the latest version, or was when it was first applied.
     Stale,
     /// The cell is too far ahead to know the outcome.
     Unknown,
@@ -125,12 +130,38 @@ pub(crate) struct StoredCell {
     earlier_resets: Vec<WriteStamp>,
     /// Whether there were even earlier resets.
     forgot_resets: bool,
+    /// Whether the latest version has no row because it has expired, and not because it is a soft delete.
+    pub(crate) is_expired: bool,
+    /// Whether the reset is that of a revert, and not a hard delete.
+    pub(crate) is_reverted: bool,
+    /// The stamp of the latest version's event, if an expiry or a revert has given the version a later stamp.
+    pub(crate) origin: Option<WriteStamp>,
 }
 
 impl StoredCell {
     /// Merges a put or, without a row, a soft delete. The caller must have checked [`Cell::accepts`].
     pub(crate) fn write(self, version: Version, row: Option<Bytes>) -> Self {
-        Self { cell: self.cell.merge(Cell::of(version, row)).drop_shadowed(), ..self }
+        Self { cell: self.cell.merge(Cell::of(version, row)).drop_shadowed(), is_expired: false, origin: None, ..self }
+    }
+
+    /// Frees the row of the latest version. The version keeps its event time, so it still outranks older events.
+    pub(crate) fn expire(self, stamp: WriteStamp) -> Self {
+        let Some(Versioned { version, .. }) = self.cell.latest else { return self };
+        let origin = Some(self.origin.unwrap_or(version.stamp));
+        Self { is_expired: true, origin, ..self.write(Version { stamp, ..version }, None) }
+    }
+
+    /// Replaces the latest version by `event`, however old that is, or by none. No write may have the stamp just before
+    /// `stamp`.
+    pub(crate) fn revert(self, stamp: WriteStamp, event: Option<Versioned<Bytes>>) -> Self {
+        let Some(Versioned { version, value }) = event else { return Self { is_reverted: true, ..self.reset(stamp) } };
+        let reverted = self.reset(WriteStamp(stamp.0 - 1)).write(Version { stamp, ..version }, value);
+        Self { is_reverted: true, origin: Some(version.stamp), ..reverted }
+    }
+
+    /// The stamp of the last change; zero for a cell that was never written to.
+    pub(crate) fn changed_at(&self) -> WriteStamp {
+        self.cell.latest.as_ref().map(|latest| latest.version.stamp).max(self.cell.reset).unwrap_or_default()
     }
 
     /// Merges a hard delete.
@@ -141,7 +172,8 @@ impl StoredCell {
             self.forgot_resets |= surplus > 0;
             self.earlier_resets.drain(..surplus);
         }
-        Self { cell: self.cell.merge(Cell::reset_at(stamp)).drop_shadowed(), ..self }
+        let cell = self.cell.merge(Cell::reset_at(stamp)).drop_shadowed();
+        Self { cell, is_expired: false, is_reverted: false, origin: None, ..self }
     }
 
     /// Decides the outcome of a hard delete with `stamp`, or reads the earlier decision from the cell if the cell is
@@ -160,7 +192,7 @@ impl StoredCell {
         }
         match &self.cell.latest {
             Some(latest) if latest.version.stamp > stamp => HardDelete::Stale,
-            Some(latest) if latest.value.is_some() && latest.version.event_time > event_time => HardDelete::Stale,
+            Some(latest) if latest.version.event_time > event_time => HardDelete::Stale,
             _ => HardDelete::Reset,
         }
     }
@@ -168,8 +200,8 @@ impl StoredCell {
     /// Encodes the cell for storage.
     pub(crate) fn encode(&self, key: &[u8]) -> Bytes {
         let row = self.cell.live();
-        let resets_len = 8 * (usize::from(self.cell.reset.is_some()) + self.earlier_resets.len());
-        let mut out = Vec::with_capacity(HEADER_LEN + resets_len + VERSION_LEN + row.map_or(0, Bytes::len));
+        let stamps = self.cell.reset.iter().chain(&self.origin).count() + self.earlier_resets.len();
+        let mut out = Vec::with_capacity(HEADER_LEN + 8 * stamps + VERSION_LEN + row.map_or(0, Bytes::len));
         out.put_bytes(0, DIGEST_LEN);
         out.put_u8(FORMAT);
         out.put_u8(self.flags());
@@ -182,6 +214,9 @@ impl StoredCell {
             out.put_u32_le(version.event_time.subsec_nanos());
             out.put_u64_le(version.stamp.0);
         }
+        if let Some(origin) = self.origin {
+            out.put_u64_le(origin.0);
+        }
         if let Some(row) = row {
             out.put_slice(row);
         }
@@ -191,17 +226,17 @@ impl StoredCell {
     }
 
     fn flags(&self) -> u8 {
-        let mut flags = if self.forgot_resets { FORGOT_RESETS } else { 0 };
-        if self.cell.reset.is_some() {
-            flags |= HAS_RESET;
-        }
-        if let Some(latest) = &self.cell.latest {
-            flags |= HAS_LATEST;
-            if latest.value.is_none() {
-                flags |= SOFT_DELETE;
-            }
-        }
-        flags
+        let latest = self.cell.latest.as_ref();
+        let flags = [
+            (HAS_RESET, self.cell.reset.is_some()),
+            (HAS_LATEST, latest.is_some()),
+            (NO_ROW, latest.is_some_and(|latest| latest.value.is_none())),
+            (FORGOT_RESETS, self.forgot_resets),
+            (EXPIRED, self.is_expired),
+            (REVERTED, self.is_reverted),
+            (HAS_ORIGIN, self.origin.is_some()),
+        ];
+        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum()
     }
 
     /// Verifies and decodes a stored cell. The row shares its bytes.
@@ -217,25 +252,29 @@ impl StoredCell {
         let format = body.try_get_u8().ok()?;
         let flags = body.try_get_u8().ok()?;
         let earlier_count = body.try_get_u8().ok()?;
-        if format != FORMAT || flags & !(HAS_RESET | HAS_LATEST | SOFT_DELETE | FORGOT_RESETS) != 0 {
+        if format != FORMAT || flags & UNKNOWN_FLAGS != 0 {
             return None;
         }
-        let reset = if flags & HAS_RESET == 0 { None } else { Some(WriteStamp(body.try_get_u64_le().ok()?)) };
-        let mut earlier_resets = Vec::with_capacity(usize::from(earlier_count));
-        for _ in 0..earlier_count {
-            earlier_resets.push(WriteStamp(body.try_get_u64_le().ok()?));
-        }
-        let latest = if flags & HAS_LATEST == 0 {
-            None
+        let has = |flag| flags & flag != 0;
+        let stamp = |body: &mut Bytes| body.try_get_u64_le().ok().map(WriteStamp);
+        let reset = if has(HAS_RESET) { Some(stamp(&mut body)?) } else { None };
+        let earlier_resets = (0..earlier_count).map(|_| stamp(&mut body)).collect::<Option<_>>()?;
+        let version = if has(HAS_LATEST) {
+            let event_time = EventTime::from_parts(body.try_get_i64_le().ok()?, body.try_get_u32_le().ok()?).ok()?;
+            Some(Version { event_time, stamp: stamp(&mut body)? })
         } else {
-            let seconds = body.try_get_i64_le().ok()?;
-            let event_time = EventTime::from_parts(seconds, body.try_get_u32_le().ok()?).ok()?;
-            let stamp = WriteStamp(body.try_get_u64_le().ok()?);
-            let value = (flags & SOFT_DELETE == 0).then_some(body);
-            Some(Versioned { version: Version { event_time, stamp }, value })
+            None
         };
-        let forgot_resets = flags & FORGOT_RESETS != 0;
-        Some(Self { cell: Cell { reset, latest, shadowed: Vec::new() }, earlier_resets, forgot_resets })
+        let origin = if has(HAS_ORIGIN) { Some(stamp(&mut body)?) } else { None };
+        let latest = version.map(|version| Versioned { version, value: (!has(NO_ROW)).then_some(body) });
+        Some(Self {
+            cell: Cell { reset, latest, shadowed: Vec::new() },
+            earlier_resets,
+            forgot_resets: has(FORGOT_RESETS),
+            is_expired: has(EXPIRED),
+            is_reverted: has(REVERTED),
+            origin,
+        })
     }
 }
 
@@ -261,7 +300,13 @@ mod tests {
         let deleted =
             live.clone().write(Version { event_time: time(9), stamp: WriteStamp(4) }, None).reset(WriteStamp(5));
         let forgetful = (1..=20).fold(StoredCell::default(), |cell, stamp| cell.reset(WriteStamp(stamp)));
-        for cell in [StoredCell::default(), live, deleted, forgetful] {
+        let earlier =
+            Versioned { version: Version { event_time: time(-9), stamp: WriteStamp(1) }, value: Some("x".into()) };
+        let reverted = live.clone().revert(WriteStamp(9), Some(earlier));
+        let (expired, emptied) = (reverted.clone().expire(WriteStamp(10)), live.clone().revert(WriteStamp(9), None));
+        assert_eq!((expired.origin, expired.changed_at()), (Some(WriteStamp(1)), WriteStamp(10)));
+        for cell in [StoredCell::default(), live, deleted, forgetful, reverted, expired, emptied] {
+            assert_eq!(changed_at(&cell.encode(&key)), cell.changed_at());
             assert_eq!(StoredCell::decode(&key, &cell.encode(&key)).expect("own bytes"), cell);
         }
     }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use granary_online_store::{CheckpointerThread, DedupWindow, Recovery, Settings, ShardStore};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
-    EraseRecords, OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand, ShardReply, StreamId, TrimChangeLog,
-    Write, WriteBatch, WriteKind, WriteOutcome, row_result, shard_command::Command,
+    EraseRecords, OnlineRevert, OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand, ShardReply, StreamId,
+    TrimChangeLog, Write, WriteBatch, WriteKind, WriteOutcome, row_result, shard_command::Command,
 };
 use granary_types::{
     EventTime, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, SchemaVersion, Ttl, TtlUnit, Value,
@@ -113,20 +113,24 @@ pub(crate) fn record_name(record: u8) -> String {
 
 /// A write. Some ids collide.
 fn any_write() -> impl Strategy<Value = Write> {
-    // Updates and expiries as a leader creates them, based on an old or a recent state of the record.
+    // Updates, expiries and reverts as a leader creates them, based on an old or a recent state of the record.
     let kind = prop_oneof![4 => Just(WriteKind::Put), 1 => Just(WriteKind::SoftDelete), 2 => Just(WriteKind::HardDelete),
         4 => Just(WriteKind::Update), 2 => Just(WriteKind::Expiry)];
     let based_on = prop_oneof![2 => 1_u64..3_000_000, 1 => Just(u64::MAX)];
     let targets = prop_oneof![6 => Just((true, true)), 1 => Just((true, false)), 1 => Just((false, true)),
         1 => Just((false, false))];
     let epoch = prop_oneof![15 => Just(EPOCH), 1 => Just(EPOCH + 1)];
-    (0_u128..120, 0..RECORDS, 0_i64..8, kind, targets, epoch, based_on).prop_map(
-        |(id, record, seconds, kind, targets, epoch, based_on)| {
+    let revert =
+        proptest::option::weighted(0.15, (0_u64..100).prop_map(|origin| OnlineRevert { changed_at: 0, origin }));
+    ((0_u128..120, 0_u64..2), 0..RECORDS, 0_i64..8, kind, targets, epoch, based_on, revert).prop_map(
+        |((id, content_hash), record, seconds, kind, targets, epoch, based_on, revert)| {
             let (online, offline) = targets;
-            let is_conditional = matches!(kind, WriteKind::Update | WriteKind::Expiry);
+            let is_merged = matches!(kind, WriteKind::Update | WriteKind::Expiry);
+            let revert = revert.filter(|_| !is_merged);
+            let is_conditional = is_merged || revert.is_some();
             let write = delete(id, &record_name(record), seconds, kind);
             let based_on = if is_conditional { based_on } else { 0 };
-            Write { epoch, online: online || is_conditional, offline, based_on, ..write }
+            Write { epoch, online: online || is_conditional, offline, based_on, content_hash, revert, ..write }
         },
     )
 }
@@ -235,11 +239,13 @@ impl Oracle {
     /// The row and stamp that a read must return.
     fn expected(&self, record: &[u8]) -> Option<(u64, Write)> {
         let history = self.accepted.get(record)?;
-        let is_reset = |write: &Write| matches!(write.kind(), WriteKind::HardDelete | WriteKind::Expiry);
+        let is_reset = |write: &Write| write.kind() == WriteKind::HardDelete || write.revert.is_some();
         let reset = history.iter().filter(|(_, write)| is_reset(write)).map(|(stamp, _)| *stamp).max().unwrap_or(0);
-        let counts = history.iter().filter(|(stamp, write)| *stamp > reset && !is_reset(write));
+        let is_version = |write: &Write| !matches!(write.kind(), WriteKind::HardDelete | WriteKind::Expiry);
+        let counts = history.iter().filter(|(stamp, write)| *stamp >= reset && is_version(write));
         let newest = counts.max_by_key(|(stamp, write)| (write.event_seconds, write.event_nanos, *stamp))?;
-        matches!(newest.1.kind(), WriteKind::Put | WriteKind::Update).then(|| newest.clone())
+        let has_expired = history.iter().any(|(stamp, write)| write.kind() == WriteKind::Expiry && *stamp > newest.0);
+        (matches!(newest.1.kind(), WriteKind::Put | WriteKind::Update) && !has_expired).then(|| newest.clone())
     }
 
     pub(crate) fn check(&self, store: &ShardStore) {

@@ -1,4 +1,4 @@
-//! Expired records are found in the tree, removed only if nothing wrote to them since, and logged as a hard delete.
+//! Expired records are found in the tree, removed only if nothing wrote to them since, and logged by a marker.
 
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ fn scan_continues_after_the_last_page() {
 }
 
 #[test]
-fn expired_record_is_reset_and_logged_as_a_hard_delete_at_its_expiry() {
+fn expired_record_loses_its_row_and_still_outranks_older_events() {
     let store = with_records();
     let write = confirmed(&store, 5);
     assert_eq!((write.based_on, write.epoch, write.now_nanos), (101, crate::commands::EPOCH, 0));
@@ -88,11 +88,15 @@ fn expired_record_is_reset_and_logged_as_a_hard_delete_at_its_expiry() {
     apply(&store, 4, &seal(300));
     let events = decode_segment(&store.segments_after(0, usize::MAX).segments[0]).expect("whole");
     let deleted = events.last().and_then(|event| event.write.clone()).expect("a write");
-    assert_eq!((deleted.kind(), deleted.event_seconds, deleted.based_on), (WriteKind::HardDelete, 70, 0));
+    assert_eq!((deleted.kind(), deleted.event_seconds, deleted.based_on), (WriteKind::Expiry, 70, 0));
     assert_eq!(events.len(), 3);
-    // An older event time is accepted again, as for a new record.
-    assert_eq!(statuses(&apply(&store, 5, &batch(400, vec![put(6, "r", 5)]))), [Status::Applied]);
-    assert_eq!(read(&store, "r").event_seconds, 5);
+    let older = vec![put(6, "r", 9), delete(7, "r", 9, WriteKind::HardDelete)];
+    assert_eq!(statuses(&apply(&store, 5, &batch(400, older))), [Status::Superseded, Status::StaleHardDelete]);
+    let expired = read(&store, "r");
+    assert_eq!((expired.expired, expired.event_seconds, expired.origin), (true, 10, Some(100)));
+    // An event from before the time of the expiry is not hidden by it.
+    assert_eq!(statuses(&apply(&store, 6, &batch(500, vec![put(8, "r", 10)]))), [Status::Applied]);
+    assert_eq!((read(&store, "r").status(), read(&store, "r").expired), (Found::Found, false));
 }
 
 #[test]
@@ -140,7 +144,7 @@ fn expiry_replayed_into_rows_that_are_ahead_changes_nothing() {
     apply_all(&store, &entries);
     store.checkpoint().expect("is written");
     let expired = batch(200, vec![confirmed(&store, 5)]);
-    let later = batch(300, vec![put_row(6, 5, &[(0, "r")], None), delete(7, "r", 6, WriteKind::HardDelete)]);
+    let later = batch(300, vec![put_row(6, 15, &[(0, "r")], None), delete(7, "r", 16, WriteKind::HardDelete)]);
     entries.extend([expired, later, batch(400, vec![put(8, "r", 9)])]);
     apply_all(&store, &entries);
     let before = snapshot(&store);

@@ -204,8 +204,10 @@ impl JoinedBlock {
         for same_lookups in histories.chunk_by(History::has_lookups_of) {
             let lookups = same_lookups[0].lookups(spine)?;
             for history in same_lookups {
-                let resets = history.read_resets(session, Arc::clone(&lookups), cut_offs.1).await?;
-                let mut join = GroupJoin::new(&history.spec, history.output_schema()?, resets);
+                let reserve_hidden = |bytes| reserve(finished, bytes);
+                let hidden =
+                    history.read_hidden_events(session, Arc::clone(&lookups), cut_offs.1, reserve_hidden).await?;
+                let mut join = GroupJoin::new(&history.spec, history.output_schema()?, hidden);
                 reserve(finished, join.memory_bytes())?;
                 let mut push = |batch: &RecordBatch| {
                     *events += join.push(batch)?;

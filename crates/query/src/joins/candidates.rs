@@ -4,7 +4,7 @@
 //! the newer of two events. The newest event of a lookup is the newest on the path from its leaf to the root. So events
 //! can arrive in any order, and one for a key with many lookups costs only the logarithm of their number.
 //!
-//! Without a reset, the range ends with the lookups of the key. Such an event is offered only to a *start*, which each lookup
+//! Unless the event is hidden from later lookups, the range ends with the lookups of the key. Such an event is offered only to a *start*, which each lookup
 //! has besides its leaf. At the end, each start passes its event on to the later lookups of its key.
 //!
 //! The features of events that were replaced are removed by a compaction whenever the memory has doubled. Memory is
@@ -61,7 +61,7 @@ impl Candidates {
         Self { tree: vec![NONE; 3 * lookups], candidates, schema, batches, batch_bytes: 0, compacted_bytes: 0 }
     }
 
-    /// Offers puts and soft deletes to their lookups. `features` has their rows.
+    /// Offers puts and deletes to their lookups. `features` has their rows.
     pub(super) fn push(&mut self, features: RecordBatch, events: &[VisibleEvent]) -> Result<(), Error> {
         let (first, batch) = (self.candidates.len(), to_u32(self.batches.len()));
         self.batches.push(features);

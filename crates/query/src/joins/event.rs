@@ -6,6 +6,8 @@ use arrow::array::{Array, AsArray, Int32Array, Int64Array, RecordBatch, StringAr
 use arrow::buffer::NullBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, Int64Type, TimeUnit, TimestampMicrosecondType};
+use granary_offline_store::ttl_of;
+use granary_types::ttl::expires_at;
 use granary_types::{EventTime, Version, WriteStamp};
 
 use super::spine::column_index;
@@ -18,6 +20,18 @@ pub(super) struct Event {
     pub(super) operation: Operation,
     /// Whether the row was imported from a file of another program, so that it is in no change log.
     pub(super) is_imported: bool,
+    /// The time to live of a put in seconds, little endian; 0 for none. It fits into the padding, and a join keeps an
+    /// event for each row of its block.
+    ttl_seconds: [u8; 6],
+}
+
+impl Event {
+    /// When the event expires, if it has a time to live.
+    pub(super) fn expires_at(&self) -> Option<EventTime> {
+        let [a, b, c, d, e, f] = self.ttl_seconds;
+        let seconds = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+        (seconds > 0).then(|| expires_at(self.version.event_time, seconds))
+    }
 }
 
 /// The operation of an event.
@@ -25,7 +39,10 @@ pub(super) struct Event {
 pub(super) enum Operation {
     Put,
     Delete,
+    /// A hard delete.
     Reset,
+    /// The marker of an expiry or of a revert, which is no version of its record.
+    Marker,
 }
 
 /// The columns of a batch that describe its events.
@@ -36,6 +53,7 @@ pub(super) struct EventColumns {
     stamps: Int64Array,
     operations: StringArray,
     sequences: Option<NullBuffer>,
+    expiries: TimestampMicrosecondArray,
 }
 
 impl EventColumns {
@@ -50,13 +68,14 @@ impl EventColumns {
             stamps: column(provenance::WRITE_STAMP, &DataType::Int64)?.as_primitive::<Int64Type>().clone(),
             operations: column(provenance::OPERATION, &DataType::Utf8)?.as_string::<i32>().clone(),
             sequences: find(provenance::SEQUENCE)?.logical_nulls(),
+            expiries: column(provenance::EXPIRES_AT, &microseconds)?.as_primitive::<TimestampMicrosecondType>().clone(),
         })
     }
 
     /// The event in a row.
     #[inline]
     pub(super) fn event(&self, row: usize) -> Result<Event, Error> {
-        let Self { micros, nanos, stamps, operations, sequences } = self;
+        let Self { micros, nanos, stamps, operations, sequences, expiries } = self;
         let is_imported = sequences.as_ref().is_some_and(|sequences| sequences.is_null(row));
         let nulls = [micros.is_null(row), nanos.is_null(row), stamps.is_null(row), operations.is_null(row)];
         if let Some(index) = nulls.iter().position(|null| *null) {
@@ -68,7 +87,9 @@ impl EventColumns {
         }
         let event_time = event_time(micros.value(row), nanos.value(row))?;
         let version = Version { event_time, stamp: stamp(stamps.value(row))? };
-        Ok(Event { version, operation: operation(operations.value(row))?, is_imported })
+        let seconds = if expiries.is_valid(row) { ttl_of(micros.value(row), expiries.value(row)) } else { 0 };
+        let ttl_seconds = *seconds.to_le_bytes().first_chunk().expect("the seconds of i64 microseconds have 45 bits");
+        Ok(Event { version, operation: operation(operations.value(row))?, is_imported, ttl_seconds })
     }
 }
 
@@ -82,7 +103,7 @@ fn event_time(micros: i64, nanos: i32) -> Result<EventTime, Error> {
         .map_err(|error| Error::Damaged { reason: error.message })
 }
 
-fn stamp(value: i64) -> Result<WriteStamp, Error> {
+pub(super) fn stamp(value: i64) -> Result<WriteStamp, Error> {
     u64::try_from(value)
         .map(WriteStamp)
         .map_err(|_| Error::Damaged { reason: format!("write stamp is negative: value={value}") })
@@ -93,6 +114,7 @@ fn operation(text: &str) -> Result<Operation, Error> {
         "put" => Ok(Operation::Put),
         "delete" => Ok(Operation::Delete),
         "reset" => Ok(Operation::Reset),
+        "expire" | "revert" => Ok(Operation::Marker),
         other => Err(Error::Damaged { reason: format!("unknown operation {other:?}") }),
     }
 }

@@ -8,23 +8,24 @@ use arrow::array::{Array, ArrayRef, RecordBatch, new_null_array};
 use arrow::compute::interleave;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use granary_types::invariants::{Invariant, check};
-use granary_types::supersedes;
+use granary_types::ttl::is_fresh;
+use granary_types::{EventTime, supersedes};
 
 use super::candidates::{Candidates, Newest};
 use super::event::{Event, Operation};
-use super::lookups::Lookups;
-use super::resets::{Resets, ResetsBuilder};
+use super::hidden_events::HiddenEvents;
+use super::lookups::{Lookups, VisibleEvent};
 use super::spine::column_indexes;
 use super::{Error, HISTORY, JoinSpec};
 
-/// Finds the newest version for each lookup among the puts and soft deletes of a history.
+/// Finds the newest version for each lookup among the puts and deletes of a history.
 #[derive(Debug)]
 pub(super) struct GroupJoin<'a> {
     spec: &'a JoinSpec,
     /// The output columns.
     schema: SchemaRef,
     lookups: Arc<Lookups>,
-    resets: Resets,
+    hidden: HiddenEvents,
     candidates: Candidates,
 }
 
@@ -43,11 +44,12 @@ fn feature_columns(spec: &JoinSpec, history: &Schema) -> Result<Vec<usize>, Erro
 }
 
 impl<'a> GroupJoin<'a> {
-    /// `resets` must have all resets of the history. `schema` is the [`output_schema`].
-    pub(super) fn new(spec: &'a JoinSpec, schema: SchemaRef, resets: ResetsBuilder) -> Self {
-        let (lookups, resets) = resets.finish();
+    /// `hidden` must have all reverts and hard deletes of the history. `schema` is the [`output_schema`].
+    pub(super) fn new(spec: &'a JoinSpec, schema: SchemaRef, mut hidden: HiddenEvents) -> Self {
+        hidden.finish();
+        let lookups = Arc::clone(&hidden.lookups);
         let candidates = Candidates::new(lookups.count(), Arc::clone(&schema));
-        Self { spec, schema, lookups, resets, candidates }
+        Self { spec, schema, lookups, hidden, candidates }
     }
 
     /// Adds a batch of the history. Batches can come in any order. Returns how many of its events count for a lookup.
@@ -56,11 +58,14 @@ impl<'a> GroupJoin<'a> {
     /// `MissingColumn`, `Damaged`.
     pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<usize, Error> {
         let mut events = self.lookups.visible_events(batch)?;
-        events.retain_mut(|visible| {
-            let end = self.resets.not_hiding(&visible.event, visible.lookups.clone()).end;
-            (visible.is_cut_short, visible.lookups.end) = (end < visible.lookups.end, end);
-            visible.event.operation != Operation::Reset && !visible.lookups.is_empty()
-        });
+        events.retain(|visible| is_version(self.spec, &visible.event));
+        if !self.hidden.is_empty() {
+            for VisibleEvent { row, event, lookups: all, .. } in std::mem::take(&mut events) {
+                self.hidden.visible_ranges(&event, all.clone(), |lookups| {
+                    events.push(VisibleEvent { row, event, is_cut_short: lookups.end < all.end, lookups });
+                });
+            }
+        }
         let indexes = feature_columns(self.spec, batch.schema_ref())?;
         let columns = indexes.into_iter().map(|index| Arc::clone(batch.column(index))).collect();
         self.candidates.push(RecordBatch::try_new(Arc::clone(&self.schema), columns)?, &events)?;
@@ -68,24 +73,26 @@ impl<'a> GroupJoin<'a> {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.lookups.memory_bytes() + self.resets.memory_bytes() + self.candidates.memory_bytes()
+        self.lookups.memory_bytes() + self.hidden.memory_bytes() + self.candidates.memory_bytes()
     }
 
-    /// The features of the events that are the newest for some lookup, including soft deletes, each once.
+    /// The features of the events that are the newest for some lookup, including deletes, each once.
     pub(super) fn into_winners(self) -> Result<Vec<RecordBatch>, Error> {
         Ok(self.candidates.finish(self.lookups.by_key())?.batches)
     }
 
     /// The features for all rows of the spine, after all batches were added.
+    ///
+    /// # Errors
+    /// `BeyondRetention`.
     pub(super) fn finish(self) -> Result<JoinedFeatures, Error> {
         let newest = self.candidates.finish(self.lookups.by_key())?;
-        check_invariants(&self.lookups, &self.resets, &newest);
-        let look_back = self.spec.look_back_seconds.map_or(i128::MAX, |seconds| i128::from(seconds) * 1_000_000_000);
+        check_invariants(self.spec, &self.hidden, &newest);
+        check_retention(self.spec, &self.lookups, &newest)?;
         let record = |lookup: usize| {
-            let candidate = newest.of(lookup)?;
-            let age = self.lookups.cut_off(lookup).nanos() - candidate.event.version.event_time.nanos();
-            let exists = candidate.event.operation == Operation::Put && age <= look_back;
-            exists.then_some((candidate.batch as usize, candidate.row as usize))
+            let candidate =
+                newest.of(lookup).filter(|it| is_served(self.spec, &it.event, self.lookups.cut_off(lookup)))?;
+            Some((candidate.batch as usize, candidate.row as usize))
         };
         let null = (newest.batches.len(), 0);
         let rows = self.lookups.of_rows().map(|lookup| lookup.and_then(record).unwrap_or(null)).collect();
@@ -97,15 +104,56 @@ impl<'a> GroupJoin<'a> {
     }
 }
 
-/// Checks PIT-1 for each lookup, and PIT-2 against the event that the key's previous lookup has found.
-fn check_invariants(lookups: &Lookups, resets: &Resets, newest: &Newest) {
+/// Whether an event competes with the other versions of its record.
+fn is_version(spec: &JoinSpec, event: &Event) -> bool {
+    match event.operation {
+        Operation::Put | Operation::Delete => true,
+        // An older event that was written later became the online value.
+        Operation::Reset => !spec.only_written_by_cut_off,
+        Operation::Marker => false,
+    }
+}
+
+/// Whether a read at the cut-off returns the record, if `newest` is its newest version.
+fn is_served(spec: &JoinSpec, newest: &Event, cut_off: EventTime) -> bool {
+    let expires_at = newest.expires_at().filter(|_| !spec.ignores_ttl);
+    newest.operation == Operation::Put
+        && is_fresh(newest.version.event_time, expires_at, spec.look_back_seconds, cut_off.nanos())
+}
+
+/// Refuses the join if an event that retention has removed could change the features of a lookup.
+fn check_retention(spec: &JoinSpec, lookups: &Lookups, newest: &Newest) -> Result<(), Error> {
+    let Some((group, removed)) = &spec.removed else { return Ok(()) };
+    // The table has these times in microseconds, rounded down.
+    let end_of = |micros: i64| EventTime::from_nanos(i128::from(micros) * 1_000 + 999);
+    let removed_until = end_of(removed.last_event_us).unwrap_or(EventTime::MAX);
+    for lookup in 0..lookups.count() {
+        let (cut_off, found) = (lookups.cut_off(lookup), newest.of(lookup).map(|candidate| &candidate.event));
+        let may_be_newest = found.is_none_or(|event| event.version.event_time <= removed_until)
+            && is_fresh(removed_until, None, spec.look_back_seconds, cut_off.nanos());
+        let may_be_served = spec.ignores_ttl || cut_off.micros() <= removed.last_expiry_us;
+        if may_be_newest && (may_be_served || found.is_some_and(|event| is_served(spec, event, cut_off))) {
+            let removed_until = EventTime::from_micros(removed.last_event_us).unwrap_or(removed_until);
+            return Err(Error::BeyondRetention { group: group.clone(), removed_until, cut_off });
+        }
+    }
+    Ok(())
+}
+
+/// Checks for each lookup PIT-1, that its event is a version which an online read could have had (TS-1), and PIT-2 against
+/// the event that the key's previous lookup has found.
+fn check_invariants(spec: &JoinSpec, hidden: &HiddenEvents, newest: &Newest) {
+    let lookups = &hidden.lookups;
     for of_key in lookups.by_key() {
         let mut previous: Option<&Event> = None;
-        for lookup in of_key {
+        for lookup in of_key.clone() {
             let (cut_off, found) = (lookups.cut_off(lookup), newest.of(lookup).map(|candidate| &candidate.event));
+            let counts = |event: &Event| hidden.is_empty() || !hidden.hides(event, lookup, of_key.end);
             let is_visible = found.is_none_or(|event| lookups.visible_at(event) <= cut_off);
             check(Invariant::NothingAfterCutOff, is_visible, || format!("{found:?} was joined as of {cut_off}"));
-            if let Some(previous) = previous.filter(|event| !resets.not_hiding(event, lookup..lookup + 1).is_empty()) {
+            let could_be_online = found.is_none_or(|event| is_version(spec, event) && counts(event));
+            check(Invariant::TrainingEqualsServing, could_be_online, || format!("{found:?} is hidden as of {cut_off}"));
+            if let Some(previous) = previous.filter(|event| counts(event)) {
                 let is_newest = found.is_some_and(|found| !supersedes(&previous.version, &found.version));
                 check(Invariant::NothingNewerLeftOut, is_newest, || format!("{previous:?} is missing as of {cut_off}"));
             }

@@ -14,9 +14,9 @@ use granary_offline_store::{OfflineTable, RewriteScope};
 use granary_types::{EventTime, FeatureGroup};
 
 use super::group_join::output_schema;
+use super::hidden_events::HiddenEvents;
 use super::key_index::KeyRange;
 use super::lookups::Lookups;
-use super::resets::ResetsBuilder;
 use super::spine::{Spine, column_index};
 use super::{HISTORY, JoinSpec, JoinedGroup, provenance};
 use crate::Error;
@@ -38,11 +38,13 @@ pub(super) struct History {
 impl History {
     pub(super) async fn open(
         session: &Session,
-        JoinedGroup { group, as_of, spec }: JoinedGroup,
+        JoinedGroup { group, as_of, mut spec }: JoinedGroup,
     ) -> Result<Self, Error> {
         let Scannable { provider: table, table: version } = session.table(&group, as_of).await?;
         let columns = table.schema();
         let identifier = columns.field(column_index(HISTORY, &columns, &spec.identifier)?).data_type().clone();
+        let removed = version.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
+        spec.removed = removed.map(|removed| (group.name.clone(), removed));
         Ok(Self { group, table, version, spec, identifier })
     }
 
@@ -105,20 +107,27 @@ impl History {
             && self.identifier == other.identifier
     }
 
-    /// Reads the resets of some lookups up to the last cut-off. These count whatever the look-back is.
-    pub(super) async fn read_resets(
+    /// Reads what hides events from some lookups, up to the last cut-off and whatever the look-back is. `reserve` is told
+    /// the memory that this takes.
+    pub(super) async fn read_hidden_events(
         &self,
         session: &Session,
         lookups: Arc<Lookups>,
         last: EventTime,
-    ) -> Result<ResetsBuilder, Error> {
-        let is_reset = ident(provenance::OPERATION).eq(lit("reset"));
-        let mut batches = self.scan(session, &lookups, is_reset.and(self.is_not_after(last)?), Vec::new()).await?;
-        let mut resets = ResetsBuilder::new(lookups);
-        while let Some(batch) = batches.next().await {
-            resets.push(&batch?)?;
+        mut reserve: impl FnMut(usize) -> Result<(), Error>,
+    ) -> Result<HiddenEvents, Error> {
+        let mut hides = ident(provenance::OPERATION).eq(lit("revert"));
+        if self.spec.only_written_by_cut_off {
+            hides = hides.or(ident(provenance::OPERATION).eq(lit("reset")));
         }
-        Ok(resets)
+        let (filter, names) = (hides.and(self.is_not_after(last)?), vec![provenance::REVERTED_STAMP]);
+        let mut batches = self.scan(session, &lookups, filter, names).await?;
+        let mut hidden = HiddenEvents::new(lookups);
+        while let Some(batch) = batches.next().await {
+            hidden.push(&batch?)?;
+            reserve(hidden.lookups.memory_bytes() + hidden.memory_bytes())?;
+        }
+        Ok(hidden)
     }
 
     /// Reads the events that lookups with cut-offs from `first` to `last` may see, with their features. It may return

@@ -35,7 +35,7 @@ pub(super) struct VisibleEvent {
     pub(super) row: usize,
     pub(super) event: Event,
     pub(super) lookups: Range<usize>,
-    /// Whether they end before the last lookup of the key, because a reset hides the event.
+    /// Whether they end before the last lookup of the key, because the event is hidden from later ones.
     pub(super) is_cut_short: bool,
 }
 
@@ -81,6 +81,10 @@ impl Lookups {
 
     pub(super) fn cut_off(&self, lookup: usize) -> EventTime {
         self.cut_offs[lookup]
+    }
+
+    pub(super) fn only_written_by_cut_off(&self) -> bool {
+        self.only_written_by_cut_off
     }
 
     pub(super) fn key_range(&self) -> KeyRange {

@@ -1,11 +1,7 @@
-//! Compares the join with a naive oracle, which looks at every event for each row of the spine.
+//! Compares the join with an oracle that replays the events of a record into the online store's `Cell`, and reads it.
 //!
-//! The oracle is simple and slow, and shares only types with the join. It was tested against bugs that were put into
-//! the join, with the join's own invariant checks disabled, and detected each of these: `<` for `<=` at the cut-off;
-//! ties won by the earlier stamp; resets ignored; resets from after the cut-off applied; an older put visible after a
-//! delete; a look-back that excludes its end; shadowed versions lost; stamps ignored with `only_written_by_cut_off`;
-//! nanoseconds cut off; imported rows reset by their stamps, or not at all, or older ones visible after a reset of the
-//! newest.
+//! The oracle is simple and slow, and shares with the join only the types. `granary::training_equals_serving` compares the
+//! join with a running online store.
 
 use std::sync::Arc;
 
@@ -19,8 +15,8 @@ use granary_types::{Cell, EventTime, Version, WriteStamp, supersedes};
 use proptest::prelude::*;
 
 use super::group_join::{GroupJoin, output_schema};
+use super::hidden_events::HiddenEvents;
 use super::lookups::Lookups;
-use super::resets::ResetsBuilder;
 use super::spine::Spine;
 use super::{Error, JoinSpec, JoinedFeature, provenance};
 
@@ -29,6 +25,9 @@ enum Kind {
     Put,
     Delete,
     Reset,
+    Expire,
+    /// Takes back the event with this stamp.
+    Revert(WriteStamp),
 }
 
 /// One row of a history. Its index in the list is the value of its feature `number`.
@@ -37,8 +36,9 @@ struct Row {
     key: u8,
     version: Version,
     kind: Kind,
-    /// Imported rows are never resets.
+    /// Only puts and soft deletes are imported.
     imported: bool,
+    ttl_seconds: Option<i64>,
 }
 
 /// One row of a spine.
@@ -52,40 +52,43 @@ struct SpineRow {
 struct Rules {
     look_back_seconds: Option<u64>,
     only_written_by_cut_off: bool,
+    ignores_ttl: bool,
 }
 
 /// The index of the row that the join must find.
 fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
     let (key, cut_off) = (spine.key?, i128::from(spine.cut_off?));
-    let mut counted = Vec::new();
-    for (number, row) in rows.iter().enumerate() {
-        let happened = row.version.event_time.nanos() <= cut_off;
-        let written = i128::from(row.version.stamp.0) <= cut_off;
-        if row.key == key && happened && (written || !rules.only_written_by_cut_off) {
-            counted.push((number, row));
-        }
-    }
-    let (mut reset, mut reset_event_time) = (None, None);
-    for (_, row) in &counted {
-        if row.kind == Kind::Reset {
-            reset = reset.max(Some(row.version.stamp));
-            reset_event_time = reset_event_time.max(Some(row.version.event_time));
-        }
-    }
-    let mut best: Option<(usize, &Row)> = None;
-    for (number, row) in counted {
-        let survives = match row.imported {
-            true => reset_event_time.is_none_or(|reset| row.version.event_time > reset),
-            false => reset.is_none_or(|reset| row.version.stamp > reset),
+    let is_known = |row: &Row| {
+        let is_written = i128::from(row.version.stamp.0) <= cut_off || !rules.only_written_by_cut_off;
+        row.key == key && row.version.event_time.nanos() <= cut_off && is_written
+    };
+    let reverts: Vec<&Row> = rows.iter().filter(|row| matches!(row.kind, Kind::Revert(_)) && is_known(row)).collect();
+    let is_reverted = |row: &Row| reverts.iter().any(|marker| marker.kind == Kind::Revert(row.version.stamp));
+    let mut events: Vec<_> = (0..).zip(rows).filter(|(_, row)| is_known(row) && !is_reverted(row)).collect();
+    events.sort_by_key(|(_, row)| row.version);
+    let mut online = Cell::default();
+    for (arrival, (number, row)) in (1..).zip(&events) {
+        // Events arrive at their event times, unless the join asks what was known then.
+        let is_late = rules.only_written_by_cut_off && !row.imported;
+        let version = Version { stamp: WriteStamp(arrival), ..row.version };
+        let outlives = |reset: &(i64, &Row)| {
+            reset.1.kind != Kind::Reset
+                || !supersedes(&reset.1.version, &row.version)
+                || (is_late && row.version.stamp > reset.1.version.stamp)
         };
-        if row.kind != Kind::Reset && survives && best.is_none_or(|(_, best)| supersedes(&row.version, &best.version)) {
-            best = Some((number, row));
-        }
+        online = online.merge(match row.kind {
+            Kind::Reset if !rules.only_written_by_cut_off => Cell::reset_at(version.stamp),
+            Kind::Put | Kind::Delete if !rules.only_written_by_cut_off || events.iter().all(outlives) => {
+                Cell::of(version, (row.kind == Kind::Put).then_some((*number, *row)))
+            }
+            _ => Cell::default(),
+        });
     }
-    let (number, best) = best?;
-    let age = cut_off - best.version.event_time.nanos();
+    let (number, row) = online.live()?;
+    let age = cut_off - row.version.event_time.nanos();
     let is_too_old = rules.look_back_seconds.is_some_and(|seconds| age > i128::from(seconds) * 1_000_000_000);
-    if best.kind == Kind::Delete || is_too_old { None } else { i64::try_from(number).ok() }
+    let has_expired = row.ttl_seconds.is_some_and(|seconds| age >= i128::from(seconds) * 1_000_000_000);
+    (!is_too_old && (!has_expired || rules.ignores_ttl)).then_some(*number)
 }
 
 /// The indexes of the rows that the join finds.
@@ -98,9 +101,9 @@ fn joined(rows: &[Row], asked: &[SpineRow], rules: Rules, chunk: usize) -> Vec<O
 /// The values of the feature `number` that the join finds, and the most memory that it used.
 fn join_batches(history: &[RecordBatch], spine: &Spine, rules: Rules) -> Result<(Vec<Option<i64>>, usize), Error> {
     let spec = spec(rules);
-    let mut resets = ResetsBuilder::new(Lookups::new(spine, &spec, &DataType::Utf8)?.into());
-    history.iter().try_for_each(|batch| resets.push(batch))?;
-    let mut join = GroupJoin::new(&spec, output_schema(&spec, &history_schema())?, resets);
+    let mut hidden = HiddenEvents::new(Lookups::new(spine, &spec, &DataType::Utf8)?.into());
+    history.iter().try_for_each(|batch| hidden.push(batch))?;
+    let mut join = GroupJoin::new(&spec, output_schema(&spec, &history_schema())?, hidden);
     let mut peak_bytes = 0;
     for batch in history {
         join.push(batch)?;
@@ -114,7 +117,7 @@ fn join_batches(history: &[RecordBatch], spine: &Spine, rules: Rules) -> Result<
     Ok((numbers, peak_bytes))
 }
 
-const NO_RULES: Rules = Rules { look_back_seconds: None, only_written_by_cut_off: false };
+const NO_RULES: Rules = Rules { look_back_seconds: None, only_written_by_cut_off: false, ignores_ttl: false };
 
 fn spec(rules: Rules) -> JoinSpec {
     let feature = |name: &str| JoinedFeature { feature: name.to_owned(), output: name.to_owned() };
@@ -124,6 +127,8 @@ fn spec(rules: Rules) -> JoinSpec {
         features: vec![feature("number"), feature("text")],
         look_back_seconds: rules.look_back_seconds,
         only_written_by_cut_off: rules.only_written_by_cut_off,
+        ignores_ttl: rules.ignores_ttl,
+        removed: None,
     }
 }
 
@@ -145,11 +150,13 @@ fn history_schema() -> SchemaRef {
         ("id", DataType::Utf8),
         ("number", DataType::Int64),
         ("text", DataType::Utf8),
-        (provenance::EVENT_TIME, micros),
+        (provenance::EVENT_TIME, micros.clone()),
         (provenance::EVENT_NANOS, DataType::Int32),
         (provenance::WRITE_STAMP, DataType::Int64),
         (provenance::OPERATION, DataType::Utf8),
         (provenance::SEQUENCE, DataType::Int64),
+        (provenance::EXPIRES_AT, micros),
+        (provenance::REVERTED_STAMP, DataType::Int64),
     ];
     Arc::new(Schema::new(columns.map(|(name, kind)| Field::new(name, kind, true)).to_vec()))
 }
@@ -161,7 +168,11 @@ fn history_batch(rows: &[Row], first: usize) -> RecordBatch {
         Kind::Put => "put",
         Kind::Delete => "delete",
         Kind::Reset => "reset",
+        Kind::Expire => "expire",
+        Kind::Revert(_) => "revert",
     });
+    let expiry = |row: &Row| Some(row.version.event_time.micros() + row.ttl_seconds? * 1_000_000);
+    let reverted = |row: &Row| if let Kind::Revert(stamp) = row.kind { Some(stamp.0.cast_signed()) } else { None };
     let micros: TimestampMicrosecondArray = rows.iter().map(|row| Some(row.version.event_time.micros())).collect();
     let columns: Vec<ArrayRef> = vec![
         Arc::new(rows.iter().map(|row| Some(row.key.to_string())).collect::<StringArray>()),
@@ -172,6 +183,8 @@ fn history_batch(rows: &[Row], first: usize) -> RecordBatch {
         Arc::new(rows.iter().map(|row| i64::try_from(row.version.stamp.0).ok()).collect::<Int64Array>()),
         Arc::new(operations.map(Some).collect::<StringArray>()),
         Arc::new(rows.iter().map(|row| (!row.imported).then_some(1)).collect::<Int64Array>()),
+        Arc::new(rows.iter().map(expiry).collect::<TimestampMicrosecondArray>().with_timezone("UTC")),
+        Arc::new(rows.iter().map(reverted).collect::<Int64Array>()),
     ];
     RecordBatch::try_new(history_schema(), columns).expect("columns of one length")
 }
@@ -184,22 +197,25 @@ fn instants() -> impl Strategy<Value = i64> {
 
 /// Rows in any order. `imported` is the share of imported ones. Stamps are unique, as in a shard.
 fn histories(imported: f64) -> impl Strategy<Value = Vec<Row>> {
-    let kinds = prop_oneof![4 => Just(Kind::Put), 1 => Just(Kind::Delete), 1 => Just(Kind::Reset)];
-    let row = (0_u8..3, instants(), instants(), kinds, prop::bool::weighted(imported));
-    prop::collection::vec(row, 0..40).prop_map(|rows| {
+    let kinds = prop::sample::select([[Kind::Put; 4], [Kind::Delete, Kind::Reset, Kind::Reset, Kind::Expire]].concat());
+    let (ttl_seconds, reverted_at) = (prop::option::of(1_i64..4), prop::option::weighted(0.2, instants()));
+    let row = (0_u8..3, instants(), instants(), kinds, prop::bool::weighted(imported), ttl_seconds, reverted_at);
+    prop::collection::vec(row, 0..40).prop_flat_map(|rows| {
         let mut taken = std::collections::BTreeSet::new();
+        let mut free =
+            |stamp: i64| (stamp.max(0).unsigned_abs()..).find(|it| taken.insert(*it)).map(WriteStamp).expect("endless");
         let mut history = Vec::new();
-        for (key, event, stamp, kind, imported) in rows {
-            let mut stamp = u64::try_from(stamp.max(0)).expect("not negative");
-            while !taken.insert(stamp) {
-                stamp += 1;
+        for (key, event, stamp, kind, imported, ttl_seconds, reverted_at) in rows {
+            let version =
+                Version { event_time: EventTime::from_nanos(event.into()).expect("near 1970"), stamp: free(stamp) };
+            let imported = imported && matches!(kind, Kind::Put | Kind::Delete);
+            history.push(Row { key, version, kind, imported, ttl_seconds });
+            if let Some(stamp) = reverted_at {
+                let (kind, version) = (Kind::Revert(version.stamp), Version { stamp: free(stamp), ..version });
+                history.push(Row { key, version, kind, imported: false, ttl_seconds });
             }
-            let event_time = EventTime::from_nanos(i128::from(event)).expect("near 1970");
-            let (version, imported) =
-                (Version { event_time, stamp: WriteStamp(stamp) }, imported && kind != Kind::Reset);
-            history.push(Row { key, version, kind, imported });
         }
-        history
+        Just(history).prop_shuffle()
     })
 }
 
@@ -209,8 +225,13 @@ fn spines() -> impl Strategy<Value = Vec<SpineRow>> {
 }
 
 fn rules() -> impl Strategy<Value = Rules> {
-    (prop::option::of(0_u64..5), any::<bool>())
-        .prop_map(|(look_back_seconds, only_written_by_cut_off)| Rules { look_back_seconds, only_written_by_cut_off })
+    (prop::option::of(0_u64..5), any::<bool>(), prop::bool::weighted(0.2)).prop_map(
+        |(look_back_seconds, only_written_by_cut_off, ignores_ttl)| Rules {
+            look_back_seconds,
+            only_written_by_cut_off,
+            ignores_ttl,
+        },
+    )
 }
 
 proptest! {
@@ -221,33 +242,19 @@ proptest! {
         let want: Vec<Option<i64>> = asked.iter().map(|asked| oracle(&rows, *asked, rules)).collect();
         prop_assert_eq!(joined(&rows, &asked, rules, chunk), want);
     }
-
-    /// At the latest possible cut-off, the join returns the values of the online store (ON-1), which has no imported
-    /// rows.
-    #[test]
-    fn join_at_the_latest_cut_off_must_equal_the_online_store(rows in histories(0.0)) {
-        let asked: Vec<SpineRow> = (0..3).map(|key| SpineRow { key: Some(key), cut_off: Some(i64::MAX) }).collect();
-        let online = asked.iter().map(|asked| {
-            let mut cell = Cell::default();
-            for (number, row) in rows.iter().enumerate().filter(|(_, row)| Some(row.key) == asked.key) {
-                let number = i64::try_from(number).expect("few rows");
-                cell = cell.merge(match row.kind {
-                    Kind::Put => Cell::of(row.version, Some(number)),
-                    Kind::Delete => Cell::of(row.version, None),
-                    Kind::Reset => Cell::reset_at(row.version.stamp),
-                });
-            }
-            cell.live().copied()
-        });
-        prop_assert_eq!(joined(&rows, &asked, NO_RULES, 4), online.collect::<Vec<_>>());
-    }
 }
 
 /// Imported rows may have the same event time and write time.
 #[test]
 fn winner_among_equal_versions_must_not_depend_on_their_order() {
     let event_time = EventTime::from_nanos(0).expect("1970");
-    let row = |kind| Row { key: 1, version: Version { event_time, stamp: WriteStamp(5) }, kind, imported: true };
+    let row = |kind| Row {
+        key: 1,
+        version: Version { event_time, stamp: WriteStamp(5) },
+        kind,
+        imported: true,
+        ttl_seconds: None,
+    };
     let found = |rows: [(usize, Kind); 3]| {
         let spine = spine(vec![spine_batch(&[SpineRow { key: Some(1), cut_off: Some(1_000) }])]);
         let history = rows.map(|(number, kind)| history_batch(&[row(kind)], number));
@@ -264,7 +271,7 @@ fn winner_among_equal_versions_must_not_depend_on_their_order() {
     }
 }
 
-/// Each event replaces an earlier one, which is the most work. With falling stamps, a reset could uncover any of them.
+/// Each event replaces an earlier one, which is the most work.
 #[test]
 fn memory_must_not_grow_with_the_history() {
     const END: i64 = 1_000_000;
@@ -274,7 +281,13 @@ fn memory_must_not_grow_with_the_history() {
         let row = |number: i64| {
             let event_time = EventTime::from_nanos((number * END / events).into()).expect("near 1970");
             let version = Version { event_time, stamp: WriteStamp((events - number).unsigned_abs()) };
-            Row { key: u8::try_from(number % 3).expect("small"), version, kind: Kind::Put, imported: false }
+            Row {
+                key: u8::try_from(number % 3).expect("small"),
+                version,
+                kind: Kind::Put,
+                imported: false,
+                ttl_seconds: None,
+            }
         };
         let rows: Vec<Row> = (0..events).map(row).collect();
         let history: Vec<_> =
@@ -292,7 +305,7 @@ fn rows_without_an_operation_must_be_refused() {
     let asked = [SpineRow { key: Some(1), cut_off: Some(0) }];
     let spine = spine(vec![spine_batch(&asked)]);
     let version = Version { event_time: EventTime::from_parts(0, 0).expect("1970"), stamp: WriteStamp(1) };
-    let batch = history_batch(&[Row { key: 1, version, kind: Kind::Put, imported: false }], 0);
+    let batch = history_batch(&[Row { key: 1, version, kind: Kind::Put, imported: false, ttl_seconds: None }], 0);
     let mut columns = batch.columns().to_vec();
     columns[6] = arrow::array::new_null_array(&DataType::Utf8, 1);
     let batch = RecordBatch::try_new(batch.schema(), columns).expect("columns of one length");

@@ -1,7 +1,7 @@
 //! The partial join: the part of a distributed join that a worker runs, for one share of a table's files.
 //!
 //! It returns the events of the share that are the newest for some row of the spine, as rows of the history. The
-//! coordinator joins these as it would the whole history. Every worker reads all resets, because a reset hides events in
+//! coordinator joins these as it would the whole history. Every worker reads all markers of reverts, because they hide events in
 //! any file. A row of nulls ends a share: a stream that only ends, as when a process stops, would look complete.
 
 use std::io::Cursor;
@@ -70,6 +70,9 @@ pub(crate) async fn run_partial(
         features: join.features.iter().map(|name| as_is(name)).collect(),
         look_back_seconds: (join.look_back_seconds > 0).then_some(join.look_back_seconds),
         only_written_by_cut_off: join.only_written_by_cut_off,
+        // The coordinator decides whether the newest event has expired.
+        ignores_ttl: true,
+        removed: None,
     };
     let history =
         History::open(session, JoinedGroup { group, as_of: Some(AsOf::Version(join.table_version)), spec }).await?;
@@ -84,8 +87,9 @@ pub(crate) async fn run_partial(
     let whole_events =
         JoinSpec { features: history.event_columns().into_iter().map(as_is).collect(), ..history.spec.clone() };
     let lookups = history.lookups(&spine)?;
-    let resets = history.read_resets(session, Arc::clone(&lookups), cut_offs.1).await?;
-    let mut newest = GroupJoin::new(&whole_events, columns, resets);
+    let reserve = |bytes| Ok(memory.try_resize(spine.memory_bytes() + bytes)?);
+    let hidden = history.read_hidden_events(session, Arc::clone(&lookups), cut_offs.1, reserve).await?;
+    let mut newest = GroupJoin::new(&whole_events, columns, hidden);
     let mut batches = share.events(session, &lookups, cut_offs).await?;
     while let Some(batch) = batches.next().await {
         newest.push(&batch?)?;

@@ -109,6 +109,7 @@ impl JoinPlan {
                 spine_key_column: spec.key_column.clone(),
                 feature_names: spec.features.iter().map(|feature| feature.feature.clone()).collect(),
                 look_back_seconds: spec.look_back_seconds.unwrap_or(0),
+                ignore_ttl: spec.ignores_ttl,
                 as_of: Some(joined_feature_group::AsOf::Version(table.version())),
             };
             Some((join, table))
@@ -123,7 +124,8 @@ impl fmt::Debug for JoinPlan {
             let version = version.as_ref().map(|table| format!(", version={}", table.version())).unwrap_or_default();
             let look_back = spec.look_back_seconds.map(|seconds| format!(", look_back_seconds={seconds}"));
             let (key, features, look_back) = (&spec.key_column, spec.features.len(), look_back.unwrap_or_default());
-            format!("{}(key={key}, features={features}{look_back}{version})", group.name)
+            let ignore_ttl = if spec.ignores_ttl { ", ignore_ttl=true" } else { "" };
+            format!("{}(key={key}, features={features}{look_back}{ignore_ttl}{version})", group.name)
         };
         let groups: Vec<String> = self.histories.iter().map(describe).collect();
         write!(f, "cut_off={}, groups=[{}]", self.cut_off_column, groups.join(", "))

@@ -87,6 +87,8 @@ fn joined_group(
         features,
         look_back_seconds: (join.look_back_seconds > 0).then_some(join.look_back_seconds),
         only_written_by_cut_off,
+        ignores_ttl: join.ignore_ttl,
+        removed: None,
     };
     let as_of = join.as_of.map(|as_of| match as_of {
         joined_feature_group::AsOf::Version(version) => AsOf::Version(version),

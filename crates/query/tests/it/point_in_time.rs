@@ -89,7 +89,7 @@ async fn look_back_must_count_from_each_cut_off() {
 }
 
 #[tokio::test]
-async fn reset_older_than_the_look_back_must_hide_earlier_records() {
+async fn hard_delete_must_not_hide_a_later_event_that_was_written_before_it() {
     let mut fixture = Fixture::new().await;
     let put = customer("a", "20", "2024-01-10T00:00:00Z");
     let reset = customer("a", "0", "2023-01-01T00:00:00Z");
@@ -99,7 +99,7 @@ async fn reset_older_than_the_look_back_must_hide_earlier_records() {
     for look_back_seconds in [0, 86_400] {
         let join = JoinedFeatureGroup { look_back_seconds, ..joined("customers", "") };
         let rows = texts(&fixture.join(request(spine, vec![join])).await.expect("a join"));
-        assert_eq!(rows[0][2], "-", "look_back_seconds={look_back_seconds}");
+        assert_eq!(rows[0][2], "20", "look_back_seconds={look_back_seconds}");
     }
 }
 

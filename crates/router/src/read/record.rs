@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use granary_proto::internal::RowResult;
 use granary_row::{RowView, ValueRef};
-use granary_types::ttl::expires_at;
+use granary_types::ttl::{expires_at, is_fresh};
 use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal};
 
 /// A record that exists and has not expired.
@@ -52,7 +52,7 @@ impl OnlineRecord {
     pub(crate) fn open(group: &Arc<FeatureGroup>, found: RowResult, now_nanos: u64) -> Result<Option<Self>, Error> {
         let event_time = EventTime::from_parts(found.event_seconds, found.event_nanos)?;
         let expires_at = expiry_of(&RowView::open(&found.row)?, event_time);
-        if has_expired(expires_at, now_nanos) {
+        if !is_fresh(event_time, expires_at, None, now_nanos.into()) {
             return Ok(None);
         }
         Ok(Some(Self { group: Arc::clone(group), event_time, expires_at, row: found.row }))
@@ -62,9 +62,4 @@ impl OnlineRecord {
 /// When a record expires, if it has a time to live.
 pub(crate) fn expiry_of(row: &RowView<'_>, event_time: EventTime) -> Option<EventTime> {
     row.ttl_seconds().map(|seconds| expires_at(event_time, seconds))
-}
-
-/// Whether a record that expires at `end` has expired at `now_nanos` (since the Unix epoch).
-pub(crate) fn has_expired(end: Option<EventTime>, now_nanos: u64) -> bool {
-    end.is_some_and(|end| end.nanos() <= i128::from(now_nanos))
 }

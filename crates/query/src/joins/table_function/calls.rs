@@ -76,7 +76,7 @@ impl Calls<'_> {
         let [spine, cut_off, sources @ ..] = unnamed.as_slice() else { return Err(invalid("arguments are missing")) };
         let mut options = TrainingSetOptions {
             cut_off_column: text("the cut-off column", cut_off)?,
-            only_written_by_cut_off: only_written.map(boolean).transpose()?.unwrap_or(false),
+            only_written_by_cut_off: boolean("only_written_by_cut_off", only_written)?,
             ..TrainingSetOptions::default()
         };
         for source in sources {
@@ -96,8 +96,8 @@ impl Calls<'_> {
     }
 
     fn group(&self, arguments: &[FunctionArg]) -> Result<JoinedFeatureGroup> {
-        let names = ["features", "key", "look_back_seconds", "version", "timestamp"];
-        let (unnamed, [features, key, look_back, version, timestamp]) = split(GROUP, arguments, names)?;
+        let names = ["features", "key", "look_back_seconds", "ignore_ttl", "version", "timestamp"];
+        let (unnamed, [features, key, look_back, ignore_ttl, version, timestamp]) = split(GROUP, arguments, names)?;
         let as_of = match (version, timestamp) {
             (Some(_), Some(_)) => return Err(invalid("a feature group has a version or a timestamp, not both")),
             (Some(version), None) => Some(AsOf::Version(self.integer("version", version, 0)?)),
@@ -113,6 +113,7 @@ impl Calls<'_> {
             spine_key_column: key.map(|key| text("key", key)).transpose()?.unwrap_or_default(),
             feature_names: features.map(feature_names).transpose()?.unwrap_or_default(),
             look_back_seconds: look_back.unwrap_or(0),
+            ignore_ttl: boolean("ignore_ttl", ignore_ttl)?,
             as_of,
         })
     }
@@ -205,9 +206,11 @@ fn text(what: &str, expr: &Expr) -> Result<String> {
     }
 }
 
-fn boolean(expr: &Expr) -> Result<bool> {
+/// False if the argument is not given.
+fn boolean(what: &str, expr: Option<&Expr>) -> Result<bool> {
+    let Some(expr) = expr else { return Ok(false) };
     let Some(Value::Boolean(value)) = literal(expr) else {
-        return Err(wrong("only_written_by_cut_off", "true or false", expr));
+        return Err(wrong(what, "true or false", expr));
     };
     Ok(*value)
 }

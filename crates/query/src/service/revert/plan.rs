@@ -1,243 +1,161 @@
-//! Decides which events take back the selected events of one record. Pure computation.
+//! Decides what takes back the selected events of one record. Pure computation.
 //!
-//! A *restore* is an event that a revert has written. It has the event time of the events that it takes back, and its
-//! write id names them. Its values are derived: they are those of the newest event that is not taken back. So a restore
-//! whose source is reverted later is written again, and a plan that is carried out leaves nothing to do for the next.
+//! Each event gets a *marker* in the history, which names it by its stamp. Joins then ignore the event. For SQL, a marker
+//! has the values that stand at its event time without the reverted events, and is written again when these change. The
+//! online store gets the newest version that stays. A plan that is carried out leaves nothing to do for the next.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use granary_offline_store::Operation;
+use granary_router::OnlineState;
 use granary_types::record::RawValue;
-use granary_types::{EventTime, Version, WriteId, WriteStamp};
-use xxhash_rust::xxh3::xxh3_64;
+use granary_types::{Version, WriteStamp};
 
-/// The first 16 bits of a restore's write id. Two hashes of 24 bits follow, and then 64 random bits.
-const MARKER: u128 = 0x7276;
-
-/// An event of a record's history.
+/// An event of a record's history, other than the marker of an expiry.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Event {
     pub(super) version: Version,
     pub(super) operation: Operation,
-    /// `None` if it is from no change log.
-    pub(super) write_id: Option<WriteId>,
+    /// Whether it is from a change log, and not from a load or an imported file.
+    pub(super) is_logged: bool,
     /// Whether the request selects it.
     pub(super) is_selected: bool,
+    pub(super) ttl_seconds: Option<u64>,
     /// By ordinal, without the identifier and the event time.
     pub(super) values: Vec<Option<RawValue>>,
 }
 
-/// A restore to be written.
+/// A marker to be written.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Restore {
-    /// The index of the event that it replaces, and whose event time it gets.
-    pub(super) replaced: usize,
-    /// The index of the put whose values it gets; `None` for a soft delete.
+pub(super) struct Marker {
+    /// The index of the event that it takes back, and whose event time it gets.
+    pub(super) reverted: usize,
+    /// The index of the put whose values it gets; `None` if the record does not exist at that time.
     pub(super) source: Option<usize>,
-    /// The stamps of the first and the last event that it takes back.
-    pub(super) reverts: Option<(WriteStamp, WriteStamp)>,
-    pub(super) replaces_hard_delete: bool,
-    /// What is left of the source's time to live.
+    /// What is left of the source's time to live, rounded up.
     pub(super) ttl_seconds: Option<u64>,
 }
 
-/// What a revert does to one record.
+/// What a revert does to the history of one record.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
-    /// In the order in which they must be written.
-    pub(super) restores: Vec<Restore>,
+    pub(super) markers: Vec<Marker>,
     pub(super) selected_events: u64,
     pub(super) corrected_events: u64,
     pub(super) reverted_events: u64,
-    /// Whether a selected event stays, because a restore would hide a later write or bring a deleted record back.
-    pub(super) is_incomplete: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Role {
-    Good,
-    /// It is selected, and not taken back yet.
-    Bad,
-    Reverted,
-    Restore,
+/// The events of a record, sorted by version, and which of them do not stay.
+pub(super) struct History {
+    pub(super) events: Vec<Event>,
+    /// The stamps of the events that are selected, or were reverted before.
+    taken_back: HashSet<WriteStamp>,
+    /// The versions of the events that have a marker.
+    marked: HashSet<Version>,
 }
 
-impl Restore {
-    pub(super) fn write_id(&self, random: u64) -> WriteId {
-        let (first, last) = self.reverts.map_or((0, 0), |(first, last)| (mark(first), mark(last)));
-        WriteId(MARKER << 112 | first << 88 | last << 64 | u128::from(random))
+impl Event {
+    fn is_marker(&self) -> bool {
+        self.operation.reverted_stamp().is_some()
     }
 }
 
-fn mark(stamp: WriteStamp) -> u128 {
-    u128::from(xxh3_64(&stamp.0.to_le_bytes()) >> 40)
-}
+impl History {
+    /// `events` are all events of a record, sorted by version.
+    pub(super) fn of(events: Vec<Event>) -> Self {
+        let marked = |event: &Event| Some(Version { stamp: event.operation.reverted_stamp()?, ..event.version });
+        let marked: HashSet<Version> = events.iter().filter_map(marked).collect();
+        let selected =
+            events.iter().filter(|event| event.is_selected && !event.is_marker()).map(|event| &event.version);
+        let taken_back = selected.chain(&marked).map(|version| version.stamp).collect();
+        Self { events, taken_back, marked }
+    }
 
-/// The history of a record, sorted by version, with the role of each event.
-struct History<'a> {
-    events: &'a [Event],
-    roles: Vec<Role>,
-    /// The versions of the hard deletes that stay, and of those that are taken back.
-    resets: Vec<Version>,
-    reverted_resets: Vec<Version>,
-    /// The group's time to live.
-    ttl_seconds: Option<u64>,
-}
+    fn is_taken_back(&self, event: &Event) -> bool {
+        !event.is_marker() && self.taken_back.contains(&event.version.stamp)
+    }
 
-/// Plans the revert of the selected ones among all events of a record, which are sorted by version.
-pub(super) fn plan(events: &[Event], ttl_seconds: Option<u64>) -> Plan {
-    let (history, mut plan) = (History::of(events, ttl_seconds), Plan::default());
-    let (mut source, mut first, mut guards) = (None, 0, BTreeSet::new());
-    for same_time in events.chunk_by(|one, other| one.version.event_time == other.version.event_time) {
-        let indexes = first..first + same_time.len();
-        first = indexes.end;
-        source = history.source(source, indexes.clone());
-        let restore = history.restore(indexes.clone(), source);
-        for index in indexes.filter(|index| events[*index].is_selected && history.roles[*index] != Role::Restore) {
-            let is_reverted_now = restore
-                .as_ref()
-                .and_then(|it| it.reverts)
-                .is_some_and(|(first, _)| first <= events[index].version.stamp);
-            plan.selected_events += 1;
-            plan.reverted_events += u64::from(history.roles[index] == Role::Reverted);
-            plan.corrected_events += u64::from(history.roles[index] == Role::Bad && !is_reverted_now);
-        }
-        let Some(restore) = restore else { continue };
-        match source.and_then(|source| history.later_reset(restore.replaced, source)) {
-            None => plan.restores.push(restore),
-            Some(reset) if history.has_writes_after(reset) => plan.is_incomplete = true,
-            Some(reset) => {
-                // The hard delete does not hide the restore, which is written after it. A soft delete at its time does.
-                let time = events[reset].version.event_time;
-                guards.extend(events.get(reset + 1).is_none_or(|next| next.version.event_time > time).then_some(reset));
-                plan.restores.push(restore);
+    fn stays(&self, event: &Event) -> bool {
+        !event.is_marker() && !self.is_taken_back(event)
+    }
+
+    /// The markers that the history lacks.
+    pub(super) fn plan(&self) -> Plan {
+        let (mut plan, mut newest, mut first) = (Plan::default(), None, 0);
+        for same_time in self.events.chunk_by(|one, other| one.version.event_time == other.version.event_time) {
+            let indexes = first..first + same_time.len();
+            first = indexes.end;
+            newest = indexes.clone().rfind(|index| self.stays(&self.events[*index])).or(newest);
+            let written = plan.markers.len();
+            for index in indexes.clone().filter(|index| self.is_taken_back(&self.events[*index])) {
+                let (event, is_marked) = (&self.events[index], self.marked.contains(&self.events[index].version));
+                plan.selected_events += u64::from(event.is_selected);
+                plan.reverted_events += u64::from(event.is_selected && is_marked);
+                plan.corrected_events += u64::from(event.is_selected && !is_marked && newest > Some(index));
+                plan.markers.extend((!is_marked).then(|| self.marker(index, newest)));
+            }
+            if plan.markers.len() == written {
+                plan.markers.extend(self.renewed_marker(indexes, newest));
             }
         }
+        plan
     }
-    let guard =
-        |replaced| Restore { replaced, source: None, reverts: None, replaces_hard_delete: true, ttl_seconds: None };
-    plan.restores.splice(..0, guards.into_iter().map(guard));
-    plan
-}
 
-/// Whether one of the sorted hard deletes hides an event from a join as of `time`, by the rule of joins.
-fn is_hidden(event: &Event, resets: &[Version], time: EventTime) -> bool {
-    let hides = |reset: &Version| match event.write_id {
-        Some(_) => event.version.stamp <= reset.stamp,
-        None => event.version.event_time <= reset.event_time,
-    };
-    resets.iter().take_while(|reset| reset.event_time <= time).any(hides)
-}
+    /// The marker for an event, if `newest` is the newest event that stays as of its event time.
+    fn marker(&self, reverted: usize, newest: Option<usize>) -> Marker {
+        let nanos_left = |put: usize| {
+            let age = self.events[reverted].version.event_time.nanos() - self.events[put].version.event_time.nanos();
+            Some((u128::from(self.events[put].ttl_seconds?) * 1_000_000_000).saturating_sub(age.unsigned_abs()))
+        };
+        let source =
+            newest.filter(|index| self.events[*index].operation == Operation::Put && nanos_left(*index) != Some(0));
+        let ttl_seconds = source.and_then(nanos_left).and_then(|nanos| nanos.div_ceil(1_000_000_000).try_into().ok());
+        Marker { reverted, source, ttl_seconds }
+    }
 
-impl<'a> History<'a> {
-    fn of(events: &'a [Event], ttl_seconds: Option<u64>) -> Self {
-        let mut roles: Vec<Role> =
-            events.iter().map(|event| if event.is_selected { Role::Bad } else { Role::Good }).collect();
-        for (index, event) in events.iter().enumerate() {
-            let Some(WriteId(id)) = event.write_id.filter(|id| id.0 >> 112 == MARKER) else { continue };
-            let start = events[..index].partition_point(|other| other.version.event_time < event.version.event_time);
-            let is_marked = |shift: u32| move |other: &Event| mark(other.version.stamp) == id >> shift & 0xFF_FFFF;
-            let earlier = &events[start..index];
-            if let Some((first, last)) =
-                earlier.iter().position(is_marked(88)).zip(earlier.iter().rposition(is_marked(64)))
-            {
-                let reverted = roles.get_mut(start + first..=start + last).into_iter().flatten();
-                reverted.filter(|role| **role != Role::Restore).for_each(|role| *role = Role::Reverted);
-                roles[index] = Role::Restore;
-            } else if id >> 64 == MARKER << 48 {
-                // It repeats an event, and is no more selected than that.
-                roles[index] = Role::Restore;
+    /// A marker in place of the last row of an event time, if that is a marker whose values are no longer right.
+    fn renewed_marker(&self, mut same_time: std::ops::Range<usize>, newest: Option<usize>) -> Option<Marker> {
+        let last = &self.events[same_time.end - 1];
+        let reverted =
+            same_time.find(|index| Some(self.events[*index].version.stamp) == last.operation.reverted_stamp())?;
+        let marker = self.marker(reverted, newest);
+        let present = (!last.operation.is_deleted()).then_some(&last.values);
+        (marker.source.map(|source| &self.events[source].values) != present).then_some(marker)
+    }
+
+    /// The index of the event whose version the online store must have; `None` for no version. As online, a hard delete
+    /// hides the older puts that were written before it.
+    pub(super) fn online_version(&self) -> Option<usize> {
+        let mut last_reset = None;
+        for (index, event) in self.events.iter().enumerate().rev().filter(|(_, event)| self.stays(event)) {
+            if event.operation == Operation::Reset {
+                last_reset = last_reset.max(Some(event.version.stamp));
+            } else if last_reset.is_none_or(|reset| event.is_logged && event.version.stamp > reset) {
+                return Some(index);
             }
         }
-        let resets = |stays: bool| {
-            let with_role = events.iter().zip(&roles).filter(|(_, role)| (**role == Role::Good) == stays);
-            with_role.filter(|(event, _)| event.operation == Operation::Reset).map(|(event, _)| event.version).collect()
+        None
+    }
+
+    /// Whether the online record must get [`Self::online_version`]. A record whose last change is not in the history is
+    /// left alone: that change went to the online store alone, or came after the history was read.
+    pub(super) fn must_replace(&self, online: OnlineState) -> bool {
+        let resets = || self.events.iter().filter(|event| event.operation == Operation::Reset);
+        let present = online.version.and_then(|version| self.events.iter().find(|event| event.version == version));
+        let is_known = match online.version {
+            Some(_) => present.is_some(),
+            None => online.is_reverted || resets().any(|event| Some(event.version.stamp) == online.hard_delete),
         };
-        Self { events, resets: resets(true), reverted_resets: resets(false), roles, ttl_seconds }
-    }
-
-    /// The newest good event as of the event time of `indexes`, if `before` was that of the previous event time.
-    fn source(&self, before: Option<usize>, indexes: std::ops::Range<usize>) -> Option<usize> {
-        let time = self.events[indexes.start].version.event_time;
-        let is_source =
-            |index: &usize| self.roles[*index] == Role::Good && !is_hidden(&self.events[*index], &self.resets, time);
-        // An older event may have been written after the hard delete that hides the newer one.
-        let older = || (0..before?).rev().find(is_source);
-        indexes.rev().find(is_source).or(before.filter(is_source)).or_else(older)
-    }
-
-    /// What must be written at the event time of `indexes`, so that a join finds `source` there.
-    fn restore(&self, indexes: std::ops::Range<usize>, source: Option<usize>) -> Option<Restore> {
-        let (replaced, newest) = (indexes.end - 1, &self.events[indexes.end - 1]);
-        let exists = |index: &usize| {
-            self.events[*index].operation == Operation::Put && self.ttl_left(*index, replaced) != Some(0)
-        };
-        let source = source.filter(exists);
-        // A load corrects only the history. The online store still has the bad event below it.
-        let is_good_load = |index: &usize| self.roles[*index] == Role::Good && self.events[*index].write_id.is_none();
-        let on_top =
-            || indexes.clone().rev().skip_while(is_good_load).take_while(|index| self.roles[*index] != Role::Good);
-        let is_right = match source {
-            Some(source) => newest.operation == Operation::Put && newest.values == self.events[source].values,
-            None => newest.operation == Operation::Delete,
-        };
-        let mut reverted =
-            on_top().filter(|index| self.roles[*index] != Role::Restore).map(|index| self.events[index].version.stamp);
-        let last = reverted.next();
-        let reverts = last.map(|last| (reverted.last().unwrap_or(last), last));
-        let is_needed = match self.roles[replaced] {
-            Role::Good => on_top()
-                .next()
-                .is_some_and(|index| self.roles[index] == Role::Bad && self.events[index].write_id.is_some()),
-            Role::Bad => true,
-            // A good event may have come between the reverted ones and their restore.
-            Role::Restore | Role::Reverted => !is_right || on_top().any(|index| self.roles[index] == Role::Bad),
-        };
-        let replaces_hard_delete = on_top().any(|index| self.events[index].operation == Operation::Reset);
-        // A hard delete that is taken back stays in the table, so what it hides is written again.
-        let is_wrongly_hidden =
-            newest.operation != Operation::Reset && is_hidden(newest, &self.reverted_resets, newest.version.event_time);
-        let is_visible = !is_hidden(newest, &self.resets, newest.version.event_time);
-        (is_needed || (is_wrongly_hidden && is_visible)).then_some(Restore {
-            replaced,
-            source,
-            reverts,
-            replaces_hard_delete,
-            ttl_seconds: source.and_then(|source| self.ttl_left(source, replaced)),
-        })
-    }
-
-    /// What is left of a put's time to live at a later event. A loaded row was not online, so its time has not begun.
-    fn ttl_left(&self, put: usize, at: usize) -> Option<u64> {
-        let age = self.events[at].version.event_time.seconds() - self.events[put].version.event_time.seconds();
-        let age = if self.events[put].write_id.is_some() { age.cast_unsigned() } else { 0 };
-        Some(self.ttl_seconds?.saturating_sub(age))
-    }
-
-    /// The first hard delete after `replaced` that stays and hides `source`.
-    fn later_reset(&self, replaced: usize, source: usize) -> Option<usize> {
-        (replaced + 1..self.events.len()).find(|index| {
-            let Event { operation, version, .. } = &self.events[*index];
-            *operation == Operation::Reset
-                && self.roles[*index] == Role::Good
-                && is_hidden(&self.events[source], &[*version], version.event_time)
-        })
-    }
-
-    /// Whether a soft delete at the time of a hard delete would hide a put that was written after it.
-    fn has_writes_after(&self, reset: usize) -> bool {
-        let Version { event_time, stamp } = self.events[reset].version;
-        self.events.iter().zip(&self.roles).any(|(event, role)| {
-            *role == Role::Good
-                && event.operation == Operation::Put
-                && event.version.event_time <= event_time
-                && event.version.stamp > stamp
-        })
+        // What an earlier round has chosen is checked again, because a put may have arrived meanwhile.
+        let is_affected =
+            online.is_reverted || present.into_iter().chain(resets()).any(|event| self.is_taken_back(event));
+        is_known && is_affected && online.version != self.online_version().map(|index| self.events[index].version)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use granary_types::EventTime;
     use proptest::prelude::*;
 
     use super::*;
@@ -246,156 +164,114 @@ mod tests {
         let version =
             Version { event_time: EventTime::from_parts(time, 0).expect("valid"), stamp: WriteStamp(stamp as u64) };
         let values = vec![(operation == Operation::Put).then_some(RawValue::Integral(stamp as i64))];
-        Event { version, operation, write_id: Some(WriteId(stamp as u128)), is_selected: false, values }
+        Event { version, operation, is_logged: true, is_selected: false, ttl_seconds: None, values }
     }
 
-    /// The event that counts among these, by ADR 4.
-    fn newest<'a>(events: impl Iterator<Item = &'a Event> + Clone) -> Option<&'a Event> {
-        let resets = events.clone().filter(|event| event.operation == Operation::Reset);
-        let reset = resets.map(|event| event.version.stamp).max();
-        events.filter(|event| Some(event.version.stamp) > reset).max_by_key(|event| event.version)
+    /// Events in the order of their stamps, which count from 1.
+    fn written(events: &[(i64, Operation)]) -> Vec<Event> {
+        (1..).zip(events).map(|(stamp, (time, operation))| event(*time, stamp, *operation)).collect()
     }
 
-    fn values(event: Option<&Event>) -> Option<Vec<Option<RawValue>>> {
-        event.filter(|event| event.operation == Operation::Put).map(|event| event.values.clone())
-    }
-
-    fn joined(events: &[Event], cut_off: i64) -> Option<Vec<Option<RawValue>>> {
-        values(newest(events.iter().filter(|event| event.version.event_time.seconds() <= cut_off)))
-    }
-
-    /// The online version. The last bit of a restore's write id says whether it has changed the online store.
-    fn online(events: &[Event]) -> Option<&Event> {
-        newest(events.iter().filter(|event| event.write_id.is_some_and(|id| id.0 >> 112 != MARKER || id.0 & 1 == 1)))
-    }
-
-    /// Whether no hard delete is older than the record, for which the online store would refuse it.
-    fn is_accepted_online(history: &[Event]) -> bool {
-        history.iter().enumerate().filter(|(_, event)| event.operation == Operation::Reset).all(|(index, reset)| {
-            online(&history[..index]).is_none_or(|record| record.version.event_time <= reset.version.event_time)
-        })
-    }
-
-    /// Reverts the events with these stamps, and returns the plan.
-    fn revert(events: &mut Vec<Event>, stamps: &[usize]) -> Plan {
+    fn select(events: &[Event], stamps: &[usize]) -> History {
+        let mut events = events.to_vec();
         events.iter_mut().for_each(|event| event.is_selected = stamps.contains(&(event.version.stamp.0 as usize)));
         events.sort_by_key(|event| event.version);
-        let plan = plan(events, None);
-        for restore in &plan.restores {
-            let (time, stamp) = (events[restore.replaced].version.event_time.seconds(), events.len() + 1);
-            let mut written =
-                event(time, stamp, if restore.source.is_some() { Operation::Put } else { Operation::Delete });
-            restore.source.into_iter().for_each(|source| written.values = events[source].values.clone());
-            let is_online = restore.replaces_hard_delete
-                || online(events).is_some_and(|record| record.version.event_time == written.version.event_time);
-            events.push(Event { write_id: Some(restore.write_id(is_online.into())), ..written });
+        History::of(events)
+    }
+
+    /// Writes the markers for the events with these stamps.
+    fn revert(events: &mut Vec<Event>, stamps: &[usize]) -> Plan {
+        let history = select(events, stamps);
+        let plan = history.plan();
+        for Marker { reverted, source, .. } in &plan.markers {
+            let Version { event_time, stamp } = history.events[*reverted].version;
+            let operation = Operation::Revert { stamp, is_deleted: source.is_none() };
+            let values = source.map_or(vec![None], |source| history.events[source].values.clone());
+            events.push(Event { values, ..event(event_time.seconds(), events.len() + 1, operation) });
         }
         plan
     }
 
-    fn history(events: &[(i64, Operation)]) -> Vec<Event> {
-        (1..).zip(events).map(|(stamp, (time, operation))| event(*time, stamp, *operation)).collect()
+    /// What SageMaker's query for the latest row finds.
+    fn latest_row(events: &[Event], cut_off: i64) -> Option<&Vec<Option<RawValue>>> {
+        let visible = events.iter().filter(|event| event.version.event_time.seconds() <= cut_off);
+        visible
+            .max_by_key(|event| event.version)
+            .filter(|event| !event.operation.is_deleted())
+            .map(|event| &event.values)
     }
 
-    fn assert_as_if_never_written(reverted: &[Event], original: &[Event], stamps: &[usize]) {
-        let kept: Vec<_> =
-            original.iter().filter(|event| !stamps.contains(&(event.version.stamp.0 as usize))).cloned().collect();
-        (0..30).for_each(|cut_off| assert_eq!(joined(reverted, cut_off), joined(&kept, cut_off), "as of {cut_off}"));
-        if is_accepted_online(original) && is_accepted_online(&kept) {
-            assert_eq!(values(online(reverted)), values(online(&kept)), "online");
-        }
+    fn online(version: &Event) -> OnlineState {
+        OnlineState { version: Some(version.version), changed_at: version.version.stamp, ..OnlineState::default() }
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2_000))]
 
-        /// The event times are distinct, because an event that a later one has replaced is not taken back.
         #[test]
-        fn after_two_reverts_both_stores_are_as_without_the_events(
-            times in Just((0..12_i64).collect::<Vec<_>>()).prop_shuffle(),
-            kinds in proptest::collection::vec((0..8_u8, 0..4_u8), 1..12),
-            is_in_order in any::<bool>(),
+        fn after_two_reverts_sql_finds_the_rows_that_it_would_without_the_events(
+            rows in proptest::collection::vec((0..8_i64, 0..8_usize, 0..4_u8), 1..12),
         ) {
-            let operation = |kind| match kind {
-                0 => Operation::Delete,
-                1 | 2 => Operation::Reset,
-                _ => Operation::Put,
-            };
-            let written = (0..).zip(times).zip(&kinds).map(|((index, time), (kind, _))| (if is_in_order { index } else { time }, operation(*kind)));
-            let original = history(&written.collect::<Vec<_>>());
-            let (mut events, mut all) = (original.clone(), Vec::new());
+            let operation = |kind| [Operation::Delete, Operation::Reset].get(kind).copied().unwrap_or(Operation::Put);
+            let mut kept = written(&rows.iter().map(|(time, kind, _)| (*time, operation(*kind))).collect::<Vec<_>>());
+            let mut events = kept.clone();
             for batch in 0..2 {
-                let stamps: Vec<usize> = (1..).zip(&kinds).filter(|(_, kind)| kind.1 == batch).map(|(stamp, _)| stamp).collect();
-                if revert(&mut events, &stamps).is_incomplete {
-                    prop_assert!(!is_in_order && original.iter().any(|event| event.operation == Operation::Reset));
-                    break;
+                let stamps: Vec<usize> = (1..).zip(&rows).filter(|(_, row)| row.2 == batch).map(|(stamp, _)| stamp).collect();
+                revert(&mut events, &stamps);
+                kept.retain(|event| !stamps.contains(&(event.version.stamp.0 as usize)));
+                for cut_off in 0..8 {
+                    prop_assert_eq!(latest_row(&events, cut_off), latest_row(&kept, cut_off), "as of {}", cut_off);
                 }
-                all.extend(&stamps);
-                assert_as_if_never_written(&events, &original, &all);
                 let again = revert(&mut events, &stamps);
-                prop_assert_eq!((again.restores, again.reverted_events), (Vec::new(), stamps.len() as u64));
+                prop_assert_eq!((again.markers, again.reverted_events), (Vec::new(), stamps.len() as u64));
             }
         }
     }
 
     #[test]
-    fn an_event_that_was_corrected_at_its_time_is_left_alone() {
-        let plan = revert(&mut history(&[(1, Operation::Put), (2, Operation::Put), (2, Operation::Put)]), &[2]);
-        assert_eq!(plan, Plan { selected_events: 1, corrected_events: 1, ..Plan::default() });
-    }
-
-    #[test]
-    fn one_restore_takes_back_all_bad_events_of_its_time() {
-        let original = history(&[(5, Operation::Put), (5, Operation::Put), (5, Operation::Put), (7, Operation::Put)]);
-        let mut events = original.clone();
-        assert_eq!(revert(&mut events, &[2, 3]).restores.len(), 1);
-        assert_as_if_never_written(&events, &original, &[2, 3]);
-        revert(&mut events, &[4]);
-        revert(&mut events, &[1]);
-        assert_as_if_never_written(&events, &original, &[1, 2, 3, 4]);
-    }
-
-    #[test]
-    fn a_correction_that_a_restore_has_overtaken_is_written_again() {
-        let mut events = history(&[(1, Operation::Put), (2, Operation::Put)]);
-        revert(&mut events, &[2]);
-        events[2].version.stamp = WriteStamp(4);
-        events.push(event(2, 3, Operation::Put));
-        revert(&mut events, &[2]);
-        assert_eq!(joined(&events, 2), Some(vec![Some(RawValue::Integral(3))]));
-        assert_eq!(revert(&mut events, &[2]).restores, []);
-    }
-
-    #[test]
-    fn a_correction_by_a_load_is_written_again_for_the_online_store() {
-        let mut events = history(&[(1, Operation::Put), (2, Operation::Put), (2, Operation::Put)]);
-        events[2].write_id = None;
-        revert(&mut events, &[2]);
-        assert_eq!(online(&events).map(|event| &event.values), Some(&events[2].values));
-        assert_eq!(revert(&mut events, &[2]).restores, []);
-    }
-
-    #[test]
-    fn a_restore_expires_when_its_source_would_have() {
-        let mut events = history(&[(1, Operation::Put), (4, Operation::Put), (11, Operation::Put)]);
-        events[1..].iter_mut().for_each(|event| event.is_selected = true);
-        let restores: Vec<_> = plan(&events, Some(10)).restores.iter().map(|it| (it.source, it.ttl_seconds)).collect();
-        assert_eq!(restores, [(Some(0), Some(7)), (None, None)]);
-    }
-
-    #[test]
-    fn a_restore_never_hides_what_was_written_after_a_hard_delete() {
-        let mut events =
-            history(&[(4, Operation::Put), (5, Operation::Put), (9, Operation::Reset), (3, Operation::Put)]);
+    fn a_corrected_event_is_taken_back_so_that_it_cannot_return() {
+        let mut events = written(&[(1, Operation::Put), (2, Operation::Put), (2, Operation::Put)]);
         let plan = revert(&mut events, &[2]);
-        assert!(plan.is_incomplete && plan.restores.is_empty());
+        assert_eq!((plan.selected_events, plan.corrected_events, plan.markers.len()), (1, 1, 1));
+        assert!(!select(&events, &[2]).must_replace(online(&events[2])));
+        assert_eq!(select(&events, &[3]).online_version(), Some(0));
     }
 
     #[test]
-    fn a_restore_does_not_bring_back_what_a_hard_delete_has_removed() {
-        let original = history(&[(1, Operation::Put), (9, Operation::Reset), (5, Operation::Put)]);
-        let mut events = original.clone();
-        revert(&mut events, &[3]);
-        assert_as_if_never_written(&events, &original, &[3]);
+    fn a_marker_expires_when_its_source_does() {
+        let mut events = written(&[(1, Operation::Put), (4, Operation::Put), (11, Operation::Put)]);
+        events[0].ttl_seconds = Some(10);
+        let markers = select(&events, &[2, 3]).plan().markers;
+        assert_eq!(
+            markers.iter().map(|it| (it.source, it.ttl_seconds)).collect::<Vec<_>>(),
+            [(Some(0), Some(7)), (None, None)]
+        );
+    }
+
+    #[test]
+    fn the_online_store_does_not_get_back_what_a_hard_delete_has_removed() {
+        let events = written(&[(1, Operation::Put), (9, Operation::Reset), (5, Operation::Put), (3, Operation::Put)]);
+        assert_eq!(select(&events, &[3, 4]).online_version(), None);
+        let history = select(&events, &[3]);
+        assert_eq!(history.online_version().map(|index| history.events[index].version), Some(events[3].version));
+    }
+
+    #[test]
+    fn a_write_to_the_online_store_alone_is_not_overwritten() {
+        let events = written(&[(1, Operation::Put), (2, Operation::Put), (3, Operation::Reset)]);
+        let history = select(&events, &[2, 3]);
+        let deleted = |stamp| OnlineState { hard_delete: Some(WriteStamp(stamp)), ..OnlineState::default() };
+        assert!(history.must_replace(deleted(3)));
+        assert!(!history.must_replace(deleted(4)) && !history.must_replace(online(&event(2, 4, Operation::Put))));
+        assert!(!history.must_replace(OnlineState::default()), "the online store has never had the record");
+    }
+
+    #[test]
+    fn a_put_that_a_bad_event_has_superseded_during_the_revert_becomes_the_online_value() {
+        let mut events = written(&[(1, Operation::Put), (9, Operation::Put)]);
+        let restored = OnlineState { is_reverted: true, ..online(&events[0]) };
+        assert!(!select(&events, &[2]).must_replace(restored));
+        events.push(event(5, 3, Operation::Put));
+        assert!(select(&events, &[2]).must_replace(restored));
     }
 }

@@ -8,7 +8,8 @@
 //! * `granary_event_time` and `granary_event_nanos` from the event time feature,
 //! * `is_deleted` with false, and `granary_operation` accordingly,
 //! * `write_time` and `granary_write_stamp` with the time at which the file was imported, unless the row has a
-//!   `write_time`.
+//!   `write_time`,
+//! * `granary_expires_at` from the time to live that the group had when the file was imported.
 //!
 //! Columns that only a change log can provide (`granary_stream`, `granary_sequence`, `granary_write_id`,
 //! `granary_principal`) stay null.
@@ -18,7 +19,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, Int32Array, Int64Array, TimestampMicrosecondArray};
+use arrow::array::{ArrayRef, AsArray, Int32Array, Int64Array, TimestampMicrosecondArray, UInt16Array};
 use arrow::compute::{cast, take};
 use arrow::datatypes::{DataType, Field, Float64Type, Schema, TimestampMicrosecondType, UInt16Type};
 use datafusion::catalog::TableProvider;
@@ -26,9 +27,10 @@ use datafusion::datasource::{ViewTable, provider_as_source};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::session_state::SessionState;
 use datafusion::functions::core::expr_fn::coalesce;
-use datafusion::logical_expr::{Expr, LogicalPlanBuilder, ident, lit, when};
+use datafusion::logical_expr::{ColumnarValue, Expr, LogicalPlanBuilder, Volatility, create_udf, ident, lit, when};
 use granary_offline_store::{
-    API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, IS_DELETED, OPERATION, OfflineTable, WRITE_STAMP, WRITE_TIME,
+    API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, OfflineTable, WRITE_STAMP,
+    WRITE_TIME, expiry_micros,
 };
 use granary_types::{EventTime, Feature, FeatureType, WriteStamp};
 
@@ -36,28 +38,47 @@ use super::computed_column::{FILE, derive, timestamp};
 use super::file_columns::FileMetadata;
 use crate::Error;
 
-/// When files of other programs were imported into a table, in microseconds since the Unix epoch, by the files' URLs.
+/// The files of other programs in a table, by their URLs.
 #[derive(Debug, Default)]
-pub(crate) struct ImportTimes(HashMap<String, i64>);
+pub(crate) struct ImportTimes(HashMap<String, Import>);
+
+/// When a file was imported, in microseconds since the Unix epoch, and the time to live of its rows.
+#[derive(Debug, Clone, Copy)]
+struct Import {
+    time_us: i64,
+    ttl_seconds: Option<u64>,
+}
 
 impl ImportTimes {
     /// Reads the times from the loaded version of `table`.
     pub(crate) async fn of(table: &OfflineTable) -> Result<Self, Error> {
         let stamps = table.import_stamps().await?;
-        let time = |(path, stamp): (&String, &WriteStamp)| {
+        let ttls = if stamps.is_empty() { HashMap::new() } else { table.import_ttls()? };
+        let import = |(path, stamp): (&String, &WriteStamp)| {
             let url = table.url().join(path).map_err(|error| DataFusionError::External(Box::new(error)))?;
-            Ok((url.into(), i64::try_from(stamp.0 / 1_000).unwrap_or(i64::MAX)))
+            Ok((url.into(), Import { time_us: stamp.micros(), ttl_seconds: ttls.get(path).copied() }))
         };
-        stamps.iter().map(time).collect::<Result<_, Error>>().map(Self)
+        stamps.iter().map(import).collect::<Result<_, Error>>().map(Self)
     }
 
-    /// The import time for each URL in the column [`FILE`].
-    fn look_up(&self, files: &ArrayRef) -> Result<ArrayRef> {
+    /// The import of each distinct URL in the column [`FILE`], and for each row the index of its URL.
+    fn look_up<'a>(&self, files: &'a ArrayRef) -> (Vec<Option<Import>>, &'a UInt16Array) {
         let files = files.as_dictionary::<UInt16Type>();
-        let urls = files.values().as_string::<i32>();
-        let times = urls.iter().map(|url| url.and_then(|url| self.0.get(url).copied()));
-        let times = times.collect::<TimestampMicrosecondArray>().with_timezone("UTC");
-        Ok(take(&times, files.keys(), None)?)
+        (files.values().as_string::<i32>().iter().map(|url| self.0.get(url?).copied()).collect(), files.keys())
+    }
+
+    fn write_times(&self, files: &ArrayRef) -> Result<ArrayRef> {
+        let (imports, indexes) = self.look_up(files);
+        let times: TimestampMicrosecondArray = imports.into_iter().map(|import| Some(import?.time_us)).collect();
+        Ok(take(&times.with_timezone("UTC"), indexes, None)?)
+    }
+
+    fn expiries(&self, files: &ArrayRef, event_times: &ArrayRef) -> ArrayRef {
+        let (imports, indexes) = self.look_up(files);
+        let rows = indexes.iter().zip(event_times.as_primitive::<TimestampMicrosecondType>());
+        let expiries =
+            rows.map(|(index, micros)| Some(expiry_micros(micros?, imports[usize::from(index?)]?.ttl_seconds?)));
+        Arc::new(expiries.collect::<TimestampMicrosecondArray>().with_timezone("UTC"))
     }
 }
 
@@ -137,6 +158,7 @@ impl ImportedRow<'_> {
             EVENT_TIME => self.event_time_column(name, micros)?,
             EVENT_NANOS => self.event_time_column(name, nanos)?,
             WRITE_STAMP => derive(name, self.write_time(), timestamp(), DataType::Int64, |times| Ok(stamps(times))),
+            EXPIRES_AT if self.times.0.values().any(|import| import.ttl_seconds.is_some()) => self.expiry()?,
             OPERATION => when(is_deleted(), lit("delete")).otherwise(lit("put"))?,
             _ => ident(name),
         };
@@ -145,9 +167,19 @@ impl ImportedRow<'_> {
 
     fn write_time(&self) -> Expr {
         let times = Arc::clone(self.times);
-        let file = DataType::Dictionary(Box::new(DataType::UInt16), Box::new(DataType::Utf8));
-        let imported = derive(WRITE_TIME, ident(FILE), file, timestamp(), move |files| times.look_up(files));
+        let imported = derive(WRITE_TIME, ident(FILE), file_type(), timestamp(), move |files| times.write_times(files));
         coalesce(vec![ident(WRITE_TIME), imported])
+    }
+
+    fn expiry(&self) -> Result<Expr> {
+        let times = Arc::clone(self.times);
+        let run = move |arguments: &[ColumnarValue]| {
+            let columns = ColumnarValue::values_to_arrays(arguments)?;
+            Ok(times.expiries(&columns[0], &columns[1]).into())
+        };
+        let (name, from) = (format!("{EXPIRES_AT}_of"), vec![file_type(), timestamp()]);
+        let function = create_udf(&name, from, timestamp(), Volatility::Immutable, Arc::new(run));
+        Ok(function.call(vec![ident(FILE), self.event_time_column(EVENT_TIME, micros)?]))
     }
 
     /// A column that `part` computes from the event time feature. Texts that are no event time are `None`.
@@ -158,6 +190,11 @@ impl ImportedRow<'_> {
         let part = move |column: &ArrayRef| Ok(part(event_times(column, kind)?));
         Ok(derive(name, ident(feature), from, to, part))
     }
+}
+
+/// The type of the column [`FILE`].
+fn file_type() -> DataType {
+    DataType::Dictionary(Box::new(DataType::UInt16), Box::new(DataType::Utf8))
 }
 
 fn is_deleted() -> Expr {

@@ -1,0 +1,137 @@
+//! The events that other events hide from a lookup, although they may be the newest.
+//!
+//! The marker of a revert hides the events that it names. With `only_written_by_cut_off` it does so from when it was
+//! written, and a hard delete hides the older versions that were written before it. Both are read before the history.
+
+use std::collections::HashMap;
+use std::mem::size_of;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Int64Type};
+use granary_types::{Version, WriteStamp, supersedes};
+
+use super::event::{Event, Operation, stamp};
+use super::lookups::{Lookups, VisibleEvent};
+use super::spine::column_index;
+use super::{Error, HISTORY, provenance};
+
+/// Identifies a key by the end of its lookups.
+type Key = usize;
+
+/// The reverts and hard deletes that the lookups of a block see.
+#[derive(Debug)]
+pub(super) struct HiddenEvents {
+    pub(super) lookups: Arc<Lookups>,
+    /// The first lookup that sees a revert, by the key and the stamp of the events that it takes back.
+    reverts: HashMap<(Key, WriteStamp), usize, ahash::RandomState>,
+    /// Only with `only_written_by_cut_off`. After [`Self::finish`] they are sorted by key and by first lookup.
+    resets: Vec<Reset>,
+}
+
+/// A hard delete.
+#[derive(Debug, Clone, Copy)]
+struct Reset {
+    key: Key,
+    first_lookup: usize,
+    version: Version,
+    /// The latest version and the latest stamp among the key's resets up to this one.
+    latest_version: Version,
+    latest_stamp: WriteStamp,
+}
+
+impl HiddenEvents {
+    pub(super) fn new(lookups: Arc<Lookups>) -> Self {
+        Self { lookups, reverts: HashMap::default(), resets: Vec::new() }
+    }
+
+    /// Adds the reverts and hard deletes in a batch of the history, and ignores its other events. Batches can come in any
+    /// order.
+    pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<(), Error> {
+        let reverted = batch.column(column_index(HISTORY, batch.schema_ref(), provenance::REVERTED_STAMP)?);
+        let reverted = cast(reverted, &DataType::Int64)?;
+        for VisibleEvent { row, event, lookups, .. } in self.lookups.visible_events(batch)? {
+            let (key, first_lookup, version) = (lookups.end, lookups.start, event.version);
+            if reverted.is_valid(row) {
+                let first =
+                    self.reverts.entry((key, stamp(reverted.as_primitive::<Int64Type>().value(row))?)).or_insert(key);
+                *first = first_lookup.min(*first);
+            } else if event.operation == Operation::Reset && self.lookups.only_written_by_cut_off() {
+                self.resets.push(Reset {
+                    key,
+                    first_lookup,
+                    version,
+                    latest_version: version,
+                    latest_stamp: version.stamp,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Prepares [`Self::visible_ranges`], after all batches were added.
+    pub(super) fn finish(&mut self) {
+        self.resets.sort_unstable_by_key(|reset| (reset.key, reset.first_lookup));
+        for of_key in self.resets.chunk_by_mut(|one, other| one.key == other.key) {
+            for index in 1..of_key.len() {
+                of_key[index].latest_version = of_key[index].version.max(of_key[index - 1].latest_version);
+                of_key[index].latest_stamp = of_key[index].version.stamp.max(of_key[index - 1].latest_stamp);
+            }
+        }
+    }
+
+    /// Whether no event is hidden.
+    pub(super) fn is_empty(&self) -> bool {
+        self.reverts.is_empty() && self.resets.is_empty()
+    }
+
+    /// Calls `found` with each part of `lookups` from which `event` is not hidden. `lookups` end with those of their key.
+    /// There are several parts only if a hard delete was reverted.
+    pub(super) fn visible_ranges(&self, event: &Event, lookups: Range<usize>, mut found: impl FnMut(Range<usize>)) {
+        let (key, mut start) = (lookups.end, lookups.start);
+        let end = self.reverted_from(key, event.version.stamp);
+        for reset in self.resets_hiding(key, event) {
+            if start >= end {
+                return;
+            }
+            if start < reset.first_lookup {
+                found(start..reset.first_lookup.min(end));
+            }
+            start = start.max(reset.first_lookup).max(self.reverted_from(key, reset.version.stamp));
+        }
+        if start < end {
+            found(start..end);
+        }
+    }
+
+    /// Whether `event` is hidden from `lookup`, whose key has the lookups up to `key_end`.
+    pub(super) fn hides(&self, event: &Event, lookup: usize, key_end: usize) -> bool {
+        let mut is_visible = false;
+        self.visible_ranges(event, lookup..key_end, |range| is_visible |= range.contains(&lookup));
+        !is_visible
+    }
+
+    /// The first lookup for which the key's event with this stamp is taken back, or else the end of the key's lookups.
+    fn reverted_from(&self, key: Key, stamp: WriteStamp) -> usize {
+        self.reverts.get(&(key, stamp)).copied().unwrap_or(key)
+    }
+
+    /// The hard deletes that hide an event, by their first lookups. Loaded and imported rows have never been online, so the
+    /// time of their writing does not matter: an old file must not bring back a deleted record.
+    fn resets_hiding<'a>(&'a self, key: Key, event: &'a Event) -> impl Iterator<Item = &'a Reset> {
+        let hides = |version: &Version, stamp: WriteStamp| {
+            supersedes(version, &event.version) && (event.is_imported || stamp > event.version.stamp)
+        };
+        let is_before =
+            |reset: &Reset| reset.key < key || (reset.key == key && !hides(&reset.latest_version, reset.latest_stamp));
+        let of_key =
+            self.resets[self.resets.partition_point(is_before)..].iter().take_while(move |reset| reset.key == key);
+        of_key.filter(move |reset| hides(&reset.version, reset.version.stamp))
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.reverts.capacity() * size_of::<((Key, WriteStamp), usize)>() + self.resets.capacity() * size_of::<Reset>()
+    }
+}

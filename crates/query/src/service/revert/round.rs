@@ -1,0 +1,214 @@
+//! One pass of a revert over the affected records: plans each of them, and makes or counts its writes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use granary_offline_store::Operation;
+use granary_proto::v1::{RevertChange, RevertResponse, ValueChange};
+use granary_router::{OnlineState, RevertTarget, RevertWrite, Router};
+use granary_runtime::{Backoff, Runtime};
+use granary_types::record::RawValue;
+use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, WriteId, WriteKind};
+
+use super::plan::{Event, History, Marker};
+
+/// The most records, and the most values of their histories, that are collected before they are planned and written.
+const RECORDS_BUFFERED: usize = 1_000;
+const VALUES_BUFFERED: usize = 1 << 20;
+/// The number of records that are written at a time.
+const RECORDS_IN_FLIGHT: usize = 256;
+/// How often a call is made while the cluster is overloaded or unavailable.
+const ATTEMPTS_MAX: usize = 20;
+const EXAMPLES_MAX: usize = 20;
+/// The longest value in an example, in bytes, and the most values.
+const VALUE_LEN_MAX: usize = 200;
+const EXAMPLE_VALUES_MAX: usize = 50;
+
+/// A pass over the histories.
+pub(super) struct Round<'a> {
+    group: &'a Arc<FeatureGroup>,
+    router: &'a Router,
+    writes: bool,
+    /// Whether a record that still needs a write counts as unrestored.
+    is_last: bool,
+    pending: Vec<Record>,
+    pending_values: usize,
+    response: RevertResponse,
+}
+
+/// The history of one record.
+struct Record {
+    identifier: String,
+    history: History,
+    /// The event time of each event, as its feature has it.
+    times: Vec<RawValue>,
+}
+
+impl<'a> Round<'a> {
+    pub(super) fn new(group: &'a Arc<FeatureGroup>, router: &'a Router, writes: bool, is_last: bool) -> Self {
+        Self {
+            group,
+            router,
+            writes,
+            is_last,
+            pending: Vec::new(),
+            pending_values: 0,
+            response: RevertResponse::default(),
+        }
+    }
+
+    /// Adds all events of a record, in any order, each with the value of its event time feature.
+    pub(super) async fn add(&mut self, identifier: String, mut events: Vec<(Event, RawValue)>) -> Result<(), Refusal> {
+        events.sort_by_key(|(event, _)| event.version);
+        self.pending_values += events.len() * self.group.schema.features().len();
+        let (events, times) = events.into_iter().unzip();
+        self.pending.push(Record { identifier, history: History::of(events), times });
+        if self.pending.len() >= RECORDS_BUFFERED || self.pending_values >= VALUES_BUFFERED {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns what the round has written, or would have.
+    pub(super) async fn finish(mut self) -> Result<RevertResponse, Refusal> {
+        self.flush().await?;
+        Ok(self.response)
+    }
+
+    async fn flush(&mut self) -> Result<(), Refusal> {
+        let (records, router) = (std::mem::take(&mut self.pending), self.router);
+        self.pending_values = 0;
+        let identifiers: Vec<String> = records.iter().map(|record| record.identifier.clone()).collect();
+        let states = match self.group.online.is_some() && !records.is_empty() {
+            true => with_retries(router.runtime(), || router.online_states(self.group, &identifiers)).await?,
+            false => vec![OnlineState::default(); records.len()],
+        };
+        let writes = records.iter().zip(states).map(|(record, online)| write_record(router, self.plan(record, online)));
+        let writes: Vec<_> = writes.collect();
+        stream::iter(writes).buffer_unordered(RECORDS_IN_FLIGHT).try_collect().await
+    }
+
+    /// Counts what a record needs, and returns the writes to make.
+    fn plan(&mut self, record: &Record, online: OnlineState) -> Vec<RevertWrite> {
+        let (plan, replaces_online) = (record.history.plan(), record.history.must_replace(online));
+        let response = &mut self.response;
+        response.events += plan.selected_events;
+        response.records += u64::from(plan.selected_events > 0);
+        response.corrected_events += plan.corrected_events;
+        response.reverted_events += plan.reverted_events;
+        response.online_records += u64::from(replaces_online);
+        if self.is_last && (replaces_online || !plan.markers.is_empty()) {
+            response.unrestored_records += 1;
+            let has_room = response.unrestored_examples.len() < EXAMPLES_MAX;
+            response.unrestored_examples.extend(has_room.then(|| record.identifier.clone()));
+        }
+        for marker in &plan.markers {
+            *if marker.source.is_some() { &mut response.puts } else { &mut response.deletes } += 1;
+            response
+                .examples
+                .extend((response.examples.len() < EXAMPLES_MAX).then(|| example(self.group, record, marker)));
+        }
+        if !self.writes {
+            return Vec::new();
+        }
+        // Models get the bad value until the online write is made, so it comes first.
+        let online = replaces_online.then(|| self.online_write(record, online));
+        online.into_iter().chain(plan.markers.iter().map(|marker| self.marker_write(record, marker))).collect()
+    }
+
+    fn online_write(&self, record: &Record, online: OnlineState) -> RevertWrite {
+        let version = record.history.online_version();
+        // A write without a version needs some valid event time.
+        let index = version.unwrap_or(0);
+        let event = &record.history.events[index];
+        let target = RevertTarget::Online { changed_at: online.changed_at, origin: event.version.stamp };
+        let source = version.filter(|_| event.operation == Operation::Put);
+        let write = self.write(record, index, source, source.and(event.ttl_seconds), target);
+        RevertWrite { kind: if version.is_some() { write.kind } else { WriteKind::HardDelete }, ..write }
+    }
+
+    fn marker_write(&self, record: &Record, marker: &Marker) -> RevertWrite {
+        let target = RevertTarget::History(record.history.events[marker.reverted].version.stamp);
+        self.write(record, marker.reverted, marker.source, marker.ttl_seconds, target)
+    }
+
+    /// A put of the values of the event `source`, or else a soft delete, at the event time of the event `at`.
+    fn write(
+        &self,
+        record: &Record,
+        at: usize,
+        source: Option<usize>,
+        ttl_seconds: Option<u64>,
+        target: RevertTarget,
+    ) -> RevertWrite {
+        let features = self.group.schema.features();
+        let mut values =
+            source.map_or_else(|| vec![None; features.len()], |source| record.history.events[source].values.clone());
+        values[usize::from(self.group.record_identifier.0)] = Some(record.identifier.clone().into());
+        if self.group.event_time != self.group.record_identifier {
+            values[usize::from(self.group.event_time.0)] = Some(record.times[at].clone());
+        }
+        RevertWrite {
+            group: Arc::clone(self.group),
+            kind: if source.is_some() { WriteKind::Put } else { WriteKind::SoftDelete },
+            values: features
+                .iter()
+                .zip(values)
+                .filter_map(|(feature, value)| Some((feature.name.clone(), value?)))
+                .collect(),
+            ttl_seconds,
+            target,
+            write_id: WriteId(self.router.runtime().random_id()),
+        }
+    }
+}
+
+/// Makes the writes of a record one after the other. If the online record has changed, it is left to the next round.
+async fn write_record(router: &Router, writes: Vec<RevertWrite>) -> Result<(), Refusal> {
+    for write in writes {
+        match with_retries(router.runtime(), || router.write_revert(write.clone())).await {
+            Err(error) if error.kind != ErrorKind::Conflict => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+async fn with_retries<T, F>(runtime: &Runtime, call: impl Fn() -> F) -> Result<T, Refusal>
+where
+    F: Future<Output = Result<T, Refusal>>,
+{
+    let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
+    for _ in 1..ATTEMPTS_MAX {
+        match call().await {
+            Err(error) if matches!(error.kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown) => {
+            }
+            result => return result,
+        }
+        runtime.sleep(backoff.next_pause(runtime)).await;
+    }
+    call().await
+}
+
+fn example(group: &FeatureGroup, record: &Record, marker: &Marker) -> RevertChange {
+    let text = |value: &Option<RawValue>| {
+        let text = value.clone()?.into_texts().join(", ");
+        Some(text[..text.floor_char_boundary(VALUE_LEN_MAX)].to_owned())
+    };
+    let reverted = &record.history.events[marker.reverted];
+    let restored = marker.source.iter().flat_map(|source| &record.history.events[*source].values);
+    let changed =
+        group.schema.features().iter().zip(reverted.values.iter().zip(restored)).filter(|(_, (old, new))| old != new);
+    let values = changed.map(|(feature, (old, new))| ValueChange {
+        feature: feature.name.clone(),
+        present: text(old),
+        restored: text(new),
+    });
+    RevertChange {
+        record: record.identifier.clone(),
+        event_time: reverted.version.event_time.to_string(),
+        values: values.take(EXAMPLE_VALUES_MAX).collect(),
+        deletes: marker.source.is_none(),
+    }
+}

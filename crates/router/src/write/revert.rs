@@ -1,0 +1,117 @@
+//! The reads and writes of a revert (`docs/adr/0033-revert.md`).
+
+use std::sync::Arc;
+
+use granary_auth::{Action, Resource};
+use granary_proto::convert::write_to_wire;
+use granary_proto::internal::{OnlineRevert, Projection, RowResult};
+use granary_types::record::RawValue;
+use granary_types::{Error, EventTime, FeatureGroup, Targets, Ttl, Version, WriteId, WriteKind, WriteStamp};
+
+use crate::read::{BatchRead, GroupProjection, RequestedKey};
+use crate::write::encoded_record::EncodedRecord;
+use crate::{Consistency, Router, WriteClass};
+
+/// A write of a revert.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RevertWrite {
+    /// The feature group, which has an offline store.
+    pub group: Arc<FeatureGroup>,
+    /// A put or a soft delete. For the online store also a hard delete, which leaves the record without a version.
+    pub kind: WriteKind,
+    /// Feature names and their values, with the identifier and the event time. A delete has only those two.
+    pub values: Vec<(String, RawValue)>,
+    /// The time to live of a put, from its event time on.
+    pub ttl_seconds: Option<u64>,
+    /// The store to write to.
+    pub target: RevertTarget,
+    /// The same on every retry.
+    pub write_id: WriteId,
+}
+
+/// What a write of a revert does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RevertTarget {
+    /// Adds a marker to the history, which takes back the record's events with this stamp.
+    History(WriteStamp),
+    /// Replaces the online version, also by an older one.
+    Online {
+        /// [`OnlineState::changed_at`], which must still hold.
+        changed_at: WriteStamp,
+        /// The stamp of the event whose version the record gets.
+        origin: WriteStamp,
+    },
+}
+
+/// Where the online value of a record has come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct OnlineState {
+    /// The version of the put or soft delete that the record has, even if it has expired.
+    pub version: Option<Version>,
+    /// The stamp of the last hard delete, unless a revert has changed the record since.
+    pub hard_delete: Option<WriteStamp>,
+    /// Whether a revert has changed the record since its last hard delete.
+    pub is_reverted: bool,
+    /// The stamp of the last change; zero if the online store has never had the record.
+    pub changed_at: WriteStamp,
+}
+
+impl OnlineState {
+    fn of(read: &RowResult) -> Result<Self, Error> {
+        let event_time = EventTime::from_parts(read.event_seconds, read.event_nanos)?;
+        let stamp = WriteStamp(read.origin.unwrap_or(read.stamp));
+        Ok(Self {
+            version: (read.stamp > 0).then_some(Version { event_time, stamp }),
+            hard_delete: (read.reset > 0 && !read.reverted).then_some(WriteStamp(read.reset)),
+            is_reverted: read.reverted,
+            changed_at: WriteStamp(read.stamp.max(read.reset)),
+        })
+    }
+}
+
+impl Router {
+    /// Reads where the online values of records have come from, in the order of `identifiers`. Linearizable.
+    ///
+    /// # Errors
+    /// `Forbidden` without the permission to read the group's history; `Overloaded`; `Unavailable`.
+    pub async fn online_states(
+        &self,
+        group: &Arc<FeatureGroup>,
+        identifiers: &[String],
+    ) -> Result<Vec<OnlineState>, Error> {
+        self.caller.authorize(Action::ReadHistory, Resource::Group(group))?;
+        let _permit = self.admit_keys(identifiers.len())?;
+        let mut batch = BatchRead::new(self, Consistency::Linearizable);
+        let projection = Some(Projection { ordinals: vec![group.record_identifier.0.into()] });
+        batch.add_entry(Some(GroupProjection { group: Arc::clone(group), projection }));
+        for (index, key) in RequestedKey::all(identifiers, group.record_identifier_feature().kind).enumerate() {
+            batch.add(0, index, key);
+        }
+        batch.run(self, None).await;
+        batch.results().map(|(_, _, read)| OnlineState::of(&read?)).collect()
+    }
+
+    /// Makes a write of a revert. Expectations do not apply to it.
+    ///
+    /// # Errors
+    /// As [`Router::put`]; `Conflict` if the online record was changed.
+    pub async fn write_revert(&self, write: RevertWrite) -> Result<(), Error> {
+        let RevertWrite { group, kind, values, ttl_seconds, target, write_id } = write;
+        let _permit = self.context.admit(1)?;
+        let action = if kind == WriteKind::Put { Action::PutRecord } else { Action::DeleteRecord };
+        self.caller.authorize(action, Resource::Group(&group))?;
+        let record =
+            EncodedRecord { kind, ..EncodedRecord::from_named(&group, values, ttl_seconds.map(Ttl::at_least))? };
+        let online = matches!(target, RevertTarget::Online { .. });
+        let write = self.complete_unchecked(&group, record, Targets { online, offline: !online }, Some(write_id));
+        let mut message = write_to_wire(&write);
+        match target {
+            RevertTarget::History(stamp) => message.reverted_stamp = Some(stamp.0),
+            RevertTarget::Online { changed_at, origin } => {
+                message.revert = Some(OnlineRevert { changed_at: changed_at.0, origin: origin.0 });
+            }
+        }
+        let class = if online { WriteClass::Updates } else { WriteClass::Plain };
+        self.write(class, write.slot, message, self.context.deadline(None)).await.map(drop)
+    }
+}
