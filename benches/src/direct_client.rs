@@ -41,7 +41,7 @@ pub(crate) async fn measure(
     measure_calls(clients, load.duration, move |client, number| async move {
         let identifiers = data::scattered_keys(number, records, keys).map(data::identifier).collect();
         let features = if few { data::FIVE_FEATURES.map(str::to_owned).to_vec() } else { Vec::new() };
-        let selection = Selection { group: data::GROUP.to_owned(), features, keys: 0 };
+        let selection = Selection { group: data::GROUP.to_owned(), features, ..Selection::default() };
         let read = client.get_features(vec![identifiers], vec![selection]).await?;
         ensure!(read.selections[0].columns.iter().all(|column| column.present.is_complete()), "a value is missing");
         Ok(client)

@@ -112,7 +112,7 @@ pub(crate) fn get_record(key: u64, level: ConsistencyLevel) -> v1::GetRecordRequ
 
 pub(crate) fn get_features(keys: impl Iterator<Item = u64>, few: bool) -> v1::GetFeaturesRequest {
     let feature_names = if few { data::FIVE_FEATURES.map(str::to_owned).to_vec() } else { Vec::new() };
-    let selection = v1::FeatureSelection { feature_group: data::GROUP.to_owned(), feature_names, keys: String::new() };
+    let selection = v1::FeatureSelection { feature_group: data::GROUP.to_owned(), feature_names, ..Default::default() };
     v1::GetFeaturesRequest {
         keys: vec![v1::EntityKeys { name: String::new(), record_identifiers: keys.map(data::identifier).collect() }],
         selections: vec![selection],

@@ -19,7 +19,7 @@ from .features import AsyncFeatureQuery, ServiceGroups, get_many, join_tables
 from .ingest import PutResult, put_one
 from .load import LoadResult
 from .schema import Schema
-from .selection import ServiceVersion, identifier, is_single
+from .selection import LookBack, ServiceVersion, identifier, is_single
 from .store import BULK_TIMEOUT, FeatureGroup, Store, read_of
 from .table import Table
 
@@ -57,10 +57,12 @@ class AsyncStore:
         entities: Mapping[str, Any],
         *,
         keys: Mapping[str, str] | None = None,
+        look_back: LookBack = None,
         timeout: float | None = None,
     ) -> AsyncFeatureQuery:
         """As `Store.features`: `await store.features("fraud@3", {"user_id": ids}).numpy()`."""
-        return AsyncFeatureQuery(self._connection, read_of(features, entities, keys, timeout), self._service_groups)
+        read = read_of(features, entities, keys, look_back, timeout)
+        return AsyncFeatureQuery(self._connection, read, self._service_groups)
 
     async def training_set(
         self,
@@ -70,7 +72,8 @@ class AsyncStore:
         service: str | ServiceVersion | None = None,
         cut_off: str,
         keys: Mapping[str, str] | None = None,
-        look_back: dt.timedelta | None = None,
+        look_back: LookBack = None,
+        ignore_ttl: bool = False,
         only_written_by_cut_off: bool = False,
         name: str | None = None,
         pin: bool = False,
@@ -86,6 +89,7 @@ class AsyncStore:
             cut_off=cut_off,
             keys=keys,
             look_back=look_back,
+            ignore_ttl=ignore_ttl,
             only_written_by_cut_off=only_written_by_cut_off,
             name=name,
             pin=pin,

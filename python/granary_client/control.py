@@ -124,19 +124,17 @@ def describe_feature_service(service: ServiceVersion) -> Call[list[Selection]]:
     """Returns the features of a version."""
 
     def parse(response: wire.FeatureService) -> list[Selection]:
-        return [Selection(read.feature_group, tuple(read.feature_names), read.keys) for read in response.selections]
+        return [
+            Selection(read.feature_group, tuple(read.feature_names), read.keys, read.look_back_seconds)
+            for read in response.selections
+        ]
 
     request = wire.DescribeFeatureServiceRequest(name=service.name, version=service.version)
     return Call(_DESCRIBE_SERVICE, request, parse)
 
 
 def _selections(selections: Sequence[Selection]) -> list[wire.FeatureSelection]:
-    return [
-        wire.FeatureSelection(
-            feature_group=selected.feature_group, feature_names=selected.features or (), keys=selected.keys
-        )
-        for selected in selections
-    ]
+    return [selected.to_wire() for selected in selections]
 
 
 def _parse_version(response: wire.FeatureService) -> ServiceVersion:

@@ -15,7 +15,7 @@ from .connection import AsyncConnection, Call, Connection
 from .control import describe_feature_service
 from .records import GET_FEATURES
 from .schema import Schema
-from .selection import Selection, ServiceVersion, identifier, identifiers, is_single, output_names
+from .selection import Selection, ServiceVersion, identifiers, is_single, key, output_names
 from .table import Table, read_ipc, require
 from .wire import feature_store as wire
 
@@ -125,7 +125,7 @@ class FeatureRead:
             request.feature_service = self.features.name
             request.feature_service_version = self.features.version
         else:
-            request.selections.extend(_selection(selected, self.entities) for selected in self.features)
+            request.selections.extend(selected.to_wire() for selected in self.features)
         return request
 
 
@@ -137,26 +137,14 @@ def _format(dtype: DType) -> wire.FeaturesFormat:
     return _FORMATS[name]
 
 
-def _selection(selected: Selection, entities: Mapping[str, Any]) -> wire.FeatureSelection:
-    # A single list of keys serves every selection.
-    keys = selected.keys or (next(iter(entities)) if len(entities) == 1 else "")
-    if not keys:
-        group = selected.feature_group
-        raise errors.InvalidRequest(
-            f"there are several lists of entities: say which one feature group {group!r} uses, with "
-            f"keys={{{group!r}: {next(iter(entities))!r}}}, or read a feature service, which knows it"
-        )
-    return wire.FeatureSelection(feature_group=selected.feature_group, feature_names=selected.features or (), keys=keys)
-
-
 def parse_entities(entities: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Converts record identifiers to texts. A single text or number counts for all rows of the other lists."""
+    """Converts keys to texts. A single text or number counts for all rows of the other lists."""
     if not isinstance(entities, Mapping) or not entities:
         raise errors.InvalidRequest(f"entities are a dict such as {{'user_id': ['42', '43']}}, got {entities!r}")
     lists, single = {}, {}
     for name, values in entities.items():
         if is_single(values):
-            single[name] = identifier(values, name)
+            single[name] = key(values, name)
         else:
             lists[name] = identifiers(values, name)
     lengths = {name: len(values) for name, values in lists.items()}
@@ -332,11 +320,14 @@ def _get_part(schema: Schema, wanted: list[str], features: list[str] | None) -> 
 
     def parse(response: wire.GetFeaturesResponse) -> pyarrow.Table:
         table = _parse_table(response)
-        if schema.record_identifier in table.column_names:
-            # The column has no value for those without a record.
-            position = table.column_names.index(schema.record_identifier)
-            filled = require("pyarrow").array(wanted).cast(table.column(position).type)
-            table = table.set_column(position, schema.record_identifier, filled)
-        return table
+        name, arrow = schema.record_identifier, require("pyarrow")
+        if features and name not in features:
+            return table
+        # The server has no value for those without a record.
+        kind = {"Integral": arrow.int64(), "Fractional": arrow.float64()}.get(schema.types[name], arrow.string())
+        column = arrow.array([schema.identifier_value(text) for text in wanted], kind)
+        if features:
+            return table.set_column(table.column_names.index(name), name, column)
+        return table.add_column(schema.identifier_position(table.column_names), name, column)
 
     return Call(GET_FEATURES, request, parse)

@@ -16,6 +16,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+import numpy as np
+
 from .errors import FrameError
 from .table import Table, require
 
@@ -24,6 +26,8 @@ if TYPE_CHECKING:
 
 #: Larger integers may have no float of 64 bits.
 MAX_EXACT = 2**53
+#: The same for floats of 32 bits.
+MAX_EXACT_FLOAT32 = 2**24
 TICKS_PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 #: The Unix seconds of the years 0000 to 9999.
 _SECONDS = range(-62_167_219_200, 253_402_300_800)
@@ -31,7 +35,7 @@ _SECONDS = range(-62_167_219_200, 253_402_300_800)
 
 def is_missing(value: object) -> bool:
     """Whether a value is None, NaN, NaT or pandas' NA."""
-    if isinstance(value, float):
+    if isinstance(value, (float, np.floating)):
         return math.isnan(value)
     return value is None or type(value).__name__ in ("NAType", "NaTType")
 

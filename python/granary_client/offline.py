@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import datetime as dt
+import warnings
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -83,7 +83,7 @@ def training_set(
     labels: pyarrow.Table,
     cut_off: str,
     features: ServiceVersion | Sequence[Selection],
-    look_back: dt.timedelta | None,
+    ignore_ttl: bool,
     only_written_by_cut_off: bool,
     timeout: float,
     name: str | None,
@@ -96,27 +96,22 @@ def training_set(
     elif pin:
         raise errors.InvalidRequest("only a training set with a name can be pinned")
     if isinstance(features, ServiceVersion):
-        if look_back is not None:
-            raise errors.InvalidRequest("look_back needs a list of features in place of a feature service")
+        if ignore_ttl:
+            raise errors.InvalidRequest("ignore_ttl needs a list of features in place of a feature service")
         options.feature_service, options.feature_service_version = features.name, features.version
     else:
-        options.joins.extend(_join(selected, look_back) for selected in features)
+        options.joins.extend(_join(selected, ignore_ttl) for selected in features)
     return Call(_TRAINING_SET, partial(_requests, options, labels), partial(_joined_columns, labels), timeout)
 
 
-def _join(selected: Selection, look_back: dt.timedelta | None) -> wire.JoinedFeatureGroup:
+def _join(selected: Selection, ignore_ttl: bool) -> wire.JoinedFeatureGroup:
     return wire.JoinedFeatureGroup(
         feature_group=selected.feature_group,
         spine_key_column=selected.keys,
         feature_names=selected.features or (),
-        look_back_seconds=0 if look_back is None else _whole_seconds(look_back),
+        look_back_seconds=selected.look_back_seconds,
+        ignore_ttl=ignore_ttl,
     )
-
-
-def _whole_seconds(look_back: dt.timedelta) -> int:
-    if not isinstance(look_back, dt.timedelta) or look_back < dt.timedelta(seconds=1) or look_back.microseconds:
-        raise errors.InvalidRequest(f"look_back is a timedelta of whole seconds, at least one, got {look_back!r}")
-    return int(look_back.total_seconds())
 
 
 def _requests(options: wire.TrainingSetOptions, labels: pyarrow.Table) -> Iterator[wire.TrainingSetRequest]:
@@ -143,26 +138,20 @@ def prepare_labels(labels: Any, cut_off: str, time_zone: str | None) -> pyarrow.
     table = to_arrow(labels)
     if cut_off not in table.column_names:
         raise errors.FrameError(f"there is no such column; those that exist: {', '.join(table.column_names)}", cut_off)
-    table = _restore_integers(table, cut_off)
     column = table.column(cut_off)
     if require("pyarrow").types.is_timestamp(column.type):
         table = table.set_column(table.column_names.index(cut_off), cut_off, with_zone(cut_off, column, time_zone))
     return table
 
 
-def _restore_integers(table: pyarrow.Table, cut_off: str) -> pyarrow.Table:
-    """Makes floats integers if all are whole, because pandas makes floats of identifiers next to a missing one.
-
-    Labels are returned from the caller's frame, so this is only seen by the join.
-    """
-    arrow = require("pyarrow")
-    for index, field in enumerate(table.schema):
-        if field.name != cut_off and arrow.types.is_floating(field.type):
-            try:
-                table = table.set_column(index, field.name, table.column(index).cast(arrow.int64()))
-            except arrow.ArrowInvalid:
-                continue  # There are fractions, so this is no identifier.
-    return table
+def warn_of_renamed(labels: pyarrow.Table, joined: pyarrow.Table, cut_off: str) -> None:
+    """Warns if a column of the labels has taken the name under which a model is served a feature."""
+    taken = {name.lower() for name in labels.column_names if name != cut_off}
+    for name in joined.column_names:
+        _, separator, feature = name.rpartition("__")
+        if separator and feature.lower() in taken:
+            message = f"the labels have a column {feature!r}, so the feature of that name is {name!r} in the training set"
+            warnings.warn(f"{message}; rename the labels' column to get the names of `features`", stacklevel=3)
 
 
 def has_lists(table: pyarrow.Table) -> bool:

@@ -13,7 +13,7 @@ import numpy as np
 
 from . import errors
 from .connection import Call, Method
-from .frames import MAX_EXACT, is_missing
+from .frames import MAX_EXACT, MAX_EXACT_FLOAT32, is_missing
 from .schema import Schema
 from .wire import feature_store as wire
 
@@ -106,6 +106,8 @@ def _to_value(name: str, value: Any, type_name: str, time_zone: str | None) -> w
         return None
     if isinstance(value, np.datetime64):
         value = _from_numpy_time(name, value)
+    elif isinstance(value, np.float32) and type_name == "Integral" and abs(value) >= MAX_EXACT_FLOAT32:
+        raise errors.InvalidRequest(f"feature {name!r} takes an integer, and the float32 {value} may have lost digits")
     elif isinstance(value, np.generic):
         value = value.item()
     if isinstance(value, bool):
@@ -178,7 +180,16 @@ def get(schema: Schema, identifier: str, features: list[str] | None) -> Call[dic
         selections=[wire.FeatureSelection(feature_group=schema.name, feature_names=features or [])],
         format=wire.FEATURES_FORMAT_COLUMNS,
     )
-    return Call(GET_FEATURES, request, _parse_record)
+
+    def parse(response: wire.GetFeaturesResponse) -> dict[str, Any] | None:
+        record = _parse_record(response)
+        if record is None or features:
+            return record
+        values = list(record.items())
+        values.insert(schema.identifier_position(record), (schema.record_identifier, schema.identifier_value(identifier)))
+        return dict(values)
+
+    return Call(GET_FEATURES, request, parse)
 
 
 def _parse_record(response: wire.GetFeaturesResponse) -> dict[str, Any] | None:

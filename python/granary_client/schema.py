@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
@@ -35,6 +35,24 @@ class Schema:
     types: Mapping[str, str]
     record_identifier: str
     event_time: str
+
+    def identifier_position(self, features: Iterable[str]) -> int:
+        """Where the record identifier belongs among other features that are in their order of definition."""
+        names = list(self.types)
+        return len(set(names[: names.index(self.record_identifier)]).intersection(features))
+
+    def identifier_value(self, text: str) -> str | int | float | None:
+        """The value of the record identifier that a key names; None if no record can have the key."""
+        kind = self.types[self.record_identifier]
+        if kind == "String":
+            return text or None
+        if kind == "Integral":
+            whole = re.fullmatch(r"([+-]?[0-9]+)(\.0*)?", text)
+            return int(whole[1]) if whole and -(2**63) <= int(whole[1]) < 2**63 else None
+        try:
+            return float(text)
+        except ValueError:
+            return None
 
 
 def parse_group(group: wire.FeatureGroup) -> Schema:
@@ -113,7 +131,7 @@ def _scalar_type(kind: pyarrow.DataType) -> str | None:
     arrow = require("pyarrow").types
     if arrow.is_dictionary(kind):
         return _scalar_type(kind.value_type)
-    if arrow.is_integer(kind) or arrow.is_boolean(kind):
+    if arrow.is_integer(kind) or arrow.is_boolean(kind) or (arrow.is_decimal(kind) and kind.scale <= 0):
         return "Integral"
     if arrow.is_floating(kind) or arrow.is_decimal(kind):
         return "Fractional"

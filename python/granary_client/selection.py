@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import datetime as dt
+import decimal
+import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -10,17 +13,32 @@ from typing import Any
 import numpy as np
 
 from .errors import InvalidRequest
-from .frames import is_missing
+from .frames import MAX_EXACT, MAX_EXACT_FLOAT32, is_missing
+from .wire import feature_store as wire
+
+#: One look-back for all feature groups, or look-backs by group.
+LookBack = dt.timedelta | Mapping[str, dt.timedelta] | None
 
 
 @dataclass(frozen=True)
 class Selection:
-    """Features of one feature group. None means all features."""
+    """Features of one feature group. None means all features but the record identifier."""
 
     feature_group: str
     features: tuple[str, ...] | None
     #: The name of the keys, or an empty text for the name of the group's record identifier.
     keys: str = ""
+    #: Older records count as missing. 0 looks back without limit.
+    look_back_seconds: int = 0
+
+    def to_wire(self) -> wire.FeatureSelection:
+        """The message for a read or a feature service."""
+        return wire.FeatureSelection(
+            feature_group=self.feature_group,
+            feature_names=self.features or (),
+            keys=self.keys,
+            look_back_seconds=self.look_back_seconds,
+        )
 
 
 @dataclass(frozen=True)
@@ -44,12 +62,15 @@ def parse_service(text: str | ServiceVersion) -> ServiceVersion:
     return ServiceVersion(name, int(version or 0))
 
 
-def parse_features(features: Iterable[str], keys: Mapping[str, str] | None = None) -> list[Selection]:
-    """Parses a list of `group:feature`, or `group` for all features of a group.
+def parse_features(
+    features: Iterable[str], keys: Mapping[str, str] | None = None, look_back: LookBack = None
+) -> list[Selection]:
+    """Parses a list of `group:feature`, or `group` for all features of a group but its record identifier.
 
     Args:
         features: The features in the order of the model's columns. Those of one group must be next to each other.
         keys: For a group whose keys do not have the name of its record identifier: their name, by group.
+        look_back: The greatest age of a record, for all groups or by group.
     """
     if isinstance(features, str):
         raise InvalidRequest(f"features are a list of texts such as ['users:age'], got the text {features!r}")
@@ -67,17 +88,30 @@ def parse_features(features: Iterable[str], keys: Mapping[str, str] | None = Non
         last = group
     if not found:
         raise InvalidRequest("the list of features is empty")
-    return _with_keys(found, keys or {})
+    if not isinstance(look_back, Mapping):
+        look_back = {} if look_back is None else dict.fromkeys(found, look_back)
+    return _selections(found, keys or {}, look_back)
 
 
-def _with_keys(found: Mapping[str, list[str] | None], keys: Mapping[str, str]) -> list[Selection]:
-    unknown = [group for group in keys if group not in found]
-    if unknown:
-        raise InvalidRequest(f"there are keys for group {unknown[0]!r}, but no feature of it")
+def _selections(
+    found: Mapping[str, list[str] | None], keys: Mapping[str, str], look_backs: Mapping[str, dt.timedelta]
+) -> list[Selection]:
+    for what, by_group in (("are keys", keys), ("is a look-back", look_backs)):
+        unknown = [group for group in by_group if group not in found]
+        if unknown:
+            raise InvalidRequest(f"there {what} for group {unknown[0]!r}, but no feature of it")
+    seconds = {group: _whole_seconds(look_back) for group, look_back in look_backs.items()}
     return [
-        Selection(group, None if chosen is None else tuple(chosen), keys.get(group, ""))
+        Selection(group, None if chosen is None else tuple(chosen), keys.get(group, ""), seconds.get(group, 0))
         for group, chosen in found.items()
     ]
+
+
+def _whole_seconds(look_back: dt.timedelta) -> int:
+    second = dt.timedelta(seconds=1)
+    if not isinstance(look_back, dt.timedelta) or look_back < second or look_back % second:
+        raise InvalidRequest(f"look_back is a timedelta of whole seconds, at least one, got {look_back!r}")
+    return look_back // second
 
 
 def output_names(selections: Sequence[tuple[str, str, Sequence[str]]]) -> list[str]:
@@ -100,11 +134,11 @@ def output_names(selections: Sequence[tuple[str, str, Sequence[str]]]) -> list[s
 
 def is_single(value: object) -> bool:
     """Whether a value is one record identifier, and not a list or column of them."""
-    return isinstance(value, (str, int, np.generic))
+    return value is None or isinstance(value, (str, int, float, decimal.Decimal, np.generic))
 
 
 def identifiers(values: Any, name: str = "record identifiers") -> list[str]:
-    """Converts record identifiers to texts.
+    """Converts the keys of a read to texts. A missing key becomes an empty text, which finds no record.
 
     Whole numbers become their digits, also floats such as 42.0, which pandas makes of integers next to a missing value.
 
@@ -116,6 +150,7 @@ def identifiers(values: Any, name: str = "record identifiers") -> list[str]:
     is_list = isinstance(values, Iterable) and not isinstance(values, (str, bytes, Mapping))
     if not is_list or hasattr(values, "columns") or getattr(values, "ndim", 1) == 0:
         raise InvalidRequest(f"{name} are a list or a column, got {values!r}")
+    exact_max = _exact_max(values)
     if hasattr(values, "to_pylist"):
         values = values.to_pylist()
     elif hasattr(values, "tolist"):
@@ -123,19 +158,33 @@ def identifiers(values: Any, name: str = "record identifiers") -> list[str]:
     texts = list(values)
     if all(type(value) is str for value in texts):
         return texts
-    return [identifier(value, f"{name}, row {row}") for row, value in enumerate(texts)]
+    return [key(value, f"{name}, row {row}", exact_max) for row, value in enumerate(texts)]
 
 
-def identifier(value: Any, name: str = "record identifier") -> str:
-    """Converts one record identifier to text."""
+def _exact_max(values: Any) -> int:
+    """The number from which on the floats of a column or a NumPy scalar stand for several integers."""
+    kind = str(getattr(values, "dtype", getattr(values, "type", ""))).lower()
+    if kind in ("float16", "halffloat", "halffloat[pyarrow]"):
+        return 2**11
+    return MAX_EXACT_FLOAT32 if kind in ("float32", "float", "float[pyarrow]") else MAX_EXACT
+
+
+def key(value: Any, name: str, exact_max: int = MAX_EXACT) -> str:
+    """Converts one key of a read to text, which is empty for a missing key."""
+    return "" if is_missing(value) else identifier(value, name, exact_max)
+
+
+def identifier(value: Any, name: str = "record identifier", exact_max: int = MAX_EXACT) -> str:
+    """Converts one record identifier to text. A float must be whole and below `exact_max`, or what its type allows."""
     if isinstance(value, str):
         return value
     if hasattr(value, "item"):
-        value = value.item()
-    if isinstance(value, int) and not isinstance(value, bool):
-        return str(value)
-    if isinstance(value, float) and value.is_integer() and abs(value) <= 2**53:
-        return str(int(value))
+        exact_max, value = min(exact_max, _exact_max(value)), value.item()
     if is_missing(value):
         raise InvalidRequest(f"{name}: there is no value")
+    if isinstance(value, float) and value.is_integer() and abs(value) >= exact_max:
+        raise InvalidRequest(f"{name}: the float {value!r} may have lost digits: give identifiers as integers or texts")
+    is_whole = isinstance(value, (float, decimal.Decimal)) and math.isfinite(value) and value == int(value)
+    if is_whole or (isinstance(value, int) and not isinstance(value, bool)):
+        return str(int(value))
     raise InvalidRequest(f"{name}: an identifier is a text or a whole number, got {value!r}")

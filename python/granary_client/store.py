@@ -20,7 +20,7 @@ from .ingest import PutResult, put_many, put_one
 from .load import LoadResult, load, load_options
 from .profile import Profile, profile
 from .schema import Schema
-from .selection import Selection, ServiceVersion, identifier, is_single, parse_features, parse_service
+from .selection import LookBack, Selection, ServiceVersion, identifier, is_single, parse_features, parse_service
 from .table import Table
 
 Frame = TypeVar("Frame")
@@ -34,20 +34,21 @@ def read_of(
     features: str | ServiceVersion | Iterable[str],
     entities: Mapping[str, Any],
     keys: Mapping[str, str] | None,
+    look_back: LookBack,
     timeout: float | None,
 ) -> FeatureRead:
     """Parses the arguments of `Store.features`."""
-    return FeatureRead(_service_or_features(features, keys), parse_entities(entities), timeout)
+    return FeatureRead(_service_or_features(features, keys, look_back), parse_entities(entities), timeout)
 
 
 def _service_or_features(
-    features: str | ServiceVersion | Iterable[str], keys: Mapping[str, str] | None
+    features: str | ServiceVersion | Iterable[str], keys: Mapping[str, str] | None, look_back: LookBack
 ) -> ServiceVersion | list[Selection]:
     if isinstance(features, (str, ServiceVersion)):
-        if keys:
-            raise InvalidRequest("a feature service has its own keys")
+        if keys or look_back is not None:
+            raise InvalidRequest("a feature service has its own keys and look-backs")
         return parse_service(features)
-    return parse_features(features, keys)
+    return parse_features(features, keys, look_back)
 
 
 class Store:
@@ -118,8 +119,9 @@ class Store:
     ) -> FeatureGroup | dict[str, str]:
         """Creates a feature group with an online and an offline store. Stores no rows.
 
-        Integers and booleans become Integral, floats and decimals Fractional, texts and times String, lists `List[…]`,
-        and lists of a fixed size `Vector[…]`. A column of Unix seconds as event time becomes Fractional.
+        Integers, booleans and decimals without a fraction become Integral, floats and other decimals Fractional, texts
+        and times String, lists `List[…]`, and lists of a fixed size `Vector[…]`. A column of Unix seconds as event time
+        becomes Fractional.
 
         Args:
             name: Letters, digits, hyphens and underscores.
@@ -128,7 +130,7 @@ class Store:
             event_time: The column with the time since when the values are true.
             types: Types for some of the columns, such as `{"age": "Integral"}`.
             plan: Returns the types by name, and creates nothing.
-            ttl: How long after its event time a record can be read online.
+            ttl: How long after its event time a record is served, and joined to training sets.
             exist_ok: Returns the existing group if it has the same features.
 
         Raises:
@@ -171,20 +173,29 @@ class Store:
         self._connection.run(control.delete_feature_group(name))
 
     def create_feature_service(
-        self, name: str, features: Iterable[str], *, keys: Mapping[str, str] | None = None, description: str = ""
+        self,
+        name: str,
+        features: Iterable[str],
+        *,
+        keys: Mapping[str, str] | None = None,
+        look_back: LookBack = None,
+        description: str = "",
     ) -> ServiceVersion:
         """Stores the features of a model under a name, or creates the next version if the name exists.
 
         A version never changes. The same list again creates none.
 
         Args:
-            features: `group:feature` in the order of the model's columns, or `group` for all features of a group.
+            features: `group:feature` in the order of the model's columns, or `group` for all features of a group but
+                its record identifier.
             keys: For groups whose keys have another name than their record identifier: that name, by group.
+            look_back: Older values count as missing, online and in training sets. One timedelta for all groups, or a
+                dict such as `{"weather": timedelta(hours=6)}`.
 
         Returns:
             The version, for `features` and `training_set`. Its text is `name@version`.
         """
-        selections = parse_features(features, keys)
+        selections = parse_features(features, keys, look_back)
         try:
             return self._connection.run(control.create_feature_service(name, selections, description))
         except AlreadyExists:
@@ -200,6 +211,7 @@ class Store:
         entities: Mapping[str, Any],
         *,
         keys: Mapping[str, str] | None = None,
+        look_back: LookBack = None,
         timeout: float | None = None,
     ) -> FeatureQuery:
         """Reads the latest features of some entities for a model. Call `.numpy()` or `.pandas()` of the result.
@@ -207,12 +219,16 @@ class Store:
         Args:
             features: A feature service such as `fraud@3` (`fraud` for its newest version), or a list of features as in
                 `create_feature_service`.
-            entities: Record identifiers by the name of the keys: `{"user_id": ["42", "43"]}`. All lists have the same
-                length. A single text or number counts for all rows. Up to 10,000 records are read by one call.
+            entities: Record identifiers by the name of the keys: `{"user_id": ["42", "43"]}`. Each group needs the list
+                that is named like its record identifier, or as `keys` says. All lists have the same length. A single
+                text or number counts for all rows, and a missing key gives missing values. Up to 10,000 records are
+                read by one call.
             keys: As in `create_feature_service`, for a list of features.
+            look_back: As in `create_feature_service`, for a list of features.
             timeout: Seconds.
         """
-        return FeatureQuery(self._connection, read_of(features, entities, keys, timeout), self._service_groups)
+        read = read_of(features, entities, keys, look_back, timeout)
+        return FeatureQuery(self._connection, read, self._service_groups)
 
     def training_set(
         self,
@@ -222,22 +238,24 @@ class Store:
         service: str | ServiceVersion | None = None,
         cut_off: str,
         keys: Mapping[str, str] | None = None,
-        look_back: dt.timedelta | None = None,
+        look_back: LookBack = None,
+        ignore_ttl: bool = False,
         only_written_by_cut_off: bool = False,
         name: str | None = None,
         pin: bool = False,
         wait: bool = True,
         timeout: float = BULK_TIMEOUT,
     ) -> Frame:
-        """Appends to each label the features as they were at its cut-off (a point-in-time join).
+        """Appends to each label the features that a read at its cut-off would have returned (a point-in-time join).
 
         Args:
             labels: A frame of pandas or Polars, or a PyArrow table. It needs a column with the record identifier of
                 each feature group, under the name of the group's identifier or that in `keys`.
-            features: `group:feature`, or `group` for all features of a group.
+            features: `group:feature`, or `group` for all features of a group but its record identifier.
             service: A feature service, in place of `features`.
             cut_off: The column with the time that a row may know about: times, ISO-8601 texts, or Unix seconds.
-            look_back: Ignores values that are older than this at the cut-off.
+            look_back: Ignores values that are older than this at the cut-off: for all groups, or a dict by group.
+            ignore_ttl: Also joins values whose time to live had passed at the cut-off, which a model is not served.
             only_written_by_cut_off: Also ignores values that were written after the cut-off.
             name: Saves the labels and the table versions, so that `granary training-set` lists and rebuilds the set.
             pin: Keeps these table versions until the set is deleted or unpinned, or a record is erased.
@@ -246,13 +264,13 @@ class Store:
 
         Returns:
             The labels, of the same type, with the same rows in the same order, and a column for each feature. Features
-            are named `feature`, or `group__feature` if another column has that name: do not name a column of the labels
-            like a feature, because `features` has no such column. Values are missing where there was no record.
+            are named `feature`, or `group__feature` if another column has that name. There is a warning if that is a
+            column of the labels, because `features` has no such column. Values are missing where there was no record.
         """
         chosen = service if features is None else features
         if chosen is None or (features is not None and service is not None):
             raise InvalidRequest("a training set needs either a list of features or a service")
-        wanted = _service_or_features(chosen, keys)
+        wanted = _service_or_features(chosen, keys, look_back)
         if not is_frame(labels):
             raise InvalidRequest(
                 f"labels are a frame of pandas or Polars, or an Arrow table, got {type(labels).__name__}"
@@ -260,8 +278,9 @@ class Store:
         spine = offline.prepare_labels(labels, cut_off, self._time_zone)
         if wait:
             self.wait_for_offline(timeout=min(timeout, 60.0))
-        join = offline.training_set(spine, cut_off, wanted, look_back, only_written_by_cut_off, timeout, name, pin)
+        join = offline.training_set(spine, cut_off, wanted, ignore_ttl, only_written_by_cut_off, timeout, name, pin)
         joined = self._connection.run(join)
+        offline.warn_of_renamed(spine, joined, cut_off)
         if offline.has_lists(joined):
             types = self._types_of(wanted, only_readable=False)
             if len(types) != joined.num_columns:
@@ -376,7 +395,7 @@ class FeatureGroup:
         Args:
             data: A dict for one record, or a frame, Arrow table or list of dicts for many.
             progress: Prints the number of written rows.
-            ttl: How long after their event time these records can be read online.
+            ttl: How long after their event time these records are served, and joined to training sets.
             write_id: The `write_id` of a `PutInterrupted`, to repeat that put with the same data within 10 minutes: it
                 continues with the first row without an outcome, and no row is written twice. A cluster under a heavy
                 write load may remember the ids of writes for only one minute.

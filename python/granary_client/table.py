@@ -41,9 +41,17 @@ class Table:
         return self._arrow
 
     def pandas(self) -> pandas.DataFrame:
-        """Returns the rows as a pandas frame. Integers next to missing values become floats, as always in pandas."""
-        require("pandas")
+        """Returns the rows as a pandas frame.
+
+        Integers next to missing values become floats with NaN, as always in pandas, if floats hold them exactly. A
+        column with an integer from 2^53 on gets pandas' nullable type, such as `Int64`, instead.
+        """
+        library = require("pandas")
         frame: pandas.DataFrame = self._arrow.to_pandas()
+        for index, column in enumerate(self._arrow.columns):
+            if _needs_nullable_integers(column):
+                kind = library.UInt64Dtype() if str(column.type) == "uint64" else library.Int64Dtype()
+                frame.isetitem(index, kind.__from_arrow__(column))
         return frame
 
     def polars(self) -> polars.DataFrame:
@@ -72,6 +80,12 @@ class Table:
 
     def __repr__(self) -> str:
         return f"<Table of {len(self)} rows: {', '.join(self.columns)}>\n{self._arrow.slice(0, 5).to_pylist()}"
+
+
+def _needs_nullable_integers(column: pyarrow.ChunkedArray) -> bool:
+    if not require("pyarrow").types.is_integer(column.type) or column.null_count in (0, len(column)):
+        return False
+    return any(abs(limit) >= 2**53 for limit in require("pyarrow.compute").min_max(column).as_py().values())
 
 
 def read_ipc(streams: Iterable[bytes]) -> pyarrow.Table:

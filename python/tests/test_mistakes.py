@@ -46,7 +46,7 @@ MISTAKES: list[tuple[Mistake, type[granary.GranaryError], str]] = [
         granary.InvalidRequest,
         "a put takes a dict, a frame or a list of dicts, got str",
     ),
-    (lambda _, users: users.get([None]), granary.InvalidRequest, "record identifiers, row 0: there is no value"),
+    (lambda _, users: users.get([1.5]), granary.InvalidRequest, "record identifiers, row 0: an identifier is a text"),
     (lambda _, users: users.get("a", ["trip"]), granary.InvalidRequest, 'has no feature "trip"'),
     (lambda _, users: users.update("nobody", {"trips": 1}), granary.NotFound, "the record does not exist"),
     (lambda store, _: store.feature_group("nothing"), granary.NotFound, '"nothing" does not exist'),
@@ -58,9 +58,9 @@ MISTAKES: list[tuple[Mistake, type[granary.GranaryError], str]] = [
         "the lists of entities have different lengths: {'user_id': 1, 'ride_id': 2}",
     ),
     (
-        lambda store, users: store.features([users.name], {"user_id": ["a"], "ride_id": [1]}).arrow(),
+        lambda store, users: store.features([users.name], {"ride_id": [1]}).arrow(),
         granary.InvalidRequest,
-        "there are several lists of entities: say which one feature group",
+        'there is no list of keys named "user_id"',
     ),
     (lambda store, _: store.sql("SELECT 1 FROM nothing"), granary.InvalidRequest, "nothing"),
     (

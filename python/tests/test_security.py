@@ -249,7 +249,7 @@ def test_hidden_features_are_left_out_or_refused_and_never_shift_columns(endpoin
     staff = store.feature_group("staff")
     everything = store.features(["staff"], {"id": "1"})
     joined = store.training_set(LABELS, ["staff"], cut_off="at")
-    for table in (staff.get(["1"]).arrow(), everything.arrow(), staff.history("1").arrow(), joined):
+    for table in (staff.get(["1"]).arrow(), everything.arrow().append_column("id", [["1"]]), staff.history("1").arrow(), joined):
         (row,) = table.to_pylist()
         assert {name: value for name, value in row.items() if name in RECORD} == PUBLIC
     for read in (

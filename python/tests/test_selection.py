@@ -39,9 +39,10 @@ def test_a_service_may_have_a_version() -> None:
 def test_identifiers_are_texts_or_whole_numbers() -> None:
     for values in ([42, 43], np.array([42, 43]), pd.Series([42.0, 43.0]), pd.Series(["42", "43"]), ("42", 43)):
         assert identifiers(values) == ["42", "43"]
+    assert identifiers([42, None, float("nan"), pd.NA]) == ["42", "", "", ""]
 
 
-@pytest.mark.parametrize("value", [None, float("nan"), pd.NA, 1.5, True, b"42"])
+@pytest.mark.parametrize("value", [1.5, True, b"42", float("inf"), 2.0**53])
 def test_other_identifiers_are_refused_by_row(value: object) -> None:
     with pytest.raises(InvalidRequest, match="user_id, row 1: "):
         identifiers(["42", value], "user_id")

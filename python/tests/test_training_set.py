@@ -10,6 +10,8 @@ import pytest
 
 import granary_client as granary
 
+pytestmark = pytest.mark.filterwarnings("ignore:the labels have a column")
+
 START = pd.Timestamp("2026-01-01", tz="UTC")
 SECONDS = 1_000
 

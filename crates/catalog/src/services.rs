@@ -42,6 +42,8 @@ pub struct ServiceSelection {
     pub features: Vec<FeatureOrdinal>,
     /// The name of the list of keys that a read must provide for this group.
     pub keys: String,
+    /// Records that are older than this are neither served nor joined; 0 for no limit.
+    pub look_back_seconds: u64,
 }
 
 impl FeatureService {
@@ -87,6 +89,7 @@ impl FeatureService {
             feature_group: selection.group.0,
             features: selection.features.iter().map(|ordinal| u32::from(ordinal.0)).collect(),
             keys: selection.keys.clone(),
+            look_back_seconds: selection.look_back_seconds,
         };
         let version_to_wire = |version: &ServiceVersion| WireVersion {
             version: version.version,
@@ -135,6 +138,7 @@ impl ServiceVersion {
                 feature_group: group.name.clone(),
                 feature_names: features.map(|feature| feature.name.clone()).collect(),
                 keys: selection.keys.clone(),
+                look_back_seconds: selection.look_back_seconds,
             })
         };
         self.selections.iter().filter_map(describe).collect()
@@ -146,7 +150,12 @@ fn version_from_wire(wire: &WireVersion) -> Result<ServiceVersion, Error> {
     let selection_from_wire = |selection: &WireSelection| {
         let features = selection.features.iter().map(ordinal).collect::<Result<_, _>>();
         let features = features.map_err(|_| Error::invalid("the ordinal of a feature must fit in 16 bits"))?;
-        Ok(ServiceSelection { group: FeatureGroupId(selection.feature_group), features, keys: selection.keys.clone() })
+        Ok(ServiceSelection {
+            group: FeatureGroupId(selection.feature_group),
+            features,
+            keys: selection.keys.clone(),
+            look_back_seconds: selection.look_back_seconds,
+        })
     };
     let selections = wire.selections.iter().map(selection_from_wire).collect::<Result<_, Error>>()?;
     Ok(ServiceVersion { version: wire.version, created_at_ms: wire.created_at_ms, selections })

@@ -25,7 +25,7 @@ async fn main() -> Result<(), Error> {
     println!("ada: {:?} trips", ada.as_ref().and_then(|ada| ada.get("trips")).map(|trips| trips.text()));
 
     let entities = vec!["ada".to_owned(), "nobody".to_owned(), "bob".to_owned()];
-    let trips = Selection { group: "riders".into(), features: vec!["trips".into()], keys: 0 };
+    let trips = Selection { group: "riders".into(), features: vec!["trips".into()], ..Selection::default() };
     for read in client.get_features(vec![entities], vec![trips]).await?.selections {
         println!("{:?}: {:?}", read.statuses, read.columns[0].values);
     }

@@ -199,7 +199,7 @@ impl Client {
     /// use granary_client::{Selection, Values};
     ///
     /// let users = vec!["42".to_owned(), "43".to_owned()];
-    /// let trips = Selection { group: "users".into(), features: vec!["trips".into()], keys: 0 };
+    /// let trips = Selection { group: "users".into(), features: vec!["trips".into()], ..Selection::default() };
     /// let read = client.get_features(vec![users], vec![trips]).await?;
     /// if let Values::Integers(trips) = &read.selections[0].columns[0].values {
     ///     println!("{:?} {trips:?}", read.selections[0].statuses);
@@ -227,12 +227,12 @@ impl Client {
         &self,
         name: &str,
         version: u32,
-        mut keys: Vec<v1::EntityKeys>,
+        keys: Vec<v1::EntityKeys>,
     ) -> Result<Features, Error> {
-        let (_, selections) = self.router.service_selections(name, version, &mut keys).await?;
+        let (_, selections) = self.router.service_selections(name, version).await?;
         let (consistency, timeout) = (self.consistency.clone(), self.timeout);
-        let command = FeaturesCommand { consistency, timeout, ..FeaturesCommand::of_names(keys, selections)? };
-        self.router.get_features(command).await
+        let (command, _) = self.router.match_keys(keys, selections).await?;
+        self.router.get_features(FeaturesCommand { consistency, timeout, ..command }).await
     }
 
     /// Lists the record identifiers of a group. A record that exists during the whole listing is returned exactly once.

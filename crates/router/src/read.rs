@@ -3,6 +3,7 @@
 
 pub(crate) mod columns;
 pub(crate) mod features;
+mod key_names;
 pub(crate) mod list;
 pub(crate) mod record;
 pub(crate) mod session;
@@ -315,6 +316,11 @@ impl BatchRead {
         };
         let RequestedKey { record, slot } = key;
         self.keys.push(KeyState { entry, identifier, record, slot, found: None, error });
+    }
+
+    /// Adds a null key, which has no record.
+    pub(crate) fn add_null(&mut self, entry: usize, identifier: usize) {
+        self.keys.push(KeyState { entry, identifier, record: Bytes::new(), slot: Slot(0), found: None, error: None });
     }
 
     /// Calls the shards until every key has a result or the deadline passes. After [`SLOW_AFTER`] that needs a permit

@@ -314,6 +314,11 @@ pub struct FeatureGroup {
 }
 
 impl FeatureGroup {
+    /// The features that a read or a join of the whole group returns: all but the record identifier, which is its key.
+    pub fn value_features(&self) -> impl Iterator<Item = &Feature> {
+        self.schema.features().iter().filter(|feature| feature.ordinal != self.record_identifier)
+    }
+
     /// The time to live of records that are written without their own, in seconds.
     pub fn ttl_seconds(&self) -> Option<u64> {
         Some(self.online.as_ref()?.ttl?.seconds())

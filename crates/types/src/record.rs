@@ -1,5 +1,6 @@
 //! Records and updates of records, checked against the schema of their feature group.
 
+use crate::identifier::FLOAT64_INEXACT_FROM;
 use crate::{
     Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, NumberText, RecordIdentifier,
     Ttl, Value,
@@ -128,6 +129,20 @@ impl FeatureValue {
             (None, FeatureType::Integral, RawValue::Integral(number)) => Value::Integral(*number),
             (None, FeatureType::Fractional, RawValue::Fractional(number)) if number.is_finite() => {
                 Value::Fractional(*number)
+            }
+            (None, FeatureType::Integral, RawValue::Fractional(number))
+                if number.is_finite() && number.abs() >= FLOAT64_INEXACT_FROM =>
+            {
+                let problem = format!("takes an integer, and the float {number:e} may have lost digits");
+                return Err(Error::invalid(format!("feature {:?} {problem}", feature.name)));
+            }
+            (None, FeatureType::Fractional, RawValue::Integral(number))
+                if *number as f64 as i128 != i128::from(*number) =>
+            {
+                return Err(Error::invalid(format!(
+                    "the Fractional feature {:?} cannot hold {number} exactly",
+                    feature.name
+                )));
             }
             _ => {
                 return match raw {
@@ -306,12 +321,8 @@ mod tests {
 
     #[test]
     fn numbers_must_equal_their_canonical_texts() {
-        let numbers = [
-            RawValue::Integral(-7),
-            RawValue::Fractional(-0.0),
-            RawValue::Fractional(1e300),
-            RawValue::Fractional(2.5),
-        ];
+        let numbers =
+            [RawValue::Integral(-7), RawValue::Fractional(-0.0), RawValue::Fractional(1e15), RawValue::Fractional(2.5)];
         let feature = |kind| Feature::new(FeatureOrdinal(0), "f", kind);
         for kind in [FeatureType::String, FeatureType::Integral, FeatureType::Fractional] {
             let feature = feature(kind);
@@ -326,5 +337,15 @@ mod tests {
             }
         }
         assert!(FeatureValue::of(&feature(FeatureType::Fractional), RawValue::Fractional(f64::NAN)).is_err());
+    }
+
+    #[test]
+    fn a_number_is_refused_where_it_would_become_another_integer() {
+        let is_accepted = |kind, raw| FeatureValue::of(&Feature::new(FeatureOrdinal(0), "f", kind), raw).is_ok();
+        assert!(is_accepted(FeatureType::Integral, RawValue::Fractional(FLOAT64_INEXACT_FROM - 1.0)));
+        assert!(!is_accepted(FeatureType::Integral, RawValue::Fractional(FLOAT64_INEXACT_FROM)));
+        assert!(is_accepted(FeatureType::Fractional, RawValue::Integral(1 << 60)));
+        assert!(!is_accepted(FeatureType::Fractional, RawValue::Integral((1 << 60) + 1)));
+        assert!(!is_accepted(FeatureType::Fractional, RawValue::Integral(i64::MAX)));
     }
 }

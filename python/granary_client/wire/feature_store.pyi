@@ -745,14 +745,16 @@ class EntityKeys(_message.Message):
     def __init__(self, name: _Optional[str] = ..., record_identifiers: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class FeatureSelection(_message.Message):
-    __slots__ = ("feature_group", "feature_names", "keys")
+    __slots__ = ("feature_group", "feature_names", "keys", "look_back_seconds")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     FEATURE_NAMES_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    LOOK_BACK_SECONDS_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     feature_names: _containers.RepeatedScalarFieldContainer[str]
     keys: str
-    def __init__(self, feature_group: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ..., keys: _Optional[str] = ...) -> None: ...
+    look_back_seconds: int
+    def __init__(self, feature_group: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ..., keys: _Optional[str] = ..., look_back_seconds: _Optional[int] = ...) -> None: ...
 
 class GetFeaturesResponse(_message.Message):
     __slots__ = ("selections", "feature_service_version", "session", "tensor")

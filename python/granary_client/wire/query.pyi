@@ -51,20 +51,22 @@ class ArrowBatch(_message.Message):
     def __init__(self, ipc: _Optional[bytes] = ...) -> None: ...
 
 class JoinedFeatureGroup(_message.Message):
-    __slots__ = ("feature_group", "spine_key_column", "feature_names", "look_back_seconds", "version", "timestamp_us")
+    __slots__ = ("feature_group", "spine_key_column", "feature_names", "look_back_seconds", "ignore_ttl", "version", "timestamp_us")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     SPINE_KEY_COLUMN_FIELD_NUMBER: _ClassVar[int]
     FEATURE_NAMES_FIELD_NUMBER: _ClassVar[int]
     LOOK_BACK_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    IGNORE_TTL_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIMESTAMP_US_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     spine_key_column: str
     feature_names: _containers.RepeatedScalarFieldContainer[str]
     look_back_seconds: int
+    ignore_ttl: bool
     version: int
     timestamp_us: int
-    def __init__(self, feature_group: _Optional[str] = ..., spine_key_column: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ..., look_back_seconds: _Optional[int] = ..., version: _Optional[int] = ..., timestamp_us: _Optional[int] = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., spine_key_column: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ..., look_back_seconds: _Optional[int] = ..., ignore_ttl: bool = ..., version: _Optional[int] = ..., timestamp_us: _Optional[int] = ...) -> None: ...
 
 class PointInTimeJoinRequest(_message.Message):
     __slots__ = ("spine_sql", "cut_off_column", "joins", "only_written_by_cut_off", "feature_service", "feature_service_version", "save")
@@ -529,13 +531,14 @@ class RevertRequest(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: bool = ...) -> None: ...
 
 class RevertResponse(_message.Message):
-    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "unrestored_records", "examples", "unrestored_examples")
+    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "unrestored_records", "examples", "unrestored_examples")
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     PUTS_FIELD_NUMBER: _ClassVar[int]
     DELETES_FIELD_NUMBER: _ClassVar[int]
     CORRECTED_EVENTS_FIELD_NUMBER: _ClassVar[int]
     REVERTED_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    ONLINE_RECORDS_FIELD_NUMBER: _ClassVar[int]
     UNRESTORED_RECORDS_FIELD_NUMBER: _ClassVar[int]
     EXAMPLES_FIELD_NUMBER: _ClassVar[int]
     UNRESTORED_EXAMPLES_FIELD_NUMBER: _ClassVar[int]
@@ -545,10 +548,11 @@ class RevertResponse(_message.Message):
     deletes: int
     corrected_events: int
     reverted_events: int
+    online_records: int
     unrestored_records: int
     examples: _containers.RepeatedCompositeFieldContainer[RevertChange]
     unrestored_examples: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RevertChange(_message.Message):
     __slots__ = ("record", "event_time", "values", "deletes")

@@ -32,6 +32,8 @@ pub(super) struct FeatureReference<'a> {
     pub(super) feature: &'a str,
     /// The join key by which a feature service reads the group, if it names one.
     pub(super) key: Option<&'a str>,
+    /// The look-back of a feature service for the group, if it has one.
+    look_back_seconds: Option<u64>,
 }
 
 impl<'a> FeatureReference<'a> {
@@ -47,13 +49,19 @@ impl<'a> FeatureReference<'a> {
             Some((view, "latest")) => view,
             Some(_) => return Err(wrong("only the latest version of a feature view is served")),
         };
-        Ok(Self { view, feature, key: None })
+        Ok(Self { view, feature, key: None, look_back_seconds: None })
     }
 
     /// The features in one selection of a feature service.
     pub(super) fn of(selection: &'a FeatureSelection) -> impl Iterator<Item = Self> {
-        let FeatureSelection { feature_group, feature_names, keys } = selection;
-        feature_names.iter().map(|feature| Self { view: feature_group, feature, key: Some(keys) })
+        let FeatureSelection { feature_group, feature_names, keys, look_back_seconds } = selection;
+        let look_back_seconds = Some(*look_back_seconds).filter(|seconds| *seconds > 0);
+        feature_names.iter().map(move |feature| Self {
+            view: feature_group,
+            feature,
+            key: Some(keys),
+            look_back_seconds,
+        })
     }
 }
 
@@ -115,6 +123,7 @@ struct GroupBuilder {
     group: Arc<FeatureGroup>,
     identifiers: IdentifierSource,
     features: Vec<String>,
+    look_back_seconds: Option<u64>,
 }
 
 impl Plan {
@@ -134,11 +143,14 @@ impl Plan {
         check_count(features.len(), 1)?;
         let (mut found, mut planned) = (Vec::new(), Vec::with_capacity(features.len()));
         let mut index_of = HashMap::new();
-        for &FeatureReference { view, feature, key } in features {
+        for &FeatureReference { view, feature, key, look_back_seconds } in features {
             let group = match index_of.get(&(view, key)) {
                 Some(index) => *index,
                 None => {
-                    found.push(GroupBuilder::of(catalog, &request.entities, view, key)?);
+                    found.push(GroupBuilder {
+                        look_back_seconds,
+                        ..GroupBuilder::of(catalog, &request.entities, view, key)?
+                    });
                     index_of.insert((view, key), found.len() - 1);
                     found.len() - 1
                 }
@@ -155,13 +167,13 @@ impl Plan {
     }
 
     fn add_group(&mut self, found: GroupBuilder) -> Result<(), Error> {
-        let GroupBuilder { group, identifiers, features } = found;
+        let GroupBuilder { group, identifiers, features, look_back_seconds } = found;
         let known = self.identifiers.iter().position(|known| *known == identifiers);
         let identifiers = known.unwrap_or_else(|| {
             self.identifiers.push(identifiers);
             self.identifiers.len() - 1
         });
-        let features = ResolvedSelection::of(Arc::clone(&group), &features)?;
+        let features = ResolvedSelection::of(Arc::clone(&group), &features, look_back_seconds)?;
         self.groups.push(GroupRead { group, features, identifiers });
         Ok(())
     }
@@ -206,7 +218,7 @@ impl GroupBuilder {
             [list] => IdentifierSource::One(list, group.record_identifier_feature().kind),
             _ => IdentifierSource::Joined(lists),
         };
-        Ok(Self { group: Arc::clone(group), identifiers, features: Vec::new() })
+        Ok(Self { group: Arc::clone(group), identifiers, features: Vec::new(), look_back_seconds: None })
     }
 
     /// Adds a feature. `group_index` is the index of this group, and `last` the feature added before it.
@@ -258,19 +270,28 @@ fn names(
 }
 
 impl IdentifierSource {
+    /// The identifier of each entity. It is empty, and so finds no record, if a join key is null.
     fn texts(&self, entities: &Columns<'_>, count: usize) -> Result<Vec<String>, Error> {
         let lists = &entities.0;
         match self {
             Self::One(index, kind) => {
                 let (name, values) = &lists[*index];
-                values.iter().map(|value| key_text(name, value, *kind).map(Cow::into_owned)).collect()
+                let text = |value: &Value<'_>| match value {
+                    Value::Null => Ok(String::new()),
+                    value => key_text(name, value, *kind).map(Cow::into_owned),
+                };
+                values.iter().map(text).collect()
             }
             Self::Joined(indexes) => {
                 let part = |index: &usize, entity: usize| {
                     let (name, values) = &lists[*index];
                     key_text(name, &values[entity], FeatureType::String)
                 };
-                (0..count).map(|entity| join(indexes.iter().map(|index| part(index, entity)))).collect()
+                let text = |entity: usize| match indexes.iter().any(|index| lists[*index].1[entity] == Value::Null) {
+                    true => Ok(String::new()),
+                    false => join(indexes.iter().map(|index| part(index, entity))),
+                };
+                (0..count).map(text).collect()
             }
         }
     }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use granary_types::NumberText;
 use granary_types::feature_group::FEATURE_COUNT_MAX;
+use granary_types::identifier::FLOAT64_INEXACT_FROM;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -82,12 +83,14 @@ pub(super) enum Value<'a> {
 }
 
 impl Value<'_> {
-    /// The value as an integer: 7, 7.0 and "7" are the same.
+    /// The value as an integer: 7, 7.0 and "7" are the same. A float from 2^53 on may have lost digits, and is none.
     pub(super) fn integer(&self) -> Option<i64> {
         match self {
             Self::Integer(number) => Some(*number),
             Self::Text(text) => text.parse().ok(),
-            Self::Number(number) if number.fract() == 0.0 => format!("{number:.0}").parse().ok(),
+            Self::Number(number) if number.fract() == 0.0 && number.abs() < FLOAT64_INEXACT_FROM => {
+                Some(*number as i64)
+            }
             _ => None,
         }
     }

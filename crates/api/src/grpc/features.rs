@@ -27,22 +27,16 @@ pub(super) async fn read(
         Err(_) => return Err(Error::invalid(format!("unknown format {} of features", request.format))),
     };
     let feature_service_version = select_by_service(router, &mut request).await?;
-    let names: Vec<String> = request.keys.iter().map(|keys| keys.name.clone()).collect();
     let consistency = messages::parse_consistency(request.consistency.as_ref())?;
-    let command = FeaturesCommand {
-        consistency,
-        timeout,
-        tensor,
-        ..FeaturesCommand::of_names(request.keys, request.selections)?
-    };
-    let lists: Vec<usize> = command.selections.iter().map(|selection| selection.keys).collect();
+    let (command, names) = router.match_keys(request.keys, request.selections).await?;
+    let command = FeaturesCommand { consistency, timeout, tensor, ..command };
     let Features { selections: read, session, tensor } = router.get_features(command).await?;
     check_some_read(&read)?;
-    let to_message = |(read, list): (FeatureColumns, usize)| {
+    let to_message = |(read, keys): (FeatureColumns, String)| {
         let columns = if as_arrow { arrow::feature_columns(read)? } else { feature_columns(read) };
-        Ok(v1::FeatureColumns { keys: names[list].clone(), ..columns })
+        Ok(v1::FeatureColumns { keys, ..columns })
     };
-    let selections = read.into_iter().zip(lists).map(to_message).collect::<Result<_, Error>>()?;
+    let selections = read.into_iter().zip(names).map(to_message).collect::<Result<_, Error>>()?;
     let tensor = tensor.map(wire_tensor);
     Ok(v1::GetFeaturesResponse { selections, feature_service_version, session: session.to_token(), tensor })
 }
@@ -60,7 +54,7 @@ async fn select_by_service(router: &Router, request: &mut v1::GetFeaturesRequest
         return Err(Error::invalid("a read of features names a feature service or selections, not both"));
     }
     let (service, version) = (&request.feature_service, request.feature_service_version);
-    let (version, selections) = router.service_selections(service, version, &mut request.keys).await?;
+    let (version, selections) = router.service_selections(service, version).await?;
     request.selections = selections;
     Ok(version)
 }

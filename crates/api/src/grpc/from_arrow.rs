@@ -6,7 +6,7 @@
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, RecordBatch};
 use arrow::buffer::Buffer;
 use arrow::compute::{CastOptions, cast_with_options, concat_batches};
 use arrow::datatypes::{DataType, Field, Float64Type, Int64Type, SchemaRef, TimeUnit};
@@ -16,6 +16,7 @@ use arrow::ipc::{Message, root_as_message};
 use bytes::Bytes;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_router::{PutColumn, Texts, Values};
+use granary_types::identifier::{FLOAT32_INEXACT_FROM, FLOAT64_INEXACT_FROM};
 use granary_types::{Error, EventTime, FeatureType};
 
 /// The marker before the length of each message, except in old streams.
@@ -191,7 +192,11 @@ fn convert_values(array: &ArrayRef, kind: FeatureType, bytes_left: &mut usize) -
             Err(_) => Values::Texts(texts(&cast(array, &DataType::Utf8)?, bytes_left)?),
         },
         number if number.is_floating() => {
-            Values::Doubles(cast(array, &DataType::Float64)?.as_primitive::<Float64Type>().values().to_vec())
+            let doubles = cast(array, &DataType::Float64)?;
+            if kind != FeatureType::Fractional {
+                check_exact(doubles.as_primitive(), number)?;
+            }
+            Values::Doubles(doubles.as_primitive::<Float64Type>().values().to_vec())
         }
         // As text, because a double may not hold all digits.
         decimal if decimal.is_numeric() => Values::Texts(texts(&cast(array, &DataType::Utf8)?, bytes_left)?),
@@ -205,6 +210,21 @@ fn convert_values(array: &ArrayRef, kind: FeatureType, bytes_left: &mut usize) -
         }
         _ => Values::Texts(texts(array, bytes_left)?),
     })
+}
+
+/// Refuses floats of the type `given` that are so large that they stand for several integers.
+fn check_exact(numbers: &Float64Array, given: &DataType) -> Result<(), ArrowError> {
+    let inexact_from = match given {
+        DataType::Float16 => 2_048.0,
+        DataType::Float32 => FLOAT32_INEXACT_FROM,
+        _ => FLOAT64_INEXACT_FROM,
+    };
+    match numbers.iter().flatten().find(|number| number.is_finite() && number.abs() >= inexact_from) {
+        Some(number) => {
+            Err(invalid_stream(&format!("the {given} {number} may have lost digits: give integers or texts")))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Converts to 1 and 0, as Feast stores them, or to words for a String feature.

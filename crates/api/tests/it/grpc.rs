@@ -157,7 +157,7 @@ async fn groups_are_listed_in_pages_and_errors_are_statuses() {
 
 pub(crate) fn selection(features: &[&str], keys: &str) -> v1::FeatureSelection {
     let feature_names = features.iter().map(|name| (*name).to_owned()).collect();
-    v1::FeatureSelection { feature_group: "orders".into(), feature_names, keys: keys.into() }
+    v1::FeatureSelection { feature_group: "orders".into(), feature_names, keys: keys.into(), look_back_seconds: 0 }
 }
 
 pub(crate) fn keys(name: &str, record_identifiers: &[&str]) -> v1::EntityKeys {
@@ -181,7 +181,7 @@ async fn features_are_returned_by_column() {
 
     let all = ["note", "items", "at", "total", "id"];
     let request = v1::GetFeaturesRequest {
-        keys: vec![keys("a", &["4", "nobody", "1", "3", ""]), keys("b", &["2"])],
+        keys: vec![keys("a", &["4", "nobody", "1", "3", &"x".repeat(3_000)]), keys("b", &["2"])],
         selections: vec![selection(&["note", "items", "total"], "a"), selection(&[], "b"), selection(&all, "b")],
         ..v1::GetFeaturesRequest::default()
     };
@@ -206,11 +206,11 @@ async fn features_are_returned_by_column() {
         assert_eq!((&column.present[..], column.values.as_ref()), (&present[..], Some(&values)), "{}", column.name);
     }
     let names: Vec<_> = second.columns.iter().map(|column| column.name.as_str()).collect();
-    assert_eq!(names, ["id", "at", "total", "items", "note"]);
+    assert_eq!(names, ["at", "total", "items", "note"]);
     assert!(second.columns[0].present.is_empty() && second.event_nanos.is_empty(), "all there, all whole seconds");
     let names: Vec<_> = third.columns.iter().map(|column| column.name.as_str()).collect();
     assert_eq!(names, all);
-    assert!(third.columns.iter().all(|column| second.columns.contains(column)), "the same as if none were named");
+    assert!(second.columns.iter().all(|column| third.columns.contains(column)), "the same as if none were named");
 }
 
 fn column(name: &str, values: v1::feature_column::Values) -> v1::FeatureColumn {

@@ -79,7 +79,7 @@ async fn invalid_reads_by_service_say_what_is_wrong() {
         (v1::GetFeaturesRequest { format: 9, ..read(0, both()) }, Code::InvalidArgument, "format 9"),
         (read(0, vec![keys("id", &["1"])]), Code::InvalidArgument, "\"user\""),
         // The list without a name could be for either group.
-        (read(0, vec![keys("", &["1"])]), Code::InvalidArgument, "\"id\""),
+        (read(0, vec![keys("", &["1"])]), Code::InvalidArgument, "no list of keys named"),
     ];
     for (request, code, word) in wrongs {
         let refused = client.get_features(request).await.expect_err(word);
@@ -157,8 +157,8 @@ async fn features_are_returned_as_arrow() {
     let of_tagged =
         v1::FeatureSelection { feature_group: "tagged".into(), ..selection(&["note", "total", "items"], "") };
     let request = v1::GetFeaturesRequest {
-        keys: vec![keys("a", &["nobody", "1", ""])],
-        selections: vec![of_tagged, selection(&["items"], "a")],
+        keys: vec![keys("id", &["nobody", "1", &"x".repeat(3_000)])],
+        selections: vec![of_tagged, selection(&["items"], "id")],
         format: v1::FeaturesFormat::Arrow.into(),
         ..Default::default()
     };

@@ -40,7 +40,7 @@ async fn a_tensor_must_have_the_values_of_all_selections() {
     client.put_record(written).await.expect("written");
 
     let request = v1::GetFeaturesRequest {
-        keys: vec![keys("order", &["nobody", "1", ""]), keys("place", &["b", "b", "b"])],
+        keys: vec![keys("order", &["nobody", "1", &"x".repeat(3_000)]), keys("place", &["b", "b", "b"])],
         selections: vec![of_group("places", &["place", "total"], "place"), of_group("orders", &["items"], "order")],
         format: v1::FeaturesFormat::TensorF32.into(),
         ..v1::GetFeaturesRequest::default()

@@ -180,14 +180,15 @@ impl CatalogState {
             keys => keys.to_owned(),
         };
         check_name("keys", &keys)?;
-        Ok(ServiceSelection { group: group.id, features: ordinals(group, &selection.feature_names)?, keys })
+        let features = ordinals(group, &selection.feature_names)?;
+        Ok(ServiceSelection { group: group.id, features, keys, look_back_seconds: selection.look_back_seconds })
     }
 }
 
-/// The ordinals of the features with these names, or of all features if there are no names.
+/// The ordinals of the features with these names, or of the whole group if there are no names.
 fn ordinals(group: &FeatureGroup, names: &[String]) -> Result<Vec<FeatureOrdinal>, Error> {
     if names.is_empty() {
-        return Ok(group.schema.features().iter().map(|feature| feature.ordinal).collect());
+        return Ok(group.value_features().map(|feature| feature.ordinal).collect());
     }
     let mut seen = BTreeSet::new();
     let ordinal = |name: &String| {

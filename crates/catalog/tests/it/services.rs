@@ -34,7 +34,7 @@ fn a_version_lists_all_features_and_never_changes() {
     let mut meta = two_groups();
     let first = [select("users", &[], ""), select("items", &["amount", "id"], "item")];
     let made = service(meta.apply(create_service("fraud", &first, NOW_MS)));
-    let all = select("users", &["id", "at", "amount"], "id");
+    let all = select("users", &["at", "amount"], "id");
     assert_eq!(made.selections, [all.clone(), first[1].clone()]);
     assert_eq!((made.version, made.versions.as_slice(), made.created_at_ms), (1, &[1][..], NOW_MS));
 
@@ -43,7 +43,7 @@ fn a_version_lists_all_features_and_never_changes() {
     assert_eq!(meta.state.view().selections("fraud", 0).expect("there"), (1, made.selections));
     let next = service(meta.apply(update_service("fraud", &first, NOW_MS + 5)));
     assert_eq!((next.version, next.version_created_at_ms, next.created_at_ms), (2, NOW_MS + 5, NOW_MS));
-    assert_eq!(next.selections[0].feature_names, ["id", "at", "amount", "city"]);
+    assert_eq!(next.selections[0].feature_names, ["at", "amount", "city"]);
     let view = meta.state.view();
     assert_eq!(view.selections("fraud", 1).expect("still there").1[0], all);
     let missing = view.selections("fraud", 3).expect_err("never made");

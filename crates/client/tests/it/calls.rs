@@ -77,14 +77,14 @@ async fn reads_and_lists_many_records(client: &Client) {
     let found = session_client.batch_get(vec![keys]).await.expect("the client accepts more keys than a router");
     assert_eq!((found.records.len(), found.failures.len()), (1, 0));
 
-    let trips = Selection { group: "users".into(), features: vec!["trips".into()], keys: 0 };
+    let trips = Selection { group: "users".into(), features: vec!["trips".into()], ..Selection::default() };
     let read = session_client.get_features(vec![identifiers[..2].to_vec()], vec![trips]).await.expect("read");
     assert_ne!(read.session, Session::default());
     assert_eq!(read.selections[0].statuses, [EntityStatus::Found, EntityStatus::NotFound]);
     assert_eq!(read.selections[0].columns[0].values, Values::Integers(vec![2_499, 0]));
 
     let feature_names = vec!["trips".to_owned()];
-    let selection = v1::FeatureSelection { feature_group: "users".into(), feature_names, keys: String::new() };
+    let selection = v1::FeatureSelection { feature_group: "users".into(), feature_names, ..Default::default() };
     let service = v1::CreateFeatureServiceRequest {
         name: "ranking".into(),
         selections: vec![selection],

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use futures::future::join_all;
 use granary_auth::{Action, Resource};
 use granary_catalog::{FeatureService, ServiceSelection};
-use granary_router::GetCommand;
+use granary_router::{GetCommand, OnlineRecord};
+use granary_types::ttl::is_fresh;
 use granary_types::{Error, ErrorKind, Feature, FeatureGroup};
 use maud::{Markup, html};
 
 use super::record::values;
 use crate::Visit;
-use crate::format::{age, count};
+use crate::format::{age, count, duration};
 use crate::layout::{
     Page, Section, badge, escape, feature_link, group_link, matches, paginate, search_form, table, url, with_commas,
 };
@@ -96,6 +97,7 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
     let features: Vec<&Feature> =
         selection.features.iter().filter_map(|ordinal| group.schema.by_ordinal(*ordinal)).collect();
     let identifier = visit.parameter(&format!("key.{}", selection.keys));
+    let look_back = (selection.look_back_seconds > 0).then_some(selection.look_back_seconds);
     let content = if identifier.is_empty() {
         html! { p { (with_commas(features.iter().map(|feature| feature_link(&group.name, &feature.name)))) } }
     } else {
@@ -110,13 +112,15 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
         match tokio::join!(router.get(command), visit.profile(group)) {
             (Err(error), _) => html! { p { "It cannot be read: " (error) "." } },
             (Ok(record), profile) => html! {
+                @let is_served = |record: &OnlineRecord| is_fresh(record.event_time, None, look_back, i128::from(visit.now_us()) * 1_000);
+                @let record = record.filter(is_served);
                 p {
                     @match &record {
                         Some(record) => {
                             "Event time " (age(record.event_time.micros(), visit.now_us()))
                             @if let Some(end) = record.expires_at { ", expires " (age(end.micros(), visit.now_us())) }
                         },
-                        None => (badge(false, "The record does not exist, is deleted or has expired")),
+                        None => (badge(false, "The record does not exist, is deleted, has expired or is older than the look-back")),
                     }
                     " · " a href=(url(&format!("groups/{}/record?id={}", group.name, escape(identifier)))) { "History of the record" }
                 }
@@ -124,5 +128,6 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
             },
         }
     };
-    html! { section { h2 { (group_link(&group.name)) " by " (selection.keys) } (content) } }
+    let limit = look_back.map(|seconds| format!(", look-back {}", duration(seconds))).unwrap_or_default();
+    html! { section { h2 { (group_link(&group.name)) " by " (selection.keys) (limit) } (content) } }
 }

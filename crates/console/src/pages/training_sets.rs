@@ -105,7 +105,7 @@ fn join_row(set: &SavedTrainingSet, join: &JoinedFeatureGroup, profile: Option<&
             th scope="row" { (group_link(group)) }
             td { @if let Some(AsOf::Version(version)) = join.as_of { (version) } }
             td { (join.spine_key_column) }
-            td { @if join.look_back_seconds > 0 { (duration(join.look_back_seconds)) } @else { (muted("no limit")) } }
+            td { @if join.look_back_seconds > 0 { (duration(join.look_back_seconds)) } @else { (muted("no limit")) } @if join.ignore_ttl { ", TTL ignored" } }
             td {
                 (with_commas(join.feature_names.iter().take(FEATURES_MAX).map(|name| feature_link(group, name))))
                 @if join.feature_names.len() > FEATURES_MAX { " and " (join.feature_names.len() - FEATURES_MAX) " more" }

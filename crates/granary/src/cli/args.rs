@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use super::access::args::AccessCommand;
-use super::assignment::Assignment;
+use super::assignment::{Assignment, KeysArg};
 use super::bench::args::BenchArgs;
 use super::cluster::args::ClusterArgs;
 use super::consistency::ConsistencyArg;
@@ -16,7 +16,7 @@ use super::load::LoadArgs;
 use super::purge::PurgeArgs;
 use super::quality::{CheckArgs, ExpectArgs};
 use super::revert::RevertArgs;
-use super::selection::{SelectionArg, ServiceArg};
+use super::selection::{LookBackArgs, SelectionArg, ServiceArg};
 use super::sql::SqlArgs;
 use super::training_set::args::TrainingSetArgs;
 use crate::client::Options;
@@ -377,10 +377,12 @@ pub(crate) enum FeatureServiceCommand {
     Create {
         /// Name of the feature service
         name: String,
-        /// A feature group and the features to read (default: all that it has now). KEYS names the list of record
+        /// A feature group and the features to read (default: all that it has now but the identifier). KEYS names the list of record
         /// identifiers to read them for (default: the name of the record identifier feature); can be repeated
         #[arg(long, required = true, value_name = "[KEYS=]GROUP[:FEATURE,…]")]
         with: Vec<SelectionArg>,
+        #[command(flatten)]
+        look_back: LookBackArgs,
         /// Description
         #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
         description: String,
@@ -395,6 +397,8 @@ pub(crate) enum FeatureServiceCommand {
         /// The full new list of features, as for create
         #[arg(long, required_unless_present = "description", value_name = "[KEYS=]GROUP[:FEATURE,…]")]
         with: Vec<SelectionArg>,
+        #[command(flatten)]
+        look_back: LookBackArgs,
         /// Description
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
@@ -545,7 +549,8 @@ pub(crate) struct BatchGetArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Keys with the same name form one list, in their order. Several can be written as JSON after `:=`.
+Keys with the same name form one list, in their order. Several can be written as JSON after `:=`. A
+key that is empty or null has no record.
 
 Examples:
   granary get-features --service fraud user_id=u1 user_id=u2 merchant_id=m7
@@ -554,12 +559,12 @@ Examples:
 pub(crate) struct GetFeaturesArgs {
     /// Record identifiers, each with the name of its list
     #[arg(required = true, value_name = "KEYS=RECORD")]
-    pub(crate) keys: Vec<Assignment>,
+    pub(crate) keys: Vec<KeysArg>,
     /// Read the features of this feature service [default: its newest version]
-    #[arg(long, value_name = "NAME[@VERSION]")]
+    #[arg(long, conflicts_with = "look_back", value_name = "NAME[@VERSION]")]
     pub(crate) service: Option<ServiceArg>,
-    /// Read these features (default: all) of a feature group for one of the lists. KEYS is not needed if there is only
-    /// one list; can be repeated
+    /// Read these features (default: all but the identifier) of a feature group for the list KEYS (default: the name of
+    /// the record identifier feature); can be repeated
     #[arg(
         long,
         required_unless_present = "service",
@@ -567,6 +572,8 @@ pub(crate) struct GetFeaturesArgs {
         value_name = "[KEYS=]GROUP[:FEATURE,…]"
     )]
     pub(crate) with: Vec<SelectionArg>,
+    #[command(flatten)]
+    pub(crate) look_back: LookBackArgs,
     /// Consistency of the read: linearizable, session:TOKEN, bounded:TIME or eventual
     #[arg(long, default_value = "linearizable")]
     pub(crate) consistency: ConsistencyArg,

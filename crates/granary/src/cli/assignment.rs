@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use granary_proto::v1::{TextList, Value, value};
+use granary_types::identifier::FLOAT64_INEXACT_FROM;
 
 /// A name and its value.
 #[derive(Debug, Clone, PartialEq)]
@@ -43,11 +44,29 @@ impl FromStr for Assignment {
     type Err = String;
 
     fn from_str(argument: &str) -> Result<Self, String> {
+        Self::parse(argument, false)
+    }
+}
+
+/// The keys of a read, where JSON's null becomes an empty text.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct KeysArg(pub(crate) Assignment);
+
+impl FromStr for KeysArg {
+    type Err = String;
+
+    fn from_str(argument: &str) -> Result<Self, String> {
+        Assignment::parse(argument, true).map(Self)
+    }
+}
+
+impl Assignment {
+    fn parse(argument: &str, allows_null: bool) -> Result<Self, String> {
         let Some((name, text)) = argument.split_once('=') else {
             return Err("expected NAME=VALUE".to_owned());
         };
         let (name, value) = match name.strip_suffix(':') {
-            Some(name) => (name, parse_json(text)?),
+            Some(name) => (name, parse_json(text, allows_null)?),
             None => (name, AssignedValue::Text(text.to_owned())),
         };
         if name.is_empty() {
@@ -57,12 +76,18 @@ impl FromStr for Assignment {
     }
 }
 
-fn parse_json(text: &str) -> Result<AssignedValue, String> {
+fn parse_json(text: &str, allows_null: bool) -> Result<AssignedValue, String> {
     use serde_json::Value as Json;
     let json: Json = serde_json::from_str(text).map_err(|error| format!("expected JSON after :=, {error}"))?;
     let scalar = |value: &Json| match value {
         Json::String(text) => Ok(text.clone()),
+        Json::Number(number)
+            if number.is_f64() && number.as_f64().is_some_and(|it| it.abs() >= FLOAT64_INEXACT_FROM) =>
+        {
+            Err(format!("the number {number} may have lost digits: write it in quotes"))
+        }
         Json::Number(number) => Ok(number.to_string()),
+        Json::Null if allows_null => Ok(String::new()),
         other => Err(format!("expected a text, a number or an array of these after :=, got {other}")),
     };
     match &json {

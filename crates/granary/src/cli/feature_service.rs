@@ -1,5 +1,7 @@
 //! `granary feature-service`.
 
+use std::time::Duration;
+
 use granary_proto::v1::{
     CreateFeatureServiceRequest, DeleteFeatureServiceRequest, DescribeFeatureServiceRequest, FeatureSelection,
     FeatureService, ListFeatureServicesRequest, UpdateFeatureServiceRequest,
@@ -7,19 +9,20 @@ use granary_proto::v1::{
 use serde_json::json;
 
 use super::args::FeatureServiceCommand;
-use super::selection::{SelectionArg, ServiceArg};
+use super::selection::ServiceArg;
 use super::{Context, time_text};
+use crate::config::units::show_duration;
 use crate::output;
 
 pub(super) async fn run(context: &Context, command: FeatureServiceCommand) -> anyhow::Result<()> {
     let mut store = context.client.store.clone();
     let response = match command {
-        FeatureServiceCommand::Create { name, with, description } => {
-            let selections = selections(with);
+        FeatureServiceCommand::Create { name, with, look_back, description } => {
+            let selections = look_back.apply(with)?;
             store.create_feature_service(CreateFeatureServiceRequest { name, selections, description }).await
         }
-        FeatureServiceCommand::Update { name, with, description } => {
-            let selections = selections(with);
+        FeatureServiceCommand::Update { name, with, look_back, description } => {
+            let selections = look_back.apply(with)?;
             store.update_feature_service(UpdateFeatureServiceRequest { name, selections, description }).await
         }
         FeatureServiceCommand::Describe { service: ServiceArg { name, version } } => {
@@ -30,10 +33,6 @@ pub(super) async fn run(context: &Context, command: FeatureServiceCommand) -> an
     };
     let service = response.map_err(|status| context.client.error(&status))?.into_inner();
     context.output.write_result(|| to_text(&service), || to_json(&service))
-}
-
-fn selections(with: Vec<SelectionArg>) -> Vec<FeatureSelection> {
-    with.into_iter().map(|selection| selection.0).collect()
 }
 
 async fn list(context: &Context, name_contains: String) -> anyhow::Result<()> {
@@ -77,6 +76,10 @@ async fn delete(context: &Context, ServiceArg { name, version }: ServiceArg) -> 
     context.output.write_result(text, || json!({ "deleted": name, "version": (version > 0).then_some(version) }))
 }
 
+fn look_back_seconds(selection: &FeatureSelection) -> Option<u64> {
+    (selection.look_back_seconds > 0).then_some(selection.look_back_seconds)
+}
+
 fn to_text(service: &FeatureService) -> String {
     let versions: Vec<String> = service.versions.iter().map(ToString::to_string).collect();
     let mut about = format!(
@@ -90,10 +93,16 @@ fn to_text(service: &FeatureService) -> String {
         about.push_str(&format!("description  {}\n", service.description));
     }
     let row = |selection: &FeatureSelection| {
-        vec![selection.feature_group.clone(), selection.keys.clone(), selection.feature_names.join(", ")]
+        let look_back = look_back_seconds(selection).map(|seconds| show_duration(Duration::from_secs(seconds)));
+        vec![
+            selection.feature_group.clone(),
+            selection.keys.clone(),
+            look_back.unwrap_or_default(),
+            selection.feature_names.join(", "),
+        ]
     };
     let rows: Vec<_> = service.selections.iter().map(row).collect();
-    format!("{about}\n{}", output::table(&["feature group", "keys", "features"], &rows))
+    format!("{about}\n{}", output::table(&["feature group", "keys", "look-back", "features"], &rows))
 }
 
 fn to_json(service: &FeatureService) -> serde_json::Value {
@@ -101,6 +110,7 @@ fn to_json(service: &FeatureService) -> serde_json::Value {
         json!({
             "feature_group": selection.feature_group,
             "keys": selection.keys,
+            "look_back_seconds": look_back_seconds(selection),
             "feature_names": selection.feature_names,
         })
     };

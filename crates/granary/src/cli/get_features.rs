@@ -9,15 +9,15 @@ use granary_types::Error;
 use serde_json::{Value as Json, json};
 
 use super::args::GetFeaturesArgs;
-use super::assignment::{AssignedValue, Assignment};
+use super::assignment::{AssignedValue, Assignment, KeysArg};
 use super::{Context, hex};
 use crate::client::arrow_batches;
 
 pub(super) async fn run(context: &Context, args: GetFeaturesArgs) -> anyhow::Result<()> {
-    let keys = group_keys(args.keys);
+    let keys = group_keys(args.keys.into_iter().map(|KeysArg(keys)| keys).collect());
     let request = GetFeaturesRequest {
         keys: keys.clone(),
-        selections: args.with.into_iter().map(|selection| selection.0).collect(),
+        selections: args.look_back.apply(args.with)?,
         consistency: Some(args.consistency.to_wire()),
         feature_service: args.service.as_ref().map(|service| service.name.clone()).unwrap_or_default(),
         feature_service_version: args.service.as_ref().map_or(0, |service| service.version),
@@ -27,7 +27,8 @@ pub(super) async fn run(context: &Context, args: GetFeaturesArgs) -> anyhow::Res
     let response = response.map_err(|status| context.client.error(&status))?.into_inner();
     let mut results = Vec::with_capacity(response.selections.len());
     for selection in &response.selections {
-        let list = keys.iter().find(|list| list.name == selection.keys);
+        let similar = || keys.iter().find(|list| list.name.eq_ignore_ascii_case(&selection.keys));
+        let list = keys.iter().find(|list| list.name == selection.keys).or_else(similar);
         let records = list.context("the response has keys that were not requested")?.record_identifiers.as_slice();
         let batches = arrow_batches(&selection.arrow)?;
         let [batch] = batches.as_slice() else {

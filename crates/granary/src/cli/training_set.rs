@@ -12,8 +12,8 @@ use granary_ingest::{LabelFiles, find_files};
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::training_set_request::Part;
 use granary_proto::v1::{
-    ArrowBatch, JoinedFeatureGroup, PointInTimeJoinRequest, SaveOptions, TrainingSetName, TrainingSetOptions,
-    TrainingSetRequest,
+    ArrowBatch, FeatureSelection, JoinedFeatureGroup, PointInTimeJoinRequest, SaveOptions, TrainingSetName,
+    TrainingSetOptions, TrainingSetRequest,
 };
 use granary_runtime::Runtime;
 use granary_types::{Error, EventTime};
@@ -34,7 +34,7 @@ use result_file::ResultFile;
 /// The start of a response with joined rows.
 type Joined = Result<Response<Streaming<ArrowBatch>>, Status>;
 
-/// `wait_timeout` limits `--wait`.
+/// `wait_timeout` limits the wait for the offline store.
 pub(super) async fn run(
     context: &Context,
     mut args: TrainingSetArgs,
@@ -71,7 +71,7 @@ async fn build(
         feature_service_version: args.service.as_ref().map_or(0, |service| service.version),
         save: args.name.clone().map(|name| SaveOptions { name, pin: args.pin, labels }),
     };
-    if args.wait {
+    if !args.no_wait {
         sql::wait_for_offline(context, wait_timeout).await?;
     }
     match (&args.spine, &args.spine_file) {
@@ -152,13 +152,21 @@ async fn write(
 }
 
 fn joins(args: &TrainingSetArgs) -> Result<Vec<JoinedFeatureGroup>, Error> {
-    let mut joins: Vec<_> = args.with.iter().map(|with| parse_with(with)).collect();
-    for join in &mut joins {
-        join.look_back_seconds = args.look_back.map_or(0, |look_back| look_back.as_secs());
-    }
+    let join = |selection: FeatureSelection| JoinedFeatureGroup {
+        feature_group: selection.feature_group,
+        spine_key_column: selection.keys,
+        feature_names: selection.feature_names,
+        look_back_seconds: selection.look_back_seconds,
+        ignore_ttl: args.ignore_ttl,
+        as_of: None,
+    };
+    let mut joins: Vec<_> = args.look_back.apply(args.with.clone())?.into_iter().map(join).collect();
     for key in &args.keys {
-        let (mut named, column) = joins_named(&mut joins, "--key", key)?;
-        named[0].spine_key_column = column.to_owned();
+        let (named, column) = joins_named(&mut joins, "--key", key)?;
+        let without_key = named.into_iter().find(|join| join.spine_key_column.is_empty());
+        let twice =
+            || Error::invalid(format!("--key {}: each --with of this feature group has a key already", key.name));
+        without_key.ok_or_else(twice)?.spine_key_column = column.to_owned();
     }
     for as_of in &args.as_of {
         let (named, text) = joins_named(&mut joins, "--as-of", as_of)?;
@@ -185,26 +193,4 @@ fn joins_named<'a, 'b>(
         return Err(Error::invalid(format!("{flag} {}: no --with has this feature group", assignment.name)));
     }
     Ok((named, assignment.text().map_err(Error::invalid)?))
-}
-
-/// Parses `GROUP[:FEATURE,…]`.
-fn parse_with(with: &str) -> JoinedFeatureGroup {
-    let (group, features) = with.split_once(':').unwrap_or((with, ""));
-    JoinedFeatureGroup {
-        feature_group: group.to_owned(),
-        feature_names: features.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect(),
-        ..JoinedFeatureGroup::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn groups_and_features_are_parsed() {
-        let join = parse_with("weather:temp,visib");
-        assert_eq!((join.feature_group.as_str(), join.feature_names.len()), ("weather", 2));
-        assert!(parse_with("weather").feature_names.is_empty());
-    }
 }

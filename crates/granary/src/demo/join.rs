@@ -34,6 +34,7 @@ pub(super) async fn weather_at_departure(demo: &Demo, before: &Before, summary: 
             spine_key_column: "origin".to_owned(),
             feature_names: JOINED.map(str::to_owned).to_vec(),
             look_back_seconds: 0,
+            ignore_ttl: false,
             ..Default::default()
         }],
         // The demo wrote the weather today, long after the cut-offs.

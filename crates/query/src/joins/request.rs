@@ -34,6 +34,7 @@ pub(crate) fn joins_of(
                 feature_group: selection.feature_group,
                 spine_key_column: selection.keys,
                 feature_names: selection.feature_names,
+                look_back_seconds: selection.look_back_seconds,
                 ..JoinedFeatureGroup::default()
             };
             Ok((version, selections.into_iter().map(join).collect()))
@@ -74,9 +75,8 @@ fn joined_group(
         Ok(JoinedFeature { feature: feature.name.clone(), output: feature.name.clone() })
     };
     let features: Vec<JoinedFeature> = if join.feature_names.is_empty() {
-        let permitted = group.schema.features().iter().filter(|feature| !hidden.contains(feature.ordinal));
-        let names = permitted.map(|feature| &feature.name);
-        names.filter(|name| **name != identifier).map(feature).collect::<Result<_, _>>()?
+        let permitted = group.value_features().filter(|feature| !hidden.contains(feature.ordinal));
+        permitted.map(|permitted| feature(&permitted.name)).collect::<Result<_, _>>()?
     } else {
         join.feature_names.iter().map(feature).collect::<Result<_, _>>()?
     };

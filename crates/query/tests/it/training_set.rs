@@ -200,7 +200,12 @@ async fn empty_spine_must_return_a_schema() {
 
 #[tokio::test]
 async fn feature_service_must_select_features_and_key_columns() {
-    let selection = |keys: &str| ServiceSelection { feature_group: 1, features: vec![1], keys: keys.to_owned() };
+    let selection = |keys: &str| ServiceSelection {
+        feature_group: 1,
+        features: vec![1],
+        keys: keys.to_owned(),
+        look_back_seconds: 0,
+    };
     let version = |version, selections| ServiceVersion { version, created_at_ms: 0, selections };
     let versions = vec![version(1, vec![selection("id")]), version(2, vec![selection("buyer"), selection("seller")])];
     let rank = ServiceInfo { name: "rank".to_owned(), versions, ..ServiceInfo::default() };
@@ -250,7 +255,7 @@ async fn invalid_rows_must_be_refused_with_the_column() {
         (with("id", text(&["b"])), "\"id\""),
         (rows(vec![("id", text(&["a"])), ("at", day)]), "\"at\""),
         (rows(vec![("id", text(&["a"])), ("at", seconds(&[START * 1_000]))]), "milliseconds"),
-        (rows(vec![("id", Arc::new(Float64Array::from(vec![7.0]))), ("at", seconds(&[START]))]), "\"id\""),
+        (rows(vec![("id", Arc::new(Float64Array::from(vec![7.5]))), ("at", seconds(&[START]))]), "\"id\""),
         (rows(vec![("id", text(&["a"]))]), "\"at\""),
         (rows(vec![("at", seconds(&[START]))]), "\"id\""),
     ] {

@@ -116,8 +116,7 @@ impl Router {
     }
 
     /// The selections of a version of a feature service, and the number of the version; 0 for the newest. Each
-    /// selection names its list of keys. If there is a single list in `keys` without a name, and all selections use the
-    /// same one, it gets that name.
+    /// selection names its list of keys.
     ///
     /// # Errors
     /// As [`Router::describe_feature_service`].
@@ -125,16 +124,8 @@ impl Router {
         &self,
         name: &str,
         version: u32,
-        keys: &mut [v1::EntityKeys],
     ) -> Result<(u32, Vec<v1::FeatureSelection>), Error> {
-        let (version, selections) = self.look_up(|view| view.selections(name, version)).await?;
-        if let ([only], [first, others @ ..]) = (keys, selections.as_slice())
-            && only.name.is_empty()
-            && others.iter().all(|selection| selection.keys == first.keys)
-        {
-            only.name.clone_from(&first.keys);
-        }
-        Ok((version, selections))
+        self.look_up(|view| view.selections(name, version)).await
     }
 }
 

@@ -1,19 +1,18 @@
 //! Reads features of many entities as columns, such as the input of a model.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use granary_auth::{Action, HiddenFeatures};
 use granary_proto::internal::RowResult;
 use granary_proto::internal::row_result::Status;
-use granary_proto::v1;
 use granary_row::RowView;
+use granary_types::ttl::is_fresh;
 use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal, FeatureType};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::read::columns::{Column, ColumnBuilder};
-use crate::read::record::{expiry_of, has_expired};
+use crate::read::record::expiry_of;
 use crate::read::tensor::{Tensor, TensorBuilder, TensorType};
 use crate::read::{BatchRead, GroupProjection, KeyResult, RequestedKey, resolve_features};
 use crate::{Consistency, Router, Session};
@@ -21,7 +20,7 @@ use crate::{Consistency, Router, Session};
 /// Reads features as columns.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FeaturesCommand {
-    /// Lists of record identifiers. A list that several selections use is hashed once.
+    /// Lists of record identifiers, where an empty text is a null key. A list that several selections use is hashed once.
     pub keys: Vec<Vec<String>>,
     /// The features to read.
     pub selections: Vec<Selection>,
@@ -33,45 +32,17 @@ pub struct FeaturesCommand {
     pub tensor: Option<TensorType>,
 }
 
-impl FeaturesCommand {
-    /// Creates a command whose selections refer to their lists of keys by name. If there is a single list, the name may
-    /// be omitted.
-    ///
-    /// # Errors
-    /// `Invalid` for two lists with the same name, and for a selection whose list is missing.
-    pub fn of_names(keys: Vec<v1::EntityKeys>, selections: Vec<v1::FeatureSelection>) -> Result<Self, Error> {
-        let mut index_by_name = HashMap::with_capacity(keys.len());
-        for (index, keys) in keys.iter().enumerate() {
-            if index_by_name.insert(keys.name.as_str(), index).is_some() {
-                return Err(Error::invalid(format!("two lists of keys are named {:?}", keys.name)));
-            }
-        }
-        let only = (keys.len() == 1).then_some(0);
-        let selection = |selection: v1::FeatureSelection| {
-            let named = index_by_name.get(selection.keys.as_str()).copied();
-            let keys = named.or(only.filter(|_| selection.keys.is_empty())).ok_or_else(|| {
-                Error::invalid(format!(
-                    "there is no list of keys named {:?}, which feature group {:?} needs",
-                    selection.keys, selection.feature_group
-                ))
-            })?;
-            Ok(Selection { group: selection.feature_group, features: selection.feature_names, keys })
-        };
-        let selections = selections.into_iter().map(selection).collect::<Result<_, Error>>()?;
-        let keys = keys.into_iter().map(|keys| keys.record_identifiers).collect();
-        Ok(Self { keys, selections, ..Self::default() })
-    }
-}
-
 /// Selects features of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Selection {
     /// The name of the feature group.
     pub group: String,
-    /// The features, each at most once; empty for all.
+    /// The features, each at most once; empty for all but the record identifier.
     pub features: Vec<String>,
     /// The index of the list of entities in [`FeaturesCommand::keys`].
     pub keys: usize,
+    /// A record whose event time is longer ago than this counts as expired.
+    pub look_back_seconds: Option<u64>,
 }
 
 /// The result of reading an entity.
@@ -81,7 +52,7 @@ pub enum EntityStatus {
     Found,
     /// The entity has no record, or a deleted one.
     NotFound,
-    /// The record has expired.
+    /// The record has expired, or is older than the look-back.
     Expired,
     /// The entity could not be read.
     Failed,
@@ -132,9 +103,9 @@ impl Router {
         let FeaturesCommand { keys, selections, consistency, timeout, tensor } = command;
         let _permit = self.admit_lists(&keys, selections.iter().map(|selection| selection.keys))?;
         let mut selected = Vec::with_capacity(selections.len());
-        for Selection { group, features, .. } in &selections {
+        for Selection { group, features, look_back_seconds, .. } in &selections {
             let resolve = |group, hidden: HiddenFeatures| {
-                let mut resolved = ResolvedSelection::of(group, features)?;
+                let mut resolved = ResolvedSelection::of(group, features, *look_back_seconds)?;
                 // A tensor is refused instead, because its columns would shift.
                 if features.is_empty() && tensor.is_none() {
                     resolved.ordinals.retain(|ordinal| !hidden.contains(*ordinal));
@@ -184,7 +155,7 @@ impl Router {
         timeout: Option<Duration>,
         tensor: Option<TensorType>,
     ) -> Result<Features, Error> {
-        for (ResolvedSelection { projection, ordinals }, _) in selected {
+        for (ResolvedSelection { projection, ordinals, .. }, _) in selected {
             let hidden = self.caller.authorize_read(Action::GetRecord, &projection.group)?;
             self.caller.authorize_features(&projection.group, &hidden, ordinals.iter().copied())?;
         }
@@ -192,7 +163,9 @@ impl Router {
         let mut batch = BatchRead::new(self, consistency);
         let mut converted: Vec<((usize, FeatureType), Vec<_>)> = Vec::new();
         let mut builders = Vec::with_capacity(selected.len());
-        for (index, (ResolvedSelection { projection, ordinals }, list)) in selected.iter().enumerate() {
+        for (index, (ResolvedSelection { projection, ordinals, look_back_seconds }, list)) in
+            selected.iter().enumerate()
+        {
             let missing = || Error::invalid("a selection refers to a list of keys that does not exist");
             let (texts, kind) =
                 (keys.get(*list).ok_or_else(missing)?, projection.group.record_identifier_feature().kind);
@@ -202,11 +175,12 @@ impl Router {
             });
             let list = &converted[known].1;
             let columns = if tensor.is_some() { &[] } else { ordinals.as_slice() };
-            builders.push(FeatureColumnsBuilder::new(index, Arc::clone(&projection.group), columns, list.len()));
+            let group = Arc::clone(&projection.group);
+            builders.push(FeatureColumnsBuilder::new(index, group, columns, list.len(), *look_back_seconds));
             batch.add_entry(Some(projection.clone()));
             batch.reserve(list.len());
-            for (entity, key) in list.iter().enumerate() {
-                batch.add(index, entity, key.clone());
+            for (entity, (key, text)) in list.iter().zip(texts).enumerate() {
+                if text.is_empty() { batch.add_null(index, entity) } else { batch.add(index, entity, key.clone()) }
             }
         }
         batch.run(self, timeout).await;
@@ -226,7 +200,7 @@ fn new_tensor(
     keys: &[Vec<String>],
     selected: &[(&ResolvedSelection, usize)],
 ) -> Result<TensorBuilder, Error> {
-    let selections = selected.iter().map(|(ResolvedSelection { projection, ordinals }, list)| {
+    let selections = selected.iter().map(|(ResolvedSelection { projection, ordinals, .. }, list)| {
         (&*projection.group, ordinals.as_slice(), keys.get(*list).map_or(0, Vec::len))
     });
     TensorBuilder::new(number_type, selections)
@@ -240,19 +214,20 @@ pub struct ResolvedSelection {
     projection: GroupProjection,
     /// The ordinals of the columns, in order.
     ordinals: Vec<FeatureOrdinal>,
+    look_back_seconds: Option<u64>,
 }
 
 impl ResolvedSelection {
-    /// Looks up `features`, or all if none is named.
+    /// Looks up `features`, or all but the record identifier if none is named.
     ///
     /// # Errors
     /// `Invalid` for an unknown feature, a feature named twice, or a group without online store.
-    pub fn of(group: Arc<FeatureGroup>, features: &[String]) -> Result<Self, Error> {
+    pub fn of(group: Arc<FeatureGroup>, features: &[String], look_back_seconds: Option<u64>) -> Result<Self, Error> {
         let (mut projection, named) = resolve_features(group, features)?;
         let known = projection.group.schema.features();
         if named.is_empty() {
-            let ordinals = known.iter().map(|feature| feature.ordinal).collect();
-            return Ok(Self { projection, ordinals });
+            let ordinals = projection.group.value_features().map(|feature| feature.ordinal).collect();
+            return Ok(Self { projection, ordinals, look_back_seconds });
         }
         let mut seen = vec![false; known.len()];
         let mut indexes = named.iter().map(|ordinal| usize::from(ordinal.0));
@@ -268,7 +243,7 @@ impl ResolvedSelection {
             // skipped.
             projection.projection = None;
         }
-        Ok(Self { projection, ordinals: named })
+        Ok(Self { projection, ordinals: named, look_back_seconds })
     }
 }
 
@@ -277,6 +252,7 @@ struct FeatureColumnsBuilder {
     /// The index of the selection.
     selection: usize,
     group: Arc<FeatureGroup>,
+    look_back_seconds: Option<u64>,
     statuses: Vec<EntityStatus>,
     event_times: Vec<Option<EventTime>>,
     columns: ColumnBuilder,
@@ -284,9 +260,16 @@ struct FeatureColumnsBuilder {
 }
 
 impl FeatureColumnsBuilder {
-    fn new(selection: usize, group: Arc<FeatureGroup>, ordinals: &[FeatureOrdinal], count: usize) -> Self {
+    fn new(
+        selection: usize,
+        group: Arc<FeatureGroup>,
+        ordinals: &[FeatureOrdinal],
+        count: usize,
+        look_back_seconds: Option<u64>,
+    ) -> Self {
         Self {
             selection,
+            look_back_seconds,
             columns: ColumnBuilder::new(&group.schema, ordinals, count),
             group,
             statuses: Vec::with_capacity(count),
@@ -315,14 +298,15 @@ impl FeatureColumnsBuilder {
         now_nanos: u64,
         tensor: Option<&mut TensorBuilder>,
     ) -> Result<(EntityStatus, Option<EventTime>), Error> {
-        if found.status() != Status::Found {
+        if found.status() != Status::Found && !found.expired {
             return Ok((EntityStatus::NotFound, None));
         }
         let event_time = EventTime::from_parts(found.event_seconds, found.event_nanos)?;
-        let row = RowView::open(&found.row)?;
-        if has_expired(expiry_of(&row, event_time), now_nanos) {
-            return Ok((EntityStatus::Expired, Some(event_time)));
-        }
+        let row = (!found.expired).then(|| RowView::open(&found.row)).transpose()?;
+        let is_served = |row: &RowView<'_>| {
+            is_fresh(event_time, expiry_of(row, event_time), self.look_back_seconds, now_nanos.into())
+        };
+        let Some(row) = row.filter(is_served) else { return Ok((EntityStatus::Expired, Some(event_time))) };
         match tensor {
             Some(tensor) => tensor.push(self.selection, entity, &row)?,
             None => self.columns.push(&row)?,

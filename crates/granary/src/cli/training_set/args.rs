@@ -2,14 +2,12 @@
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use crate::cli::assignment::Assignment;
 use crate::cli::files::ReadArgs;
-use crate::cli::selection::ServiceArg;
-use crate::config::units::parse_duration;
+use crate::cli::selection::{LookBackArgs, SelectionArg, ServiceArg};
 
 #[derive(Debug, Args)]
 #[command(
@@ -36,11 +34,11 @@ pub(crate) struct TrainingSetArgs {
     /// Column of the spine that holds the cut-off
     #[arg(long, required = true, value_name = "COLUMN")]
     pub(super) cut_off: Option<String>,
-    /// A feature group to join, and the features to take from it (default: all); can be repeated
-    #[arg(long = "with", required_unless_present = "service", value_name = "GROUP[:FEATURE,…]")]
-    pub(super) with: Vec<String>,
+    /// A feature group to join, and the features to take from it (default: all but the identifier); can be repeated
+    #[arg(long = "with", required_unless_present = "service", value_name = "[COLUMN=]GROUP[:FEATURE,…]")]
+    pub(super) with: Vec<SelectionArg>,
     /// Join the features of this feature service, whose keys are columns of the spine [default: its newest version]
-    #[arg(long, conflicts_with_all = ["with", "keys", "look_back", "as_of"], value_name = "NAME[@VERSION]")]
+    #[arg(long, conflicts_with_all = ["with", "keys", "look_back", "ignore_ttl", "as_of"], value_name = "NAME[@VERSION]")]
     pub(super) service: Option<ServiceArg>,
     /// Column of the spine that holds a group's record identifiers [default: the one with that feature's name]
     #[arg(long = "key", value_name = "GROUP=COLUMN")]
@@ -48,9 +46,11 @@ pub(crate) struct TrainingSetArgs {
     /// Read a group's table at this version, or as it was at a time such as 2026-01-31T08:30:00Z; can be repeated
     #[arg(long, value_name = "GROUP=VERSION|TIME")]
     pub(super) as_of: Vec<Assignment>,
-    /// Ignore records whose event time is longer than this before the cut-off
-    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
-    pub(super) look_back: Option<Duration>,
+    #[command(flatten)]
+    pub(super) look_back: LookBackArgs,
+    /// Also join records whose time to live had passed at the cut-off, which a model is not served
+    #[arg(long)]
+    pub(super) ignore_ttl: bool,
     /// Also ignore records that were written after the cut-off
     #[arg(long)]
     pub(super) known_then: bool,
@@ -62,9 +62,12 @@ pub(crate) struct TrainingSetArgs {
     pub(super) pin: bool,
     #[command(flatten)]
     pub(super) result: ResultArgs,
-    /// First wait until the offline store has all writes that were acknowledged before
+    /// First wait until the offline store has all writes that were acknowledged before. This is the default
+    #[arg(long, conflicts_with = "no_wait")]
+    wait: bool,
+    /// Join what the offline store has now, which may lack the latest writes
     #[arg(long)]
-    pub(super) wait: bool,
+    pub(super) no_wait: bool,
 }
 
 /// Where the rows go.

@@ -75,6 +75,7 @@ fn to_json(set: &SavedTrainingSet) -> Value {
         json!({
             "feature_group": join.feature_group, "version": version(join), "features": join.feature_names,
             "key": join.spine_key_column, "look_back_seconds": (join.look_back_seconds > 0).then_some(join.look_back_seconds),
+            "ignore_ttl": join.ignore_ttl,
         })
     };
     json!({

@@ -18,6 +18,7 @@ use granary_ingest::LocalZone;
 use granary_offline_store::arrow_schema;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_statistics::observed;
+use granary_types::identifier::FLOAT64_INEXACT_FROM;
 use granary_types::record::{RECORD_LEN_MAX, RawValue, check_len};
 use granary_types::{
     Error as Refusal, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue, NumberText, RecordIdentifier, Value,
@@ -164,10 +165,13 @@ fn as_a_whole(column: &ArrayRef, kind: &DataType) -> Result<Option<ArrayRef>, Er
         (given, DataType::Float64) => given.is_floating() || (given.is_integer() && *given != DataType::UInt64),
         _ => false,
     };
-    let is_finite = |column: &ArrayRef| {
-        column.as_primitive_opt::<Float64Type>().is_none_or(|numbers| numbers.iter().flatten().all(f64::is_finite))
+    // An integer from 2^53 on may have been rounded.
+    let limit = if column.data_type().is_integer() { FLOAT64_INEXACT_FROM } else { f64::INFINITY };
+    let is_valid = |column: &ArrayRef| {
+        let numbers = column.as_primitive_opt::<Float64Type>();
+        numbers.is_none_or(|numbers| numbers.iter().flatten().all(|number| number.abs() < limit))
     };
-    Ok(fits.then(|| cast(column, kind)).transpose()?.filter(is_finite))
+    Ok(fits.then(|| cast(column, kind)).transpose()?.filter(is_valid))
 }
 
 /// The times in a column of the event time feature, if each row has one in the feature's format.

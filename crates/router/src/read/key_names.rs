@@ -1,0 +1,64 @@
+//! Matches the lists of keys in a read with its selections, by name, as a training set matches the columns of its labels.
+//!
+//! A list is never used for a selection that wants another name: the identifier of a user would find some item.
+
+use granary_auth::Action;
+use granary_proto::v1::{EntityKeys, FeatureSelection};
+use granary_types::Error;
+
+use crate::{FeaturesCommand, Router, Selection};
+
+impl Router {
+    /// Creates the command for selections that name their lists of keys, and returns it with the name that each selection
+    /// has asked for. Without a name, a selection wants the list that is called like its group's record identifier
+    /// feature. A single list needs no name if all selections want the same keys.
+    ///
+    /// # Errors
+    /// `Invalid` for two lists with the same name, and for a selection whose list is missing; `NotFound` and `Forbidden`
+    /// as for a read.
+    pub async fn match_keys(
+        &self,
+        keys: Vec<EntityKeys>,
+        selections: Vec<FeatureSelection>,
+    ) -> Result<(FeaturesCommand, Vec<String>), Error> {
+        let most = self.context.settings.read_keys_max;
+        if keys.len().max(selections.len()) > most {
+            return Err(Error::invalid(format!("a read takes at most {most} lists of keys and {most} selections")));
+        }
+        let names: Vec<&str> = keys.iter().map(|keys| keys.name.as_str()).collect();
+        let mut sorted = names.clone();
+        sorted.sort_unstable();
+        if let Some(twice) = sorted.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(Error::invalid(format!("two lists of keys are named {:?}", twice[0])));
+        }
+        // The usual read of one group needs no name, and so no second check of its permission.
+        let is_plain = names == [""] && selections.len() == 1;
+        let (mut wanted, mut matched) = (Vec::with_capacity(selections.len()), Vec::with_capacity(selections.len()));
+        for FeatureSelection { feature_group: group, feature_names, keys: mut name, look_back_seconds } in selections {
+            if name.is_empty() && !is_plain {
+                name = self
+                    .resolve(Action::GetRecord, &group, |group, _| Ok(group.record_identifier_feature().name.clone()))
+                    .await?;
+            }
+            let is_only_name = names == [""] && wanted.first().is_none_or(|first| *first == name);
+            let keys = if is_only_name { 0 } else { find(&names, &name, &group)? };
+            let look_back_seconds = (look_back_seconds > 0).then_some(look_back_seconds);
+            matched.push(Selection { group, features: feature_names, keys, look_back_seconds });
+            wanted.push(name);
+        }
+        let keys = keys.into_iter().map(|keys| keys.record_identifiers).collect();
+        Ok((FeaturesCommand { keys, selections: matched, ..FeaturesCommand::default() }, wanted))
+    }
+}
+
+/// The index of the list with the exact name, or else of the only one with this name without regard to case.
+fn find(names: &[&str], wanted: &str, group: &str) -> Result<usize, Error> {
+    let mut similar = (0..names.len()).filter(|index| names[*index].eq_ignore_ascii_case(wanted));
+    let only_similar = || similar.next().filter(|_| similar.next().is_none());
+    names.iter().position(|name| *name == wanted).or_else(only_similar).ok_or_else(|| {
+        let given = &names[..names.len().min(10)];
+        Error::invalid(format!(
+            "there is no list of keys named {wanted:?}, which feature group {group:?} needs: given={given:?}"
+        ))
+    })
+}
