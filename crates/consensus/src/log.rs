@@ -20,7 +20,7 @@ use futures::future::Either;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
-pub use crate::log::files::exists;
+use crate::log::files::exists;
 pub use crate::log::memory::{MemoryDisk, SyncTimes};
 pub use crate::log::shared::SharedLog;
 pub use crate::log::store::LogStore;

@@ -264,12 +264,11 @@ impl Node {
 /// Opens the data directory. A thread that starts here gets the priority of the one that starts it: those of the Raft
 /// log keep the normal one, because they compute little and every write waits for them.
 async fn open(settings: &Settings, runtime: &Runtime) -> Result<Opened, Error> {
-    let mut identity = Identity::open(&settings.data_dir, runtime.random_id())
+    let identity = Identity::open(&settings.data_dir, runtime.random_id())
         .map_err(|source| Error::Identity { path: settings.data_dir.clone(), source })?;
     engine::remove_incomplete_copies(&settings.data_dir)?;
     let own = settings.clone();
-    let opened = runtime.blocking(move || raft_log::open(&own, &mut identity).map(|logs| (logs, identity)));
-    let (logs, identity) = opened.await.map_err(Error::Thread)??;
+    let logs = runtime.blocking(move || raft_log::open(&own)).await.map_err(Error::Thread)??;
     let processors =
         if runtime.is_simulated() { 0 } else { std::thread::available_parallelism().map_or(1, usize::from) };
     let (own, background) = (settings.clone(), runtime.background());

@@ -12,15 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use granary_consensus::SharedLog;
-use granary_consensus::log::LogStore;
 use granary_node::{EngineKind, Node, Settings};
 use granary_proto::convert::u128_to_wire;
 use granary_proto::internal::meta_client::MetaClient;
 use granary_proto::internal::{self, meta_command, meta_reply};
 use granary_runtime::Runtime;
 use granary_test_disk::{Disk, Fault, Op, Shim, errno};
-use granary_types::{ReplicaId, ShardId};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
@@ -291,37 +288,4 @@ fn copy_dir(from: &Path, to: &Path) {
             std::fs::copy(&from, &to).expect("copies");
         }
     }
-}
-
-#[test]
-fn a_kill_at_any_sync_of_the_take_over_leaves_the_old_or_the_new_raft_log() {
-    const IDENTITY: &str = r#"{"format":1,"uuid":"7","cluster":"c1","node":1,"meta":null,
-        "replicas":[{"shard":1,"replica":11,"started":true}]}"#;
-    let (mut world, mut sizes) = (World::new(), Vec::new());
-    let (dir, former) = (world.dir(), Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/former-replica"));
-    let is_switched = || std::fs::read_to_string(dir.join("identity.json")).expect("reads").contains("\"format\": 3");
-    let has_former_log = || granary_consensus::log_exists(&dir.join("shards/1-11/log")).expect("reads");
-    for nth in 1.. {
-        std::fs::create_dir_all(dir.join("shards")).expect("creates");
-        std::fs::write(dir.join("identity.json"), IDENTITY).expect("writes");
-        assert!(
-            Command::new("cp").arg("-r").args([&former, &dir.join("shards/1-11")]).status().expect("runs").success()
-        );
-        let disk = world.disk();
-        disk.set_faults(&[Fault::kill(Op::Sync, "").nth(nth)]).expect("is set");
-        let has_survived = NodeProcess::start(&disk).address().is_some();
-        assert!(is_switched() || has_former_log(), "sync {nth}");
-
-        NodeProcess::start(&world.disk()).address().expect("starts again");
-        assert!(is_switched() && !has_former_log(), "sync {nth}");
-        let settings = granary_consensus::Settings::default();
-        let log = SharedLog::open(&dir.join("raft/log"), &settings).expect("opens");
-        sizes.push(LogStore::new(&log, ShardId(1), ReplicaId(11), &settings).expect("is open").bytes_on_disk());
-        log.close();
-        std::fs::remove_dir_all(&dir).expect("removes");
-        if has_survived {
-            break;
-        }
-    }
-    assert!(sizes.len() > 8 && sizes.iter().all(|size| *size == sizes[0] && *size > 0), "{sizes:?}");
 }

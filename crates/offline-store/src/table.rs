@@ -28,7 +28,7 @@ use url::Url;
 use crate::parquet_file::WrittenFile;
 use crate::table::commit::{OffsetCache, is_conflict};
 use crate::table::file_tags::ImportStamps;
-use crate::table::schema::{arrow_schema, delta_columns, evolved_columns};
+use crate::table::schema::{EXPIRES_AT, arrow_schema, delta_columns, evolved_columns};
 use crate::warehouse::durable_local::sync_directory;
 use crate::{Error, OfflineRow, Warehouse, parquet_file, statistics};
 
@@ -310,13 +310,18 @@ impl OfflineTable {
         })
     }
 
-    /// Refuses the table of another group: its offsets would hide this group's events.
+    /// Refuses the table of another group: its offsets would hide this group's events. Also refuses a table of the
+    /// format without expiries, in which they are hard deletes.
     fn check_owner(&self) -> Result<(), Error> {
         let owner = self.delta.snapshot()?.metadata().configuration().get(GROUP_PROPERTY);
         match owner {
             Some(owner) if *owner != self.group.id.to_string() => Err(Error::TableMismatch {
                 group: self.group.id,
                 reason: format!("the table belongs to feature group {owner}"),
+            }),
+            Some(_) if self.delta.snapshot()?.schema().field(EXPIRES_AT).is_none() => Err(Error::TableMismatch {
+                group: self.group.id,
+                reason: "an older version of Granary wrote the table, and there is no migration".to_owned(),
             }),
             _ => Ok(()),
         }

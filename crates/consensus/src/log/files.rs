@@ -46,7 +46,7 @@ pub(crate) fn open(dir: &Path, settings: &Settings) -> Result<(RaftLog<LogTypes>
 }
 
 /// Whether the directory contains any file of a log.
-pub fn exists(dir: &Path) -> io::Result<bool> {
+pub(crate) fn exists(dir: &Path) -> io::Result<bool> {
     let files = match std::fs::read_dir(dir) {
         Ok(files) => files,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),

@@ -75,7 +75,6 @@ impl RecoveryPointFile {
     /// [`Error::RecoveryPointDamaged`] if neither slot is valid, [`Error::Io`].
     pub(crate) fn open(log_dir: &Path) -> Result<Option<(Self, RecoveryPoint)>, Error> {
         let path = &Self::path(log_dir);
-        adopt_former_name(log_dir, path).map_err(Error::io("rename raft log recovery point", path))?;
         let file = match File::options().read(true).write(true).open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -146,18 +145,6 @@ impl RecoveryPointFile {
         self.file.sync_data()?;
         last.unsynced = 0;
         Ok(())
-    }
-}
-
-/// Gives the file of an earlier version, `log.note`, its present name. Durable when this returns.
-fn adopt_former_name(log_dir: &Path, path: &Path) -> io::Result<()> {
-    if path.try_exists()? {
-        return Ok(());
-    }
-    match fs::rename(with_suffix(log_dir, ".note"), path) {
-        Ok(()) => fsync::sync_parent(path),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(error),
     }
 }
 

@@ -18,7 +18,6 @@ use granary_types::{ReplicaId, ShardId};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use raft_log::api::raft_log_writer::RaftLogWriter;
 
-use crate::log::files;
 use crate::log::index::{Counters, ReplicaIndex, ReplicaKey};
 use crate::log::recovery_point::RecoveryPoint;
 use crate::log::sync::{SyncCallback, SyncState, SyncWaiter};
@@ -92,15 +91,6 @@ impl SharedLog {
     pub fn remove(&self, group: ShardId, replica: ReplicaId) -> io::Result<()> {
         let key = (group.0, replica.0);
         self.write_blocking(key, |wal| wal.write(key, Kind::Removed(true)))
-    }
-
-    /// Copies the log in `dir`, which a build with one log for each replica wrote. Blocks until the copy is durable.
-    ///
-    /// # Errors
-    /// Those of [`Self::open`] for the log in `dir`; [`Error::Io`].
-    pub fn import(&self, group: ShardId, replica: ReplicaId, dir: &Path, settings: &Settings) -> Result<(), Error> {
-        let (key, (former, _)) = ((group.0, replica.0), files::open(dir, settings)?);
-        self.write_blocking(key, |wal| wal.import(key, &former)).map_err(Error::io("import raft log", dir))
     }
 
     /// Deletes all present files, after their needed records were written again. Then nothing is left on disk of entries

@@ -17,7 +17,7 @@ use prost::Message;
 use raft_log::RaftLog;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 
-use crate::codec::{Malformed, StoredLogId, StoredPayload, entry_from_wire, entry_to_wire, log_id_to_wire};
+use crate::codec::{Malformed, StoredLogId, StoredPayload, entry_from_wire, log_id_to_wire};
 use crate::log::files;
 use crate::log::index::{Index, ReplicaIndex, ReplicaKey, next_index};
 use crate::log::recovery_point::RecoveryPointFile;
@@ -186,22 +186,6 @@ impl Wal {
             self.end = self.files.purge(record_id(self.index.records.first - 1))?.end().0;
         }
         Ok(())
-    }
-
-    /// Copies a log of the former format, in which each replica had its own. The replica keeps its position.
-    pub(crate) fn import(&mut self, key: ReplicaKey, former: &RaftLog<LogTypes>) -> io::Result<()> {
-        let (state, replica) = (former.log_state(), self.replica(key));
-        let id = |id: Option<&StoredLogId>| id.map(|id| id.0);
-        (replica.committed, replica.purged, replica.last) =
-            (id(state.committed()), id(state.purged()), id(state.last()));
-        (replica.vote, replica.incarnations) = (state.vote().map(|vote| vote.0), state.user_data.clone());
-        replica.position = files::end_position(former);
-        let state = replica.state();
-        self.append(key, Kind::State(state))?;
-        former.read(0, u64::MAX).try_for_each(|entry| {
-            let (StoredLogId(log_id), StoredPayload(payload)) = entry?;
-            self.append(key, Kind::Entry(entry_to_wire(Entry { log_id, payload })))
-        })
     }
 }
 

@@ -6,7 +6,6 @@
 
 mod cluster;
 mod failure_detector;
-mod former_format;
 mod list_machine;
 mod log_crash;
 mod log_files;

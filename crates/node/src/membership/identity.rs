@@ -27,11 +27,8 @@ const LOCK: &str = "lock";
 const MOVED: &str = "allow-moved-data";
 /// Entries that show that a directory without an identity file contains the data of a node.
 const DATA_ENTRIES: [&str; 5] = ["raft", "meta", "shards", "sled", "fjall"];
-const FORMAT: u32 = 3;
-/// Has the same fields, but each replica has a Raft log of its own.
-const SEPARATE_LOGS_FORMAT: u32 = 2;
-/// Has neither checksum nor location. It is read, and written in format 2.
-const FIRST_FORMAT: u32 = 1;
+/// The format of the whole directory. It changes whenever one of its files does.
+const FORMAT: u32 = 4;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -91,9 +88,15 @@ pub enum Error {
         /// The replica.
         replica: ReplicaId,
     },
-    /// A newer Granary wrote it.
-    #[error("identity file has format {found}, this build reads up to {FORMAT}")]
+    /// An older or a newer Granary wrote the directory.
+    #[error(
+        "another version of Granary wrote this data directory, and there is no migration: run that version, or start \
+         with an empty directory and an empty warehouse: path={} format={found} supported_format={FORMAT}",
+        path.display()
+    )]
     Format {
+        /// The identity file.
+        path: PathBuf,
         /// What the file says.
         found: u32,
     },
@@ -108,10 +111,8 @@ pub enum Error {
 struct IdentityFile {
     format: u32,
     /// XXH3-64 of the compact JSON with this field empty, 16 hex digits.
-    #[serde(default)]
     checksum: String,
-    /// The location of the directory, see [`location`]; empty in format 1.
-    #[serde(default)]
+    /// The location of the directory, see [`location`].
     place: String,
     uuid: String,
     cluster: Option<String>,
@@ -176,12 +177,17 @@ impl IdentityFile {
             Err(error) => return Err(error.into()),
         };
         let damaged = |source| Error::Damaged { path: path.to_owned(), source };
-        let mut state: Self = serde_json::from_slice(&bytes).map_err(damaged)?;
-        match state.format {
-            FIRST_FORMAT if state.checksum.is_empty() => state.format = SEPARATE_LOGS_FORMAT,
-            SEPARATE_LOGS_FORMAT | FORMAT if state.checksum == state.sum() => {}
-            FIRST_FORMAT..=FORMAT => return Err(Error::Checksum { path: path.to_owned() }),
-            found => return Err(Error::Format { found }),
+        #[derive(Deserialize)]
+        struct AnyFormat {
+            format: u32,
+        }
+        let AnyFormat { format } = serde_json::from_slice(&bytes).map_err(damaged)?;
+        if format != FORMAT {
+            return Err(Error::Format { path: path.to_owned(), found: format });
+        }
+        let state: Self = serde_json::from_slice(&bytes).map_err(damaged)?;
+        if state.checksum != state.sum() {
+            return Err(Error::Checksum { path: path.to_owned() });
         }
         state.check(path)?;
         Ok(Some(state))
@@ -287,17 +293,6 @@ impl Identity {
         self.state.node = node.0;
         self.state.meta = meta;
         self.save().inspect_err(|_| self.state = before)
-    }
-
-    /// Whether an older build wrote the directory, with one Raft log for each replica.
-    pub(crate) fn has_separate_logs(&self) -> bool {
-        self.state.format == SEPARATE_LOGS_FORMAT
-    }
-
-    /// Records durably that the shared Raft log is the valid one. Older builds refuse the directory from now on.
-    pub(crate) fn switch_to_shared_log(&mut self) -> Result<(), Error> {
-        self.state.format = FORMAT;
-        self.save()
     }
 
     /// The replicas that have files here.
@@ -459,8 +454,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary directory");
         fs::write(dir.path().join(FILE), b"{").expect("writes");
         assert!(matches!(Identity::open(dir.path(), 1), Err(Error::Damaged { .. })));
-        let invalid = r#"{"format":1,"uuid":"x","cluster":null,"node":0,"meta":null,"replicas":[]}"#;
-        fs::write(dir.path().join(FILE), invalid).expect("writes");
+        fs::remove_file(dir.path().join(FILE)).expect("removes");
+        let mut identity = Identity::open(dir.path(), 1).expect("a new identity");
+        identity.state.uuid = "x".to_owned();
+        identity.save().expect("writes");
+        drop(identity);
         assert!(matches!(Identity::open(dir.path(), 1), Err(Error::Invalid { .. })));
     }
 
@@ -520,15 +518,13 @@ mod tests {
     }
 
     #[test]
-    fn format_1_is_read_and_upgraded() {
+    fn another_format_is_refused_and_left_as_it_is() {
         let dir = tempfile::tempdir().expect("temporary directory");
-        let before = r#"{"format":1,"uuid":"00000000000000000000000000000007","cluster":"00000000000000000000000000000009","node":2,"meta":null,"replicas":[{"shard":1,"replica":4,"started":true}]}"#;
-        fs::write(dir.path().join(FILE), before).expect("writes");
-        let identity = Identity::open(dir.path(), 8).expect("opens");
-        assert_eq!((identity.uuid(), identity.membership()), (7, Some((ClusterId(9), NodeId(2)))));
-        drop(identity);
-        let text = fs::read_to_string(dir.path().join(FILE)).expect("reads");
-        assert!(text.contains("\"format\": 2"), "{text}");
-        drop(Identity::open(dir.path(), 8).expect("opens again"));
+        for format in [FORMAT - 1, FORMAT + 1] {
+            let file = format!(r#"{{"format":{format},"other":"fields"}}"#);
+            fs::write(dir.path().join(FILE), &file).expect("writes");
+            assert!(matches!(Identity::open(dir.path(), 8), Err(Error::Format { found, .. }) if found == format));
+            assert_eq!(fs::read_to_string(dir.path().join(FILE)).expect("reads"), file);
+        }
     }
 }

@@ -16,7 +16,7 @@ use crate::table::schema::{EVENT_TIME, arrow_schema};
 
 /// The field id of the first feature.
 const FIRST_FEATURE: i32 = 11;
-/// The field id of `granary_principal`, which no ordinal of 16 bits reaches.
+/// The field id of the eleventh column after the features, which no ordinal of 16 bits reaches.
 const FIRST_ABOVE_FEATURES: i32 = 200_000;
 
 /// A column and its field id.
@@ -87,10 +87,9 @@ pub(crate) fn schema_with_field_ids(group: &FeatureGroup) -> SchemaRef {
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
-/// The id of the schema with the group's columns. The schema version itself is the id of a schema without
-/// `granary_principal` in tables of earlier builds, and a schema is only replaced by one with a higher id.
+/// The id of the schema with the group's columns. A schema is only replaced by one with a higher id.
 pub(crate) fn schema_id(group: &FeatureGroup) -> u32 {
-    group.schema.version.0 + 1
+    group.schema.version.0
 }
 
 /// The columns as an Iceberg schema.

@@ -308,31 +308,6 @@ async fn concurrent_publishers_show_only_versions_of_the_log() {
 }
 
 #[tokio::test]
-async fn metadata_of_an_earlier_build_gets_a_second_schema_with_the_principal() {
-    let store = Arc::new(InMemory::new());
-    let (warehouse, reader) = (warehouse(store.clone()).await, MetadataReader(store));
-    let group = iceberg(group());
-    let mut table = warehouse.table(&group).await.expect("a table");
-    append_one(&mut table, &group, 1).await;
-    table.publish_iceberg().await.expect("published");
-    let mut earlier = reader.newest().await;
-    let principal = earlier["schemas"][0]["fields"].as_array_mut().and_then(Vec::pop).expect("a last column");
-    assert_eq!(principal["name"], "granary_principal");
-    for id in ["/current-schema-id", "/schemas/0/schema-id", "/snapshots/0/schema-id"] {
-        *earlier.pointer_mut(id).expect(id) = group.schema.version.0.into();
-    }
-    let path = Path::from(format!("{ABOVE}/metadata/v1.metadata.json"));
-    reader.0.put(&path, earlier.to_string().into()).await.expect("replaced");
-
-    assert_eq!(table.publish_iceberg().await.expect("published"), Some(2));
-    let document = assert_published(&reader, &mut table).await;
-    assert_eq!((&document["schemas"][0], &document["snapshots"]), (&earlier["schemas"][0], &earlier["snapshots"]));
-    assert_eq!(document["schemas"][1]["schema-id"], document["current-schema-id"]);
-    assert_eq!(document["schemas"][1]["fields"].as_array().and_then(|fields| fields.last()), Some(&principal));
-    assert_eq!(table.publish_iceberg().await.expect("up to date"), None);
-}
-
-#[tokio::test]
 async fn a_new_feature_gets_a_new_field_id_and_schema() {
     let store = Arc::new(InMemory::new());
     let (warehouse, reader) = (warehouse(store.clone()).await, MetadataReader(store));
@@ -347,14 +322,14 @@ async fn a_new_feature_gets_a_new_field_id_and_schema() {
     new.evolve_schema(&after).await.expect("a column more");
     assert_eq!(new.publish_iceberg().await.expect("published"), Some(2));
     let document = assert_published(&reader, &mut new).await;
-    assert_eq!(document["current-schema-id"], 3);
+    assert_eq!(document["current-schema-id"], 2);
     assert_eq!(document["snapshots"].as_array().map(Vec::len), Some(1), "no file came");
 
     // A writer that does not know the feature yet still works, and does not remove it.
     append_one(&mut old, &before, 2).await;
     assert_eq!(old.publish_iceberg().await.expect("published"), Some(3));
     let document = assert_published(&reader, &mut new).await;
-    assert_eq!(document["current-schema-id"], 3);
+    assert_eq!(document["current-schema-id"], 2);
     let ids = |schema: usize| {
         let fields = document["schemas"][schema]["fields"].as_array().expect("fields").clone();
         let pairs = fields.into_iter().map(|field| (field["name"].to_string(), field["id"].as_i64()));
@@ -463,7 +438,7 @@ async fn columns_and_partition_fields_have_unique_names_and_ids() {
     let fields = document["schemas"][0]["fields"].as_array().expect("fields");
     let ids = fields.iter().flat_map(|field| [&field["id"], &field["type"]["element-id"]]).filter_map(Value::as_i64);
     let ids: Vec<i64> = ids.collect();
-    assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), 11 + 4 + 1);
+    assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), 13 + 4 + 1);
     assert!(document["last-column-id"].as_i64() >= ids.into_iter().max());
     let one = &reader.avro(document["snapshots"][0]["manifest-list"].as_str().expect("a list")).await[0];
     let entry = &reader.avro(text(&one["manifest_path"])).await[0];

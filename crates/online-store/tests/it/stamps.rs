@@ -1,46 +1,9 @@
-//! Write stamps: replaying an old Raft log gives the same stamps as before, and new stamps are whole microseconds
-//! apart.
+//! Write stamps are whole microseconds apart.
 
-use granary_online_store::{Recovery, ShardStore};
 use granary_proto::internal::WriteKind;
 use granary_proto::internal::write_outcome::Status;
 
-use crate::commands::{SETTINGS, apply, batch, batch_in_micros, delete, fresh, open_slots, put, read, seal, statuses};
-use crate::tree::TestTree;
-
-/// A Raft log that an older version wrote before stamps were whole microseconds. For each entry: index, command and the
-/// assigned stamps. After them: the resulting state.
-const LOG: &str = include_str!("old_log.txt");
-
-fn bytes_of(hex: &str) -> Vec<u8> {
-    let byte = |position: usize| u8::from_str_radix(&hex[position..position + 2], 16).expect("two hex digits");
-    (0..hex.len()).step_by(2).map(byte).collect()
-}
-
-#[test]
-fn log_of_the_older_version_gives_the_same_stamps_and_state() {
-    let tree = std::sync::Arc::new(TestTree::default());
-    let store = ShardStore::open(tree, Recovery::Rebuild, SETTINGS).expect("opens");
-    let mut entries = 0;
-    for line in LOG.lines() {
-        match line.split(' ').collect::<Vec<_>>()[..] {
-            ["entry", index, command, stamps] => {
-                let outcomes = apply(&store, index.parse().expect("an index"), &bytes_of(command).into());
-                let given: Vec<_> = outcomes.iter().map(|outcome| outcome.stamp.to_string()).collect();
-                assert_eq!(format!("[{}]", given.join(",")), stamps, "entry {index}");
-                entries += 1;
-            }
-            ["state", expected] => {
-                let state = store.digests().pop().expect("comparable");
-                let digest = state.change_log_digest.expect("known");
-                let numbers = (state.next_sequence, state.last_stamp, state.recent_writes);
-                assert_eq!(format!("{:032x}/{digest:032x}/{numbers:?}", state.state_hash).replace(' ', ""), expected);
-            }
-            _ => panic!("not a line of the log: {line}"),
-        }
-    }
-    assert_eq!(entries, 13);
-}
+use crate::commands::{apply, batch, batch_in_micros, delete, fresh, open_slots, put, read, seal, statuses};
 
 #[test]
 fn writes_of_one_entry_are_microseconds_apart() {
@@ -55,7 +18,7 @@ fn writes_of_one_entry_are_microseconds_apart() {
         put(3, "r", 5),
         delete(4, "r", 5, WriteKind::SoftDelete),
         put(5, "r", 4),
-        delete(6, "r", 4, WriteKind::HardDelete),
+        delete(6, "r", 5, WriteKind::HardDelete),
         put(7, "r", 3),
     ];
     let outcomes = apply(&store, 4, &batch_in_micros(10_004_400, writes));
