@@ -20,6 +20,8 @@ mod output;
 mod progress;
 mod roles;
 mod telemetry;
+#[cfg(test)]
+mod training_equals_serving;
 
 fn main() -> std::process::ExitCode {
     allocator::use_small_pages();
