@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, RecordBatch, StringArray};
 use arrow::compute::{cast, filter_record_batch};
-use arrow::datatypes::{DataType, Decimal128Type, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Decimal128Type, Field, Schema, SchemaRef, TimestampMicrosecondType};
 use datafusion::execution::SpillFile;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::prelude::{ident, lit};
 use futures::TryStreamExt;
 use granary_api::grpc::put_columns;
 use granary_auth::Caller;
-use granary_offline_store::{Load, WRITE_ID, arrow_schema};
+use granary_offline_store::{EVENT_TIME, Load, WRITE_ID, arrow_schema};
 use granary_router::{PutRecordsCommand, Router};
 use granary_runtime::Backoff;
 use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, WriteId};
@@ -133,6 +133,18 @@ impl SplitRows {
         }))
     }
 
+    /// For each newest row, a hash of its identifier and its event time in microseconds.
+    fn hashes_of_newest(&self, hasher: &ahash::RandomState) -> Result<Vec<u64>, Error> {
+        let mut hashes = Vec::new();
+        for rows in self.read(true)? {
+            let CheckedRows { features, event_times } = rows?;
+            let identifiers = cast(&features[usize::from(self.group.record_identifier.0)], &DataType::Utf8)?;
+            let events = identifiers.as_string::<i32>().iter().zip(event_times.iter().map(|time| Some(time.micros())));
+            hashes.extend(events.map(|event| hasher.hash_one(event)));
+        }
+        Ok(hashes)
+    }
+
     pub(super) async fn write_older(&self, load: &mut Load) -> Result<(), Error> {
         for rows in self.read(false)? {
             let CheckedRows { features, event_times } = rows?;
@@ -164,10 +176,10 @@ impl Inner {
         is_first_call: bool,
     ) -> Result<u64, Error> {
         let (group, first_id) = (&rows.group, first_write_id(&rows.group, id));
-        let mut is_put = vec![false; rows.is_newest.true_count()];
-        if !is_first_call {
-            self.find_puts(group, first_id, &mut is_put).await?;
-        }
+        let is_put = match is_first_call {
+            true => vec![false; rows.is_newest.true_count()],
+            false => self.find_puts(rows, first_id).await?,
+        };
         let (router, mut first) = (self.router(caller), 0);
         for batch in rows.read(true)? {
             let (batch, mut offset) = (rows.to_batch(batch?)?, 0);
@@ -192,22 +204,32 @@ impl Inner {
         Ok(first as u64)
     }
 
-    /// Marks the records whose puts are in the history. Shards remember write ids only for minutes.
-    async fn find_puts(&self, group: &Arc<FeatureGroup>, first_id: u128, is_put: &mut [bool]) -> Result<(), Error> {
+    /// Which of the newest rows are in the history as puts. Shards remember write ids only for minutes. A write id counts
+    /// only for its record and event time, because anyone may use it for another write.
+    async fn find_puts(&self, rows: &SplitRows, first_id: u128) -> Result<Vec<bool>, Error> {
+        let (group, hasher) = (&rows.group, ahash::RandomState::new());
+        let expected = rows.hashes_of_newest(&hasher)?;
         self.wait_until_flushed().await?;
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        let [from, until] = [first_id, first_id + is_put.len() as u128].map(|id| lit(format!("{id:032x}")));
+        let [from, until] = [first_id, first_id + expected.len() as u128].map(|id| lit(format!("{id:032x}")));
         let history = session.read(session.table(group, None).await?.provider)?;
-        let ids =
-            history.filter(ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until)))?.select([ident(WRITE_ID)])?;
-        let mut batches = ids.execute_stream().await?;
+        let puts = history.filter(ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until)))?;
+        let columns = [WRITE_ID, &group.record_identifier_feature().name, EVENT_TIME].map(ident);
+        let mut batches = puts.select(columns)?.execute_stream().await?;
+        let mut is_put = vec![false; expected.len()];
         while let Some(batch) = batches.try_next().await? {
-            let ids = cast(batch.column(0), &DataType::Utf8)?;
-            for id in ids.as_string::<i32>().iter().filter_map(|id| u128::from_str_radix(id?, 16).ok()) {
-                is_put.get_mut(id.wrapping_sub(first_id) as usize).into_iter().for_each(|is_put| *is_put = true);
+            let (ids, identifiers) = (cast(batch.column(0), &DataType::Utf8)?, cast(batch.column(1), &DataType::Utf8)?);
+            let events =
+                identifiers.as_string::<i32>().iter().zip(batch.column(2).as_primitive::<TimestampMicrosecondType>());
+            for (id, event) in ids.as_string::<i32>().iter().zip(events) {
+                let index =
+                    id.and_then(|id| u128::from_str_radix(id, 16).ok()).map(|id| id.wrapping_sub(first_id) as usize);
+                if let Some(index) = index.filter(|index| expected.get(*index) == Some(&hasher.hash_one(event))) {
+                    is_put[index] = true;
+                }
             }
         }
-        Ok(())
+        Ok(is_put)
     }
 
     /// Puts rows with consecutive write ids, and repeats that until all are acknowledged.
