@@ -2,6 +2,8 @@
 //!
 //! Only probes pass without one, and requests for the console, which also accepts the sessions of browsers and therefore
 //! authenticates them itself. A handler that needs a caller and finds none refuses the request.
+//!
+//! It also keeps browsers safe: it refuses the requests of foreign pages, and sandboxes every response.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -11,10 +13,12 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use granary_auth::{AccessControl, Action, Caller, Resource};
-use granary_proto::convert::authentication_status;
+use granary_proto::convert::{authentication_status, status_of};
 use granary_tls::ConnectionInfo;
 use granary_types::{Error, ErrorKind};
-use http::header::{AUTHORIZATION, HeaderValue, WWW_AUTHENTICATE};
+use http::header::{
+    AUTHORIZATION, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+};
 use http::request::Parts;
 use http::{Extensions, HeaderMap, Method, Request, Response, StatusCode};
 use tower::ServiceExt;
@@ -28,6 +32,8 @@ use crate::routes::is_grpc;
 
 /// The path of the console. No bucket can have such a name.
 pub const CONSOLE_PATH: &str = "/-/console";
+
+const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
 type Refusal = Box<Response<Body>>;
 
@@ -80,15 +86,29 @@ where
         let Self { access, connection, service } = self;
         Box::pin(async move {
             let (mut parts, mut body) = request.into_parts();
-            match authenticate(&access, &connection, &mut parts, &mut body).await {
-                Ok(()) => service.oneshot(Request::from_parts(parts, body)).await,
+            let is_grpc = is_grpc(&parts.headers);
+            let mut response = match authenticate(&access, &connection, &mut parts, &mut body).await {
+                Ok(()) => service.oneshot(Request::from_parts(parts, body)).await?,
                 Err(mut refusal) => {
                     refusal.headers_mut().insert(REQUEST_ID, request_id(&parts.headers, access.runtime()));
-                    Ok(*refusal)
+                    *refusal
                 }
+            };
+            if !is_grpc {
+                sandbox(response.headers_mut());
             }
+            Ok(response)
         })
     }
+}
+
+/// A response may contain anything that a user has stored. With these headers a browser runs no script in it, gives it
+/// an origin of its own, and lets no other site embed it. Only the console's pages bring a policy of their own.
+fn sandbox(headers: &mut HeaderMap) {
+    const POLICY: HeaderValue = HeaderValue::from_static("sandbox; default-src 'none'; frame-ancestors 'none'");
+    headers.entry(CONTENT_SECURITY_POLICY).or_insert(POLICY);
+    headers.insert(X_CONTENT_TYPE_OPTIONS, const { HeaderValue::from_static("nosniff") });
+    headers.insert(RESOURCE_POLICY, const { HeaderValue::from_static("same-origin") });
 }
 
 async fn authenticate(
@@ -97,6 +117,7 @@ async fn authenticate(
     parts: &mut Parts,
     body: &mut Body,
 ) -> Result<(), Refusal> {
+    access.check_origin(parts, connection).map_err(|error| forbidden(parts, &error))?;
     let caller = if access.is_enabled() && signature::is_signed(&parts.headers, &parts.uri) {
         // Boxed, so that the futures of other requests stay small.
         Box::pin(verify_signature(access, connection, parts, body)).await?
@@ -167,6 +188,13 @@ fn other_credentials(access: &AccessControl, call: &Call) -> Option<HeaderMap> {
         }
         id => (id == Some("certificate") || access.allows_anonymous()).then(HeaderMap::new),
     }
+}
+
+fn forbidden(parts: &Parts, error: &Error) -> Refusal {
+    Box::new(match is_grpc(&parts.headers) {
+        true => status_of(error).into_http(),
+        false => AwsError::new(StatusCode::FORBIDDEN, "AccessDeniedException", &error.message).into_response(),
+    })
 }
 
 /// The response to missing or wrong credentials, in the format that the client expects.

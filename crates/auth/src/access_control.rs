@@ -11,6 +11,7 @@ use granary_tls::{ConnectionInfo, PeerIdentity};
 use granary_types::{Error, ErrorKind};
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, HeaderValue};
+use http::request::Parts;
 use parking_lot::RwLock;
 use prometheus::{IntCounter, IntGauge, Registry};
 use tokio::sync::watch;
@@ -18,6 +19,7 @@ use tokio::sync::watch;
 use crate::access_keys::{AccessKey, AccessKeys};
 use crate::audit;
 use crate::authorizer::Authorizer;
+use crate::browsers::{AllowedHosts, host_of, is_cross_origin};
 use crate::caller::Caller;
 use crate::issuer::{self, Issuer};
 use crate::principal::{ADMIN, CLUSTER, Credential, Principal};
@@ -63,6 +65,8 @@ pub struct Settings {
     pub client_certificates: bool,
     /// Whether callers without credentials may do everything.
     pub allow_anonymous: bool,
+    /// The names under which the process answers if it admits callers without credentials.
+    pub allowed_hosts: AllowedHosts,
     /// Whether Granary's processes must show their certificate on the internal port.
     pub require_peer_certificate: bool,
     /// The principals that may do everything: names, and `role:<name>`.
@@ -82,6 +86,7 @@ impl Default for Settings {
             issuers: Vec::new(),
             client_certificates: false,
             allow_anonymous: false,
+            allowed_hosts: AllowedHosts::default(),
             require_peer_certificate: false,
             administrators: vec![ADMIN.to_owned()],
             arn_prefix: "arn:aws:sagemaker:us-east-1:000000000000:".to_owned(),
@@ -175,6 +180,28 @@ impl AccessControl {
     /// Whether callers without credentials may do everything.
     pub fn allows_anonymous(&self) -> bool {
         self.0.settings.allow_anonymous
+    }
+
+    /// Refuses a request that a foreign web page may have made through its visitor's browser. Every port calls it first.
+    ///
+    /// # Errors
+    /// `Forbidden` for a request of another origin, and without authentication for a host name that is not allowed.
+    pub fn check_origin(&self, parts: &Parts, connection: &ConnectionInfo) -> Result<(), Error> {
+        let message = if is_cross_origin(parts) {
+            "Granary takes no requests from web pages of other origins".to_owned()
+        } else if self.allows_anonymous() && !self.0.settings.allowed_hosts.admit(parts, connection.is_tls) {
+            let host = host_of(parts).unwrap_or_default();
+            format!("without authentication, Granary answers only under names in auth.allowed_hosts: host={host:?}")
+        } else {
+            return Ok(());
+        };
+        self.0.authorizer.refusals.record(
+            self.runtime(),
+            "foreign_origin",
+            &connection.source_ip.to_string(),
+            &message,
+        );
+        Err(Error::new(ErrorKind::Forbidden, message))
     }
 
     /// Identifies a caller by `Authorization: Basic` or `Bearer`, or else by the certificate of the connection.

@@ -1,7 +1,8 @@
 //! Access control: finds out who is calling, and decides what that caller may do.
 //!
 //! * [`AccessControl`] turns the credentials of a request into a [`Caller`]: an access key, a token of an issuer, or a
-//!   client certificate. Nothing else makes a caller from a request.
+//!   client certificate. Nothing else makes a caller from a request. It also refuses requests that foreign web pages
+//!   make.
 //! * A [`Caller`] is asked before each operation. It evaluates the Cedar policies of the catalog, and writes the audit
 //!   log.
 //! * [`policy`] validates policies, and [`iam`] translates AWS's policy documents into them.
@@ -13,6 +14,7 @@ mod access_keys;
 mod action;
 mod audit;
 mod authorizer;
+mod browsers;
 mod caller;
 mod decision;
 mod entities;
@@ -27,6 +29,7 @@ pub use access_control::{AccessControl, KeySource, Settings, as_bearer};
 pub use access_keys::{AccessKey, AccessKeys};
 pub use action::{Action, ResourceType, schema_text};
 pub use audit::AuditEntry;
+pub use browsers::{AllowedHosts, may_be_foreign_link};
 pub use caller::{Caller, Explanation};
 pub use decision::HiddenFeatures;
 pub use entities::Resource;

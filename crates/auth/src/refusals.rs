@@ -20,10 +20,10 @@ pub(crate) struct Refusals {
 
 impl Refusals {
     pub(crate) fn new() -> Self {
-        let help = "Requests that were refused, as unauthenticated or as denied";
+        let help = "Requests that were refused, as unauthenticated, as denied, or for their origin or host";
         let count = IntCounterVec::new(Opts::new("granary_auth_refusals_total", help), &["reason"]);
         let count = count.expect("the name is valid");
-        for reason in ["unauthenticated", "denied"] {
+        for reason in ["unauthenticated", "denied", "foreign_origin"] {
             count.with_label_values(&[reason]);
         }
         Self { count, logged_at: Mutex::default() }

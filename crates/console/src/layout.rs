@@ -1,18 +1,28 @@
 //! The frame of all pages, their links, and the parts that many pages have.
 
-use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
+use std::sync::LazyLock;
+
+use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use granary_api::CONSOLE_PATH;
 use granary_auth::Caller;
 use granary_types::{Error, ErrorKind};
 use maud::{DOCTYPE, Markup, Render, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use ring::digest::{SHA256, digest};
 
 use crate::Visit;
 use crate::format::count;
 
-const POLICY: &str = "default-src 'self'; frame-ancestors 'none'; form-action 'self'; base-uri 'none'";
+/// The only script. Pages allow it by its hash, because their origin also serves the objects that users store.
+pub(crate) const SCRIPT: &str = include_str!("../assets/console.js");
+static SCRIPT_HASH: LazyLock<String> =
+    LazyLock::new(|| format!("sha256-{}", STANDARD.encode(digest(&SHA256, SCRIPT.as_bytes()))));
+const POLICY: &str = "default-src 'none'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; \
+    frame-ancestors 'none'; base-uri 'none'";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 /// The most rows of a list on one page.
 const PAGE_ROWS: usize = 100;
@@ -73,7 +83,7 @@ impl Page {
                     title { (self.title) " · Granary" }
                     link rel="stylesheet" href=(url("console.css"));
                     link rel="icon" href=(url("icon.svg"));
-                    script defer src=(url("console.js")) {}
+                    script defer src=(url("console.js")) integrity=(*SCRIPT_HASH) {}
                 }
                 body {
                     a.skip href="#content" { "Skip to the content" }
@@ -108,13 +118,13 @@ fn header(current: Section, caller: Option<&Caller>) -> Markup {
 }
 
 pub(crate) fn with_security_headers(mut response: Response) -> Response {
-    let headers = [
-        (CONTENT_SECURITY_POLICY, POLICY),
-        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (REFERRER_POLICY, "no-referrer"),
-        (CACHE_CONTROL, "no-store"),
-    ];
-    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    let policy = HeaderValue::try_from(format!("{POLICY}; script-src '{}'", *SCRIPT_HASH)).expect("it is ASCII");
+    response.headers_mut().extend([
+        (CONTENT_SECURITY_POLICY, policy),
+        // With `no-referrer`, browsers would not say that a form or a link is the console's own.
+        (REFERRER_POLICY, HeaderValue::from_static("same-origin")),
+        (CACHE_CONTROL, HeaderValue::from_static("no-store")),
+    ]);
     response
 }
 

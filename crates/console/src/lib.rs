@@ -4,7 +4,7 @@
 //! Pages are rendered on the server, charts included, and change nothing. They call the router and the query service
 //! with the visitor's identity, so the permissions are those of every other API.
 //!
-//! * `session` finds out who the visitor is.
+//! * `session` finds out who the visitor is, and `token_seal` encrypts a token for the cookie.
 //! * `pages` has a function for each page, which `layout` puts into the frame of all pages.
 //! * `profiles` caches the stored statistics, and `charts` draws them.
 
@@ -14,6 +14,7 @@ mod layout;
 mod pages;
 mod profiles;
 mod session;
+mod token_seal;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::any;
 use futures::future::BoxFuture;
 use granary_api::CONSOLE_PATH;
-use granary_auth::{AccessControl, Caller};
+use granary_auth::{AccessControl, Caller, may_be_foreign_link};
 use granary_query::QueryService;
 use granary_types::{Error, ErrorKind};
 
@@ -35,6 +36,7 @@ pub use pages::cluster::{ClusterReport, NodeSummary};
 
 use layout::Page;
 use profiles::Profiles;
+use token_seal::TokenSeal;
 
 /// Asks the nodes for their state. The error says why none has responded.
 pub type ClusterReporter = Arc<dyn Fn() -> BoxFuture<'static, Result<ClusterReport, String>> + Send + Sync>;
@@ -45,6 +47,7 @@ pub struct Console {
     access: AccessControl,
     cluster: ClusterReporter,
     profiles: Profiles,
+    seal: TokenSeal,
 }
 
 impl std::fmt::Debug for Console {
@@ -58,7 +61,7 @@ struct Visit {
     console: Arc<Console>,
     caller: Caller,
     parameters: HashMap<String, String>,
-    /// Whether a page of another site has caused it.
+    /// Whether a page of another site may have caused it.
     is_cross_site: bool,
 }
 
@@ -68,7 +71,8 @@ impl Console {
         let profiles = Profiles::new(query.clone(), access.runtime().clone());
         let paths = ["", "/", "/{*page}"].map(|rest| format!("{CONSOLE_PATH}{rest}"));
         let routes = paths.iter().fold(axum::Router::new(), |routes, path| routes.route(path, any(handle)));
-        routes.with_state(Arc::new(Self { query, access, cluster, profiles }))
+        let seal = TokenSeal::new(query.clone());
+        routes.with_state(Arc::new(Self { query, access, cluster, profiles, seal }))
     }
 }
 
@@ -78,12 +82,12 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
     let asset = |kind: &'static str, content: &'static str| ([(CONTENT_TYPE, kind)], content).into_response();
     let response = match (&parts.method, path) {
         (&Method::GET, "console.css") => asset("text/css", include_str!("../assets/console.css")),
-        (&Method::GET, "console.js") => asset("text/javascript", include_str!("../assets/console.js")),
+        (&Method::GET, "console.js") => asset("text/javascript", layout::SCRIPT),
         (&Method::GET, "icon.svg") => asset("image/svg+xml", include_str!("../assets/icon.svg")),
-        (&Method::POST, "sign-in") => session::sign_in(&console.access, &parts, body).await,
+        (&Method::POST, "sign-in") => session::sign_in(&console, &parts, body).await,
         (&Method::POST, "sign-out") => session::sign_out(),
         (&Method::GET, "sign-in" | "sign-out") => Redirect::to(CONSOLE_PATH).into_response(),
-        _ => match session::authenticate(&console.access, &parts).await {
+        _ => match session::authenticate(&console, &parts).await {
             Ok(caller) => show(console, caller, &parts, path).await,
             Err(error) => session::sign_in_page(&error, &parts),
         },
@@ -93,7 +97,7 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
 
 async fn show(console: Arc<Console>, caller: Caller, parts: &Parts, path: &str) -> Response {
     let parameters = Query::try_from_uri(&parts.uri).map(|Query(parameters)| parameters).unwrap_or_default();
-    let visit = Visit { console, caller, parameters, is_cross_site: session::is_cross_site(parts) };
+    let visit = Visit { console, caller, parameters, is_cross_site: may_be_foreign_link(parts) };
     let page = match parts.method {
         Method::GET | Method::HEAD => page(&visit, &path.split('/').collect::<Vec<_>>()).await,
         _ => Err(Error::invalid("the console only shows pages")),

@@ -1,7 +1,8 @@
 //! Sessions of browsers, which need no state on the server.
 //!
 //! A visitor signs in with an access key or a token. For a key, the cookie has its id and an expiry, signed with its
-//! secret. So the cookie does not have the secret, is of no use for other APIs, and ends when the key is removed.
+//! secret. So the cookie does not have the secret, is of no use for other APIs, and ends when the key is removed. For a
+//! token, the cookie has the token in a form that only the console can read.
 
 use axum::body::Body;
 use axum::extract::{Form, FromRequest, Request};
@@ -12,19 +13,20 @@ use axum::response::{IntoResponse, Redirect, Response};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use granary_api::CONSOLE_PATH;
-use granary_auth::{AccessControl, AccessKey, AccessKeys, Caller};
+use granary_auth::{AccessKey, AccessKeys, Caller};
 use granary_tls::ConnectionInfo;
 use granary_types::{Error, ErrorKind};
 use maud::html;
 use ring::hmac;
 use serde::Deserialize;
 
+use crate::Console;
 use crate::layout::{Page, Section};
 
 const COOKIE_NAME: &str = "granary_session";
 const LIFETIME_SECONDS: u64 = 12 * 3_600;
-/// Browsers drop a cookie of more than 4 KiB.
-const TOKEN_LEN_MAX: usize = 4_000;
+/// Browsers drop a cookie of more than 4 KiB, and an encrypted token is a little longer.
+const TOKEN_LEN_MAX: usize = 3_800;
 const FORM_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Default, Deserialize)]
@@ -38,14 +40,17 @@ struct SignIn {
 }
 
 /// Identifies a visitor by a session, or else as every other API does.
-pub(crate) async fn authenticate(access: &AccessControl, parts: &Parts) -> Result<Caller, Error> {
-    let connection = connection(parts)?;
+pub(crate) async fn authenticate(console: &Console, parts: &Parts) -> Result<Caller, Error> {
+    let (access, connection) = (&console.access, connection(parts)?);
     let cookies =
         parts.headers.get_all(COOKIE).iter().filter_map(|header| header.to_str().ok()).flat_map(|all| all.split(';'));
     let mut sessions =
         cookies.filter_map(|cookie| cookie.trim().strip_prefix(COOKIE_NAME)?.strip_prefix('=')?.split_once('.'));
     match sessions.next().filter(|_| access.is_enabled() && !parts.headers.contains_key(AUTHORIZATION)) {
-        Some(("token", token)) => access.authenticate(&authorization(&format!("Bearer {token}"))?, connection).await,
+        Some(("token", sealed)) => {
+            let token = console.seal.open(sealed).await?;
+            access.authenticate(&authorization(&format!("Bearer {token}"))?, connection).await
+        }
         Some((_, session)) => {
             access.authenticate_signed(connection, |keys| verify(keys, session, access.runtime().now_millis()))
         }
@@ -84,30 +89,22 @@ fn verify<'a>(keys: &'a AccessKeys, session: &str, now_ms: u64) -> Result<&'a Ac
     verified().ok_or_else(|| Error::new(ErrorKind::Forbidden, "the session has ended"))
 }
 
-/// Whether the browser says that a page of another origin has caused the request.
-pub(crate) fn is_cross_site(parts: &Parts) -> bool {
-    parts.headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site" || site == "same-site")
-}
-
 /// Checks the credentials in the form, and starts a session.
-pub(crate) async fn sign_in(access: &AccessControl, parts: &Parts, body: Body) -> Response {
+pub(crate) async fn sign_in(console: &Console, parts: &Parts, body: Body) -> Response {
     let body = axum::body::to_bytes(body, FORM_BYTES_MAX).await.unwrap_or_default();
     let form = Form::<SignIn>::from_request(Request::from_parts(parts.clone(), body.into()), &()).await;
     let form = form.map(|Form(form)| form).unwrap_or_default();
     let is_own_page = form.next.starts_with(CONSOLE_PATH) && form.next.bytes().all(|byte| byte.is_ascii_graphic());
     let next = if is_own_page { &form.next } else { CONSOLE_PATH };
-    match new_session(access, parts, &form).await {
+    match new_session(console, parts, &form).await {
         Ok(session) => with_cookie(next, &session, LIFETIME_SECONDS, connection(parts).is_ok_and(|it| it.is_tls)),
         Err(error) => form_page(Some(&error), next),
     }
 }
 
-async fn new_session(access: &AccessControl, parts: &Parts, form: &SignIn) -> Result<String, Error> {
+async fn new_session(console: &Console, parts: &Parts, form: &SignIn) -> Result<String, Error> {
     let refused = |message: &str| Error::new(ErrorKind::Forbidden, message);
-    let (id, token) = (form.key_id.trim(), form.token.trim());
-    if is_cross_site(parts) {
-        return Err(refused("the form was sent from another site"));
-    }
+    let (access, id, token) = (&console.access, form.key_id.trim(), form.token.trim());
     if token.is_empty() {
         let basic = format!("Basic {}", STANDARD.encode(format!("{id}:{}", form.secret.trim())));
         access.authenticate(&authorization(&basic)?, connection(parts)?).await?;
@@ -117,10 +114,10 @@ async fn new_session(access: &AccessControl, parts: &Parts, form: &SignIn) -> Re
     }
     if token.len() > TOKEN_LEN_MAX || !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
     {
-        return Err(refused("the token is no JWT of at most 4,000 bytes"));
+        return Err(refused("the token is no JWT of at most 3,800 bytes"));
     }
     access.authenticate(&authorization(&format!("Bearer {token}"))?, connection(parts)?).await?;
-    Ok(format!("token.{token}"))
+    Ok(format!("token.{}", console.seal.seal(token).await?))
 }
 
 pub(crate) fn sign_out() -> Response {

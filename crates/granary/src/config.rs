@@ -153,6 +153,7 @@ pub(crate) struct Auth {
     pub(crate) administrators: Vec<String>,
     pub(crate) allow_anonymous: bool,
     pub(crate) insecure: bool,
+    pub(crate) allowed_hosts: Vec<String>,
     pub(crate) audit_log: Option<PathBuf>,
     pub(crate) reload_interval: Duration,
 }
@@ -301,6 +302,7 @@ impl Default for Auth {
             administrators,
             allow_anonymous: false,
             insecure: false,
+            allowed_hosts: Vec::new(),
             audit_log: None,
             reload_interval,
         }

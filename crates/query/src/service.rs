@@ -28,6 +28,7 @@ use granary_router::{GuardedRouter, Router};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
 use granary_statistics::{Profiler, StatisticsStore};
 use granary_types::{ErrorKind, FeatureGroup};
+use object_store::{ObjectStoreExt, PutMode};
 use prometheus::IntGauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio_stream::StreamExt;
@@ -222,6 +223,24 @@ impl QueryService {
     /// If the warehouse has no place for them.
     pub fn statistics(&self, group: &FeatureGroup) -> Result<StatisticsStore, granary_types::Error> {
         Ok(StatisticsStore::new(&self.inner.warehouse, group)?)
+    }
+
+    /// Returns one of Granary's own objects in the warehouse, which all query services share. If the object does not
+    /// exist, it is created with `content`.
+    ///
+    /// # Errors
+    /// Those of the object store.
+    pub async fn create_once(&self, name: &str, content: Vec<u8>) -> Result<Vec<u8>, granary_types::Error> {
+        let created = async {
+            let (store, path) =
+                (self.inner.warehouse.object_store(), self.inner.warehouse.private_directory()?.join(name));
+            match store.put_opts(&path, content.into(), PutMode::Create.into()).await {
+                Ok(_) | Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {}
+                Err(error) => return Err(granary_offline_store::Error::from(error)),
+            }
+            Ok(store.get(&path).await?.bytes().await?.to_vec())
+        };
+        Ok(created.await.map_err(Error::from)?)
     }
 
     /// The saved training sets that a caller sees. Unlike `ListTrainingSets` it opens no table, so it does not say which

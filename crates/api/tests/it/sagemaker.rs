@@ -217,7 +217,7 @@ async fn a_uri_up_to_the_limit_is_accepted_and_a_longer_one_is_explained() {
     let get = |names: Vec<String>| {
         let names: String = names.iter().map(|name| format!("&FeatureName={name}")).collect();
         format!(
-            "GET /FeatureGroup/orders?RecordIdentifierValueAsString=1{names} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n"
+            "GET /FeatureGroup/orders?RecordIdentifierValueAsString=1{names} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"
         )
     };
     let names: Vec<String> = (3..2_500).map(|place| format!("f{place}")).chain(["total".to_owned()]).collect();

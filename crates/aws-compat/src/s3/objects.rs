@@ -6,7 +6,8 @@ use axum::body::Body;
 use chrono::SecondsFormat;
 use granary_auth::{Action, Resource};
 use http::header::{
-    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderName, HeaderValue, LAST_MODIFIED,
+    ACCEPT_RANGES, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, HeaderName, HeaderValue,
+    LAST_MODIFIED,
 };
 use http::{HeaderMap, Response, StatusCode};
 use object_store::path::Path;
@@ -288,6 +289,10 @@ fn describe(
     set(headers, LAST_MODIFIED, &meta.last_modified.format("%a, %d %b %Y %H:%M:%S GMT").to_string());
     set(headers, ACCEPT_RANGES, "bytes");
     set(headers, CONTENT_TYPE, attributes.content_type.as_deref().unwrap_or("binary/octet-stream"));
+    // A browser can only open a presigned URL. It must save the object, and not show it as a page of Granary.
+    if request.has("X-Amz-Credential") {
+        set(headers, CONTENT_DISPOSITION, "attachment");
+    }
     for (name, value) in &attributes.metadata {
         if let Ok(name) = HeaderName::try_from(format!("x-amz-meta-{name}")) {
             set(headers, name, value);

@@ -36,7 +36,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Page, Error> {
         }
         // Otherwise any site could keep the query service busy in the visitor's name.
         _ if visit.is_cross_site => {
-            html! { p { "This link comes from another site. Read the query, and then run it." } }
+            html! { p { "In case this link comes from another site, read the query, and then run it." } }
         }
         _ => match run(visit, sql, ROWS_MAX).await {
             Ok(rows) => result(&rows, visit.now_us() - began_us),

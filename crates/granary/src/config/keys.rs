@@ -202,6 +202,9 @@ keys! {
         "Whether callers without credentials may do everything although authentication is configured, while clients \
          are moved to it.",
     auth.insecure: "Whether a process that admits everybody may listen on other addresses than loopback (`--insecure`).",
+    auth.allowed_hosts:
+        "Further host names under which a process that admits everybody answers, such as that of a proxy: \
+         `features.example.com`, `*.example.com` or `*`. See docs/operations/security.md.",
     auth.audit_log: "File to which changes of the control plane are appended, as JSON lines. Defaults to the log.",
     auth.reload_interval: "How often the file of access keys is read.",
     tls.certificate: "PEM file with the certificate chain of this process. It turns TLS on for all its ports.",

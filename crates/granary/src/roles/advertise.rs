@@ -50,7 +50,7 @@ fn split(address: &str) -> Option<(&str, u16)> {
 }
 
 /// The name of this machine or container; empty if the system has no such file.
-fn hostname() -> String {
+pub(super) fn hostname() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 

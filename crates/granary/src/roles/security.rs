@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 
 use anyhow::Context;
-use granary_auth::{ADMIN, AccessControl, AccessKey, Issuer, KeySource};
+use granary_auth::{ADMIN, AccessControl, AccessKey, AllowedHosts, Issuer, KeySource};
 use granary_runtime::Runtime;
 use granary_tls::{Listener, Tls};
 use granary_transport::{Authorization, Credentials};
@@ -12,6 +12,7 @@ use granary_types::Error;
 use prometheus::Registry;
 use tokio::net::{TcpListener, lookup_host};
 
+use super::advertise::hostname;
 use crate::config::{Config, SecretRef};
 use crate::key_file;
 
@@ -126,11 +127,20 @@ fn access_settings(config: &Config, process_key: Option<AccessKey>) -> anyhow::R
         reload_interval: auth.reload_interval,
         client_certificates: auth.client_certificates,
         allow_anonymous: auth.allow_anonymous || !is_enabled,
+        allowed_hosts: allowed_hosts(config),
         require_peer_certificate: config.tls.is_required(),
         administrators: auth.administrators.clone(),
         arn_prefix: format!("arn:aws:sagemaker:{}:{}:", config.sagemaker.region, config.sagemaker.account_id),
         audit_log: auth.audit_log.clone(),
     })
+}
+
+/// The configured names, that of the machine, and those that the process listens on.
+fn allowed_hosts(config: &Config) -> AllowedHosts {
+    let addresses = [&config.router.listen, &config.query.listen, &config.metrics.listen];
+    let own = addresses.into_iter().filter_map(|address| Some(address.rsplit_once(':')?.0.to_owned()));
+    let patterns = config.auth.allowed_hosts.iter().cloned().chain(own).chain([hostname()]).collect();
+    AllowedHosts { patterns, private_names: config.auth.insecure }
 }
 
 /// Creates a file that does not exist, and prints the administrator's key.

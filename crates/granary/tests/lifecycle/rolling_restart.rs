@@ -101,7 +101,7 @@ async fn read_response(connection: &mut BufReader<TcpStream>) -> anyhow::Result<
 async fn read_with_http2(balancer: Arc<LoadBalancer>) -> anyhow::Result<()> {
     let mut connection = connect_with_http2(balancer.next_router()?).await?;
     loop {
-        let mut request = Request::get(format!("http://router{RECORD}")).body(Body::empty())?;
+        let mut request = Request::get(format!("http://localhost{RECORD}")).body(Body::empty())?;
         let response = loop {
             match connection.try_send_request(request).await {
                 Ok(response) => break response,

@@ -84,6 +84,10 @@ fn until_revoked(body: Body, caller: Option<&Caller>) -> Body {
 }
 
 async fn authorize(access: &AccessControl, parts: &mut Parts) -> Result<(), Status> {
+    // A browser reaches this port if it has TLS.
+    if let Some(connection) = parts.extensions.get().filter(|connection: &&ConnectionInfo| connection.is_tls) {
+        access.check_origin(parts, connection).map_err(|error| status_of(&error))?;
+    }
     let action = match required_by(parts.uri.path()) {
         Requirement::Nothing => return Ok(()),
         Requirement::Permission(action) => Some(action),
