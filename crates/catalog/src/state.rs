@@ -52,7 +52,7 @@ pub struct CatalogState {
     membership: Membership,
     /// `None` until shards are created.
     table: Option<Arc<SlotTable>>,
-    /// All groups, including deleted ones, whose events may still be on their way to the offline store.
+    /// All groups, including deleted ones until they are dropped.
     groups: BTreeMap<FeatureGroupId, Arc<FeatureGroup>>,
     /// The ids of groups that are not deleted, by name; derived from `groups`.
     names: BTreeMap<String, FeatureGroupId>,
@@ -114,6 +114,7 @@ impl CatalogState {
             }
             Command::CreateFeatureGroupByMonth(create) => self.create_group(create).map(|group| group_of(&group)),
             Command::DeleteFeatureGroup(delete) => self.delete_group(delete).map(|()| Outcome::Done(true)),
+            Command::DropFeatureGroup(drop) => self.drop_group(drop).map(|()| Outcome::Done(true)),
             Command::UpdateFeatureGroup(update) => self.update_group(update).map(|group| group_of(&group)),
             Command::UpdateFeature(update) => self.update_feature(update).map(|group| group_of(&group)),
             Command::UpdateTags(update) => self.update_tags(update).map(|group| group_of(&group)),
@@ -148,6 +149,7 @@ impl CatalogState {
             self.services.values().cloned().collect(),
         )
         .with_membership(self.membership.clone(), self.next_replica)
+        .with_next_feature_group(self.next_feature_group)
         .with_policies(Arc::clone(&self.policies))
     }
 }

@@ -33,6 +33,8 @@ pub struct CatalogView {
     listed: Vec<Arc<FeatureGroup>>,
     by_name: HashMap<String, Arc<FeatureGroup>>,
     by_id: HashMap<FeatureGroupId, Arc<FeatureGroup>>,
+    /// The lowest id of a feature group that is not assigned yet.
+    next_feature_group: u32,
     /// Sorted by name.
     services: Vec<Arc<FeatureService>>,
     policies: Arc<Policies>,
@@ -77,6 +79,7 @@ impl CatalogView {
             listed,
             by_name,
             by_id,
+            next_feature_group: 0,
             services,
             policies,
         }
@@ -84,6 +87,10 @@ impl CatalogView {
 
     pub(crate) fn with_membership(self, membership: Membership, next_replica: u64) -> Self {
         Self { membership, next_replica, ..self }
+    }
+
+    pub(crate) fn with_next_feature_group(self, next_feature_group: u32) -> Self {
+        Self { next_feature_group, ..self }
     }
 
     pub(crate) fn with_policies(self, policies: Arc<Policies>) -> Self {
@@ -106,6 +113,25 @@ impl CatalogView {
     /// All feature groups in any order, including deleted ones, whose history is still in the offline store.
     pub fn groups_with_deleted(&self) -> impl Iterator<Item = &Arc<FeatureGroup>> {
         self.by_id.values()
+    }
+
+    /// The deleted feature groups that are not completely dropped, in the order of their creation.
+    pub fn deleted_groups(&self) -> Vec<&Arc<FeatureGroup>> {
+        let mut deleted: Vec<_> =
+            self.by_id.values().filter(|group| group.status != FeatureGroupStatus::Created).collect();
+        deleted.sort_unstable_by_key(|group| group.id);
+        deleted
+    }
+
+    /// Those of [`Self::deleted_groups`] that had this name, in any case.
+    pub fn deleted_groups_named(&self, name: &str) -> Vec<Arc<FeatureGroup>> {
+        self.deleted_groups().into_iter().filter(|group| group.name.eq_ignore_ascii_case(name)).cloned().collect()
+    }
+
+    /// Whether the drop of a feature group has begun, so that nothing may be written to its table. That is final, so a
+    /// stale view never says it wrongly.
+    pub fn is_dropped(&self, id: FeatureGroupId) -> bool {
+        self.by_id.get(&id).map_or(id.0 < self.next_feature_group, |group| group.status == FeatureGroupStatus::Dropping)
     }
 
     /// The feature group called `name`, unless it is deleted.

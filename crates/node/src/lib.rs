@@ -31,6 +31,7 @@ mod metrics;
 mod node;
 mod orchestrator;
 mod raft_log;
+mod reclaim;
 pub mod replica;
 mod served_sample;
 pub mod services;

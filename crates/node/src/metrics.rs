@@ -39,6 +39,7 @@ pub struct Metrics {
     pub(crate) writes_refused: IntCounterVec,
     pub(crate) throttled_entries: IntCounterVec,
     pub(crate) expired: IntCounterVec,
+    pub(crate) deleted_groups_pending: IntGaugeVec,
     pub(crate) diverged_replicas: IntGaugeVec,
     pub(crate) cluster: ClusterMetrics,
     pub(crate) memory: MemoryParts,
@@ -135,6 +136,10 @@ impl Metrics {
                 "granary_node_expired_records_total",
                 "Expired records that the leader removed from the online store",
                 &["shard"],
+            )?,
+            deleted_groups_pending: by_shard(
+                "granary_node_deleted_groups_pending",
+                "Deleted feature groups whose rows are not all removed from the replica yet",
             )?,
             diverged_replicas: by_shard(
                 "granary_node_diverged_replicas",

@@ -28,6 +28,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
+use crate::leader_tasks::deleted_groups;
 use crate::leader_tasks::expiry::ExpirySweeper;
 use crate::leader_tasks::segment_sealer::CONCURRENT_SEALS;
 use crate::local_catalog::LocalCatalog;
@@ -36,6 +37,7 @@ use crate::membership::identity::Identity;
 use crate::membership::registration::Registration;
 use crate::node::readiness::CatchUpCheck;
 use crate::orchestrator::Orchestrator;
+use crate::reclaim::Reclaimer;
 use crate::replica::registry::Replicas;
 use crate::served_sample::ServedRecords;
 use crate::services::authorization::Authorized;
@@ -181,7 +183,16 @@ impl Node {
                 replicas,
                 peers: Arc::clone(&peers),
             };
-            let erasure = ErasureService::new(&meta, &opened.engine.engine, &opened.logs, &shards.served);
+            let reclaimer = Arc::new(Reclaimer {
+                runtime: runtime.clone(),
+                replicas: Arc::clone(&meta.replicas),
+                engine: Arc::clone(&opened.engine.engine),
+                logs: opened.logs.clone(),
+                data_dir: settings.data_dir.clone(),
+                served: Arc::clone(&shards.served),
+                rewriting: Arc::default(),
+            });
+            let erasure = ErasureService::new(&meta, Arc::clone(&reclaimer));
             let routes = routes(&runtime, meta.clone(), shards.clone(), consensus.clone(), erasure).await;
             let server = serve(&runtime, port, routes);
 
@@ -196,6 +207,8 @@ impl Node {
             runtime.spawn(TaskKind::Request, "catch-up-check", CatchUpCheck { runtime: runtime.clone(), shards }.run());
             let supervisor = runtime.spawn(TaskKind::Service, "supervisor", supervisor.run(meta_replica));
             let (catalog, replicas) = (start.meta.catalog.watch(), Arc::clone(&start.meta.replicas));
+            deleted_groups::start(&runtime, Arc::clone(&replicas), catalog.clone());
+            runtime.spawn_until_shutdown("reclaimer", reclaimer.run(node, catalog.clone(), Arc::clone(&start.metrics)));
             ExpirySweeper::start(&start.meta.settings, &runtime, Arc::clone(&replicas), catalog.clone(), start.metrics);
             let tasks = Mutex::new(vec![supervisor, server]);
             Ok(Self { runtime, catalog, replicas, meta_service: start.meta, node, tasks })

@@ -77,6 +77,12 @@ impl ServedRecords {
         *self.groups.lock() = Groups::default();
     }
 
+    /// Forgets the records of a feature group.
+    pub(crate) fn forget(&self, id: u32) {
+        let mut groups = self.groups.lock();
+        groups.bytes -= groups.by_id.remove(&id).map_or(0, |(bytes, _)| bytes);
+    }
+
     fn of_group(&self, id: u32) -> Vec<ServedRecord> {
         self.groups.lock().by_id.get(&id).map(|(_, records)| records.iter().cloned().collect()).unwrap_or_default()
     }

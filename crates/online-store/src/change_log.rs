@@ -11,7 +11,7 @@
 //!
 //! Format of a frame in a segment: length (u32 LE), CRC-32 (u32 LE), `ChangeEvent` in protobuf.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -224,12 +224,13 @@ impl ChangeLog {
     }
 
     /// Drops the segments that end at or before `sequence`. An offset that is not sealed yet cannot come from a commit
-    /// of this stream, so then nothing is dropped.
-    pub(crate) fn trim(&mut self, sequence: u64) {
+    /// of this stream, so then nothing is dropped. Returns the feature groups of the dropped events.
+    pub(crate) fn trim(&mut self, sequence: u64) -> BTreeSet<u32> {
+        let mut groups = BTreeSet::new();
         if sequence > self.sealed_sequence() {
             let sealed = self.sealed_sequence();
             tracing::error!(sequence, sealed, "refused to trim events of the change log that are not sealed");
-            return;
+            return groups;
         }
         let reached = |segment: &Segment| {
             let too_far = is_planted(Mutant::TrimsTooFar) && segment.first_sequence <= sequence + 1;
@@ -241,7 +242,19 @@ impl ChangeLog {
             self.trimmed_sequence = segment.last_sequence;
             let last_events = self.last_events.pop_front().expect("one for each segment");
             self.trimmed_groups.extend(last_events.iter());
+            groups.extend(last_events.keys());
         }
+        groups
+    }
+
+    /// The last trimmed event of a feature group.
+    pub(crate) fn last_trimmed(&self, group: u32) -> Option<u64> {
+        self.trimmed_groups.get(&group).copied()
+    }
+
+    /// Whether an event of a feature group is not trimmed yet.
+    pub(crate) fn has_events_of(&self, group: u32) -> bool {
+        self.open.last_events.contains_key(&group) || self.last_events.iter().any(|last| last.contains_key(&group))
     }
 
     /// The feature groups whose last trimmed event is later than `sequence`.

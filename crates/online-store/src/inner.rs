@@ -47,6 +47,8 @@ pub(crate) struct Inner {
     pub(crate) pins: AtomicU64,
     /// Counts how many times all rows were replaced.
     pub(crate) replaced: AtomicU64,
+    /// The cells of deleted groups that were removed before the snapshot with which the store began.
+    pub(crate) removed_before: AtomicU64,
     failure: Mutex<Option<Error>>,
     failed: AtomicBool,
     /// Notified when the store fails.
@@ -80,6 +82,7 @@ impl Inner {
             capacity: Notify::new(),
             pins: AtomicU64::new(0),
             replaced: AtomicU64::new(0),
+            removed_before: AtomicU64::new(0),
             failure: Mutex::new(None),
             failed: AtomicBool::new(false),
             failed_now: Notify::new(),

@@ -12,7 +12,7 @@
 //!
 //! | state | stored in | after a restart it is at |
 //! |---|---|---|
-//! | control: slots, stamps, recent writes, write timestamps, change log | memory, snapshots | the newest snapshot's index S |
+//! | control: slots, stamps, recent writes, write timestamps, deleted groups, change log | memory, snapshots | the newest snapshot's index S |
 //! | rows: the cells | memtable, row cache, tree, snapshots | the tree's marker N, N >= S; some rows may be later |
 //!
 //! So during a replay the rows may be **ahead** of the control state. That is correct because merging a cell is
@@ -44,6 +44,7 @@ pub use snapshot::writer::PinnedSnapshot;
 pub use state_digest::StateDigest;
 #[doc(hidden)]
 pub use state_machine::dedup::DedupWindow;
+pub use state_machine::deleted_groups::DeletedGroupsStatus;
 pub use state_machine::update::MergeResult;
 pub use storage::checkpointer::Progress;
 pub use storage::checkpointer::thread::CheckpointerThread;

@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod control;
 pub(crate) mod dedup;
+pub(crate) mod deleted_groups;
 pub(crate) mod slots;
 pub(crate) mod update;
 pub(crate) mod write_timestamps;

@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use granary_proto::internal::{ReadSegmentsResponse, ShardCommand, ShardReply, TrimmedGroup};
 use granary_store::Tree;
-use granary_types::WriteStamp;
+use granary_types::{FeatureGroupId, WriteStamp};
 use parking_lot::MutexGuard;
 use prost::Message;
 
@@ -17,6 +17,7 @@ use crate::snapshot::overlay::SnapshotOverlay;
 use crate::state_digest::StateDigest;
 use crate::state_machine::apply::Apply;
 use crate::state_machine::dedup::DedupWindow;
+use crate::state_machine::deleted_groups::DeletedGroupsStatus;
 use crate::storage::checkpointer::Progress;
 use crate::storage::checkpointer::state::{Driver, Stop};
 use crate::storage::checkpointer::thread::CheckpointerThread;
@@ -203,6 +204,23 @@ impl ShardStore {
     pub fn digests(&self) -> Vec<StateDigest> {
         let control = self.inner.control.lock();
         self.inner.digests.lock().with_current(&control)
+    }
+
+    /// How far the rows of deleted feature groups are freed.
+    pub fn deleted_groups(&self) -> DeletedGroupsStatus {
+        self.inner.control.lock().deleted_groups.status(self.inner.removed_before.load(Ordering::SeqCst))
+    }
+
+    /// Those of `groups` whose writes the shard still accepts.
+    pub fn not_deleted(&self, groups: &[FeatureGroupId]) -> Vec<FeatureGroupId> {
+        let known = self.inner.control.lock().deleted_groups.clone();
+        groups.iter().copied().filter(|group| !known.contains(group.0)).collect()
+    }
+
+    /// Whether the shard refuses the writes of a feature group, and has neither cells nor events of it.
+    pub fn has_freed(&self, group: FeatureGroupId) -> bool {
+        let control = self.inner.control.lock();
+        control.deleted_groups.has_no_cells(group.0) && !control.change_log.has_events_of(group.0)
     }
 
     /// The status of the open segment.

@@ -176,9 +176,10 @@ impl ThroughputConfig {
 pub enum FeatureGroupStatus {
     /// Accepts reads and writes.
     Created,
-    /// Refuses reads and writes. Its name may be used again. The catalog keeps the group until its last events are in
-    /// the offline store.
+    /// Refuses reads and writes. Its name may be used again. The nodes free its rows, and its table is kept.
     Deleted,
+    /// Is deleted, and its table is being dropped. The group then leaves the catalog.
+    Dropping,
 }
 
 /// The features of a group at one schema version, with look-up by name.

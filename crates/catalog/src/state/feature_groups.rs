@@ -1,11 +1,11 @@
-//! Commands that create and delete feature groups.
+//! Commands that create, delete and drop feature groups.
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use granary_proto::convert::{feature_group_from_wire, feature_group_to_wire};
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{CreateGroup, DeleteGroup, MetaCommand};
+use granary_proto::internal::{CreateGroup, DeleteGroup, DropGroup, MetaCommand};
 use granary_proto::v1;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, OfflineConfig, Subject};
 use prost::Message;
@@ -49,6 +49,28 @@ impl CatalogState {
         Ok(())
     }
 
+    /// Marks a deleted group as being dropped, or removes such a group from the catalog.
+    pub(super) fn drop_group(&mut self, command: &DropGroup) -> Result<(), Error> {
+        let Some(group) = self.groups.get(&FeatureGroupId(command.feature_group)).cloned() else { return Ok(()) };
+        match (group.status, command.is_complete) {
+            (FeatureGroupStatus::Deleted | FeatureGroupStatus::Dropping, false) => {
+                self.insert_group(Arc::new(FeatureGroup {
+                    status: FeatureGroupStatus::Dropping,
+                    ..FeatureGroup::clone(&group)
+                }));
+            }
+            (FeatureGroupStatus::Dropping, true) => {
+                self.groups_bytes -= message_len(&group);
+                self.groups.remove(&group.id);
+            }
+            (status, _) => {
+                let message = format!("feature group {:?} cannot be dropped now: status={status:?}", group.name);
+                return Err(Error::new(ErrorKind::InUse, message));
+            }
+        }
+        Ok(())
+    }
+
     /// The group called `name`, unless it is deleted.
     pub(super) fn live_group(&self, name: &str) -> Result<&Arc<FeatureGroup>, Error> {
         let found = self.names.get(name).map(|id| &self.groups[id]);
@@ -78,7 +100,11 @@ impl CatalogState {
         if self.groups_bytes + bytes > CATALOG_BYTES_MAX {
             return Err(Error::new(
                 ErrorKind::LimitExceeded,
-                format!("the catalog is full: used={} needed={bytes} limit={CATALOG_BYTES_MAX}", self.groups_bytes),
+                format!(
+                    "the catalog is full, and deleted groups count until they are dropped: \
+                     used={} needed={bytes} limit={CATALOG_BYTES_MAX}",
+                    self.groups_bytes
+                ),
             ));
         }
         Ok(())

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use granary_catalog::{CatalogState, UnknownCommand, check_new, to_proposal};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Outcome;
-use granary_proto::internal::{Catalog, CreateGroup, MetaCommand};
+use granary_proto::internal::{Catalog, CreateGroup, DropGroup, MetaCommand};
 use granary_proto::v1;
 use granary_types::{Epoch, FeatureGroupId, FeatureGroupStatus, NodeId};
 
@@ -146,6 +146,25 @@ fn a_name_is_taken_until_its_group_is_deleted() {
     let deleted = view.group_by_id(FeatureGroupId(1)).expect("the first is kept");
     assert_eq!((deleted.status, deleted.updated_at_ms), (FeatureGroupStatus::Deleted, NOW_MS + 5_000));
     assert_eq!(view.groups().len(), 1);
+}
+
+#[test]
+fn only_a_deleted_group_is_dropped_and_in_two_steps() {
+    let (mut meta, id) = (Meta::new(), FeatureGroupId(1));
+    let drop = |is_complete| Command::DropFeatureGroup(DropGroup { feature_group: id.0, is_complete });
+    meta.create(create_at(online("a"), NOW_MS)).expect("the name is free");
+    assert_eq!(meta.kind(drop(false)), Err("in_use".to_owned()));
+    meta.apply(delete("a")).expect("it is there");
+    assert_eq!(meta.kind(drop(true)), Err("in_use".to_owned()));
+    assert!(!meta.state.view().is_dropped(id));
+    for (is_complete, listed) in [(false, 1), (false, 1), (true, 0), (true, 0), (false, 0)] {
+        meta.apply(drop(is_complete)).expect("each step can be repeated");
+        let view = meta.state.view();
+        assert!(view.is_dropped(id) && !view.is_dropped(FeatureGroupId(2)));
+        assert_eq!(view.deleted_groups_named("A").len(), listed);
+        assert_eq!(CatalogState::from_wire(&meta.state.to_wire()).as_ref(), Ok(&meta.state));
+    }
+    assert_eq!(meta.create(create_at(online("a"), NOW_MS)).expect("the name is free").id, 2);
 }
 
 #[test]

@@ -11,6 +11,12 @@ use crate::Error;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Group {
+    /// Whether the log or a snapshot still has something from before the entry at `index`. Lists a directory.
+    pub fn keeps_state_before(&self, index: u64) -> bool {
+        let oldest = self.snapshots().oldest_index().ok().flatten();
+        self.status().purged < index || oldest.is_none_or(|oldest| oldest < index)
+    }
+
     /// Takes a snapshot of all that is applied, deletes the older ones, and purges the log up to it. The
     /// caller must limit how long it waits. [`crate::SharedLog::rewrite`] removes the entries from the disk.
     ///

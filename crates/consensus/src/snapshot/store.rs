@@ -400,6 +400,12 @@ impl SnapshotStore {
         File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(io_error(&self.dir))
     }
 
+    /// The index of the oldest snapshot file, by its name.
+    pub(crate) fn oldest_index(&self) -> Result<Option<u64>, SnapshotError> {
+        let index = |path: &PathBuf| path.file_name()?.to_str()?.split('-').next()?.parse().ok();
+        Ok(self.files(SUFFIX)?.first().and_then(index))
+    }
+
     /// Removes all but the newest `kept` snapshots. Also removes partial files, and damaged ones if a snapshot was
     /// removed.
     fn prune(&self, kept: usize) -> Result<(), SnapshotError> {

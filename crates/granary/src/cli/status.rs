@@ -92,7 +92,7 @@ fn text(state: &ClusterState) -> String {
         0 => String::new(),
         count => format!(", {count} replicas being moved (see `granary cluster moves`)"),
     };
-    let live = catalog.feature_groups.iter().filter(|group| group.status() != DELETED).count();
+    let live = catalog.feature_groups.iter().filter(|group| group.status() == CREATED).count();
     format!(
         "{}cluster {}, {live} feature groups{moving}\n\n{}\n{}",
         problems_text(state),
@@ -105,7 +105,7 @@ fn text(state: &ClusterState) -> String {
     )
 }
 
-const DELETED: granary_proto::v1::FeatureGroupStatus = granary_proto::v1::FeatureGroupStatus::Deleted;
+const CREATED: granary_proto::v1::FeatureGroupStatus = granary_proto::v1::FeatureGroupStatus::Created;
 
 fn to_json(state: &ClusterState) -> serde_json::Value {
     let ClusterState { catalog, nodes, .. } = state;

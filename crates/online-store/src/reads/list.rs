@@ -4,9 +4,7 @@
 //! Nothing else is kept between two calls, so a listing continues across writes, changes of leader and restarts. A
 //! record that exists during the whole listing is returned exactly once, because its key never changes.
 
-use std::cmp::Ordering as Order;
-use std::collections::btree_map;
-use std::iter::Peekable;
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -19,7 +17,7 @@ use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 
 use crate::inner::Inner;
 use crate::state_machine::update::has_expired;
-use crate::storage::cell::{self, StoredCell};
+use crate::storage::cell::{self, PREFIX_LEN, StoredCell};
 use crate::{Error, ShardStore};
 
 /// The most work of one call, in cells read. Seeking the first key of a slot in the tree counts as several.
@@ -27,10 +25,6 @@ const WORK_MAX: usize = 16_384;
 const SLOT_WORK: usize = 16;
 /// The most bytes of rows in one page. A larger row is returned alone.
 const ROW_BYTES_MAX: usize = 1 << 20;
-/// The most cells taken from the memtable at a time, which bounds the memory of a listing.
-const MEMORY_CELLS: usize = 1_024;
-/// Slot and feature group in front of a record's key.
-const PREFIX_LEN: usize = 6;
 
 impl ShardStore {
     /// Lists records after a position: those that exist, and soft-deleted ones if requested. Must not be called on an
@@ -92,30 +86,13 @@ impl Inner {
     }
 
     fn list_slot(&self, slot: Slot, page: &mut ListPage<'_>) -> Result<(), Error> {
-        let mut after = page.begin_slot(slot);
-        loop {
-            // The memtable first, so that cells which move to the tree in the meantime are found there.
-            let memory = self.rows.memory.read().after(&after, PREFIX_LEN, MEMORY_CELLS);
-            // If there were more, cells after the last one may be newer than those of the tree.
-            let known_to = (memory.len() == MEMORY_CELLS).then(|| memory.keys().next_back().cloned()).flatten();
-            let from = [&after, &[0][..]].concat();
-            let tree = self.rows.tree.scan_within(&from, PREFIX_LEN).peekable();
-            for pair in (MergedCells { memory: memory.into_iter().peekable(), tree }) {
-                let (key, stored) = pair?;
-                if !page.has_room() {
-                    page.listed.end = Some(page.position.clone());
-                    return Ok(());
-                }
-                page.add(&key, &stored)?;
-                if known_to.as_ref() == Some(&key) {
-                    break;
-                }
-            }
-            match known_to {
-                Some(last) => after = last,
-                None => return Ok(()),
-            }
+        let scanned = self.rows.scan_group(page.begin_slot(slot), |key, stored| {
+            if page.has_room() { page.add(key, stored).map(ControlFlow::Continue) } else { Ok(ControlFlow::Break(())) }
+        })?;
+        if scanned.is_break() {
+            page.listed.end = Some(page.position.clone());
         }
+        Ok(())
     }
 }
 
@@ -159,9 +136,6 @@ impl<'a> ListPage<'a> {
     fn add(&mut self, key: &Bytes, stored: &Bytes) -> Result<(), Error> {
         self.work += 1;
         self.position.record = key.slice(PREFIX_LEN..);
-        if cell::is_tombstone(stored) {
-            return Ok(());
-        }
         let StoredCell { cell, is_expired, .. } = StoredCell::decode(key, stored)?;
         let Some(latest) = cell.latest.filter(|_| !is_expired) else { return Ok(()) };
         let Some(row) = latest.value else {
@@ -201,30 +175,5 @@ impl<'a> ListPage<'a> {
             }
         }
         Ok(())
-    }
-}
-
-/// Merges the cells of the memtable and the tree in key order. For a key in both, returns the memtable's cell.
-struct MergedCells<T: Iterator<Item = Result<(Bytes, Bytes), granary_store::Error>>> {
-    memory: Peekable<btree_map::IntoIter<Bytes, Bytes>>,
-    tree: Peekable<T>,
-}
-
-impl<T: Iterator<Item = Result<(Bytes, Bytes), granary_store::Error>>> Iterator for MergedCells<T> {
-    type Item = Result<(Bytes, Bytes), Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let order = match (self.memory.peek(), self.tree.peek()) {
-            (None, _) | (_, Some(Err(_))) => Order::Greater,
-            (Some(_), None) => Order::Less,
-            (Some((newer, _)), Some(Ok((older, _)))) => newer.cmp(older),
-        };
-        if order == Order::Equal {
-            self.tree.next();
-        }
-        match order {
-            Order::Less | Order::Equal => self.memory.next().map(Ok),
-            Order::Greater => self.tree.next().map(|pair| pair.map_err(Error::from)),
-        }
     }
 }

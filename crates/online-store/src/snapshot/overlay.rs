@@ -10,7 +10,8 @@
 //! - If a key was not written since the pin, the tree still has the cell of the pin.
 //! - If it was, the old cell was saved before the new one could be read, and stays saved until the scan has passed the
 //!   key.
-//! - The scan may miss the key of a cell that was erased since the pin, so the overlay lists these keys.
+//! - The scan may miss the key of a cell that was erased since the pin. So it also takes the saved cells between
+//!   each two keys that it reads, if the overlay knows of an erasure there.
 //!
 //! The saved values in memory are bounded. Beyond [`crate::Settings::snapshot_overlay_bytes`] they are moved into the
 //! tree itself, in small batches, under keys after all rows: `0xfe`, number of the pin (u64 BE), the row's key. These
@@ -50,7 +51,7 @@ pub(crate) struct SnapshotOverlay {
     spilled: bool,
     /// The last key that the scan has visited.
     visited: Option<Bytes>,
-    /// The keys that were erased since the pin. Only an operator erases, so they are few.
+    /// The slot and feature group of each key that was erased since the pin.
     erased: BTreeSet<Bytes>,
 }
 

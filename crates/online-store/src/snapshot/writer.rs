@@ -115,6 +115,9 @@ impl ShardStore {
         // The snapshot also covers blank and membership entries after the last command.
         control.applied_index = control.applied_index.max(index);
         let kept = self.inner.control.lock().rows;
+        if local || self.inner.seen_index.load(Ordering::SeqCst) == 0 {
+            self.inner.removed_before.store(control.deleted_groups.removed_cells, Ordering::SeqCst);
+        }
         if local && kept.index > 0 && kept.index >= control.rows.index && kept.erased_at <= control.applied_index {
             control.rows = kept;
             self.inner.publish(control);
@@ -196,8 +199,8 @@ impl PinnedSnapshot {
             if overlay::is_spilled(&key) {
                 break;
             }
-            let erased = self.erased_cells(&previous, &key).inspect_err(failing)?;
-            for cell in erased.into_iter().chain(self.cell_at_pin(&key, read).inspect_err(failing)?) {
+            self.write_erased(previous, &key, out, &mut hash)?;
+            if let Some(cell) = self.cell_at_pin(&key, read).inspect_err(failing)? {
                 cell.write_to(out, &mut hash)?;
             }
             if position % CELLS_PER_POSITION == 0 {
@@ -205,9 +208,7 @@ impl PinnedSnapshot {
             }
             previous = key;
         }
-        for cell in self.erased_cells(&previous, &[u8::MAX]).inspect_err(failing)? {
-            cell.write_to(out, &mut hash)?;
-        }
+        self.write_erased(previous, &[u8::MAX], out, &mut hash)?;
         Ok(hash)
     }
 
@@ -216,15 +217,20 @@ impl PinnedSnapshot {
         self.store.cell_at_pin(self.pin, key, read)?.map(|cell| PinnedCell::verified(key.clone(), cell)).transpose()
     }
 
-    /// The cells of the pin between two neighbours in the scan, which were erased since.
-    fn erased_cells(&self, after: &[u8], before: &[u8]) -> Result<Vec<PinnedCell>, Error> {
-        let mut cells = Vec::new();
-        for key in self.store.erased_between(after, before) {
-            if let Some(cell) = self.store.erased_cell(self.pin, &key)? {
-                cells.push(PinnedCell::verified(key, cell)?);
-            }
+    /// Writes the cells of the pin between two neighbours in the scan, which were erased since.
+    fn write_erased(
+        &self,
+        mut after: Bytes,
+        before: &[u8],
+        out: &mut impl Write,
+        hash: &mut StateHash,
+    ) -> Result<(), Error> {
+        let failing = |error: &Error| self.store.fail(error.clone());
+        while let Some((key, cell)) = self.store.next_erased(self.pin, &after, before).inspect_err(failing)? {
+            PinnedCell::verified(key.clone(), cell).inspect_err(failing)?.write_to(out, hash)?;
+            after = key;
         }
-        Ok(cells)
+        Ok(())
     }
 }
 

@@ -50,10 +50,11 @@ impl Apply<'_> {
             Some(Command::Write(batch)) => reply.outcomes = self.batch(batch, StampUnit::Nanosecond)?,
             Some(Command::WriteInMicros(batch)) => reply.outcomes = self.batch(batch, StampUnit::Microsecond)?,
             Some(Command::Seal(seal)) => self.seal(WriteStamp(seal.stamp)),
-            Some(Command::Trim(trim)) => self.control.change_log.trim(trim.sequence),
+            Some(Command::Trim(trim)) => self.trim(trim.sequence),
             Some(Command::OpenSlots(open)) => self.open_slots(&open)?,
             Some(Command::ForgetWriteIds(it)) => self.control.recent.forget(it.keep, WriteStamp(it.before_stamp)),
             Some(Command::Erase(erase)) => reply.outcomes = vec![self.erase(&erase)?],
+            Some(Command::FreeDeletedGroups(free)) => self.free_deleted_groups(&free)?,
             // Skipping it would make this replica diverge from the others.
             None => {
                 let detail =
@@ -116,6 +117,9 @@ impl Apply<'_> {
         let owned = self.control.slots.epoch_of(write.slot);
         if owned != Some(write.epoch) {
             return Ok(outcome(Status::WrongShard, owned.map_or(0, |epoch| epoch.0), 0));
+        }
+        if self.control.deleted_groups.contains(write.group.0) {
+            return Ok(outcome(Status::GroupDeleted, 0, 0));
         }
         let pressure = Pressure::of(self.control.change_log.bytes(), budget);
         if write.targets.offline && pressure == Pressure::Refuse {
@@ -217,6 +221,7 @@ impl Apply<'_> {
         let stamp = self.control.last_stamp.next(WriteStamp(erase.stamp), StampUnit::Microsecond);
         self.control.last_stamp = stamp;
         self.control.rows.erased_at = self.index;
+        self.control.deleted_groups.forget_identifier();
         for record in &erase.keys {
             let slot = Slot(u16::try_from(record.slot).unwrap_or_default());
             let key = cell::key(slot, FeatureGroupId(record.feature_group), &record.record);
@@ -228,6 +233,35 @@ impl Apply<'_> {
             }
         }
         Ok(outcome(Status::Applied, 0, stamp.0))
+    }
+
+    /// Records the deleted groups, and removes the next cells of those that have some.
+    fn free_deleted_groups(&mut self, free: &wire::FreeDeletedGroups) -> Result<(), Error> {
+        let Control { deleted_groups, change_log, slots, last_stamp, rows: marker, .. } = &mut *self.control;
+        for group in &free.feature_groups {
+            if deleted_groups.insert(*group) && change_log.last_trimmed(*group).is_some() {
+                deleted_groups.freed_at = self.index;
+            }
+        }
+        let cells = deleted_groups.take_cells(self.rows, slots, free.work_max as usize)?;
+        if !cells.is_empty() {
+            *last_stamp = last_stamp.next(WriteStamp(free.stamp), StampUnit::Microsecond);
+            (marker.erased_at, deleted_groups.freed_at) = (self.index, self.index);
+            deleted_groups.removed_cells += cells.len() as u64;
+        }
+        for (key, stored) in cells {
+            marker.hash.remove(cell::verify(&key, &stored)?);
+            // A copy, because a key from the engine may be part of a larger buffer.
+            self.rows.put(Bytes::copy_from_slice(&key), cell::tombstone(*last_stamp));
+        }
+        Ok(())
+    }
+
+    fn trim(&mut self, sequence: u64) {
+        let Control { deleted_groups, change_log, .. } = &mut *self.control;
+        if change_log.trim(sequence).into_iter().any(|group| deleted_groups.contains(group)) {
+            deleted_groups.freed_at = self.index;
+        }
     }
 
     fn seal(&mut self, proposed: WriteStamp) {

@@ -10,6 +10,7 @@ use crate::Error;
 use crate::change_log::ChangeLog;
 use crate::state_hash::StateHash;
 use crate::state_machine::dedup::{DedupSnapshot, RecentWrites};
+use crate::state_machine::deleted_groups::DeletedGroups;
 use crate::state_machine::slots::Slots;
 use crate::state_machine::write_timestamps::WriteTimestamps;
 use crate::storage::marker::Marker;
@@ -25,6 +26,7 @@ pub(crate) struct Control {
     pub(crate) change_log: ChangeLog,
     pub(crate) recent: RecentWrites,
     pub(crate) write_timestamps: WriteTimestamps,
+    pub(crate) deleted_groups: DeletedGroups,
     /// The marker of the rows, which may be ahead of `applied_index` during a replay.
     pub(crate) rows: Marker,
 }
@@ -60,6 +62,7 @@ impl Control {
             change_log: self.change_log.snapshot(),
             recent: self.recent.snapshot(),
             write_timestamps: self.write_timestamps.clone(),
+            deleted_groups: self.deleted_groups.clone(),
             rows: self.rows,
         }
     }
@@ -84,6 +87,7 @@ impl Control {
             },
             write_timestamps: WriteTimestamps::from_wire(state.write_timestamps)
                 .ok_or_else(|| wrong("write timestamps"))?,
+            deleted_groups: DeletedGroups::from_wire(state.deleted_groups.unwrap_or_default()),
             rows: Marker { index: state.applied_index, comparable_from, hash, erased_at: state.erased_at },
         })
     }
@@ -98,6 +102,7 @@ pub(crate) struct ControlSnapshot {
     change_log: ChangeLog,
     recent: DedupSnapshot,
     write_timestamps: WriteTimestamps,
+    deleted_groups: DeletedGroups,
     pub(crate) rows: Marker,
 }
 
@@ -116,6 +121,7 @@ impl ControlSnapshot {
             state_hash: self.rows.hash.value().to_be_bytes().to_vec().into(),
             cell_count: self.rows.hash.cells(),
             erased_at: self.rows.erased_at,
+            deleted_groups: self.deleted_groups.to_wire(),
             ..Default::default()
         };
         self.change_log.scalars_to_wire(&mut scalars);

@@ -29,6 +29,13 @@ impl Slots {
         }
     }
 
+    /// The first owned slot after `slot`, or the first of all.
+    pub(crate) fn after(&self, slot: Option<Slot>) -> Option<Slot> {
+        let first = slot.map_or(0, |slot| usize::from(slot.0) + 1);
+        let next = (first..self.epochs.len()).find(|index| self.epochs[*index] > 0)?;
+        u16::try_from(next).ok().map(Slot)
+    }
+
     /// The number of owned slots.
     pub(crate) fn count(&self) -> usize {
         self.epochs.iter().filter(|epoch| **epoch > 0).count()

@@ -19,14 +19,18 @@
 //! The digest is both a checksum and an identity. It verifies that the cell is intact and stored under its own key. And
 //! the state hash is a sum of digests, so that replacing a cell does not require hashing the old one.
 //!
-//! A hard delete leaves a cell with a reset, and an expiry leaves the version without its row. Only an erasure removes a cell. In the memtable a tombstone then takes its
-//! place, which consists of the erasure's stamp.
+//! A hard delete leaves a cell with a reset, and an expiry leaves the version without its row. Only an erasure, of a
+//! record or of a deleted group, removes a cell. In the memtable a tombstone then takes its place, which consists of
+//! the erasure's stamp.
 
 use bytes::{Buf, BufMut, Bytes};
 use granary_types::{Cell, EventTime, FeatureGroupId, Slot, Version, Versioned, WriteStamp};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use crate::Error;
+
+/// Slot and feature group in front of a record's identifier.
+pub(crate) const PREFIX_LEN: usize = 6;
 
 const FORMAT: u8 = 2;
 const DIGEST_LEN: usize = 16;
@@ -47,11 +51,16 @@ const EARLIER_RESETS: usize = 8;
 
 /// The key of a record's cell.
 pub(crate) fn key(slot: Slot, group: FeatureGroupId, record: &[u8]) -> Bytes {
-    let mut key = Vec::with_capacity(6 + record.len());
+    let mut key = Vec::with_capacity(PREFIX_LEN + record.len());
     key.put_u16(slot.0);
     key.put_u32(group.0);
     key.put_slice(record);
     key.into()
+}
+
+/// The slot and the feature group at the start of a key. Shorter bytes are returned as they are.
+pub(crate) fn prefix(key: &[u8]) -> &[u8] {
+    key.get(..PREFIX_LEN).unwrap_or(key)
 }
 
 /// The tombstone of an erasure.

@@ -3,7 +3,11 @@
 //! A cell is looked up in the memtable, then in the row cache, then in the tree, unless the Bloom filter excludes the
 //! key.
 
+use std::cmp::Ordering as Order;
+use std::collections::btree_map;
 use std::hint::black_box;
+use std::iter::Peekable;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,13 +16,15 @@ use parking_lot::RwLock;
 
 use crate::Error;
 use crate::storage::bloom_filter::BloomFilter;
-use crate::storage::cell;
+use crate::storage::cell::{self, PREFIX_LEN};
 use crate::storage::memtable::Memtable;
 use crate::storage::row_cache::RowCache;
 
 /// How many keys are looked up together: enough for the processor to wait for many cache misses at a time, and few
 /// enough that their cells stay in its cache and that writers wait for the memtable only for microseconds.
 pub(crate) const LOOKUP_BATCH_KEYS: usize = 32;
+/// The most cells that a scan takes from the memtable at a time, which bounds its memory.
+const MEMORY_CELLS: usize = 1_024;
 /// The size of the processor's cache lines.
 const LINE_BYTES: usize = 64;
 /// The most bytes of a cell that are prefetched. The processor fetches the rest as it is read.
@@ -78,6 +84,35 @@ impl Rows {
         Ok(cell)
     }
 
+    /// Visits the cells after the key `after` that have its slot and feature group, in key order, until `visit` breaks.
+    pub(crate) fn scan_group(
+        &self,
+        mut after: Bytes,
+        mut visit: impl FnMut(&Bytes, &Bytes) -> Result<ControlFlow<()>, Error>,
+    ) -> Result<ControlFlow<()>, Error> {
+        loop {
+            // The memtable first, so that cells which move to the tree in the meantime are found there.
+            let memory = self.memory.read().after(&after, PREFIX_LEN, MEMORY_CELLS);
+            // If there were more, cells after the last one may be newer than those of the tree.
+            let known_to = (memory.len() == MEMORY_CELLS).then(|| memory.keys().next_back().cloned()).flatten();
+            let from = [&after, &[0][..]].concat();
+            let tree = self.tree.scan_within(&from, PREFIX_LEN).peekable();
+            for pair in (MergedCells { memory: memory.into_iter().peekable(), tree }) {
+                let (key, stored) = pair?;
+                if !cell::is_tombstone(&stored) && visit(&key, &stored)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+                if known_to.as_ref() == Some(&key) {
+                    break;
+                }
+            }
+            match known_to {
+                Some(last) => after = last,
+                None => return Ok(ControlFlow::Continue(())),
+            }
+        }
+    }
+
     /// Stores a cell in memory. Replaces the old one atomically.
     pub(crate) fn put(&self, key: Bytes, cell: Bytes) {
         self.memory.write().put(key, cell);
@@ -115,4 +150,29 @@ pub(crate) fn unless_erased(value: Bytes) -> Option<Bytes> {
 fn prefetch<'a>(cells: impl Iterator<Item = &'a Bytes>) {
     let lines = cells.flat_map(|cell| cell.iter().take(PREFETCHED_BYTES_MAX).step_by(LINE_BYTES));
     black_box(lines.fold(0, |all, byte| all ^ byte));
+}
+
+/// Merges the cells of the memtable and the tree in key order. For a key in both, returns the memtable's cell.
+struct MergedCells<T: Iterator<Item = Result<(Bytes, Bytes), granary_store::Error>>> {
+    memory: Peekable<btree_map::IntoIter<Bytes, Bytes>>,
+    tree: Peekable<T>,
+}
+
+impl<T: Iterator<Item = Result<(Bytes, Bytes), granary_store::Error>>> Iterator for MergedCells<T> {
+    type Item = Result<(Bytes, Bytes), Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let order = match (self.memory.peek(), self.tree.peek()) {
+            (None, _) | (_, Some(Err(_))) => Order::Greater,
+            (Some(_), None) => Order::Less,
+            (Some((newer, _)), Some(Ok((older, _)))) => newer.cmp(older),
+        };
+        if order == Order::Equal {
+            self.tree.next();
+        }
+        match order {
+            Order::Less | Order::Equal => self.memory.next().map(Ok),
+            Order::Greater => self.tree.next().map(|pair| pair.map_err(Error::from)),
+        }
+    }
 }

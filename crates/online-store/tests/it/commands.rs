@@ -7,8 +7,9 @@ use bytes::Bytes;
 use granary_online_store::{CheckpointerThread, DedupWindow, Recovery, Settings, ShardStore};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
-    EraseRecords, OnlineRevert, OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand, ShardReply, StreamId,
-    TrimChangeLog, Write, WriteBatch, WriteKind, WriteOutcome, row_result, shard_command::Command,
+    EraseRecords, FreeDeletedGroups, OnlineRevert, OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand,
+    ShardReply, StreamId, TrimChangeLog, Write, WriteBatch, WriteKind, WriteOutcome, row_result,
+    shard_command::Command,
 };
 use granary_types::{
     EventTime, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, SchemaVersion, Ttl, TtlUnit, Value,
@@ -65,6 +66,10 @@ pub(crate) fn seal(stamp: u64) -> Bytes {
 
 pub(crate) fn erase(stamp: u64, record: &str) -> Bytes {
     encode(Command::Erase(EraseRecords { stamp, keys: vec![key(record)] }))
+}
+
+pub(crate) fn free(stamp: u64, groups: &[u32], work_max: u32) -> Bytes {
+    encode(Command::FreeDeletedGroups(FreeDeletedGroups { stamp, feature_groups: groups.to_vec(), work_max }))
 }
 
 pub(crate) fn trim(sequence: u64) -> Bytes {
@@ -135,6 +140,10 @@ fn any_write() -> impl Strategy<Value = Write> {
     )
 }
 
+fn any_other_group() -> impl Strategy<Value = u32> {
+    prop_oneof![Just(0), Just(2)]
+}
+
 fn any_command() -> impl Strategy<Value = Bytes> {
     // The leaders' clocks differ, so stamps sometimes go back.
     let stamp = 0_u64..3_000_000;
@@ -148,6 +157,13 @@ fn any_command() -> impl Strategy<Value = Bytes> {
                 encode(if in_micros { Command::WriteInMicros(batch) } else { Command::Write(batch) })
             },
         ),
+        // The groups 0 and 2, whose keys surround those of group 1, are written to and deleted.
+        3 => (stamp.clone(), proptest::collection::vec((any_write(), any_other_group(), any::<bool>()), 1..6)).prop_map(|(stamp, writes)| {
+            let elsewhere = |(write, feature_group, is_last)| Write { feature_group, slot: if is_last { 4000 } else { SLOT }, ..write };
+            batch_in_micros(stamp, writes.into_iter().map(elsewhere).collect())
+        }),
+        2 => (stamp.clone(), proptest::collection::vec(any_other_group(), 0..2), 0_u32..5)
+            .prop_map(|(stamp, groups, work_max)| free(stamp, &groups, work_max)),
         2 => stamp.clone().prop_map(seal),
         1 => (0_u64..60).prop_map(trim),
         1 => (stamp, 0..RECORDS).prop_map(|(stamp, record)| erase(stamp, &record_name(record))),
@@ -230,7 +246,7 @@ impl Oracle {
         };
         for (write, outcome) in batch.writes.into_iter().zip(outcomes) {
             let accepted = matches!(outcome.status(), Status::Applied | Status::Superseded);
-            if accepted && write.online {
+            if accepted && write.online && write.feature_group == 1 {
                 self.accepted.entry(write.record.clone()).or_default().push((outcome.stamp, write));
             }
         }

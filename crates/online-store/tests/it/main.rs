@@ -5,6 +5,7 @@
 mod commands;
 mod concurrency;
 mod damage;
+mod deleted_groups;
 mod expiry;
 mod limits;
 mod list;

@@ -70,6 +70,7 @@ pub fn feature_group_to_wire(group: &FeatureGroup) -> wire::FeatureGroup {
         status: match group.status {
             FeatureGroupStatus::Created => wire::FeatureGroupStatus::Created,
             FeatureGroupStatus::Deleted => wire::FeatureGroupStatus::Deleted,
+            FeatureGroupStatus::Dropping => wire::FeatureGroupStatus::Dropping,
         }
         .into(),
     }
@@ -119,6 +120,7 @@ pub fn feature_group_from_wire(group: &wire::FeatureGroup) -> Result<FeatureGrou
         updated_at_ms: group.updated_at_ms,
         status: match group.status() {
             wire::FeatureGroupStatus::Deleted => FeatureGroupStatus::Deleted,
+            wire::FeatureGroupStatus::Dropping => FeatureGroupStatus::Dropping,
             _ => FeatureGroupStatus::Created,
         },
         schema,

@@ -90,6 +90,10 @@ fn write_result(shard: ShardId, raft_index: u64, outcome: &internal::WriteOutcom
             let message = "the write id was already used for another write to this record: give each write its own id";
             return Err(AttemptError::permanent("write_id_reused", Error::invalid(message)));
         }
+        Status::GroupDeleted => {
+            let error = Error::new(ErrorKind::NotFound, "the feature group was deleted");
+            return Err(AttemptError::permanent("group_deleted", error));
+        }
         Status::RecordTooLong => {
             let message = format!("with the update the record would have more than {RECORD_LEN_MAX} bytes");
             return Err(AttemptError::permanent("record_too_long", Error::invalid(message)));
@@ -132,6 +136,7 @@ mod tests {
         assert_eq!((stale.error.kind, stale.is_final), (ErrorKind::Invalid, true));
         let refused = [
             (Status::NoRecord, ErrorKind::NotFound),
+            (Status::GroupDeleted, ErrorKind::NotFound),
             (Status::OlderEventTime, ErrorKind::Conflict),
             (Status::RecordTooLong, ErrorKind::Invalid),
             (Status::WriteIdReused, ErrorKind::Invalid),

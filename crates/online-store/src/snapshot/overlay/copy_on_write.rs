@@ -1,10 +1,10 @@
 //! Saves cells into the overlay before the checkpointer overwrites them, and returns them to the snapshot's scan.
 
-use std::ops::Bound::Excluded;
+use std::ops::Bound::{Excluded, Included};
 
 use bytes::Bytes;
 
-use super::{remove_spilled, spill_key};
+use super::{SPILL_KEY_LEN, remove_spilled, spill_key};
 use crate::Error;
 use crate::inner::Inner;
 use crate::storage::cell;
@@ -20,7 +20,7 @@ pub(crate) fn copy_on_write(store: &Inner, worker: &mut Worker, batch: &[(Bytes,
         let mut locked = store.overlay.lock();
         let Some(overlay) = locked.as_mut() else { return Ok(()) };
         if cell::is_tombstone(new) && !overlay.is_as_pinned(new) {
-            overlay.erased.insert(key.clone());
+            overlay.erased.insert(Bytes::copy_from_slice(cell::prefix(key)));
         }
         if !overlay.needs_old_value(key, new) {
             continue;
@@ -76,20 +76,33 @@ impl Inner {
         if spilled { Ok(self.rows.tree.get(&spill_key(pin, key))?) } else { Ok(None) }
     }
 
-    /// The keys after `after` and before `before` that were erased since the pin, in order.
-    pub(crate) fn erased_between(&self, after: &[u8], before: &[u8]) -> Vec<Bytes> {
-        let overlay = self.overlay.lock();
-        let Some(overlay) = overlay.as_ref().filter(|_| after < before) else { return Vec::new() };
-        overlay.erased.range::<[u8], _>((Excluded(after), Excluded(before))).cloned().collect()
-    }
-
-    /// The cell as of the pin of a key that the scan has missed because it was erased; `None` if it had none.
+    /// The first key after `after` and before `before` that the scan has missed because it was erased, with its cell as
+    /// of the pin.
     ///
     /// # Errors
     /// The engine's.
-    pub(crate) fn erased_cell(&self, pin: u64, key: &Bytes) -> Result<Option<Bytes>, Error> {
-        let saved = self.overlay.lock().as_ref().and_then(|overlay| overlay.cells.get(key).cloned());
-        if saved.is_some() { Ok(saved) } else { Ok(self.rows.tree.get(&spill_key(pin, key))?) }
+    pub(crate) fn next_erased(&self, pin: u64, after: &[u8], before: &[u8]) -> Result<Option<(Bytes, Bytes)>, Error> {
+        let locked = self.overlay.lock();
+        let Some(overlay) = locked.as_ref().filter(|overlay| overlay.pin == pin && after < before) else {
+            return Ok(None);
+        };
+        if overlay
+            .erased
+            .range::<[u8], _>((Included(cell::prefix(after)), Included(cell::prefix(before))))
+            .next()
+            .is_none()
+        {
+            return Ok(None);
+        }
+        // Memory first, because a cell leaves it only after it is in the tree.
+        let saved = overlay.cells.range::<[u8], _>((Excluded(after), Excluded(before))).next();
+        let (saved, has_spilled) = (saved.map(|(key, cell)| (key.clone(), cell.clone())), overlay.spilled);
+        drop(locked);
+        let from = spill_key(pin, &[after, &[0]].concat());
+        let spilled =
+            if has_spilled { self.rows.tree.scan_within(&from, SPILL_KEY_LEN).next().transpose()? } else { None };
+        let spilled = spilled.map(|(key, cell)| (key.slice(SPILL_KEY_LEN..), cell)).filter(|(key, _)| **key < *before);
+        Ok(saved.into_iter().chain(spilled).min())
     }
 
     /// Records that the scan has visited the key and all keys before it.
