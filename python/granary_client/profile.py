@@ -24,15 +24,20 @@ _COLOURS = {"written": "#3b7ddd", "training": "#d07c1a", "served": "#14a08a"}
 
 @dataclass(frozen=True)
 class Distribution:
-    """Estimates from a sample. A number or text in it is shared by 20 records, or is a mean of several values.
+    """The values of a feature in some rows. Every number and text in it is in the rows.
 
     Attributes:
         rows: The rows that it describes.
         sampled_rows: The rows that it was computed from.
         null_share: From 0 to 1.
-        distinct_values: Among the sampled rows; 0 for training sets and collections.
-        quantiles: Of numbers: 41 of them, from the least value to the greatest. Empty if there are too few values.
+        distinct_values: Among the sampled rows; 0 for event times and collections.
+        quantiles: Of numbers: 41 of them, from the least value to the greatest, as by SQL's `percentile_disc`. Those of
+            an Integral are of the type `int`.
         frequent_values: Of texts: up to 12 with their shares of the values, the most frequent first.
+        omitted_values: The number of NaN, infinite numbers and texts of more than 128 bytes, which are in neither.
+        is_sample: Whether only some rows were read, or the rows are a sample of the reads.
+        is_estimate: False if every figure is exact. Without a sample, the nulls and the first and the last quantile
+            are exact in any case.
     """
 
     rows: int
@@ -41,6 +46,9 @@ class Distribution:
     distinct_values: int
     quantiles: list[float]
     frequent_values: dict[str, float]
+    omitted_values: int
+    is_sample: bool
+    is_estimate: bool
 
 
 @dataclass(frozen=True)
@@ -62,7 +70,7 @@ class FeatureProfile:
 
     Attributes:
         written: Of what was recently written.
-        served: Of a sample of what was read online.
+        served: Of a sample of what was read online. It needs the permission `GetRecord`.
         training: Of what the training set gave out.
         training_set: Its name, or an empty text.
         written_drift: Of `written` from `training`.
@@ -98,7 +106,7 @@ class Profile:
 
     Attributes:
         feature_group: Its name.
-        rows: All events of its history.
+        rows: The puts and deletes in its history, without those that were reverted or written by a revert.
         newest_event_time: None without events.
         features: By name.
         expectations: In the order in which they were set.
@@ -131,7 +139,7 @@ class Profile:
         rules = [[escape(it.expectation), states[it.passed], escape(it.observed)] for it in self.expectations]
         legend = " ".join(f'<span style="color: {colour}">━ {name}</span>' for name, colour in _COLOURS.items())
         return (
-            f"<p><b>{escape(self.feature_group)}</b>: {self.rows:,} events &nbsp; {legend}</p>"
+            f"<p><b>{escape(self.feature_group)}</b>: {self.rows:,} events &nbsp; {legend} &nbsp; ≈ estimate</p>"
             + _table(_HEADER, features)
             + (_table(["expectation", "result", "observed"], rules) if rules else "")
         )
@@ -157,7 +165,9 @@ def _parse(message: wire.FeatureGroupProfile) -> Profile:
 def _parse_feature(message: wire.FeatureProfile) -> FeatureProfile:
     def distribution(it: wire.Distribution) -> Distribution | None:
         frequent = {value.value: value.share for value in it.frequent_values}
-        parsed = Distribution(it.rows, it.sampled_rows, it.null_share, it.distinct_values, list(it.quantiles), frequent)
+        quantiles: list[float] = list(it.integer_quantiles) or list(it.quantiles)
+        counts = it.rows, it.sampled_rows, it.null_share, it.distinct_values
+        parsed = Distribution(*counts, quantiles, frequent, it.omitted_values, it.is_sample, it.is_estimate)
         return parsed if it.sampled_rows else None
 
     def drift(it: wire.Drift) -> Drift | None:
@@ -183,7 +193,8 @@ def _cells(feature: FeatureProfile) -> list[str]:
     shown = feature.written or feature.served
     if shown is None:
         return ["", "", "", _typical(feature.training), *verdicts]
-    return [f"{shown.null_share:.1%}", _picture(feature), _typical(shown), _typical(feature.training), *verdicts]
+    nulls = "≈ " * shown.is_sample + f"{shown.null_share:.1%}"
+    return [nulls, _picture(feature), _typical(shown), _typical(feature.training), *verdicts]
 
 
 def _verdict(drift: Drift) -> str:
@@ -196,7 +207,8 @@ def _typical(distribution: Distribution | None) -> str:
     if distribution is None:
         return ""
     frequent = [f"{value} {share:.0%}" for value, share in list(distribution.frequent_values.items())[:3]]
-    return escape(", ".join([_number(quantile) for quantile in distribution.quantiles[2::18]] or frequent))
+    text = ", ".join([str(quantile) for quantile in distribution.quantiles[2::18]] or frequent)
+    return escape("≈ " + text if text and distribution.is_estimate else text)
 
 
 def _number(value: float) -> str:

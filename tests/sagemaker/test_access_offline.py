@@ -5,6 +5,7 @@ import contextlib
 import io
 import json
 import os
+import re
 import subprocess
 import types
 import uuid
@@ -19,6 +20,7 @@ from botocore.exceptions import ClientError
 from conftest import ROLE, Server, binary, record, wait_until
 from google.protobuf import message_factory
 from reflected import Reflected
+from secured import Client, Identity
 from test_athena import ended, failure, run, start
 from test_lake_formation import EVERYBODY, change, code
 
@@ -108,11 +110,12 @@ def denied(call, *arguments, **more):
 
 
 @contextlib.contextmanager
-def serving(directory):
+def serving(directory, more=None):
     secrets = {name: uuid.uuid4().hex for name in ROLES}
     (directory / "keys").write_text("".join(f"{name.upper()} {secrets[name]} {name} {ROLES[name]}\n" for name in ROLES))
     settings = {"auth.access_keys": f"file:{directory / 'keys'}", "auth.audit_log": directory / "audit",
                 "compactor.external_files_scan_interval": "200ms", "compactor.flush_interval": "500ms"}
+    settings |= more or {}
     with open(directory / "server.log", "wb") as log:
         server = Server(directory / "data", log, settings)
         try:
@@ -486,3 +489,41 @@ def test_grants_of_lake_formation_apply_to_principals(lake):
         assert list(filter(reads, ("alice", "bob", "hana"))) == readers, grantee
         change(formation.revoke_permissions, f"arn:aws:iam::000000000000:{grantee}", table, ["SELECT"])
     change(formation.grant_permissions, EVERYBODY, table, ["ALL"])
+
+
+def test_statistics_are_shown_only_to_those_who_may_read_the_feature(tmp_path):
+    policy = """
+        permit (principal, action in [Action::"ReadMetrics", Action::"Athena", Action::"Glue", Action::"S3"], resource);
+        permit (principal == User::"hana", action in Action::"Read", resource);
+        permit (principal == User::"alice", action == Action::"ReadHistory", resource);
+        forbid (principal == User::"alice", action, resource == Feature::"people/Salary");"""
+    with serving(tmp_path, {"compactor.statistics_interval": "200ms", "node.served_sample_percent": 100}) as lake:
+        admin, name = lake.admin, {"feature_group": "people"}
+        create_group(admin, "people")
+        admin.granary("feature-group", "expect", "people", "Salary <= 100", "city is not null")
+        admin.granary("get", "people", "1")
+        admin.granary("access", "put", "offline", "-", text=policy)
+        assert admin.grpc("WaitForOffline", {})[0].caught_up
+
+        def in_metrics(user):
+            client = Client(lake.server.port, Identity(key=(user.key, user.secret)))
+            with client.channel:
+                text = client.http("GET", "/metrics")[1]
+            return set(re.findall(r'feature="(\w+)"|^(granary_data_quality_findings)', text, re.M))
+
+        wait_until(lambda: ("Salary", "") in in_metrics(lake.hana), 60, "the expectations in the metrics")
+        assert [{feature for feature, _ in in_metrics(user)} for user in (lake.alice, lake.bob)] == [{"", "city"}, {""}]
+        [whole], [restricted] = (user.grpc("Profile", name) for user in (lake.hana, lake.alice))
+        assert SALARY in str(whole) and " served {" in str(whole) and "Oslo" in str(restricted)
+        assert not re.search(f"{SALARY}|Salary| served", str(restricted))
+        assert SALARY in str(lake.hana.sql('SELECT * FROM "people$statistics"'))
+        assert not re.search(f"{SALARY}|Salary", str(lake.alice.sql('SELECT * FROM "people$statistics"')))
+        denied(lake.bob.grpc, "Profile", name)
+        denied(lake.bob.sql, 'SELECT * FROM "people$statistics"')
+        [stored] = lake.server.data_dir.glob("offline/_granary/statistics/*/profile")
+        key = str(stored.relative_to(lake.server.data_dir / "offline" / "_granary"))
+        for user in (lake.bob, admin):
+            assert code(user.s3.get_object, Bucket="_granary", Key=key)
+            assert code(user.s3.copy_object, Bucket="files", Key="copy", CopySource=f"_granary/{key}")
+        assert "FAILED" in str(ended(lake.bob.athena, start(
+            lake.bob.athena, "CREATE EXTERNAL TABLE default.s (line string) LOCATION 's3://_granary/statistics/'")))

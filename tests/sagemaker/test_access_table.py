@@ -97,7 +97,7 @@ GRPC = {
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read List
         ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
-        ReadServedSample""".split(), (PEER, {})),
+        ReadServedSample ForgetServedSample""".split(), (PEER, {})),
 }
 
 

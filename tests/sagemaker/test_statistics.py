@@ -5,11 +5,12 @@ import datetime
 import json
 import struct
 
+import duckdb
 import numpy
 import polars
-import pyarrow as pa
 import pytest
 from conftest import ROOT, running, wait_until
+from file_search import content
 from test_iceberg import Books
 
 DATA = ROOT / "tests" / "data" / "nycflights"
@@ -20,6 +21,7 @@ FEATURES = ["dep_delay", "arr_delay", "air_time", "distance", "carrier", "dest"]
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
     settings = {"compactor__statistics_interval": "0s", "compactor__external_files_scan_interval": "200ms"}
+    settings |= {"node__expiry_interval": "300ms", "node__expiry_grace": "0s"}
     with running(tmp_path_factory.mktemp("statistics"), **settings, node__served_sample_percent=100) as server:
         yield server
 
@@ -72,6 +74,91 @@ def people(count, first=0, at="2024-01-01T08:00:00Z", **columns):
     return polars.DataFrame({"id": ids, "at": [at] * count, **defaults, **columns})
 
 
+def now():
+    return datetime.datetime.now(datetime.timezone.utc).isoformat().replace("+00:00", "Z")
+
+
+def assert_true(found, rows, feature):
+    """Compares a distribution with DuckDB. What is not marked as an estimate must be exact."""
+    database = duckdb.connect()
+    database.register("t", rows.select(x=feature).to_arrow())
+
+    def ask(select, where="true"):
+        return database.execute(f"SELECT {select} FROM t WHERE {where}").fetchall()[0]
+
+    count, null_share, distinct = ask("count(*), avg((x IS NULL)::int), count(DISTINCT x)")
+    assert (found["rows"], found["is_sample"]) == (count, found["sampled_rows"] < count), feature
+    assert found["is_estimate"] or not found["is_sample"]
+    assert found["null_share"] == pytest.approx(null_share, abs=0.01 if found["is_sample"] else 1e-12), feature
+    assert found["distinct_values"] == pytest.approx(distinct, rel=0.3 if found["is_estimate"] else 0), feature
+    if rows[feature].dtype == polars.String:
+        assert found["frequent_values"]
+        for frequent in found["frequent_values"]:
+            [share] = ask(f"avg((x = '{frequent['value']}')::int)")
+            assert frequent["share"] == pytest.approx(share, abs=0.01 if found["is_estimate"] else 1e-12), frequent
+        return
+    # The least value that at least this share of the values is not above.
+    [values] = ask("list(x ORDER BY x)", "isfinite(x)")
+    values = values or []
+    assert found["is_sample"] or found["omitted_values"] == ask("count(*)", "NOT isfinite(x)")[0]
+    assert len(found["quantiles"]) == 41 * bool(values)
+    for step, quantile in enumerate(found["quantiles"]):
+        is_exact = not (found["is_estimate"] if step % 40 else found["is_sample"])
+        index, error = max(0, -(-step * len(values) // 40) - 1), 0 if is_exact else len(values) // 40
+        assert quantile in values[max(0, index - error):index + error + 1], (feature, step)
+
+
+def test_statistics_of_the_flights_and_the_weather_are_those_of_duckdb(server, name, flights):
+    weather = polars.read_parquet(DATA / "weather.parquet")
+    weather = weather.select("visib", "humid", "wind_gust", id="origin", at="time_hour")
+    airports = weather.filter(polars.col("at") == weather.filter(polars.col("visib") == 1)["at"][0])
+    cases = {"three": airports, "weather": weather, "month": flights.head(20_000), "flights": polars.concat([flights] * 2)}
+    marks = {}
+    for case, rows in cases.items():
+        group = f"{case}-{name[-9:]}"
+        create(server, group, rows)
+        write(server, group, rows.with_columns(at=polars.lit("2013-01-01T10:00:00Z")))
+        for feature in list(check(server, group)["features"].values()):
+            if feature["name"] not in ("id", "at"):
+                assert_true(feature["written"], rows, feature["name"])
+                marks[case, feature["name"]] = feature["written"]["is_sample"], feature["written"]["is_estimate"]
+    assert [marks[it] for it in [("three", "visib"), ("weather", "visib"), ("month", "dep_delay")]] == [(False, False)] * 3
+    assert (marks["weather", "humid"], marks["flights", "carrier"]) == ((False, True), (True, True))
+
+
+def test_statistics_of_small_and_odd_data_are_those_of_duckdb(server, name):
+    rows = polars.DataFrame({
+        "id": [1, 2, 3, 4], "at": ["2024-01-01T08:00:00Z"] * 4, "visibility": [1.0, 10.0, 10.0, None],
+        "large": [2**60 + 1, 2**60 + 3, -(2**63), 2**63 - 1], "odd": [float("nan"), float("inf"), -1e-300, 0.1 + 0.2],
+        "town": ["a-rare-town", "", "", None], "nothing": polars.Series([None] * 4, dtype=polars.Float64)})
+    create(server, name, rows)
+    write(server, name, rows.tail(2), "ingest")
+    server.rows("sql", "SELECT 1", "--wait")
+    directory = Books(server, name).directory / "data"
+    rows.head(2).write_parquet(directory / ".writing")
+    (directory / ".writing").rename(directory / "imported.parquet")
+    wait_until(lambda: server.granary("offline", "status", name)["tables"][0]["imported_rows"], 60, "the import")
+    server.granary("delete", name, 3, "--event-time=2024-01-01T08:30:00Z")
+    server.granary("delete", name, 4, "--event-time=2024-01-01T08:30:00Z", "--hard")
+    [hour] = server.rows("sql", f"""SELECT * FROM "{name}$statistics" WHERE feature = 'visibility'""", "--wait")
+    assert [hour[it] for it in ("puts", "deletes", "nulls", "min", "p50", "max", "is_estimate")] == [4, 2, 1, 1, 10, 10, False]
+    [hour] = server.rows("sql", f"""SELECT integer_quantiles FROM "{name}$statistics" WHERE feature = 'large'""")
+    assert set(hour["integer_quantiles"]) == set(rows["large"])
+    for feature in list(check(server, name)["features"].values())[2:]:
+        assert_true(feature["written"], rows, feature["name"])
+        assert not feature["written"]["is_estimate"] or feature["name"] == "odd"
+    server.granary("feature-group", "expect", name, f"large between {-(2**63)} and {2**63 - 2}")
+    assert [it["observed"] for it in check(server, name)["expectations"].values()] == ["violated by 1 of 4 puts"]
+
+
+def test_an_expiry_is_not_counted(server, name):
+    server.granary("feature-group", "create", name, "--record-identifier=id", "--event-time=at", "--ttl=1s")
+    server.granary("put", name, "id=1", "at=2024-01-01T08:00:00Z")
+    sql = f"""SELECT granary_operation FROM "{name}" ORDER BY write_time"""
+    wait_until(lambda: len(server.rows("sql", sql, "--wait")) == 2, 60, "the marker of the expiry")
+    assert server.rows("sql", f'SELECT DISTINCT puts, deletes FROM "{name}$statistics"') == [{"puts": 1, "deletes": 0}]
+
+
 def test_hourly_statistics_agree_with_the_rows(server, name, flights):
     create(server, name, flights)
     write(server, name, flights)
@@ -98,7 +185,7 @@ def test_drift_is_found_where_it_was_put_and_not_between_random_halves(server, n
     write(server, name, others)
     assert drifted(check(server, name)) == []
 
-    since = datetime.datetime.now(datetime.timezone.utc).isoformat().replace("+00:00", "Z")
+    since = now()
     column = polars.col
     changed = others.with_columns(
         column("distance") * 2, column("dep_delay") + 20, column("carrier").replace("UA", "United"),
@@ -119,7 +206,7 @@ def test_the_seasons_are_no_drift_but_another_unit_is(server, name):
     for month, to_celsius in [("07", False), ("01", False), ("01", True)]:
         week = weather.filter(polars.col("at").str.contains(f"2013-{month}-1[0-6]"))
         week = week.with_columns(polars.col("at").str.replace("2013", "2014"))
-        since = datetime.datetime.now(datetime.timezone.utc).isoformat().replace("+00:00", "Z")
+        since = now()
         write(server, name, week.with_columns((polars.col("temp") - 32) / 1.8) if to_celsius else week)
         profile = check(server, name, "--written-since", since)
         assert drifted(profile) == ["temp"] * to_celsius
@@ -174,23 +261,43 @@ def test_every_way_into_the_table_is_counted_once(server, name):
     assert check(server, name)["rows"] == 5_601, "damaged statistics are computed again"
 
 
-def test_no_statistic_has_a_value_of_one_person(server, name):
-    secret, amount = "a-rare-town", 987_654.321
-    person = [people(1, 7_777, f"2024-01-01T08:{minute}:00Z", amount=[amount], city=[secret]) for minute in range(10, 60)]
-    rows = polars.concat([people(300), *person])
+def test_a_purge_and_a_revert_rebuild_the_statistics(server, name):
+    secret, amount = "a-town-of-one-person", 987_654.321
+    others = people(300)
+    rows = polars.concat([others, people(1, 7_777, amount=[amount], city=[secret])])
     create(server, name, rows)
     write(server, name, rows, "ingest")
     train(server, name)
-    server.output("batch-get", name, *range(50), *[7_777] * 30)
-    assert check(server, name)["features"]["city"]["written"]["frequent_values"][0]["value"] == "Bonn"
-    files = [path for path in (server.data_dir / "offline" / "_granary" / "statistics").rglob("*") if path.is_file()]
-    stored = b"".join(pa.input_stream(path, compression="zstd").read() for path in files)
-    assert b"Bonn" in stored and struct.pack("<d", 9) in stored
-    assert secret.encode() not in stored and struct.pack("<d", amount) not in stored
+    server.output("batch-get", name, *range(50), 7_777)
+    sides = check(server, name)["features"]["amount"]
+    assert [sides[side]["quantiles"][-1] for side in ("training", "served")] == [amount] * 2
 
+    def stored():
+        group_id = server.granary("feature-group", "describe", name)["id"]
+        files = server.data_dir.glob(f"offline/_granary/statistics/{group_id}-*/**/*")
+        return b"".join(content(path) for path in files if path.is_file())
+
+    assert secret.encode() in stored() and struct.pack("<d", amount) in stored()
     server.granary("purge", name, "--record", 7_777)
-    profile = check(server, name)
-    assert (profile["rows"], profile["features"]["city"]["served"]) == (300, None)
+    assert b"Bonn" in stored() and secret.encode() not in stored() and struct.pack("<d", amount) not in stored()
+    for feature in ("amount", "city"):
+        sides = check(server, name, "--written-since=1h")["features"][feature]
+        assert sides["served"] is None
+        assert_true(sides["training"], others, feature)
+        assert_true(sides["written"], others, feature)
+
+    since = now()
+    write(server, name, people(300, at="2024-01-01T08:10:00Z", amount=numpy.full(300, -50.0)), "ingest")
+    server.rows("sql", "SELECT 1", "--wait")
+    assert drifted(check(server, name)) == ["amount"]
+    server.granary("feature-group", "revert", name, "--written-between", since, "now", "--apply")
+    sql = f"""SELECT puts, deletes, "min" FROM "{name}$statistics" WHERE feature = 'amount'"""
+    assert server.rows("sql", sql, "--wait") == [{"puts": 300, "deletes": 0, "min": 0}]
+    profile = check(server, name, "--written-since=1h")
+    assert profile["passed"] and (profile["rows"], profile["reverted_rows"]) == (300, 600)
+    assert_true(profile["features"]["amount"]["written"], others, "amount")
+    write(server, name, people(1, 300))
+    assert check(server, name)["rows"] == 301
 
 
 def test_expectations_refuse_or_report(server, name):
@@ -210,8 +317,7 @@ def test_expectations_refuse_or_report(server, name):
         assert done.returncode == 2 and "violates the expectation" in done.stdout + done.stderr, command
     server.granary("put", name, "id=1", "at=2024-01-01T08:00:00Z", "city=Bonn")
 
-    now = datetime.datetime.now(datetime.timezone.utc).strftime("%Y-%m-%dT%H:%M:%SZ")
-    write(server, name, people(1_000, at=now, amount=[101.0] + [1.0] * 999, city=["Bonn"] * 900 + ["Oslo"] * 100))
+    write(server, name, people(1_000, at=now(), amount=[101.0] + [1.0] * 999, city=["Bonn"] * 900 + ["Oslo"] * 100))
     assert states() == ["passed", "passed", "failed", "passed", "failed", "passed"]
     assert check(server, name)["expectations"]["amount <= 100"]["observed"] == "violated by 1 of 3001 puts"
     assert states("--written-since=now") == ["unknown"] * 5 + ["passed"]

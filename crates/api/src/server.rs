@@ -15,11 +15,12 @@ use axum::routing::future::RouteFuture;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, Map};
-use granary_auth::Action;
+use granary_auth::{Action, Caller};
 use granary_proto::v1::feature_store_server::FeatureStoreServer;
 use granary_router::GuardedRouter;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Extensions, Method, Request, Response, StatusCode};
+use prometheus::proto::Metric;
 use prometheus::{Encoder, Registry, TextEncoder};
 use tonic::server::NamedService;
 
@@ -147,11 +148,23 @@ pub fn metrics_response(extensions: &Extensions, registry: &Registry) -> Respons
     if let Err((status, text)) = authorize_route(extensions, Action::ReadMetrics) {
         return plain(status, text);
     }
-    let mut text = Vec::new();
-    match TextEncoder::new().encode(&registry.gather(), &mut text) {
+    let (mut families, mut text) = (registry.gather(), Vec::new());
+    if let Ok(caller) = Caller::of(extensions) {
+        families.iter_mut().for_each(|family| family.mut_metric().retain(|series| may_see(&caller, series)));
+        families.retain(|family| !family.get_metric().is_empty());
+    }
+    match TextEncoder::new().encode(&families, &mut text) {
         Ok(()) => plain(StatusCode::OK, text),
         Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     }
+}
+
+/// A series with the label `feature` is a statistic of that feature, and needs the same permissions as a profile.
+fn may_see(caller: &Caller, series: &Metric) -> bool {
+    let label = |name: &str| series.get_label().iter().find(|label| label.name() == name).map(|label| label.value());
+    let Some(feature) = label("feature") else { return true };
+    let may = |action| caller.may_read_named(action, label("feature_group").unwrap_or_default(), feature);
+    may(Action::ReadHistory) && (label("source") != Some("served") || may(Action::GetRecord))
 }
 
 fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {

@@ -141,6 +141,7 @@ impl AccessControl {
             arn_prefix: settings.arn_prefix.clone(),
             audit_log: settings.audit_log.clone(),
             refusals: Refusals::new(),
+            catalog: std::sync::OnceLock::new(),
             policies: watch::Sender::new(None),
         };
         let anonymous = IntCounter::new("granary_auth_anonymous_requests_total", "Requests served without credentials");
@@ -182,7 +183,8 @@ impl AccessControl {
         self.0.settings.allow_anonymous
     }
 
-    /// Refuses a request that a foreign web page may have made through its visitor's browser. Every port calls it first.
+    /// Refuses a request that a foreign web page may have made through its visitor's browser. Every port calls it
+    /// first.
     ///
     /// # Errors
     /// `Forbidden` for a request of another origin, and without authentication for a host name that is not allowed.
@@ -260,6 +262,7 @@ impl AccessControl {
 
     /// Keeps the policies up to date with the catalog.
     pub fn follow(&self, catalog: watch::Receiver<Arc<CatalogView>>) {
+        self.0.authorizer.catalog.get_or_init(|| catalog.clone());
         self.runtime().spawn_until_shutdown("policies", Arc::clone(&self.0.authorizer).follow(catalog));
     }
 

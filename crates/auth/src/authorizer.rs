@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use granary_catalog::{CatalogView, Policies};
@@ -25,6 +25,8 @@ pub(crate) struct Authorizer {
     pub(crate) arn_prefix: String,
     pub(crate) audit_log: Option<PathBuf>,
     pub(crate) refusals: Refusals,
+    /// The catalog that the policies come from.
+    pub(crate) catalog: OnceLock<watch::Receiver<Arc<CatalogView>>>,
     /// `None` while the policies are unknown or cannot be parsed. Then only administrators get in.
     pub(crate) policies: watch::Sender<Option<Arc<CompiledPolicies>>>,
 }

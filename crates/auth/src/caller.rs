@@ -168,6 +168,17 @@ impl Caller {
         Ok(decision.is_allowed().then_some(hidden))
     }
 
+    /// Whether the caller may read a feature by `action`, for a place that only has names. An empty `feature` stands
+    /// for the group as a whole. False if the group or the policies are not known.
+    pub fn may_read_named(&self, action: Action, group: &str, feature: &str) -> bool {
+        let may_read = || {
+            let group = Arc::clone(self.0.as_ref()?.authorizer.catalog.get()?.borrow().group(group)?);
+            let hidden = self.may_read(action, &group).ok()??;
+            Some(feature.is_empty() || !hidden.contains(group.schema.by_name(feature)?.ordinal))
+        };
+        self.is_unrestricted() || may_read() == Some(true)
+    }
+
     /// Counts and logs a refusal, and returns its error. For rules that are not in the policies.
     pub fn refuse(&self, action: Action, resource: Resource<'_>, reason: &str) -> Error {
         let name = self.principal().map_or("", |principal| principal.name());

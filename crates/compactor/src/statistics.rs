@@ -46,6 +46,7 @@ struct GroupState {
     profile: FeatureGroupProfile,
     /// The labels and values of its series of drift.
     drift: Vec<([String; 3], f64)>,
+    drifted_features: usize,
     is_failing: bool,
 }
 
@@ -101,7 +102,7 @@ impl StatisticsCollector {
         match (std::mem::replace(&mut state.is_failing, result.is_err()), result) {
             (_, Ok(None)) => {}
             (_, Ok(Some(profile))) => {
-                state.drift = drift_series(&profile);
+                (state.drift, state.drifted_features) = (drift_series(&profile), profile.drifted_count());
                 state.profile = FeatureGroupProfile { features: Vec::new(), ..profile };
             }
             (was_failing, Err(error)) => {
@@ -121,13 +122,23 @@ impl StatisticsCollector {
     fn export(&mut self, catalog: &CatalogView) {
         self.metrics.drift.reset();
         self.metrics.failed_expectations.reset();
+        self.metrics.findings.reset();
         for group in catalog.groups() {
-            let Some(GroupState { profile, drift, .. }) = self.groups.get_mut(&group.id) else { continue };
+            let Some(GroupState { profile, drift, drifted_features, .. }) = self.groups.get_mut(&group.id) else {
+                continue;
+            };
             drift.iter().for_each(|(labels, ratio)| self.metrics.drift.with_label_values(labels).set(*ratio));
             judge_freshness(group, profile, self.runtime.now_micros());
             for result in profile.expectations.iter().filter(|result| result.state() != ExpectationState::Unknown) {
-                let series = self.metrics.failed_expectations.with_label_values(&[&group.name, &result.expectation]);
+                let Some(rule) = group.expectations.list.iter().find(|it| it.text == result.expectation) else {
+                    continue;
+                };
+                let feature = rule.rule.feature().and_then(|it| group.schema.by_ordinal(it)).map_or("", |it| &it.name);
+                let series = self.metrics.failed_expectations.with_label_values(&[&group.name, feature, &rule.text]);
                 series.set((result.state() == ExpectationState::Failed).into());
+            }
+            for (kind, count) in [("drift", *drifted_features), ("expectation", profile.failed_count())] {
+                self.metrics.findings.with_label_values(&[&group.name, kind]).set(count as f64);
             }
         }
     }

@@ -6,7 +6,7 @@ use granary_proto::internal::TimelinePoint;
 use granary_proto::v1::{Distribution, FeatureProfile};
 use maud::{Markup, html};
 
-use crate::format::{inner_quantiles, number, percent, shortened, time};
+use crate::format::{MEDIAN, number, percent, shortened, time};
 use crate::layout::table;
 
 /// The size of a chart, and of its plot within it.
@@ -58,7 +58,7 @@ impl Histograms {
                 let bins = ((high - low + 1.0) / width).ceil();
                 ((low - 0.5, low - 0.5 + bins * width), bins as u32)
             }
-            // A small sample has only a few means, between which narrow bins would be empty.
+            // In a small sample, narrow bins would be empty by chance.
             _ => ((low, high), u64::from(bins).min(rows / 40).max(3) as u32),
         };
         let edge = |bin: u32| range.0 + (range.1 - range.0) * f64::from(bin) / f64::from(bins);
@@ -164,6 +164,7 @@ pub(crate) fn distribution(feature: &FeatureProfile) -> Option<Markup> {
             (histograms.draw(PLOT))
         }
         p.legend { @for (name, _) in &histograms.series { span class=(name) { (name) } } }
+        p.muted { "The shares are estimated from 41 quantiles, without the outer 2.5 % at each end." }
     })
 }
 
@@ -177,7 +178,7 @@ fn categories(feature: &FeatureProfile) -> Option<Markup> {
                 @for (name, distribution) in series(feature) {
                     @let share = share_of(distribution, value);
                     td {
-                        @if share > 0.0 { (percent(share)) } @else { span.muted { "rare or none" } }
+                        @if share > 0.0 { @if distribution.is_estimate { "≈ " } (percent(share)) } @else { span.muted { "rare or none" } }
                         svg width="100" height="5" aria-hidden="true" { rect class={ "bars " (name) } width=(format!("{:.1}", 100.0 * share / highest)) height="5" {} }
                     }
                 }
@@ -273,7 +274,8 @@ pub(crate) fn over_time(
     let values = Curve::new(points, period_us, |point| of(point).map(|values| [values[1], values[2], values[3]]));
     let nulls = Curve::new(points, period_us, |point| of(point).map(|values| [values[0]; 3]));
     let puts = Curve::new(points, period_us, |point| Some([point.puts as f64; 3]));
-    let (median, null_share) = (training.and_then(inner_quantiles).map(|all| all[1]), training.map(|it| it.null_share));
+    let (median, null_share) =
+        (training.and_then(|it| it.quantiles.get(MEDIAN).copied()), training.map(|it| it.null_share));
     type Label = fn(f64) -> String;
     let charts: [(_, _, Label, _, _); 3] = [
         ("Median, and 5% to 95%", values, number, None, median),

@@ -7,6 +7,16 @@ use maud::{Markup, html};
 /// The longest value that is shown, in characters.
 const VALUE_LEN_MAX: usize = 200;
 
+/// The indexes of some quantiles of a [`Distribution`].
+pub(crate) const MIN: usize = 0;
+pub(crate) const P05: usize = 2;
+pub(crate) const MEDIAN: usize = 20;
+pub(crate) const P95: usize = 38;
+pub(crate) const MAX: usize = 40;
+
+/// What the mark before a figure means.
+pub const ESTIMATE_LEGEND: &str = "≈ marks an estimate, from a sample or from a sketch of many distinct values.";
+
 /// With commas between the thousands.
 pub(crate) fn count(number: u64) -> String {
     if number < 1_000 { number.to_string() } else { format!("{},{:03}", count(number / 1_000), number % 1_000) }
@@ -72,19 +82,33 @@ pub(crate) fn type_name(feature: &Feature) -> String {
     }
 }
 
-/// The quantiles 0.05, 0.5 and 0.95 of a distribution of numbers.
-pub(crate) fn inner_quantiles(distribution: &Distribution) -> Option<[f64; 3]> {
-    let steps = distribution.quantiles.len().checked_sub(1)?;
-    Some([steps / 20, steps / 2, steps - steps / 20].map(|step| distribution.quantiles[step]))
+/// The share of nulls, marked if it is from a sample.
+pub fn null_share(distribution: &Distribution) -> String {
+    format!("{}{}", if distribution.is_sample { "≈ " } else { "" }, percent(distribution.null_share))
 }
 
-/// The quantiles 0.05, 0.5 and 0.95 of numbers, or the three most frequent texts. Empty if neither is known.
+/// One of the 41 quantiles of a distribution of numbers, with all its digits: a rounded one would not be in the data.
+pub(crate) fn quantile(distribution: &Distribution, step: usize) -> Option<String> {
+    let number = *distribution.quantiles.get(step)?;
+    Some(match distribution.integer_quantiles.get(step) {
+        Some(integer) => integer.to_string(),
+        None if number == 0.0 || (1e-4..1e15).contains(&number.abs()) => number.to_string(),
+        None => format!("{number:e}"),
+    })
+}
+
+/// The quantiles 0.05, 0.5 and 0.95 of numbers, or the three most frequent texts, marked if they are estimates. Empty
+/// if neither is known.
 pub fn typical_values(distribution: &Distribution) -> String {
+    let shortened = |text: &str| {
+        text.char_indices().nth(16).map_or_else(|| text.to_owned(), |(end, _)| format!("{}…", &text[..end]))
+    };
     let frequent = distribution.frequent_values.iter().take(3);
-    let frequent = frequent
-        .map(|it| format!("{} {}", it.value.chars().take(16).collect::<String>().escape_debug(), percent(it.share)));
-    inner_quantiles(distribution)
-        .map_or_else(|| frequent.collect::<Vec<_>>().join(", "), |all| all.map(number).join(" · "))
+    let frequent: Vec<_> =
+        frequent.map(|it| format!("{} {}", shortened(&it.value).escape_debug(), percent(it.share))).collect();
+    let numbers: Vec<_> = [P05, MEDIAN, P95].into_iter().filter_map(|step| quantile(distribution, step)).collect();
+    let text = numbers.join(" · ") + &frequent.join(", ");
+    if distribution.is_estimate && !text.is_empty() { format!("≈ {text}") } else { text }
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ use granary_auth::{AccessControl, Caller, may_be_foreign_link};
 use granary_query::QueryService;
 use granary_types::{Error, ErrorKind};
 
-pub use format::typical_values;
+pub use format::{ESTIMATE_LEGEND, null_share, typical_values};
 pub use pages::cluster::{ClusterReport, NodeSummary};
 
 use layout::Page;

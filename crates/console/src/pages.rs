@@ -17,7 +17,7 @@ use granary_proto::v1::query_server::Query;
 use granary_proto::v1::{
     Drift, ExpectationResult, ExpectationState, FeatureGroupProfile, FeatureProfile, ProfileRequest,
 };
-use granary_query::hide_features;
+use granary_query::restrict_profile;
 use granary_statistics::judge_freshness;
 use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
@@ -36,7 +36,7 @@ impl Visit {
 
     /// The stored profile of a group. It is computed if there is none, or if the visitor asks for it.
     async fn profile(&self, group: &Arc<FeatureGroup>) -> Result<FeatureGroupProfile, Error> {
-        let hidden = self.caller.authorize_read(Action::ReadHistory, group)?;
+        self.caller.authorize_read(Action::ReadHistory, group)?;
         let stored = self.console.profiles.read(group).await?;
         let is_requested = self.parameters.contains_key("update") && !self.is_cross_site;
         let Some(mut profile) = stored.filter(|_| !is_requested) else {
@@ -46,7 +46,7 @@ impl Visit {
             let profile = self.console.query.profile(request).await.map_err(of_status)?.into_inner();
             return self.console.profiles.read(group).await.map(|_| profile);
         };
-        hide_features(&mut profile, group, &hidden);
+        restrict_profile(&mut profile, group, &self.caller)?;
         judge_freshness(group, &mut profile, self.now_us());
         Ok(profile)
     }

@@ -93,10 +93,11 @@ impl Profiles {
 fn reduced(profile: &FeatureGroupProfile) -> FeatureGroupProfile {
     let features = profile.features.iter().map(|feature| granary_proto::v1::FeatureProfile {
         name: feature.name.clone(),
-        written: feature
-            .written
-            .as_ref()
-            .map(|it| granary_proto::v1::Distribution { null_share: it.null_share, ..Default::default() }),
+        written: feature.written.as_ref().map(|it| granary_proto::v1::Distribution {
+            null_share: it.null_share,
+            is_sample: it.is_sample,
+            ..Default::default()
+        }),
         training_set: feature.training_set.clone(),
         written_drift: feature.written_drift,
         served_drift: feature.served_drift,

@@ -111,6 +111,14 @@ impl ServedSample for ServedRecords {
     ) -> Result<Response<ReadServedSampleResponse>, Status> {
         Ok(Response::new(ReadServedSampleResponse { records: self.of_group(request.get_ref().feature_group) }))
     }
+
+    async fn forget_served_sample(
+        &self,
+        request: Request<ReadServedSampleRequest>,
+    ) -> Result<Response<ReadServedSampleResponse>, Status> {
+        self.forget(request.get_ref().feature_group);
+        Ok(Response::new(ReadServedSampleResponse::default()))
+    }
 }
 
 #[cfg(test)]

@@ -17,7 +17,6 @@ use serde_json::Value;
 use crate::blocking::run_blocking;
 use crate::parquet_reader::{open_committed, reader_of};
 use crate::table::file_tags::{FileTags, import_stamp};
-use crate::table::layout::{is_granary_file_name, name_of};
 use crate::table_file::complete;
 use crate::{EVENT_TIME, Error, IS_DELETED, OfflineTable, WRITE_TIME};
 
@@ -88,8 +87,8 @@ impl OfflineTable {
     }
 
     /// The files that brought new rows after `then`, up to the loaded version. They may have been replaced since. `None` if
-    /// they are not the whole difference: the commits are gone, the log was replaced, another program has added files, or an
-    /// imported file was deleted or overwritten.
+    /// they are not the whole difference: the commits are gone, the log was replaced, another program has added files,
+    /// an imported file was deleted or overwritten, or retention has removed rows.
     ///
     /// # Errors
     /// [`Error::Table`].
@@ -112,7 +111,7 @@ impl OfflineTable {
         })
     }
 
-    /// Reads `granary_event_time`, `write_time`, `is_deleted` and these features of a file, as queries see them. Other
+    /// Reads `granary_event_time`, `write_time`, `is_deleted` and these columns of a file, as queries see them. Other
     /// columns may be missing. `rows` are the ascending indexes of the rows to read; `None` reads all.
     ///
     /// # Errors
@@ -148,7 +147,7 @@ impl OfflineTable {
 }
 
 /// The files with the new rows of a commit, and by how many files the table grows. `None` if the commit does more than
-/// Granary's appends, rewrites and retention.
+/// Granary's appends and rewrites.
 fn new_files(actions: Vec<Action>) -> Option<(Vec<DataFile>, i64)> {
     let (mut adds, mut removes) = (Vec::new(), Vec::new());
     for action in actions {
@@ -158,7 +157,7 @@ fn new_files(actions: Vec<Action>) -> Option<(Vec<DataFile>, i64)> {
             _ => {}
         }
     }
-    if adds.is_empty() && removes.iter().any(|remove| !is_granary_file_name(name_of(&remove.path))) {
+    if adds.is_empty() && !removes.is_empty() {
         return None;
     }
     let replaces = !removes.is_empty();

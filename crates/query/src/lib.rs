@@ -25,7 +25,7 @@ pub mod trino;
 
 pub use access::{GroupAccess, authorize_files, may_read_files};
 pub use error::Error;
-pub use service::{Permit, QueryService, hide_features};
+pub use service::{Permit, QueryService, restrict_profile};
 pub use settings::Settings;
 pub use sql::functions::intervals::{interval_texts, is_interval};
 pub use sql::tables::information_schema::ListedTable;

@@ -59,7 +59,7 @@ mod tables;
 mod training_set;
 mod worker;
 
-pub use profile::hide_features;
+pub use profile::restrict_profile;
 
 /// Runs queries over the offline store. Implements `granary.v1.Query`. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -285,7 +285,7 @@ impl<'a> ValueRef<'a> {
     pub fn observed(&self) -> Observed<'a> {
         match self {
             Self::String(text) => Observed::Text(text),
-            Self::Integral { value, .. } => Observed::Number(*value as f64),
+            Self::Integral { value, .. } => Observed::Integer(*value),
             Self::Fractional { value, .. } => Observed::Number(*value),
             Self::Collection(_) => Observed::Collection,
         }

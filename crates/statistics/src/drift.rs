@@ -9,22 +9,23 @@ use granary_proto::internal::{FeatureSketch, Variation};
 use granary_proto::v1::{Drift, DriftMeasure};
 
 use crate::Error;
-use crate::sketch::{categories, null_share, quantiles};
+use crate::numbers::quantiles;
+use crate::sketch::{categories, null_share};
 
 /// Fewer rows are not compared, nor are the values if fewer of them are independent than the second number.
 pub(crate) const SIZE_MIN: usize = 100;
 const INDEPENDENT_VALUES_MIN: f64 = 20.0;
 /// A distribution of numbers is represented by this many points of equal share.
 const POINTS: usize = 200;
-/// PSI has up to ten bins of numbers, each of at least this many values, which are four means of the anonymization.
+/// PSI has up to ten bins of numbers, each of at least this many values.
 const BIN_SIZE_MIN: f64 = 80.0;
 /// PSI has a bin for each of the most frequent categories of either side that is expected this often, and one for all others.
 const CATEGORY_SIZE_MIN: f64 = 10.0;
 const CATEGORIES_MAX: usize = 20;
 /// The share of an empty bin, whose logarithm would be infinite.
 const SHARE_MIN: f64 = 0.005;
-/// A bin that seems empty may have had up to 19 values, which the anonymization has hidden.
-const HIDDEN_VALUES: f64 = 10.0;
+/// A bin counts as if it had at least this many values, so that a few more or less in a small sample are no drift.
+const BIN_VALUES_MIN: f64 = 2.0;
 /// The least thresholds. A normal distribution that moves by half a standard deviation has a PSI of 0.24.
 const PSI_USUAL: f64 = 0.2;
 const DISTANCE_USUAL: f64 = 0.5;
@@ -61,7 +62,13 @@ impl Shape {
         let ranks: Vec<f64> = (0..POINTS).map(|point| (point as f64 + 0.5) / POINTS as f64).collect();
         let (sampled_rows, null_share) = (sketch.sampled_rows as f64, null_share(sketch));
         let size = (sampled_rows * (1.0 - null_share)).round().min(sketch.distinct_pairs as f64);
-        Ok(Self { sampled_rows, null_share, size, points: quantiles(sketch, &ranks)?, categories: categories(sketch)? })
+        Ok(Self {
+            sampled_rows,
+            null_share,
+            size,
+            points: quantiles(sketch, &ranks)?,
+            categories: categories(sketch)?.shares,
+        })
     }
 
     /// Compares `current` with this baseline, whose periods of the same length have differed by `usual`.
@@ -85,16 +92,12 @@ impl Shape {
         variation.null_increase = variation.null_increase.max(beyond_chance(self.null_increase(part)));
     }
 
-    /// The share of the values of `current` in categories that this baseline lacks, beyond that of its own rare ones.
+    /// The share of the values of `current` in categories that this baseline lacks, beyond that of its own values whose
+    /// categories it has not kept.
     /// `None` if it has no categories.
     pub(crate) fn new_category_share(&self, current: &Self) -> Option<f64> {
         let lost: f64 = self.categories.iter().map(|(category, share)| share - current.share_of(category)).sum();
-        // If categories were hidden, those that were just kept have had luck, of a little more than a standard deviation.
-        let shares = || self.categories.iter().map(|(_, share)| share);
-        let barely_kept = shares().filter(|share| *share * self.size < 4.0 * HIDDEN_VALUES);
-        let luck: f64 = barely_kept.map(|share| 1.25 * (share / self.size).sqrt()).sum();
-        let share = lost - luck.min(1.0 - shares().sum::<f64>());
-        (!self.categories.is_empty()).then(|| (share * 1e9).round().max(0.0) / 1e9 + 0.0)
+        (!self.categories.is_empty()).then(|| (lost * 1e9).round().max(0.0) / 1e9 + 0.0)
     }
 
     fn share_of(&self, category: &str) -> f64 {
@@ -130,7 +133,7 @@ impl Shape {
         let freedom = shares.len() as f64;
         shares.push(shares.iter().fold((1.0, 1.0), |rest, bin| (rest.0 - bin.0, rest.1 - bin.1)));
         let term = |(one, other): (f64, f64)| (other - one) * (other / one).ln();
-        let least = SHARE_MIN.max(HIDDEN_VALUES / size);
+        let least = SHARE_MIN.max(BIN_VALUES_MIN / size);
         let value = shares.iter().map(|(one, other)| term((one.max(least), other.max(least)))).sum();
         // By chance, PSI is the variance times chi-squared, whose quantile is approximated as by Wilson and Hilferty.
         let spread = 2.0 / (9.0 * freedom);
@@ -187,9 +190,8 @@ mod tests {
     use rand_distr::StandardNormal;
 
     use super::*;
-    use crate::anonymize::{Categories, anonymize};
-    use crate::sample::Cell;
-    use crate::sketch::{categories, sketch};
+    use crate::sample::{distinct_pairs, sampled};
+    use crate::sketch::sketch;
 
     type Source = fn(&mut StdRng) -> Observed<'static>;
 
@@ -204,13 +206,10 @@ mod tests {
 
     /// The rows belong to the records in turn.
     fn shapes(random: &mut StdRng, sides: [(Source, u64); 2], records: u64) -> [Shape; 2] {
-        let mut known = Categories::new();
         sides.map(|(source, size)| {
-            let mut cells: Vec<_> = (0..size).map(|_| Cell::of(source(random))).collect();
-            let pairs = anonymize(&(0..size).map(|row| row % records).collect::<Vec<_>>(), &mut cells, &known);
-            let sketch = sketch(cells.iter(), 1, pairs).expect("valid");
-            known.extend(categories(&sketch).expect("valid").into_iter().map(|(category, _)| category));
-            Shape::of(&sketch).expect("valid")
+            let values: Vec<_> = (0..size).map(|_| sampled(source(random))).collect();
+            let pairs = distinct_pairs((0..size).map(|row| row % records).zip(&values));
+            Shape::of(&sketch(values.iter(), 1, pairs).expect("valid")).expect("valid")
         })
     }
 

@@ -4,10 +4,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayRef, Float64Array, Int64Array, ListArray, ListBuilder, RecordBatch, StringArray, StringBuilder,
+    ArrayRef, BooleanArray, Float64Array, Int64Array, ListArray, ListBuilder, RecordBatch, StringArray, StringBuilder,
     TimestampMicrosecondArray,
 };
-use arrow::datatypes::{Float64Type, SchemaRef};
+use arrow::datatypes::{Float64Type, Int64Type, SchemaRef};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_proto::internal::{Summaries, Summary};
@@ -27,6 +27,16 @@ struct Row<'a> {
     feature: &'a Feature,
     /// `None` if no row of the hour was sampled.
     distribution: Option<Distribution>,
+}
+
+impl Row<'_> {
+    /// Whether a column is not exact, also because a double cannot hold an integer.
+    fn is_estimate(&self) -> bool {
+        let is_rounded = |integer: &i64| *integer as f64 as i128 != i128::from(*integer);
+        self.distribution
+            .as_ref()
+            .map_or(self.hour.puts > 0, |it| it.is_estimate || it.integer_quantiles.iter().any(is_rounded))
+    }
 }
 
 /// The columns of [`hourly_rows`].
@@ -65,10 +75,8 @@ fn rows_of_day(group: &FeatureGroup, features: &[FeatureOrdinal], hours: &Summar
     for hour in &hours.periods {
         for feature in features.iter().filter_map(|ordinal| group.schema.by_ordinal(*ordinal)) {
             let sketch = hour.features.get(usize::from(feature.ordinal.0));
-            let mut distribution = sketch.map(|sketch| distribution(sketch, hour.puts)).transpose()?.flatten();
-            if !is_measured(group, feature.ordinal) {
-                distribution.iter_mut().for_each(|distribution| distribution.quantiles.clear());
-            }
+            let describe = |sketch| distribution(sketch, hour.puts, is_measured(group, feature.ordinal));
+            let distribution = sketch.map(describe).transpose()?.flatten();
             rows.push(Row { hour, feature, distribution });
         }
     }
@@ -104,5 +112,10 @@ fn to_batch(rows: &[Row<'_>]) -> Result<RecordBatch, Error> {
     let shares = distributions().map(|it| it.map(|it| it.frequent_values.iter().map(|value| Some(value.share))));
     columns.push(("frequent_values", Arc::new(values.finish())));
     columns.push(("frequent_shares", Arc::new(ListArray::from_iter_primitive::<Float64Type, _, _>(shares))));
+    let integers = distributions().map(|it| it.map(|it| &it.integer_quantiles).filter(|all| !all.is_empty()));
+    let integers = integers.map(|all| all.map(|all| QUANTILES.map(|(_, index)| all.get(index).copied())));
+    columns.push(("integer_quantiles", Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(integers))));
+    columns.push(("omitted_values", counts(&|row| row.distribution.as_ref().map(|it| it.omitted_values))));
+    columns.push(("is_estimate", Arc::new(rows.iter().map(|row| Some(row.is_estimate())).collect::<BooleanArray>())));
     Ok(RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, column)| (name, column, true)))?)
 }

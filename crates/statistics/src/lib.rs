@@ -1,21 +1,24 @@
 //! Statistics of features, their drift from training sets, and the results of expectations
 //! (`docs/adr/0032-statistics.md`).
 //!
-//! A [`Profiler`] follows the commits of an offline table. It samples the new rows, anonymizes their values, and merges
-//! them into sketches: one series by hour of event time, and one by write time. It compares the latter, and a sample of
-//! what the nodes have served, with the sketches that training sets have left ([`BaselineSampler`]).
+//! A [`Profiler`] follows the commits of an offline table. It reads the new rows, or a sample if they are many, and
+//! merges them into sketches: one series by hour of event time, and one by write time. It compares the latter, and a
+//! sample of what the nodes have served, with the sketches that training sets have left ([`BaselineSampler`]).
 //!
-//! * `sample`, `anonymize`, `sketch`, `drift`, `baseline` and `profile` only compute.
+//! * `sample`, `numbers`, `sketch`, `drift`, `baseline` and `profile` only compute.
 //! * `scan` reads a table, and `served` the nodes.
 //! * `store` keeps the results in the warehouse, and `update` brings them up to date. They can always be computed again
 //!   from the table, so any process may do that, and may be killed meanwhile.
+//! * `baseline_store` keeps the baselines with their samples, from which an erased record can be removed.
 
-mod anonymize;
 mod baseline;
+mod baseline_store;
 mod drift;
 mod hourly;
+mod numbers;
 mod profile;
 mod profiler;
+mod reverts;
 mod sample;
 mod scan;
 mod served;
@@ -29,7 +32,7 @@ use granary_types::{ErrorKind, with_causes};
 pub use baseline::BaselineSampler;
 pub use hourly::{hourly_rows, hourly_schema};
 pub use profile::judge_freshness;
-pub use profiler::{ProfileOptions, Profiler};
+pub use profiler::{ProfileOptions, Profiler, update_statistics};
 pub use sample::observed;
 pub use store::StatisticsStore;
 

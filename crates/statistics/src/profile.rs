@@ -11,11 +11,12 @@ use granary_types::expectation::Rule;
 use granary_types::{Feature, FeatureGroup, FeatureOrdinal};
 
 use crate::drift::{SIZE_MIN, Shape, variation_for};
+use crate::numbers::quantiles;
 use crate::sample::is_measured;
 use crate::scan::EARLIER;
 use crate::served::ServedSample;
-use crate::sketch::{distribution, merge, quantiles};
-use crate::update::{Statistics, known_categories};
+use crate::sketch::{distribution, merge};
+use crate::update::Statistics;
 use crate::{Error, HOUR_US};
 
 /// All that a profile is made from.
@@ -59,10 +60,7 @@ impl Window<'_> {
         trained: Option<&BaselineFeature>,
     ) -> Result<(Option<Distribution>, Option<Drift>), Error> {
         let sketch = self.sketch(feature.ordinal)?;
-        let mut distribution = distribution(&sketch, self.puts())?;
-        if !is_measured(group, feature.ordinal) {
-            distribution.iter_mut().for_each(|distribution| distribution.quantiles.clear());
-        }
+        let distribution = distribution(&sketch, self.puts(), is_measured(group, feature.ordinal))?;
         let Some(BaselineFeature { sketch: Some(baseline), variations, .. }) = trained else {
             return Ok((distribution, None));
         };
@@ -74,8 +72,7 @@ impl Window<'_> {
 impl Inputs {
     pub(crate) fn profile(&self) -> Result<FeatureGroupProfile, Error> {
         let (group, Statistics { manifest, recent }) = (&self.group, &self.statistics);
-        let served =
-            self.served.summarize(group, &known_categories(group.schema.features().len(), &self.baselines, recent)?)?;
+        let served = self.served.summarize(group)?;
         let features = group.schema.features().iter().map(|feature| self.feature(feature, &Window(vec![&served])));
         let expectations = group.expectations.list.iter().enumerate().map(|(index, expectation)| {
             let (state, observed) = self.judge(index, &expectation.rule)?;
@@ -86,6 +83,7 @@ impl Inputs {
             computed_at_us: self.now_us,
             table_version: manifest.table_version,
             rows: manifest.rows,
+            reverted_rows: manifest.reverted_rows,
             recent_rows: self.written_since(EARLIER).puts(),
             newest_event_us: manifest.newest_event_us,
             last_write_us: recent.values().map(|period| period.last_write_us).max().filter(|time| *time > 0),
@@ -109,7 +107,7 @@ impl Inputs {
         let all = self.baselines.iter().enumerate().filter_map(|(index, baseline)| {
             Some((index, baseline.features.iter().find(|it| it.ordinal == u32::from(feature.0))?))
         });
-        all.min_by_key(|(index, _)| self.baselines[*index].rows < SIZE_MIN as u64)
+        all.min_by_key(|(_, trained)| trained.rows < SIZE_MIN as u64)
     }
 
     /// The rows that are compared with a baseline.
@@ -122,11 +120,12 @@ impl Inputs {
         let mut profile = FeatureProfile { name: feature.name.clone(), ..FeatureProfile::default() };
         let trained = self.trained(feature.ordinal);
         (profile.served, profile.served_drift) = served.compare(&self.group, feature, trained.map(|(_, it)| it))?;
+        profile.served.iter_mut().for_each(|served| (served.is_sample, served.is_estimate) = (true, true));
         if let Some((index, trained)) = trained {
             let baseline = &self.baselines[index];
             profile.training_set.clone_from(&baseline.training_set);
             profile.training =
-                trained.sketch.as_ref().map(|sketch| distribution(sketch, baseline.rows)).transpose()?.flatten();
+                trained.sketch.as_ref().map(|sketch| distribution(sketch, trained.rows, true)).transpose()?.flatten();
             (profile.written, profile.written_drift) =
                 self.after_baseline(index).compare(&self.group, feature, Some(trained))?;
         }
@@ -158,23 +157,29 @@ impl Inputs {
     /// Categories are new if the training set lacks them, or else what was written before the expectations were set or
     /// before the recent periods.
     fn judge_categories(&self, feature: FeatureOrdinal, most: f64) -> Result<(ExpectationState, String), Error> {
-        let (reference, current, name) = match self.trained(feature) {
+        let (reference, reference_rows, current, name) = match self.trained(feature) {
             Some((index, trained)) => {
                 let name = format!("training set {}", self.baselines[index].training_set);
-                (trained.sketch.clone().unwrap_or_default(), self.after_baseline(index), name)
+                (trained.sketch.clone().unwrap_or_default(), trained.rows, self.after_baseline(index), name)
             }
             None => {
                 let current = self.written_since(self.group.expectations.set_at_ms.cast_signed() * 1_000);
                 let first_us = current.0.first().map_or(i64::MAX, |period| period.start_us);
                 let before = Window(self.statistics.recent.range(..first_us).map(|(_, period)| period).collect());
-                (before.sketch(feature)?, current, "the earlier rows".to_owned())
+                (before.sketch(feature)?, before.puts(), current, "the earlier rows".to_owned())
             }
         };
-        let current = current.sketch(feature)?;
-        Ok(match Shape::of(&reference)?.new_category_share(&Shape::of(&current)?) {
-            None => (ExpectationState::Unknown, format!("no category is shared by 20 records in {name}")),
-            Some(_) if current.values == 0 => (ExpectationState::Unknown, format!("no value was written after {name}")),
-            Some(share) => (state(share <= most), format!("{:.1}% of the values are not in {name}", 100.0 * share)),
+        let (sketch, mut is_estimate) = (current.sketch(feature)?, false);
+        for (sketch, rows) in [(&reference, reference_rows), (&sketch, current.puts())] {
+            is_estimate |= distribution(sketch, rows, true)?.is_some_and(|it| it.is_estimate);
+        }
+        Ok(match Shape::of(&reference)?.new_category_share(&Shape::of(&sketch)?) {
+            None => (ExpectationState::Unknown, format!("no category is known of {name}")),
+            Some(_) if sketch.values == 0 => (ExpectationState::Unknown, format!("no value was written after {name}")),
+            Some(share) => {
+                let about = if is_estimate { "about " } else { "" };
+                (state(share <= most), format!("{about}{:.1}% of the values are not in {name}", 100.0 * share))
+            }
         })
     }
 }

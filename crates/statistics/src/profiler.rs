@@ -14,6 +14,7 @@ use granary_types::FeatureGroup;
 use object_store::ObjectMeta;
 use tokio::sync::watch;
 
+use crate::baseline_store::training_set_of;
 use crate::profile::Inputs;
 use crate::served::ServedSample;
 use crate::store::StatisticsStore;
@@ -101,6 +102,12 @@ impl Profiler {
         })
     }
 
+    /// Makes the nodes forget what they have served of a group. Those that do not respond keep their sample.
+    pub async fn forget_served(&self, group: &FeatureGroup) {
+        let catalog = Arc::clone(&self.catalog.borrow());
+        ServedSample::forget(&self.channels, &catalog, group).await;
+    }
+
     async fn sources(&self, group: &FeatureGroup) -> Result<Sources, Error> {
         let (store, catalog) = (StatisticsStore::new(&self.warehouse, group)?, Arc::clone(&self.catalog.borrow()));
         let served = ServedSample::collect(&self.runtime, &self.channels, &catalog, group).await;
@@ -118,16 +125,16 @@ impl Profiler {
         let newest = read_baselines(&store, objects.iter().take(BASELINES_MAX).collect()).await?;
         let mut baselines = newest.clone();
         if let Some(name) = &options.training_set {
-            let named = objects.iter().filter(|object| object.location.filename() == Some(name));
+            let named = objects.iter().filter(|object| training_set_of(object) == Some(name));
             baselines = read_baselines(&store, named.collect()).await?;
             baselines.first().ok_or_else(|| Error::NoBaseline(name.clone()))?;
         }
-        let mut statistics = Statistics::default();
-        if let Some(mut table) = table.map(|table| table.with_group(group)) {
-            statistics = Updater { store: &store, table: &mut table, baselines: &newest }.update().await?;
+        let (mut statistics, mut table) = (Statistics::default(), table.map(|table| table.with_group(group)));
+        if let Some(table) = &mut table {
+            statistics = Updater { store: &store, table, baselines: &newest }.update().await?;
             if let Some(since_us) = options.written_since_us {
-                let updater = Updater { store: &store, table: &mut table, baselines: &baselines };
-                statistics.recent = updater.written_since(since_us, &statistics.recent).await?;
+                let updater = Updater { store: &store, table, baselines: &baselines };
+                statistics.recent = updater.written_since(since_us, &statistics).await?;
             }
         }
         let mut later_hours = Vec::new();
@@ -135,13 +142,36 @@ impl Profiler {
             later_hours.push(hours_after(&store, &statistics, baseline).await?);
         }
         let (is_chosen, now_us) = (options.written_since_us.is_some(), self.runtime.now_micros());
+        let last_erasure = statistics.manifest.last_erasure;
         let inputs = Inputs { group: Arc::clone(group), statistics, baselines, later_hours, served, is_chosen, now_us };
         let profile = compute(&self.runtime, move || inputs.profile()).await?;
         if options == ProfileOptions::default() {
             store.put_profile(profile.clone()).await?;
+            // A purge may have ended meanwhile, and this profile may have the values of its record.
+            if is_erased_since(table, last_erasure).await || store.list_baselines().await? != objects {
+                store.delete_profile().await?;
+            }
         }
         Ok(profile)
     }
+}
+
+/// Brings the stored statistics of a table up to its newest version.
+///
+/// # Errors
+/// [`Error::Table`].
+pub fn update_statistics(store: &StatisticsStore, mut table: OfflineTable) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        let baselines =
+            read_baselines(store, store.list_baselines().await?.iter().take(BASELINES_MAX).collect()).await?;
+        Updater { store, table: &mut table, baselines: &baselines }.update().await.map(drop)
+    })
+}
+
+/// Whether the table may have another erasure than `known` now.
+async fn is_erased_since(table: Option<OfflineTable>, known: u64) -> bool {
+    let Some(mut table) = table else { return false };
+    table.refresh().await.is_err() || !table.last_erasure().await.is_ok_and(|last| last.unwrap_or(0) == known)
 }
 
 /// Leaves out those that were deleted meanwhile. The newest comes first.

@@ -1,9 +1,12 @@
-//! The values of sampled rows, which are only ever in memory.
+//! The values of sampled rows.
 
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use granary_proto::internal::SampledValue;
+use granary_proto::internal::sampled_value::Kind;
 use granary_types::expectation::Observed;
-use granary_types::{FeatureGroup, FeatureOrdinal};
+use granary_types::identifier::canonical_key;
+use granary_types::{FeatureGroup, FeatureOrdinal, FeatureType};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::HOUR_US;
@@ -15,50 +18,49 @@ const VALUES_MAX: usize = 1 << 20;
 const ROWS_MIN: usize = 1_000;
 const ROWS_MAX: usize = 50_000;
 
-/// The value of a feature in a sampled row.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Cell {
-    pub(crate) value: Value,
-    /// Of the original value, for counting distinct ones. `None` for nulls and collections.
-    pub(crate) hash: Option<u64>,
+/// What statistics keep of a feature's value.
+pub(crate) fn sampled(observed: Observed<'_>) -> SampledValue {
+    let kind = match observed {
+        Observed::Null => return SampledValue::default(),
+        Observed::Integer(number) => Kind::Integer(number),
+        // The addition makes -0 the same as 0.
+        Observed::Number(number) if number.is_finite() => Kind::Number(number + 0.0),
+        Observed::Number(number) => Kind::Omitted(xxh3_64(number.to_string().as_bytes())),
+        Observed::Text(text) if text.len() <= CATEGORY_LEN_MAX => Kind::Text(text.to_owned()),
+        Observed::Text(text) => Kind::Omitted(xxh3_64(text.as_bytes())),
+        Observed::Collection => Kind::Collection(true),
+    };
+    SampledValue { kind: Some(kind) }
 }
 
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Value {
-    Null,
-    /// Finite.
-    Number(f64),
-    Text(Box<str>),
-    /// A value of which only its presence is kept.
-    Hidden,
+/// Of an identifier, only the hash is kept.
+pub(crate) fn sampled_identifier(hash: u64) -> SampledValue {
+    SampledValue { kind: Some(Kind::Identifier(hash)) }
 }
 
-impl Cell {
-    pub(crate) fn of(observed: Observed<'_>) -> Self {
-        let (value, hash) = match observed {
-            Observed::Null => (Value::Null, None),
-            // The addition makes -0 the same as 0.
-            Observed::Number(number) if number.is_finite() => {
-                (Value::Number(number + 0.0), Some(xxh3_64(&(number + 0.0).to_le_bytes())))
-            }
-            Observed::Text(text) if text.len() <= CATEGORY_LEN_MAX => {
-                (Value::Text(text.into()), Some(xxh3_64(text.as_bytes())))
-            }
-            Observed::Text(text) => (Value::Hidden, Some(xxh3_64(text.as_bytes()))),
-            Observed::Number(_) | Observed::Collection => (Value::Hidden, None),
-        };
-        Self { value, hash }
-    }
+/// Of an event time, only the hour is kept.
+pub(crate) fn sampled_event_time(micros: i64) -> SampledValue {
+    SampledValue { kind: Some(Kind::EventHour(micros.div_euclid(HOUR_US))) }
+}
 
-    /// Of an identifier, only the hash is kept.
-    pub(crate) fn of_identifier(hash: u64) -> Self {
-        Self { value: Value::Hidden, hash: Some(hash) }
+/// The hash by which distinct values are counted. `None` for those that are not counted.
+pub(crate) fn hash_of(value: &SampledValue) -> Option<u64> {
+    match value.kind.as_ref()? {
+        Kind::Integer(number) => Some(xxh3_64(&number.to_le_bytes())),
+        Kind::Number(number) => Some(xxh3_64(&number.to_le_bytes())),
+        Kind::Text(text) => Some(xxh3_64(text.as_bytes())),
+        Kind::Omitted(hash) | Kind::Identifier(hash) => Some(*hash),
+        Kind::EventHour(_) | Kind::Collection(_) => None,
     }
+}
 
-    /// Of an event time, only the hour is kept.
-    pub(crate) fn of_event_time(micros: i64) -> Self {
-        Self { value: Value::Number(micros.div_euclid(HOUR_US) as f64), hash: None }
-    }
+/// The number of distinct pairs of record and value. A record that repeats its value says nothing new about a
+/// distribution.
+pub(crate) fn distinct_pairs<'a>(rows: impl Iterator<Item = (u64, &'a SampledValue)>) -> u64 {
+    let mut pairs: Vec<u64> = rows.filter_map(|(record, value)| Some(draw(record, hash_of(value)?))).collect();
+    pairs.sort_unstable();
+    pairs.dedup();
+    pairs.len() as u64
 }
 
 /// The value in a row of a feature's column, which has the type that it has in the offline table.
@@ -66,17 +68,22 @@ pub fn observed(column: &dyn Array, row: usize) -> Observed<'_> {
     match column.data_type() {
         _ if column.is_null(row) => Observed::Null,
         DataType::Float64 => Observed::Number(column.as_primitive::<Float64Type>().value(row)),
-        DataType::Int64 => Observed::Number(column.as_primitive::<Int64Type>().value(row) as f64),
+        DataType::Int64 => Observed::Integer(column.as_primitive::<Int64Type>().value(row)),
         DataType::Utf8 => Observed::Text(column.as_string::<i32>().value(row)),
         DataType::Utf8View => Observed::Text(column.as_string_view().value(row)),
         _ => Observed::Collection,
     }
 }
 
-/// A hash of each identifier in a column of any type.
-pub(crate) fn record_hashes(identifiers: &dyn Array) -> Result<Vec<u64>, arrow::error::ArrowError> {
+/// The [`record_hash`] of each identifier in a column of any type.
+pub(crate) fn record_hashes(kind: FeatureType, identifiers: &dyn Array) -> Result<Vec<u64>, arrow::error::ArrowError> {
     let texts = arrow::compute::cast(identifiers, &DataType::Utf8)?;
-    Ok(texts.as_string::<i32>().iter().map(|text| xxh3_64(text.unwrap_or_default().as_bytes())).collect())
+    Ok(texts.as_string::<i32>().iter().map(|text| record_hash(kind, text.unwrap_or_default())).collect())
+}
+
+/// A hash of an identifier of a feature of this type. All spellings of a number have the same hash.
+pub(crate) fn record_hash(kind: FeatureType, text: &str) -> u64 {
+    xxh3_64(canonical_key(kind, text).unwrap_or(text.into()).as_bytes())
 }
 
 /// Whether a feature has a distribution that can drift.

@@ -1,7 +1,8 @@
 //! Reads files of a table into summaries, by hour of event time and by period of write time.
 //!
 //! Times, and the features that expectations count, are read in all rows. All other features are read in a sample,
-//! whose size does not depend on that of the files.
+//! whose size does not depend on that of the files. Expiries are no events, and neither are the rows that a revert has
+//! taken back or written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,24 +10,20 @@ use std::sync::Arc;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::TimestampMicrosecondType;
 use futures::TryStreamExt;
-use granary_offline_store::{DataFile, EVENT_TIME, IS_DELETED, OfflineTable, WRITE_TIME};
+use granary_offline_store::{DataFile, EVENT_TIME, IS_DELETED, OPERATION, OfflineTable, Operation, WRITE_TIME};
 use granary_proto::internal::Summary;
 use granary_runtime::Runtime;
 use granary_types::expectation::{Condition, Rule};
 use granary_types::{Feature, FeatureGroup};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::anonymize::{Categories, anonymize};
-use crate::sample::{Cell, draw, observed, record_hashes, rows_max};
+use crate::reverts::RevertedEvents;
+use crate::sample::{
+    distinct_pairs, draw, observed, record_hashes, rows_max, sampled, sampled_event_time, sampled_identifier,
+};
 use crate::sketch::sketch;
 use crate::{Error, HOUR_US, compute, floor};
 
-/// A smaller sample is anonymized together with other rows of the table, or its bins would be few and wide.
-pub(crate) const POOL_ROWS_MIN: u64 = 2_000;
-/// These rows come from the newest files, and then from a few others. Each is only read up to this row.
-const POOL_NEWEST_FILES: usize = 16;
-const POOL_OTHER_FILES: usize = 4;
-const POOL_FILE_ROWS_MAX: u64 = 64 << 10;
 /// A batch of files ends at the next directory once it has this many rows.
 const BATCH_ROWS_MIN: u64 = 10_000;
 /// About this many rows of a batch are in the files that are sampled, which are at least so many.
@@ -48,8 +45,7 @@ pub(crate) struct Scan {
     pub(crate) horizon_us: i64,
     /// A period of write time begins at each hour, and at each of these times, which are sorted.
     pub(crate) boundaries: Vec<i64>,
-    /// By ordinal.
-    pub(crate) categories: Vec<Categories>,
+    pub(crate) reverted: RevertedEvents,
     pub(crate) now_us: i64,
 }
 
@@ -58,13 +54,14 @@ pub(crate) struct Scan {
 pub(crate) struct Scanned {
     pub(crate) by_event_time: Periods,
     pub(crate) by_write_time: Periods,
+    pub(crate) reverted_rows: u64,
 }
 
-/// Rows with all features. The first ones are the sample, and the others only help to anonymize it.
+/// The sampled rows, with all features.
 #[derive(Debug, Default)]
-struct Pool {
+struct Sample {
     batches: Vec<RecordBatch>,
-    /// The hour of event time and the period of write time of each row of the sample.
+    /// The hour of event time and the period of write time of each row.
     periods: Vec<(i64, i64)>,
 }
 
@@ -103,21 +100,21 @@ impl Scan {
     ) -> Result<Scanned, Error> {
         let (file_stride, row_stride) = self.strides(files);
         let names: Vec<&str> = self.group.schema.features().iter().map(|feature| feature.name.as_str()).collect();
-        let (mut scanned, mut pool) = (Scanned::default(), Pool::default());
+        let (mut scanned, mut sample) = (Scanned::default(), Sample::default());
         for (index, file) in files.iter().enumerate() {
             let stride = index.is_multiple_of(file_stride).then_some(row_stride);
-            let rows = self.count(table, file, stride, &mut scanned, &mut pool.periods).await?;
+            let rows = self.count(table, file, stride, &mut scanned, &mut sample.periods).await?;
             if !rows.is_empty() {
-                pool.batches
+                sample
+                    .batches
                     .extend(table.read_features(file, &names, Some(&rows)).await?.try_collect::<Vec<_>>().await?);
             }
         }
-        if pool.periods.is_empty() {
+        if sample.periods.is_empty() {
             return Ok(scanned);
         }
-        fill_pool(table, files, &names, &mut pool.batches).await?;
         let scan = Arc::clone(self);
-        compute(runtime, move || scan.add_sketches(&pool, file_stride as u64 * row_stride, scanned)).await
+        compute(runtime, move || scan.add_sketches(&sample, file_stride as u64 * row_stride, scanned)).await
     }
 
     /// One in how many files is sampled, and one in how many of their rows. Both are powers of two.
@@ -127,9 +124,9 @@ impl Scan {
             files.iter().all(|file| file.imported_at.is_none() && rows_of(file) <= rows / SAMPLED_FILES_MIN as u64);
         let most = if is_uniform { ((rows / DECODED_ROWS) as usize).min(files.len() / SAMPLED_FILES_MIN) } else { 1 };
         let file_stride = 1 << most.max(1).ilog2();
-        let sampled = || files.iter().step_by(file_stride);
-        let by_rows = sampled().map(rows_of).sum::<u64>().div_ceil(rows_max(self.group.schema.features().len()) as u64);
-        let by_bytes = sampled().map(|file| file.bytes).sum::<u64>() / SAMPLE_BYTES_MAX;
+        let chosen = || files.iter().step_by(file_stride);
+        let by_rows = chosen().map(rows_of).sum::<u64>().div_ceil(rows_max(self.group.schema.features().len()) as u64);
+        let by_bytes = chosen().map(|file| file.bytes).sum::<u64>() / SAMPLE_BYTES_MAX;
         (file_stride, by_rows.max(by_bytes).next_power_of_two())
     }
 
@@ -153,18 +150,26 @@ impl Scan {
         periods: &mut Vec<(i64, i64)>,
     ) -> Result<Vec<usize>, Error> {
         let (conditions, seed) = (self.conditions(), xxh3_64(file.location.as_ref().as_bytes()));
-        let names: Vec<&str> = conditions.iter().flatten().map(|(feature, _)| feature.name.as_str()).collect();
-        let (mut batches, mut first, mut sampled) = (table.read_features(file, &names, None).await?, 0, Vec::new());
+        let names = conditions.iter().flatten().map(|(feature, _)| feature.name.as_str());
+        let names: Vec<&str> = names.chain([OPERATION]).chain(self.reverted.columns(&self.group)).collect();
+        let (mut batches, mut first, mut chosen) = (table.read_features(file, &names, None).await?, 0, Vec::new());
         while let Some(batch) = batches.try_next().await? {
             let column = |name: &str| batch.column_by_name(name).expect("it was requested");
             let [events, writes] =
                 [EVENT_TIME, WRITE_TIME].map(|name| column(name).as_primitive::<TimestampMicrosecondType>());
             let checks: Vec<_> =
                 conditions.iter().map(|it| it.map(|(feature, condition)| (column(&feature.name), condition))).collect();
+            let (operations, reverted) =
+                (column(OPERATION).as_string::<i32>(), self.reverted.select(&self.group, &batch)?);
             let rows = events.iter().zip(writes).zip(column(IS_DELETED).as_boolean()).enumerate();
             for (row, ((event_us, write_us), is_deleted)) in rows {
                 // Without an event time, a row of another program is in no period. Joins report it.
-                let Some(event_us) = event_us else { continue };
+                let is_expiry = operations.value(row) == Operation::Expire.as_str();
+                let Some(event_us) = event_us.filter(|_| !is_expiry) else { continue };
+                if reverted[row] {
+                    scanned.reverted_rows += 1;
+                    continue;
+                }
                 let write_us = file.imported_at.map(|stamp| stamp.micros()).or(write_us).unwrap_or(0).min(self.now_us);
                 let (hour, period) = (floor(event_us, HOUR_US), self.period_of(write_us));
                 let put_us = (is_deleted != Some(true)).then_some(event_us);
@@ -180,13 +185,13 @@ impl Scan {
                         u64::from(check.is_some_and(|(column, condition)| !condition.holds(observed(column, row))));
                 }
                 if stride.is_some_and(|stride| draw(seed, (first + row) as u64) & (stride - 1) == 0) {
-                    sampled.push(first + row);
+                    chosen.push(first + row);
                     periods.push((hour, period));
                 }
             }
             first += batch.num_rows();
         }
-        Ok(sampled)
+        Ok(chosen)
     }
 
     fn period_of(&self, write_us: i64) -> i64 {
@@ -198,35 +203,32 @@ impl Scan {
     }
 
     /// Adds the sketches of the sample, each of whose rows stands for `weight`, to the summaries of their periods.
-    fn add_sketches(&self, pool: &Pool, weight: u64, mut scanned: Scanned) -> Result<Scanned, Error> {
+    fn add_sketches(&self, sample: &Sample, weight: u64, mut scanned: Scanned) -> Result<Scanned, Error> {
         let (mut by_hour, mut by_period) = (BTreeMap::<i64, Vec<usize>>::new(), BTreeMap::<i64, Vec<usize>>::new());
-        for (row, (hour, period)) in pool.periods.iter().enumerate() {
+        for (row, (hour, period)) in sample.periods.iter().enumerate() {
             by_hour.entry(*hour).or_default().push(row);
             by_period.entry(*period).or_default().push(row);
         }
         let columns =
-            |name: &str| -> Vec<_> { pool.batches.iter().filter_map(|batch| batch.column_by_name(name)).collect() };
+            |name: &str| -> Vec<_> { sample.batches.iter().filter_map(|batch| batch.column_by_name(name)).collect() };
         let mut records = Vec::new();
         for identifiers in columns(&self.group.record_identifier_feature().name) {
-            records.extend(record_hashes(identifiers)?);
+            records.extend(record_hashes(self.group.record_identifier_feature().kind, identifiers)?);
         }
-        for (feature, known) in self.group.schema.features().iter().zip(&self.categories) {
-            let (cells, pairs): (Vec<Cell>, u64) = if feature.ordinal == self.group.event_time {
-                (pool.periods.iter().map(|(hour, _)| Cell::of_event_time(*hour)).collect(), 0)
-            } else if feature.ordinal == self.group.record_identifier {
-                (records.iter().copied().map(Cell::of_identifier).collect(), 0)
+        for feature in self.group.schema.features() {
+            let values: Vec<_> = if feature.ordinal == self.group.record_identifier {
+                records.iter().copied().map(sampled_identifier).collect()
+            } else if feature.ordinal == self.group.event_time {
+                sample.periods.iter().map(|(hour, _)| sampled_event_time(*hour)).collect()
             } else {
-                let values = columns(&feature.name)
-                    .into_iter()
-                    .flat_map(|column| (0..column.len()).map(|row| observed(column, row)));
-                let mut cells: Vec<Cell> = values.map(Cell::of).collect();
-                let pairs = anonymize(&records, &mut cells, known);
-                (cells, pairs)
+                let columns = columns(&feature.name).into_iter();
+                columns.flat_map(|column| (0..column.len()).map(|row| sampled(observed(column, row)))).collect()
             };
+            let pairs = distinct_pairs(records.iter().copied().zip(&values));
             for (summaries, rows) in [(&mut scanned.by_event_time, &by_hour), (&mut scanned.by_write_time, &by_period)]
             {
                 for (start, rows) in rows {
-                    let sketch = sketch(rows.iter().filter_map(|row| cells.get(*row)), weight, pairs)?;
+                    let sketch = sketch(rows.iter().filter_map(|row| values.get(*row)), weight, pairs)?;
                     summaries.entry(*start).or_default().features.push(sketch);
                 }
             }
@@ -242,37 +244,4 @@ fn count_event(summary: &mut Summary, put_us: Option<i64>, write_us: i64) {
     summary.last_write_us = summary.last_write_us.max(write_us);
     summary.newest_event_us =
         summary.newest_event_us.max(put_us.map(|event_us| floor(event_us.min(write_us), 1_000_000)));
-}
-
-/// Adds rows of other files of the table until there are [`POOL_ROWS_MIN`].
-async fn fill_pool(
-    table: &OfflineTable,
-    sampled: &[DataFile],
-    names: &[&str],
-    pool: &mut Vec<RecordBatch>,
-) -> Result<(), Error> {
-    let missing =
-        |pool: &[RecordBatch]| POOL_ROWS_MIN.saturating_sub(pool.iter().map(|batch| batch.num_rows() as u64).sum());
-    if missing(pool) == 0 {
-        return Ok(());
-    }
-    let mut files = table.data_files()?;
-    let sampled: std::collections::HashSet<_> = sampled.iter().map(|file| &file.location).collect();
-    // Wide rows would not fit into the memory of a sample.
-    files.retain(|file| {
-        file.rows > 0
-            && file.bytes / file.rows <= SAMPLE_BYTES_MAX / POOL_ROWS_MIN * 8
-            && !sampled.contains(&file.location)
-    });
-    files.sort_by_key(|file| std::cmp::Reverse(file.latest_stamp));
-    if let Some(others) = files.get_mut(POOL_NEWEST_FILES..) {
-        others.sort_by_key(|file| std::cmp::Reverse(file.rows.min(POOL_ROWS_MIN)));
-    }
-    for file in files.iter().take(POOL_NEWEST_FILES + POOL_OTHER_FILES) {
-        let (wanted, readable) = (missing(pool), file.rows.min(POOL_FILE_ROWS_MAX));
-        let Some(step) = readable.checked_div(wanted) else { break };
-        let rows: Vec<usize> = (0..readable as usize).step_by(step.max(1) as usize).collect();
-        pool.extend(table.read_features(file, names, Some(&rows)).await?.try_collect::<Vec<_>>().await?);
-    }
-    Ok(())
 }

@@ -14,8 +14,7 @@ use granary_types::FeatureGroup;
 use granary_types::expectation::Observed;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::anonymize::{Categories, anonymize};
-use crate::sample::{Cell, rows_max};
+use crate::sample::{distinct_pairs, rows_max, sampled, sampled_event_time, sampled_identifier};
 use crate::sketch::sketch;
 use crate::{DAY_US, Error};
 
@@ -57,25 +56,32 @@ impl ServedSample {
         sample
     }
 
+    /// Asks all nodes to forget their sample of a group. Those that do not respond are left out.
+    pub(crate) async fn forget(channels: &ChannelPool, catalog: &CatalogView, group: &FeatureGroup) {
+        let forget = async |node: &NodeEntry| {
+            let mut client = ServedSampleClient::new(channels.get(&node.address).ok()?);
+            let call = client.forget_served_sample(ReadServedSampleRequest { feature_group: group.id.0 });
+            tokio::time::timeout(CALL_TIMEOUT, call).await.ok()
+        };
+        join_all(catalog.nodes().iter().map(forget).collect::<Vec<_>>()).await;
+    }
+
     /// A record that did not exist, or had expired, has only nulls, as in a training set.
-    pub(crate) fn summarize(&self, group: &FeatureGroup, categories: &[Categories]) -> Result<Summary, Error> {
+    pub(crate) fn summarize(&self, group: &FeatureGroup) -> Result<Summary, Error> {
         let rows: Vec<_> = self.records.iter().map(live_row).collect();
         let records: Vec<u64> = self.records.iter().map(|served| xxh3_64(&served.record)).collect();
         let mut summary = Summary { puts: records.len() as u64, ..Summary::default() };
-        for (feature, known) in group.schema.features().iter().zip(categories) {
-            let (cells, pairs): (Vec<Cell>, u64) = if feature.ordinal == group.event_time {
-                let found = self.records.iter().zip(&rows).filter(|(_, row)| row.is_some());
-                (found.map(|(served, _)| Cell::of_event_time(served.event_seconds * 1_000_000)).collect(), 0)
-            } else if feature.ordinal == group.record_identifier {
-                (records.iter().copied().map(Cell::of_identifier).collect(), 0)
-            } else {
-                let values = rows.iter().map(|row| row.as_ref().and_then(|row| row.value(feature.ordinal)));
-                let mut cells: Vec<Cell> =
-                    values.map(|value| Cell::of(value.map_or(Observed::Null, |it| it.observed()))).collect();
-                let pairs = anonymize(&records, &mut cells, known);
-                (cells, pairs)
-            };
-            summary.features.push(sketch(cells.iter(), 1, pairs)?);
+        for feature in group.schema.features() {
+            let served = self.records.iter().zip(&records).zip(&rows);
+            let values = served.map(|((served, record), row)| match row {
+                _ if feature.ordinal == group.record_identifier => sampled_identifier(*record),
+                Some(_) if feature.ordinal == group.event_time => sampled_event_time(served.event_seconds * 1_000_000),
+                row => sampled(
+                    row.as_ref().and_then(|row| row.value(feature.ordinal)).map_or(Observed::Null, |it| it.observed()),
+                ),
+            });
+            let values: Vec<_> = values.collect();
+            summary.features.push(sketch(values.iter(), 1, distinct_pairs(records.iter().copied().zip(&values)))?);
         }
         Ok(summary)
     }

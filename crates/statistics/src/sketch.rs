@@ -1,18 +1,17 @@
-//! Mergeable sketches of anonymized values, and the distributions that they describe.
+//! Mergeable sketches of values, and the distributions that they describe. They are exact while there are few distinct
+//! values.
 
 use bytes::Bytes;
-use datasketches::common::SearchCriteria;
 use datasketches::frequencies::{ErrorType, FrequentItemsSketch};
 use datasketches::hll::{HllSketch, HllType, HllUnion};
-use datasketches::kll::{KllFloat, KllSketch};
-use granary_proto::internal::{FeatureSketch, Summary};
+use granary_proto::internal::sampled_value::Kind;
+use granary_proto::internal::{FeatureSketch, SampledValue, Summary};
 use granary_proto::v1::{Distribution, FrequentValue};
 
 use crate::Error;
-use crate::sample::{Cell, Value};
+use crate::numbers::{self, key_of, number_of, quantile_keys};
+use crate::sample::hash_of;
 
-/// The error of a rank is at most 1.3 %.
-const KLL_K: u16 = 200;
 /// The standard error of a distinct count is 3.3 %.
 const HLL_LG_K: u8 = 10;
 /// Counts are exact for up to three quarters as many categories.
@@ -21,35 +20,36 @@ const FREQUENT_MAP_SIZE: usize = 1_024;
 const QUANTILE_STEPS: u32 = 40;
 const FREQUENT_VALUES_SHOWN: usize = 12;
 
-type Quantiles = KllSketch<KllFloat<f64>>;
-
-/// Sketches anonymized cells, each of which stands for `weight` rows. That is a power of two.
+/// Sketches values, each of which stands for `weight` rows.
 pub(crate) fn sketch<'a>(
-    cells: impl Iterator<Item = &'a Cell>,
+    values: impl Iterator<Item = &'a SampledValue>,
     weight: u64,
     distinct_pairs: u64,
 ) -> Result<FeatureSketch, Error> {
-    let (mut quantiles, mut distinct) = (Quantiles::new(KLL_K)?, HllSketch::new(HLL_LG_K, HllType::Hll4)?);
+    let (mut keys, mut distinct) = (Vec::new(), HllSketch::new(HLL_LG_K, HllType::Hll4)?);
     let (mut frequent, mut sketch) = (FrequentItemsSketch::<String>::new(FREQUENT_MAP_SIZE)?, FeatureSketch::default());
-    for cell in cells {
+    for value in values {
         sketch.sampled_rows += 1;
-        cell.hash.into_iter().for_each(|hash| distinct.update(hash));
-        match &cell.value {
-            Value::Null => sketch.nulls += weight,
-            Value::Number(number) => quantiles.update(KllFloat::<f64>::new(*number)?),
-            Value::Text(text) => frequent.update_with_weight_ref(&**text, weight),
-            Value::Hidden => {}
+        hash_of(value).into_iter().for_each(|hash| distinct.update(hash));
+        match &value.kind {
+            None => sketch.nulls += weight,
+            Some(Kind::Integer(number) | Kind::EventHour(number)) => {
+                sketch.has_integers = true;
+                keys.push((*number, weight));
+            }
+            Some(Kind::Number(number)) => keys.push((key_of(*number), weight)),
+            Some(Kind::Text(text)) => frequent.update_with_weight_ref(text.as_str(), weight),
+            Some(Kind::Omitted(_)) => sketch.omitted += weight,
+            Some(Kind::Identifier(_) | Kind::Collection(_)) => {}
         }
     }
-    // Doubling the whole sketch is much faster than a weight in each update.
-    (0..weight.ilog2()).for_each(|_| quantiles.merge(&quantiles.clone()));
+    numbers::set(&mut sketch, keys, &[])?;
     let values = sketch.sampled_rows * weight - sketch.nulls;
     Ok(FeatureSketch {
         values,
         distinct_pairs: if values > 0 { distinct_pairs } else { 0 },
-        quantiles: if quantiles.is_empty() { Bytes::new() } else { quantiles.serialize().into() },
         distinct: if distinct.is_empty() { Bytes::new() } else { distinct.serialize().into() },
-        frequent: if frequent.is_empty() { Bytes::new() } else { frequent.serialize().into() },
+        frequent: if frequent.total_weight() == 0 { Bytes::new() } else { frequent.serialize().into() },
         ..sketch
     })
 }
@@ -57,24 +57,27 @@ pub(crate) fn sketch<'a>(
 /// Merges the sketches of one feature.
 pub(crate) fn merge<'a>(sketches: impl Iterator<Item = &'a FeatureSketch>) -> Result<FeatureSketch, Error> {
     let sketches: Vec<_> = sketches.collect();
+    if let [only] = sketches[..] {
+        return Ok(only.clone());
+    }
     let sum = |count: fn(&FeatureSketch) -> u64| sketches.iter().copied().map(count).sum();
-    let merged = |part: fn(&FeatureSketch) -> &Bytes, merge: fn(&[&Bytes]) -> Result<Vec<u8>, Error>| {
-        let parts: Vec<_> = sketches.iter().copied().map(part).filter(|bytes| !bytes.is_empty()).collect();
-        match parts[..] {
-            [] => Ok(Bytes::new()),
-            [only] => Ok(only.clone()),
-            _ => merge(&parts).map(Bytes::from),
-        }
+    let parts = |part: fn(&FeatureSketch) -> &[u8]| -> Vec<&[u8]> {
+        sketches.iter().copied().map(part).filter(|bytes| !bytes.is_empty()).collect()
     };
-    Ok(FeatureSketch {
+    let mut all = FeatureSketch {
         values: sum(|sketch| sketch.values),
         nulls: sum(|sketch| sketch.nulls),
+        omitted: sum(|sketch| sketch.omitted),
         sampled_rows: sum(|sketch| sketch.sampled_rows),
         distinct_pairs: mean_pairs(&sketches),
-        quantiles: merged(|sketch| &sketch.quantiles, merge_quantiles)?,
-        distinct: merged(|sketch| &sketch.distinct, merge_distinct)?,
-        frequent: merged(|sketch| &sketch.frequent, merge_frequent)?,
-    })
+        has_integers: sketches.iter().any(|sketch| sketch.has_integers),
+        distinct: merge_distinct(&parts(|sketch| &sketch.distinct))?,
+        frequent: merge_frequent(&parts(|sketch| &sketch.frequent))?,
+        ..FeatureSketch::default()
+    };
+    let counted = sketches.iter().flat_map(|sketch| sketch.keys.iter().copied().zip(sketch.counts.iter().copied()));
+    numbers::set(&mut all, counted.collect(), &parts(|sketch| &sketch.quantiles))?;
+    Ok(all)
 }
 
 /// The harmonic mean, weighted by the values. A sum would be too much, because the parts may have the same pairs.
@@ -84,28 +87,20 @@ fn mean_pairs(sketches: &[&FeatureSketch]) -> u64 {
     if values > 0.0 { (values / per_pair).round() as u64 } else { 0 }
 }
 
-fn merge_quantiles(parts: &[&Bytes]) -> Result<Vec<u8>, Error> {
-    let mut all = Quantiles::new(KLL_K)?;
-    for part in parts {
-        all.merge(&Quantiles::deserialize(part)?);
-    }
-    Ok(all.serialize())
-}
-
-fn merge_distinct(parts: &[&Bytes]) -> Result<Vec<u8>, Error> {
+fn merge_distinct(parts: &[&[u8]]) -> Result<Bytes, Error> {
     let mut all = HllUnion::new(HLL_LG_K)?;
     for part in parts {
         all.update(&HllSketch::deserialize(part)?);
     }
-    Ok(all.serialize(HllType::Hll4))
+    Ok(if parts.is_empty() { Bytes::new() } else { all.serialize(HllType::Hll4).into() })
 }
 
-fn merge_frequent(parts: &[&Bytes]) -> Result<Vec<u8>, Error> {
+fn merge_frequent(parts: &[&[u8]]) -> Result<Bytes, Error> {
     let mut all = FrequentItemsSketch::<String>::new(FREQUENT_MAP_SIZE)?;
     for part in parts {
         all.merge(&FrequentItemsSketch::deserialize(part)?);
     }
-    Ok(all.serialize())
+    Ok(if parts.is_empty() { Bytes::new() } else { all.serialize().into() })
 }
 
 /// Merges the summaries of several periods into one that begins at `start_us`.
@@ -125,24 +120,27 @@ pub(crate) fn merge_summaries(start_us: i64, summaries: &[&Summary]) -> Result<S
     })
 }
 
-/// For each rank from 0 to 1, the least number that at least this share of the numbers is not above. Empty without numbers.
-pub(crate) fn quantiles(sketch: &FeatureSketch, ranks: &[f64]) -> Result<Vec<f64>, Error> {
-    if sketch.quantiles.is_empty() {
-        return Ok(Vec::new());
-    }
-    let quantiles = Quantiles::deserialize(&sketch.quantiles)?.quantiles(ranks, SearchCriteria::Inclusive)?;
-    Ok(quantiles.into_iter().flatten().map(KllFloat::into_inner).collect())
+/// The texts of a sketch.
+#[derive(Debug, Default)]
+pub(crate) struct Categories {
+    /// Each with its share of the values, the most frequent first.
+    pub(crate) shares: Vec<(String, f64)>,
+    /// Whether there were too many, so that some are missing and the shares may be too low.
+    pub(crate) is_estimate: bool,
 }
 
-/// The categories with their shares of the values, the most frequent first.
-pub(crate) fn categories(sketch: &FeatureSketch) -> Result<Vec<(String, f64)>, Error> {
+pub(crate) fn categories(sketch: &FeatureSketch) -> Result<Categories, Error> {
     if sketch.frequent.is_empty() {
-        return Ok(Vec::new());
+        return Ok(Categories::default());
     }
-    let mut rows =
-        FrequentItemsSketch::<String>::deserialize(&sketch.frequent)?.frequent_items(ErrorType::NoFalseNegatives);
+    let frequent = FrequentItemsSketch::<String>::deserialize(&sketch.frequent)?;
+    let mut rows = frequent.frequent_items(ErrorType::NoFalseNegatives);
     rows.sort_by(|one, other| (other.lower_bound(), one.item()).cmp(&(one.lower_bound(), other.item())));
-    Ok(rows.iter().map(|row| (row.item().clone(), row.lower_bound() as f64 / sketch.values as f64)).collect())
+    let shares = rows.iter().map(|row| (row.item().clone(), row.lower_bound() as f64 / sketch.values as f64)).collect();
+    Ok(Categories {
+        shares,
+        is_estimate: rows.iter().map(|row| row.lower_bound()).sum::<u64>() + sketch.omitted < sketch.values,
+    })
 }
 
 /// NaN without rows.
@@ -150,41 +148,117 @@ pub(crate) fn null_share(sketch: &FeatureSketch) -> f64 {
     sketch.nulls as f64 / (sketch.nulls + sketch.values) as f64
 }
 
-/// Describes a sketch of a sample of `rows` rows. `None` if no row was sampled.
-pub(crate) fn distribution(sketch: &FeatureSketch, rows: u64) -> Result<Option<Distribution>, Error> {
+/// Describes a sketch of `rows` rows, or of a sample of them. `None` if no row was sampled. Unless the feature
+/// `is_measured`, its numbers are left out.
+pub(crate) fn distribution(
+    sketch: &FeatureSketch,
+    rows: u64,
+    is_measured: bool,
+) -> Result<Option<Distribution>, Error> {
     if sketch.sampled_rows == 0 {
         return Ok(None);
     }
     let ranks: Vec<f64> = (0..=QUANTILE_STEPS).map(|step| f64::from(step) / f64::from(QUANTILE_STEPS)).collect();
-    let frequent = categories(sketch)?.into_iter().take(FREQUENT_VALUES_SHOWN);
-    let distinct = if sketch.distinct.is_empty() { 0.0 } else { HllSketch::deserialize(&sketch.distinct)?.estimate() };
+    let (keys, categories) =
+        (if is_measured { quantile_keys(sketch, &ranks)? } else { Vec::new() }, categories(sketch)?);
+    let counted = (sketch.keys.len() + categories.shares.len()) as u64;
+    let is_counted = sketch.quantiles.is_empty() && !categories.is_estimate && sketch.omitted == 0 && counted > 0;
+    let distinct_values = match (sketch.distinct.is_empty(), is_counted) {
+        (true, _) => 0,
+        (false, true) => counted,
+        (false, false) => HllSketch::deserialize(&sketch.distinct)?.estimate().round() as u64,
+    };
+    let (is_sample, frequent) = (sketch.sampled_rows < rows, categories.shares.into_iter().take(FREQUENT_VALUES_SHOWN));
     Ok(Some(Distribution {
         rows,
         sampled_rows: sketch.sampled_rows,
         null_share: null_share(sketch),
-        distinct_values: (distinct.round() as u64).min(sketch.sampled_rows),
-        quantiles: quantiles(sketch, &ranks)?,
+        distinct_values: distinct_values.min(sketch.sampled_rows).min(sketch.values),
+        quantiles: keys.iter().map(|key| number_of(sketch, *key)).collect(),
+        integer_quantiles: if sketch.has_integers { keys } else { Vec::new() },
         frequent_values: frequent.map(|(value, share)| FrequentValue { value, share }).collect(),
+        omitted_values: sketch.omitted.min(rows),
+        is_sample,
+        is_estimate: is_sample || !(is_counted || sketch.distinct.is_empty()),
     }))
 }
 
 #[cfg(test)]
 mod tests {
     use granary_types::expectation::Observed;
+    use proptest::prelude::*;
 
     use super::*;
+    use crate::numbers::quantiles;
+    use crate::sample::sampled;
+
+    /// The distribution of values that were sketched in parts of `part_len`.
+    fn merged<'a>(values: impl Iterator<Item = Observed<'a>>, part_len: usize) -> Distribution {
+        let values: Vec<_> = values.map(sampled).collect();
+        let parts: Vec<_> = values.chunks(part_len).map(|part| sketch(part.iter(), 1, 1).expect("valid")).collect();
+        distribution(&merge(parts.iter()).expect("valid"), values.len() as u64, true).expect("valid").expect("rows")
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(40))]
+
+        #[test]
+        fn quantiles_are_exact_or_say_that_they_are_not(
+            mut numbers in proptest::collection::vec(prop_oneof![any::<i64>(), -3..3_i64], 1..4_000),
+            part_len in 50..3_000_usize,
+        ) {
+            let found = merged(numbers.iter().map(|number| Observed::Integer(*number)), part_len);
+            numbers.sort_unstable();
+            let distinct = numbers.chunk_by(PartialEq::eq).count();
+            prop_assert_eq!(found.is_estimate, distinct > 1_024);
+            let error = if found.is_estimate { distinct as u64 / 6 } else { 0 };
+            prop_assert!(found.distinct_values.abs_diff(distinct as u64) <= error);
+            for (step, quantile) in found.integer_quantiles.iter().enumerate() {
+                let index = (step * numbers.len()).div_ceil(40).max(1) - 1;
+                let error = if found.is_estimate && step % 40 > 0 { numbers.len() / 40 } else { 0 };
+                let near = &numbers[index.saturating_sub(error)..numbers.len().min(index + error + 1)];
+                prop_assert!(near.contains(quantile), "step {}", step);
+            }
+        }
+    }
+
+    #[test]
+    fn doubles_keep_their_order_and_those_without_one_are_counted() {
+        let odd = [f64::MAX, -0.0, f64::NAN, -1e-300, f64::MIN, f64::INFINITY, 0.65, -f64::NAN];
+        let found = merged(odd.into_iter().map(Observed::Number).chain([Observed::Null; 2]), 3);
+        assert_eq!([0, 16, 20, 32, 40].map(|step| found.quantiles[step]), [f64::MIN, -1e-300, 0.0, 0.65, f64::MAX]);
+        assert_eq!((found.omitted_values, found.distinct_values, found.null_share), (3, 7, 0.2));
+    }
+
+    #[test]
+    fn texts_are_counted_exactly_unless_they_are_too_many() {
+        let texts: Vec<String> = (0..3_076).map(|number| number.to_string()).collect();
+        let few = merged(["", "rare", ""].into_iter().map(Observed::Text), 2);
+        assert_eq!(
+            (few.frequent_values[1].value.as_str(), few.frequent_values[1].share, few.is_estimate),
+            ("rare", 1.0 / 3.0, false)
+        );
+        for part_len in [100, 769, 3_076] {
+            let many = merged(texts.iter().map(|text| Observed::Text(text)), part_len);
+            assert!(many.is_estimate && (2_800..=3_076).contains(&many.distinct_values), "{many:?}");
+        }
+        assert!(merged(texts[..779].iter().map(|text| Observed::Text(text)), 769).is_estimate);
+    }
 
     #[test]
     fn samples_of_different_rates_are_merged_by_their_weights() -> Result<(), Error> {
-        let numbers = |first: u32| (first..first + 1_000).map(|number| Cell::of(Observed::Number(number.into())));
-        let sparse: Vec<_> = numbers(0).chain(vec![Cell::of(Observed::Null); 125]).collect();
+        let numbers = |first: i64| (first..first + 1_000).map(|number| sampled(Observed::Integer(number)));
+        let sparse: Vec<_> = numbers(0).chain(vec![SampledValue::default(); 125]).collect();
         let all = merge(
             [sketch(sparse.iter(), 8, 1_000)?, sketch(numbers(5_000).collect::<Vec<_>>().iter(), 1, 900)?].iter(),
         )?;
         assert_eq!((all.values, null_share(&all), all.distinct_pairs), (9_000, 0.1, 988));
         let [median, high] = quantiles(&all, &[0.5, 0.95])?[..] else { unreachable!("two ranks") };
         assert!((540.0..585.0).contains(&median) && (5_350.0..5_750.0).contains(&high), "{median} {high}");
-        assert!(distribution(&all, 0)?.is_some_and(|it| (1_800..=2_125).contains(&it.distinct_values)));
+        assert!(
+            distribution(&all, 10_000, true)?
+                .is_some_and(|it| it.is_sample && (1_800..=2_125).contains(&it.distinct_values))
+        );
         Ok(())
     }
 }

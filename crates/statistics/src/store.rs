@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_offline_store::Warehouse;
-use granary_proto::internal::{Baseline, StatisticsManifest, Timeline};
+use granary_proto::internal::{StatisticsManifest, Timeline};
 use granary_proto::v1::FeatureGroupProfile;
 use granary_runtime::Runtime;
 use granary_types::FeatureGroup;
@@ -21,7 +21,6 @@ use crate::{Error, compute};
 
 const MANIFESTS: &str = "manifests";
 const OBJECTS: &str = "objects";
-const BASELINES: &str = "training-sets";
 const PROFILE: &str = "profile";
 /// How often a read starts again because its manifest was replaced meanwhile.
 pub(crate) const READ_ATTEMPTS: usize = 5;
@@ -65,30 +64,15 @@ impl StatisticsStore {
         self.read_named(|manifest| Some(&manifest.timeline)).await
     }
 
-    /// Stores the baseline of a training set, or replaces it.
+    /// Deletes all statistics of a group that was deleted, with the baselines.
     ///
     /// # Errors
     /// [`Error::Table`].
-    pub async fn put_baseline(&self, baseline: Baseline) -> Result<(), Error> {
-        self.write(&self.path(BASELINES, &baseline.training_set), baseline, PutMode::Overwrite).await
+    pub async fn delete_all(&self) -> Result<(), Error> {
+        self.delete(self.list_below(&self.directory).await?.into_iter().map(|object| object.location).collect()).await
     }
 
-    /// Deletes the baseline of a training set, if there is one.
-    ///
-    /// # Errors
-    /// [`Error::Table`].
-    pub async fn delete_baseline(&self, training_set: &str) -> Result<(), Error> {
-        self.delete(vec![self.path(BASELINES, training_set)]).await
-    }
-
-    /// Deletes all that was computed from the table, which has hashes of its values. The next update computes it again.
-    ///
-    /// # Errors
-    /// [`Error::Table`].
-    pub async fn delete_computed(&self) -> Result<(), Error> {
-        for directory in [MANIFESTS, OBJECTS] {
-            self.delete(self.list(directory).await?.into_iter().map(|object| object.location).collect()).await?;
-        }
+    pub(crate) async fn delete_profile(&self) -> Result<(), Error> {
         self.delete(vec![self.directory.clone().join(PROFILE)]).await
     }
 
@@ -101,13 +85,6 @@ impl StatisticsStore {
 
     pub(crate) async fn put_profile(&self, profile: FeatureGroupProfile) -> Result<(), Error> {
         self.write(&self.directory.clone().join(PROFILE), profile, PutMode::Overwrite).await
-    }
-
-    /// The objects of the baselines, the newest first.
-    pub(crate) async fn list_baselines(&self) -> Result<Vec<ObjectMeta>, Error> {
-        let mut objects = self.list(BASELINES).await?;
-        objects.sort_by(|one, other| (other.last_modified, &other.location).cmp(&(one.last_modified, &one.location)));
-        Ok(objects)
     }
 
     /// The number of the newest manifest; 0 if there is none.
@@ -157,27 +134,37 @@ impl StatisticsStore {
         Ok(name)
     }
 
-    /// Creates a manifest, unless another process was first. Then deletes what only earlier or failed ones name.
-    pub(crate) async fn commit(&self, number: u64, manifest: &StatisticsManifest) -> Result<(), Error> {
-        match self.write(&self.path(MANIFESTS, &format!("{number:020}")), manifest.clone(), PutMode::Create).await {
-            Err(Error::Table(granary_offline_store::Error::ObjectStore(
-                object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. },
-            ))) => return Ok(()),
-            written => written?,
-        }
-        let manifests = self.list(MANIFESTS).await?;
+    /// Creates a manifest, unless another process was first. Returns the manifest that counts now, and deletes what
+    /// only earlier or failed ones name: it may have the values of an erased record.
+    pub(crate) async fn commit(&self, number: u64, manifest: &StatisticsManifest) -> Result<StatisticsManifest, Error> {
+        let is_created = self.create(&self.path(MANIFESTS, &format!("{number:020}")), manifest.clone()).await?;
         // The number may have been free because its first manifest was deleted long ago.
-        if manifests.iter().any(|other| number_of(other) > number) {
-            return Ok(());
-        }
+        let manifests = self.list(MANIFESTS).await?;
+        let newest = manifests.iter().map(number_of).max().unwrap_or(0);
+        let manifest = if is_created && newest == number {
+            manifest.clone()
+        } else {
+            self.manifest(newest).await?.unwrap_or_default()
+        };
         let named: HashSet<&str> =
             manifest.days.values().chain([&manifest.recent, &manifest.timeline]).map(String::as_str).collect();
         let is_unused = |object: &ObjectMeta| {
-            number_of(object) <= number && object.location.filename().is_some_and(|name| !named.contains(name))
+            number_of(object) <= newest && object.location.filename().is_some_and(|name| !named.contains(name))
         };
         let unused = self.list(OBJECTS).await?.into_iter().filter(is_unused);
-        let old = manifests.into_iter().filter(|other| number_of(other) < number);
-        self.delete(old.chain(unused).map(|object| object.location).collect()).await
+        let old = manifests.into_iter().filter(|other| number_of(other) < newest);
+        self.delete(old.chain(unused).map(|object| object.location).collect()).await?;
+        Ok(manifest)
+    }
+
+    /// Writes an object unless it exists, and returns whether it was written.
+    pub(crate) async fn create(&self, path: &Path, message: impl Message + 'static) -> Result<bool, Error> {
+        match self.write(path, message, PutMode::Create).await {
+            Err(Error::Table(granary_offline_store::Error::ObjectStore(
+                object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. },
+            ))) => Ok(false),
+            written => written.map(|()| true),
+        }
     }
 
     pub(crate) async fn read<M: Message + Default + 'static>(&self, path: Path) -> Result<M, Error> {
@@ -190,7 +177,7 @@ impl StatisticsStore {
         .await
     }
 
-    async fn write(&self, path: &Path, message: impl Message + 'static, mode: PutMode) -> Result<(), Error> {
+    pub(crate) async fn write(&self, path: &Path, message: impl Message + 'static, mode: PutMode) -> Result<(), Error> {
         let compress = move || {
             let mut encoder = zstd::bulk::Compressor::new(1)?;
             encoder.include_checksum(true)?;
@@ -201,11 +188,15 @@ impl StatisticsStore {
         Ok(())
     }
 
-    async fn list(&self, directory: &str) -> Result<Vec<ObjectMeta>, Error> {
-        Ok(self.store.list(Some(&self.directory.clone().join(directory))).try_collect().await?)
+    pub(crate) async fn list(&self, directory: &str) -> Result<Vec<ObjectMeta>, Error> {
+        self.list_below(&self.directory.clone().join(directory)).await
     }
 
-    async fn delete(&self, paths: Vec<Path>) -> Result<(), Error> {
+    pub(crate) async fn list_below(&self, directory: &Path) -> Result<Vec<ObjectMeta>, Error> {
+        Ok(self.store.list(Some(directory)).try_collect().await?)
+    }
+
+    pub(crate) async fn delete(&self, paths: Vec<Path>) -> Result<(), Error> {
         let mut deletions = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
         while let Some(deleted) = deletions.next().await {
             match deleted {
@@ -216,12 +207,12 @@ impl StatisticsStore {
         Ok(())
     }
 
-    fn path(&self, directory: &str, name: &str) -> Path {
+    pub(crate) fn path(&self, directory: &str, name: &str) -> Path {
         self.directory.clone().join(directory).join(name)
     }
 }
 
-/// The number of a manifest, or of the manifest that an object was written for.
-fn number_of(object: &ObjectMeta) -> u64 {
+/// The number of a manifest or a sample, or of the manifest that an object was written for.
+pub(crate) fn number_of(object: &ObjectMeta) -> u64 {
     object.location.filename().and_then(|name| name.get(..20)?.parse().ok()).unwrap_or(0)
 }

@@ -1,7 +1,7 @@
 //! Brings the stored statistics of a table up to its newest version.
 //!
-//! Usually only the files of new commits are read. All files are read if those are not known, after an erasure, and while
-//! the table is so small that new rows make the anonymization of the earlier ones finer.
+//! Usually only the files of new commits are read. All files are read if those are not known, and after an erasure, a
+//! revert, or the addition of features.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,9 +9,10 @@ use std::sync::Arc;
 use granary_offline_store::{DataFile, OfflineTable, TableState};
 use granary_proto::internal::{Baseline, StatisticsManifest, Summaries, Summary, Timeline, TimelinePoint};
 
-use crate::anonymize::Categories;
-use crate::scan::{EARLIER, POOL_ROWS_MIN, Periods, Scan, batches};
-use crate::sketch::{categories, merge_summaries, null_share, quantiles};
+use crate::numbers::quantiles;
+use crate::reverts::RevertedEvents;
+use crate::scan::{EARLIER, Periods, Scan, batches};
+use crate::sketch::{merge_summaries, null_share};
 use crate::store::{READ_ATTEMPTS, StatisticsStore};
 use crate::{DAY_US, Error, HOUR_US, compute, floor};
 
@@ -30,6 +31,11 @@ pub(crate) struct Statistics {
 
 fn table_state(manifest: &StatisticsManifest) -> TableState {
     TableState { version: manifest.table_version, commit_crc32: manifest.commit_crc32, files: manifest.files }
+}
+
+/// What makes stored statistics useless when it changes.
+fn basis(manifest: &StatisticsManifest) -> (u64, u32) {
+    (manifest.last_erasure, manifest.features)
 }
 
 /// Updates the statistics of one table.
@@ -63,11 +69,13 @@ impl Updater<'_> {
 
     /// Summarizes the rows that were written from `since_us` on, without storing anything. The period [`EARLIER`] gets
     /// those of `stored` that ended before.
-    pub(crate) async fn written_since(&self, since_us: i64, stored: &Periods) -> Result<Periods, Error> {
-        let scan = self.scan(since_us, stored)?;
+    pub(crate) async fn written_since(&self, since_us: i64, stored: &Statistics) -> Result<Periods, Error> {
         let mut files = self.table.data_files()?;
         files.retain(|file| file.latest_stamp.is_none_or(|stamp| stamp.micros() >= since_us));
-        let earlier: Vec<_> = stored.values().filter(|period| period.last_write_us < since_us).collect();
+        // A marker is written after its event.
+        let with_markers = if stored.manifest.reverted_rows > 0 { &files[..] } else { &[] };
+        let scan = self.scan(since_us, RevertedEvents::read(self.table, with_markers).await?);
+        let earlier: Vec<_> = stored.recent.values().filter(|period| period.last_write_us < since_us).collect();
         let mut periods = Periods::from([(EARLIER, merge_summaries(EARLIER, &earlier)?)]);
         for files in batches(files) {
             let mut new = scan.run(&self.store.runtime, self.table, &files).await?.by_write_time;
@@ -81,15 +89,21 @@ impl Updater<'_> {
         let stored = if rebuilds { None } else { self.store.manifest(number).await? };
         // After the manifest was read, so that the table is not older.
         self.table.refresh().await?;
-        let (table_version, last_erasure) = (self.table.version(), self.table.last_erasure().await?.unwrap_or(0));
-        let expectations = self.table.group().expectations.texts();
-        let stored = stored.filter(|stored| stored.last_erasure == last_erasure);
+        let (table_version, expectations) = (self.table.version(), self.table.group().expectations.texts());
+        let empty = StatisticsManifest {
+            last_erasure: self.table.last_erasure().await?.unwrap_or(0),
+            features: self.table.group().schema.features().len() as u32,
+            expectations: expectations.clone(),
+            ..StatisticsManifest::default()
+        };
+        let stored = stored.filter(|stored| basis(stored) == basis(&empty));
         let added = match &stored {
             Some(stored) => self.table.files_added_since(table_state(stored)).await?,
             None => None,
         };
+        let reverted_before = stored.as_ref().filter(|_| added.is_some()).map(|stored| stored.reverted_rows);
         let (mut statistics, files) = match stored.zip(added) {
-            Some((manifest, added)) if added.is_empty() || manifest.rows >= POOL_ROWS_MIN => {
+            Some((manifest, added)) => {
                 let recent = periods_of(self.store.object(&manifest.recent).await?);
                 let is_current = manifest.table_version == table_version && manifest.expectations == expectations;
                 if is_current {
@@ -97,33 +111,36 @@ impl Updater<'_> {
                 }
                 (Statistics { manifest, recent }, added)
             }
-            _ => {
-                let manifest =
-                    StatisticsManifest { expectations: expectations.clone(), ..StatisticsManifest::default() };
-                (Statistics { manifest, recent: Periods::new() }, self.table.data_files()?)
-            }
+            None => (Statistics { manifest: empty, recent: Periods::new() }, self.table.data_files()?),
         };
-        let horizon_us = self.add_files(number + 1, &mut statistics, files).await?;
+        let reverted = RevertedEvents::read(self.table, if reverted_before.is_none() { &files } else { &[] }).await?;
+        let horizon_us = self.add_files(number + 1, &mut statistics, files, reverted).await?;
+        if reverted_before.is_some_and(|before| statistics.manifest.reverted_rows > before) {
+            // The new files have markers, whose events are in the sketches.
+            return Box::pin(self.update_from(number, true)).await;
+        }
         if statistics.manifest.expectations != expectations {
-            statistics.recent = self.written_since(horizon_us, &statistics.recent).await?;
+            statistics.recent = self.written_since(horizon_us, &statistics).await?;
         }
         let recent = self.store.put_object(number + 1, summaries_of(statistics.recent.clone())).await?;
         let TableState { commit_crc32, files, .. } = self.table.state().await?;
-        statistics.manifest = StatisticsManifest {
-            table_version,
-            commit_crc32,
-            files,
-            last_erasure,
-            expectations,
-            recent,
-            ..statistics.manifest
-        };
-        self.store.commit(number + 1, &statistics.manifest).await?;
+        statistics.manifest =
+            StatisticsManifest { table_version, commit_crc32, files, expectations, recent, ..statistics.manifest };
+        let committed = self.store.commit(number + 1, &statistics.manifest).await?;
+        if basis(&committed) < basis(&statistics.manifest) {
+            return Err(Error::Missing("a manifest that an outdated one has preceded".to_owned()));
+        }
         Ok(statistics)
     }
 
     /// Adds the rows of files. Returns the time from which on writes count as recent: a day before the last one.
-    async fn add_files(&self, number: u64, statistics: &mut Statistics, files: Vec<DataFile>) -> Result<i64, Error> {
+    async fn add_files(
+        &self,
+        number: u64,
+        statistics: &mut Statistics,
+        files: Vec<DataFile>,
+        reverted: RevertedEvents,
+    ) -> Result<i64, Error> {
         let Statistics { manifest, recent } = statistics;
         let runtime = &self.store.runtime;
         let stamps = files.iter().filter_map(|file| Some(file.latest_stamp.or(file.imported_at)?.micros()));
@@ -133,8 +150,10 @@ impl Updater<'_> {
             return Ok(horizon_us);
         }
         let mut timeline: Timeline = self.store.object(&manifest.timeline).await?;
+        let scan = self.scan(horizon_us, reverted);
         for files in batches(files) {
-            let scanned = self.scan(horizon_us, recent)?.run(runtime, self.table, &files).await?;
+            let scanned = scan.run(runtime, self.table, &files).await?;
+            manifest.reverted_rows += scanned.reverted_rows;
             for period in scanned.by_write_time.values() {
                 manifest.rows += period.puts + period.deletes;
                 manifest.newest_event_us = manifest.newest_event_us.max(period.newest_event_us);
@@ -180,32 +199,14 @@ impl Updater<'_> {
         Ok(())
     }
 
-    fn scan(&self, horizon_us: i64, recent: &Periods) -> Result<Arc<Scan>, Error> {
+    fn scan(&self, horizon_us: i64, reverted: RevertedEvents) -> Arc<Scan> {
         let group = Arc::clone(self.table.group());
         let rules_set_us = group.expectations.set_at_ms.cast_signed() * 1_000;
         let mut boundaries: Vec<i64> =
             self.baselines.iter().map(|baseline| baseline.created_at_us).chain([rules_set_us]).collect();
         boundaries.sort_unstable();
-        let categories = known_categories(group.schema.features().len(), self.baselines, recent)?;
-        Ok(Arc::new(Scan { group, horizon_us, boundaries, categories, now_us: self.store.runtime.now_micros() }))
+        Arc::new(Scan { group, horizon_us, boundaries, reverted, now_us: self.store.runtime.now_micros() })
     }
-}
-
-/// For each feature, the categories that are in some statistics already.
-pub(crate) fn known_categories(
-    features: usize,
-    baselines: &[Baseline],
-    recent: &Periods,
-) -> Result<Vec<Categories>, Error> {
-    let trained = baselines.iter().flat_map(|baseline| &baseline.features);
-    let trained = trained.filter_map(|feature| Some((feature.ordinal as usize, feature.sketch.as_ref()?)));
-    let mut known = vec![Categories::new(); features];
-    for (ordinal, sketch) in trained.chain(recent.values().flat_map(|period| period.features.iter().enumerate())) {
-        if let Some(known) = known.get_mut(ordinal) {
-            known.extend(categories(sketch)?.into_iter().map(|(category, _)| category));
-        }
-    }
-    Ok(known)
 }
 
 fn merged(mut periods: Periods, new: Periods) -> Result<Periods, Error> {

@@ -55,8 +55,10 @@ pub enum Rule {
 pub enum Condition {
     /// There is a value.
     NotNull,
-    /// The number is within these bounds, which are included.
+    /// The Fractional is within these bounds, which are included.
     Between(f64, f64),
+    /// The same for an Integral, which a double cannot always hold.
+    IntegerBetween(i128, i128),
     /// The text is one of these, which are sorted.
     OneOf(Vec<String>),
 }
@@ -66,7 +68,9 @@ pub enum Condition {
 pub enum Observed<'a> {
     /// No value.
     Null,
-    /// An Integral or a Fractional.
+    /// An Integral.
+    Integer(i64),
+    /// A Fractional.
     Number(f64),
     /// A String.
     Text(&'a str),
@@ -80,6 +84,7 @@ impl Condition {
         match (self, value) {
             (Self::NotNull, Observed::Null) => false,
             (Self::Between(least, most), Observed::Number(number)) => (*least..=*most).contains(&number),
+            (Self::IntegerBetween(least, most), Observed::Integer(number)) => (*least..=*most).contains(&number.into()),
             (Self::OneOf(texts), Observed::Text(text)) => texts.binary_search_by(|one| one.as_str().cmp(text)).is_ok(),
             _ => true,
         }

@@ -35,11 +35,13 @@ fn parse_rule(group: &FeatureGroup, text: &str) -> Result<Rule, Error> {
         None => {
             let (name, condition) =
                 text.split_once([' ', '<', '>']).map_or((text, ""), |(name, _)| text.split_at(name.len()));
-            let condition = parse_condition(condition.trim())?;
             let feature = find(group, name)?;
+            let condition = parse_condition(condition.trim(), feature.kind)?;
             match condition {
                 Condition::NotNull => {}
-                Condition::Between(..) => require(feature, &[FeatureType::Integral, FeatureType::Fractional])?,
+                Condition::Between(..) | Condition::IntegerBetween(..) => {
+                    require(feature, &[FeatureType::Integral, FeatureType::Fractional])?
+                }
                 Condition::OneOf(_) => require(feature, &[FeatureType::String])?,
             }
             Rule::Value { feature: feature.ordinal, condition, refuses }
@@ -75,17 +77,16 @@ fn parse_aggregate(group: &FeatureGroup, text: &str) -> Result<Option<Rule>, Err
     }
 }
 
-fn parse_condition(text: &str) -> Result<Condition, Error> {
+fn parse_condition(text: &str, kind: FeatureType) -> Result<Condition, Error> {
     let list = text.strip_prefix("in").and_then(|list| list.trim().strip_prefix('(')?.strip_suffix(')'));
     if text == "is not null" {
         Ok(Condition::NotNull)
     } else if let Some(least) = text.strip_prefix(">=") {
-        Ok(Condition::Between(number(least)?, f64::INFINITY))
+        parse_range(Some(least), None, kind)
     } else if let Some(most) = text.strip_prefix("<=") {
-        Ok(Condition::Between(f64::NEG_INFINITY, number(most)?))
+        parse_range(None, Some(most), kind)
     } else if let Some((least, most)) = text.strip_prefix("between ").and_then(|bounds| bounds.split_once(" and ")) {
-        let (least, most) = (number(least)?, number(most)?);
-        (least <= most).then_some(Condition::Between(least, most)).ok_or_else(|| Error::invalid("the range is empty"))
+        parse_range(Some(least), Some(most), kind)
     } else if let Some(list) = list {
         let mut texts = parse_list(list)?;
         texts.sort_unstable();
@@ -93,6 +94,19 @@ fn parse_condition(text: &str) -> Result<Condition, Error> {
     } else {
         Err(Error::invalid(format!("expected one of {FORMS}")))
     }
+}
+
+fn parse_range(least: Option<&str>, most: Option<&str>, kind: FeatureType) -> Result<Condition, Error> {
+    let (low, high) = (least.map_or(Ok(f64::NEG_INFINITY), number)?, most.map_or(Ok(f64::INFINITY), number)?);
+    if low > high {
+        return Err(Error::invalid("the range is empty"));
+    }
+    let integer =
+        |text: Option<&str>, rounded: f64| text.and_then(|text| text.trim().parse().ok()).unwrap_or(rounded as i128);
+    Ok(match kind {
+        FeatureType::Integral => Condition::IntegerBetween(integer(least, low.ceil()), integer(most, high.floor())),
+        FeatureType::Fractional | FeatureType::String => Condition::Between(low, high),
+    })
 }
 
 /// Splits at commas. A text with a comma, or with a space at an end, stands in single or double quotes.
@@ -189,6 +203,16 @@ mod tests {
         ] {
             assert_eq!(parse(&[text]).map(|parsed| parsed.list[0].rule.clone()), Ok(rule), "{text}");
         }
+    }
+
+    #[test]
+    fn integers_are_compared_exactly() {
+        let holds =
+            |text, value| parse_condition(text, FeatureType::Integral).map(|it| it.holds(Observed::Integer(value)));
+        let large = (1 << 53) + 1;
+        assert_eq!([large, large + 1].map(|value| holds("<= 9007199254740993", value)), [Ok(true), Ok(false)]);
+        assert_eq!(holds("<= 9007199254740992", large), Ok(false));
+        assert_eq!([0, 1, 2, 3].map(|value| holds("between 0.5 and 2.5", value)), [false, true, true, false].map(Ok));
     }
 
     #[test]

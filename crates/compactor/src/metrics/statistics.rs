@@ -9,6 +9,7 @@ use super::registered;
 pub(crate) struct StatisticsMetrics {
     pub(crate) drift: GaugeVec,
     pub(crate) failed_expectations: GaugeVec,
+    pub(crate) findings: GaugeVec,
     pub(crate) seconds: Counter,
     pub(crate) failures: IntCounter,
 }
@@ -18,13 +19,19 @@ impl StatisticsMetrics {
         let gauges = |name, help, labels: &[&str]| registered(registry, GaugeVec::new(Opts::new(name, help), labels)?);
         let drift = "A feature's drift from its training set relative to the threshold; above 1 it has drifted";
         let failed = "1 while an expectation fails, 0 while it passes";
+        let findings = "The number of a group's features that have drifted, or of its expectations that fail";
         let seconds =
             Counter::new("granary_compactor_statistics_seconds_total", "Time spent on statistics of features")?;
         let failures =
             IntCounter::new("granary_compactor_statistics_failures_total", "Updates of statistics that failed")?;
         Ok(Self {
             drift: gauges("granary_feature_drift_ratio", drift, &["feature_group", "feature", "source"])?,
-            failed_expectations: gauges("granary_expectation_failed", failed, &["feature_group", "expectation"])?,
+            failed_expectations: gauges(
+                "granary_expectation_failed",
+                failed,
+                &["feature_group", "feature", "expectation"],
+            )?,
+            findings: gauges("granary_data_quality_findings", findings, &["feature_group", "kind"])?,
             seconds: registered(registry, seconds)?,
             failures: registered(registry, failures)?,
         })

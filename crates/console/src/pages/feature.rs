@@ -9,12 +9,16 @@ use maud::{Markup, html};
 use super::{drift_badge, find_feature, group};
 use crate::Visit;
 use crate::charts::{distribution, over_time, series};
-use crate::format::{count, inner_quantiles, number, percent, time, type_name};
+use crate::format::{
+    ESTIMATE_LEGEND, MAX, MEDIAN, MIN, P05, P95, count, null_share, number, quantile, time, type_name,
+};
 use crate::layout::{Page, Section, badge, group_link, muted, sql_url, table, training_set_link};
 
 const HOUR_US: i64 = 3_600_000_000;
 /// A history of fewer days is shown by the hour.
 const DAYS_MIN: usize = 4;
+const WRITTEN_LEGEND: &str =
+    "Written are the puts that are compared with the training set, or else those of the 24 hours up to the last write.";
 
 pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page, Error> {
     let group = visit.group(Action::ReadHistory, group).await?;
@@ -39,7 +43,7 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
             section {
                 h2 { "Distribution" }
                 (distribution(&profile).unwrap_or_else(|| html! {
-                    p.muted { "There is none to show. Statistics have no identifiers, event times or collections, and no value that fewer than 20 records share." }
+                    p.muted { "There is none to show. Statistics have no identifiers, event times or collections." }
                 }))
             }
             section { h2 { "Drift" } (drift(&profile)) (figures(&profile)) }
@@ -91,14 +95,25 @@ fn drift(profile: &FeatureProfile) -> Markup {
 
 fn figures(profile: &FeatureProfile) -> Markup {
     type Figure = fn(&Distribution) -> Option<String>;
-    let figures: [(&str, Figure); 7] = [
+    fn marked(is_estimate: bool, text: String) -> String {
+        if is_estimate { format!("≈ {text}") } else { text }
+    }
+    fn range(it: &Distribution, low: usize, high: usize) -> Option<String> {
+        Some(format!("{} to {}", quantile(it, low)?, quantile(it, high)?))
+    }
+    let figures: [(&str, Figure); 8] = [
         ("Rows", |it| Some(count(it.rows))),
-        ("Sampled", |it| Some(count(it.sampled_rows))),
-        ("Nulls", |it| Some(percent(it.null_share))),
-        ("Distinct in the sample", |it| (it.distinct_values > 0).then(|| count(it.distinct_values))),
-        ("Range", |it| Some(format!("{} to {}", number(*it.quantiles.first()?), number(*it.quantiles.last()?)))),
-        ("5% to 95%", |it| inner_quantiles(it).map(|[low, _, high]| format!("{} to {}", number(low), number(high)))),
-        ("Median", |it| inner_quantiles(it).map(|all| number(all[1]))),
+        ("Computed from", |it| {
+            Some(if it.is_sample { format!("a sample of {}", count(it.sampled_rows)) } else { "all rows".to_owned() })
+        }),
+        ("Nulls", |it| Some(null_share(it))),
+        ("NaN, infinite or too long", |it| {
+            (it.omitted_values > 0).then(|| marked(it.is_sample, count(it.omitted_values)))
+        }),
+        ("Distinct", |it| (it.distinct_values > 0).then(|| marked(it.is_estimate, count(it.distinct_values)))),
+        ("Range", |it| Some(marked(it.is_sample, range(it, MIN, MAX)?))),
+        ("5% to 95%", |it| Some(marked(it.is_estimate, range(it, P05, P95)?))),
+        ("Median", |it| Some(marked(it.is_estimate, quantile(it, MEDIAN)?))),
     ];
     let header: Vec<&str> = ["Figure"].into_iter().chain(series(profile).map(|(name, _)| name)).collect();
     let rows = html! {
@@ -106,7 +121,8 @@ fn figures(profile: &FeatureProfile) -> Markup {
             tr { th scope="row" { (name) } @for (_, distribution) in series(profile) { td.nowrap { (figure(distribution).unwrap_or_default()) } } }
         }
     };
-    html! { @if header.len() > 1 { br; (table("Figures", &header, rows)) } }
+    let legend = html! { p.muted { (WRITTEN_LEGEND) " " (ESTIMATE_LEGEND) } };
+    html! { @if header.len() > 1 { br; (table("Figures", &header, rows)) (legend) } }
 }
 
 fn history(
@@ -133,7 +149,7 @@ fn history(
                 h2 { "Over event time, by " (if is_hourly { "hour" } else { "day" }) " in UTC" }
                 p {
                     @if is_hourly { a href="?by=day" { "By day" } } @else { a href="?by=hour" { "By hour" } }
-                    " · " a href=(sql_url(&sql)) { "All hours in SQL" }
+                    " · " a href=(sql_url(&sql)) { "All hours in SQL" } ", which says where they are estimates"
                 }
                 .columns { @for (title, chart) in charts { div { p.muted { (title) } (chart) } } }
                 p.legend { span.written { "written" } @if profile.training.is_some() { span.training { "training set" } } }

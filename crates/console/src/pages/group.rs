@@ -12,7 +12,7 @@ use super::services::visible_services;
 use super::{drift_badge, expectation_badge, record};
 use crate::Visit;
 use crate::charts::small_histogram;
-use crate::format::{age, count, duration, percent, type_name, typical_values};
+use crate::format::{ESTIMATE_LEGEND, age, count, duration, null_share, type_name, typical_values};
 use crate::layout::{
     Page, Section, facts, feature_link, matches, muted, paginate, search_form, sql_url, table, training_set_link, url,
 };
@@ -92,6 +92,14 @@ fn features(visit: &Visit, group: &FeatureGroup, profile: Option<&FeatureGroupPr
             @if group.schema.features().len() > FEATURES_WITHOUT_SEARCH { (search_form("Name or description of a feature", visit)) }
             (table("Features", &header, html! { @for (feature, profile) in shown { (feature_row(group, feature, *profile)) } }))
             (pages)
+            @if let Some(profile) = profile {
+                p.muted {
+                    "The figures are of recent writes. " (ESTIMATE_LEGEND)
+                    @if profile.reverted_rows > 0 {
+                        " They leave out " (count(profile.reverted_rows)) " rows that were reverted, or written by a revert."
+                    }
+                }
+            }
             @if profiles.values().any(|profile| profile.training.is_some()) {
                 p.legend { span.written { "written" } span.training { "training set" } }
             } @else if profile.is_some() && group.offline.is_some() {
@@ -107,7 +115,7 @@ fn feature_row(group: &FeatureGroup, feature: &Feature, profile: Option<&Feature
         tr {
             th scope="row" { (feature_link(&group.name, &feature.name)) }
             td.muted { (type_name(feature)) }
-            td { @if let Some(shown) = shown { (percent(shown.null_share)) } }
+            td { @if let Some(shown) = shown { (null_share(shown)) } }
             td { @if let Some(profile) = profile { (small_histogram(profile)) } }
             td.nowrap {
                 @if feature.ordinal == group.record_identifier { (muted("record identifier")) }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use granary_auth::{Action, Resource};
 use granary_proto::v1::{ExpectationState, FeatureGroupProfile};
-use granary_query::hide_features;
+use granary_query::restrict_profile;
 use granary_statistics::judge_freshness;
 use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
 
 use crate::Visit;
-use crate::format::{age, count, counted, percent};
+use crate::format::{age, count, counted, null_share};
 use crate::layout::{
     Page, Section, badge, feature_link, group_link, matches, muted, paginate, search_form, table, training_set_link,
 };
@@ -68,11 +68,11 @@ fn is_found(search: &str, group: &FeatureGroup) -> bool {
 }
 
 fn row(visit: &Visit, group: Arc<FeatureGroup>, profile: Option<Arc<FeatureGroupProfile>>) -> Result<Row, Error> {
-    let Some((mut profile, hidden)) = profile.zip(visit.caller.may_read(Action::ReadHistory, &group)?) else {
+    let Some((mut profile, _)) = profile.zip(visit.caller.may_read(Action::ReadHistory, &group)?) else {
         return Ok(Row { group, profile: None });
     };
-    if !hidden.is_empty() || !profile.expectations.is_empty() {
-        hide_features(Arc::make_mut(&mut profile), &group, &hidden);
+    if !visit.caller.is_unrestricted() || !profile.expectations.is_empty() {
+        restrict_profile(Arc::make_mut(&mut profile), &group, &visit.caller)?;
         judge_freshness(&group, Arc::make_mut(&mut profile), visit.now_us());
     }
     Ok(Row { group, profile: Some(profile) })
@@ -127,7 +127,7 @@ fn table_row(visit: &Visit, Row { group, profile }: &Row) -> Markup {
 }
 
 fn statistics_cells(visit: &Visit, group: &FeatureGroup, profile: &FeatureGroupProfile) -> Markup {
-    let nulls = profile.features.iter().filter_map(|feature| Some((feature, feature.written.as_ref()?.null_share)));
+    let nulls = profile.features.iter().filter_map(|feature| Some((feature, feature.written.as_ref()?)));
     let is_compared = profile.features.iter().any(|feature| feature.comparisons().next().is_some());
     let passed = profile.expectations.iter().filter(|result| result.state() == ExpectationState::Passed).count();
     html! {
@@ -139,8 +139,8 @@ fn statistics_cells(visit: &Visit, group: &FeatureGroup, profile: &FeatureGroupP
         }
         td { (count(profile.rows)) }
         td.nowrap {
-            @if let Some((feature, share)) = nulls.max_by(|one, other| one.1.total_cmp(&other.1)) {
-                (percent(share)) @if share > 0.0 { " " (feature_link(&group.name, &feature.name)) }
+            @if let Some((feature, written)) = nulls.max_by(|one, other| one.1.null_share.total_cmp(&other.1.null_share)) {
+                (null_share(written)) @if written.null_share > 0.0 { " " (feature_link(&group.name, &feature.name)) }
             }
         }
         td.nowrap {

@@ -11,12 +11,12 @@ use super::sql::{Rows, run};
 use super::{drift_badge, find_feature};
 use crate::Visit;
 use crate::charts::share_below;
-use crate::format::{age, number, percent, shortened, time, typical_values};
+use crate::format::{MAX, MIN, age, null_share, percent, quantile, shortened, time, typical_values};
 use crate::layout::{Page, Section, badge, facts, feature_link, group_link, muted, paginate, sql_url, table, url};
 
 /// The most events that are shown.
 const EVENTS_MAX: usize = 30;
-/// The range of fewer rows is too narrow to judge a value by, because its ends are means.
+/// The range of fewer rows is too narrow to judge a value by.
 const RANGE_ROWS_MIN: u64 = 1_000;
 /// The columns of an event before its features, and how a feature's history is ordered.
 const PROVENANCE: &str = "granary_event_time, \
@@ -150,19 +150,19 @@ fn how_usual(feature: &Feature, value: Observed<'_>, profile: &FeatureProfile) -
         (None, Some(written)) => (written, "in recent writes"),
         (None, None) => return html! {},
     };
-    let range = reference.quantiles.first().zip(reference.quantiles.last()).map(|(least, most)| (*least, *most));
-    let range = range.filter(|_| reference.sampled_rows >= RANGE_ROWS_MIN);
-    match (value, range) {
+    let place = if reference.is_sample { format!("{place} (a sample)") } else { place.to_owned() };
+    let placed = |number: f64, is_outside: bool| match quantile(reference, MIN).zip(quantile(reference, MAX)) {
+        Some((least, most)) if is_outside => badge(false, &format!("outside of {least} to {most} {place}")),
+        Some(_) => muted(format!("above about {:.0}% {place}", 100.0 * share_below(&reference.quantiles, number))),
+        None => html! {},
+    };
+    match (value, reference.sampled_rows >= RANGE_ROWS_MIN) {
         (Observed::Null, _) if reference.null_share < 0.01 => {
-            badge(false, &format!("{} null {place}", percent(reference.null_share)))
+            badge(false, &format!("{} null {place}", null_share(reference)))
         }
-        (Observed::Null, _) => muted(format!("{} null {place}", percent(reference.null_share))),
-        (Observed::Number(value), Some((least, most))) if value < least || value > most => {
-            badge(false, &format!("outside of {} to {} {place}", number(least), number(most)))
-        }
-        (Observed::Number(value), Some(_)) => {
-            muted(format!("above {:.0}% {place}", 100.0 * share_below(&reference.quantiles, value)))
-        }
+        (Observed::Null, _) => muted(format!("{} null {place}", null_share(reference))),
+        (Observed::Number(value), true) => placed(value, is_outside(&reference.quantiles, &value)),
+        (Observed::Integer(value), true) => placed(value as f64, is_outside(&reference.integer_quantiles, &value)),
         (Observed::Text(text), _) if feature.kind == FeatureType::String && !reference.frequent_values.is_empty() => {
             let others = 1.0 - reference.frequent_values.iter().map(|it| it.share).sum::<f64>();
             match reference.frequent_values.iter().find(|it| it.value == text) {
@@ -173,6 +173,10 @@ fn how_usual(feature: &Feature, value: Observed<'_>, profile: &FeatureProfile) -
         }
         _ => html! {},
     }
+}
+
+fn is_outside<T: PartialOrd>(sorted: &[T], value: &T) -> bool {
+    sorted.first().zip(sorted.last()).is_some_and(|(least, most)| value < least || value > most)
 }
 
 fn events(rows: &Rows, features: &[&Feature]) -> Markup {

@@ -52,12 +52,10 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
 async fn profiles_of(visit: &Visit, sets: &[SavedTrainingSet]) -> Result<Profiles, Error> {
     let (catalog, mut groups) = (visit.console.query.catalog(), Vec::new());
     for group in catalog.groups().filter(|group| sets.iter().any(|set| set.feature_group_ids.contains(&group.id.0))) {
+        let may_read_all =
+            |action| Ok::<_, Error>(visit.caller.may_read(action, group)?.is_some_and(|hidden| hidden.is_empty()));
         groups.extend(
-            visit
-                .caller
-                .may_read(Action::ReadHistory, group)?
-                .filter(|hidden| hidden.is_empty())
-                .map(|_| Arc::clone(group)),
+            (may_read_all(Action::ReadHistory)? && may_read_all(Action::GetRecord)?).then(|| Arc::clone(group)),
         );
     }
     Ok(visit

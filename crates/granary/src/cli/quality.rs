@@ -133,6 +133,12 @@ fn to_text(profile: &FeatureGroupProfile) -> String {
         &["feature", "nulls", "values (5%, median, 95%)", "training set", "written", "served"],
         &features,
     );
+    if profile.features.iter().filter_map(|feature| feature.written.as_ref()).any(|written| written.is_estimate) {
+        text += &format!("{}\n", granary_console::ESTIMATE_LEGEND);
+    }
+    if profile.reverted_rows > 0 {
+        text += &format!("{} rows that were reverted, or written by a revert, are left out.\n", profile.reverted_rows);
+    }
     let row = |result: &ExpectationResult| {
         vec![result.expectation.clone(), state_name(result).to_owned(), result.observed.clone()]
     };
@@ -160,7 +166,7 @@ fn feature_row(feature: &FeatureProfile) -> Vec<String> {
         None if feature.training.is_some() => "too few rows".to_owned(),
         None => String::new(),
     };
-    let nulls = feature.written.as_ref().map(|written| format!("{:.1}%", 100.0 * written.null_share));
+    let nulls = feature.written.as_ref().map(granary_console::null_share);
     let values = feature.written.as_ref().map(granary_console::typical_values);
     let (name, set) = (feature.name.clone(), feature.training_set.clone());
     vec![
@@ -189,7 +195,10 @@ fn to_json(profile: &FeatureGroupProfile) -> serde_json::Value {
             "sampled_rows": it.sampled_rows,
             "null_share": it.null_share,
             "distinct_values": it.distinct_values,
-            "quantiles": it.quantiles,
+            "is_sample": it.is_sample,
+            "is_estimate": it.is_estimate,
+            "omitted_values": it.omitted_values,
+            "quantiles": if it.integer_quantiles.is_empty() { json!(it.quantiles) } else { json!(it.integer_quantiles) },
             "frequent_values": frequent.collect::<Vec<_>>(),
         })
     };
@@ -216,6 +225,7 @@ fn to_json(profile: &FeatureGroupProfile) -> serde_json::Value {
         "table_version": profile.table_version,
         "rows": profile.rows,
         "recent_rows": profile.recent_rows,
+        "reverted_rows": profile.reverted_rows,
         "newest_event_us": profile.newest_event_us,
         "last_write_us": profile.last_write_us,
         "features": profile.features.iter().map(feature).collect::<Vec<_>>(),

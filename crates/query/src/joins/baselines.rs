@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
-use granary_proto::internal::Baseline;
+use granary_proto::internal::JoinSample;
 use granary_statistics::BaselineSampler;
 use granary_types::FeatureGroup;
 
@@ -59,16 +59,15 @@ impl Baselines {
         Ok(())
     }
 
-    /// One baseline for each group. Of a feature that is joined several times, the first join counts.
-    pub(crate) fn finish(self) -> Result<Vec<(Arc<FeatureGroup>, Baseline)>, Error> {
-        let mut baselines: Vec<(Arc<FeatureGroup>, Baseline)> = Vec::new();
+    /// For each group, the samples of its joins.
+    pub(crate) fn finish(self) -> Vec<(Arc<FeatureGroup>, Vec<JoinSample>)> {
+        let mut groups: Vec<(Arc<FeatureGroup>, Vec<JoinSample>)> = Vec::new();
         for GroupSample { group, sampler, .. } in self.samples {
-            let baseline = sampler.finish()?;
-            match baselines.iter_mut().find(|(other, _)| other.id == group.id) {
-                Some((_, first)) => first.features.extend(baseline.features),
-                None => baselines.push((group, baseline)),
+            match groups.iter_mut().find(|(other, _)| other.id == group.id) {
+                Some((_, joins)) => joins.push(sampler.finish()),
+                None => groups.push((group, vec![sampler.finish()])),
             }
         }
-        Ok(baselines)
+        groups
     }
 }

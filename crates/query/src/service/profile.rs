@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use granary_auth::{Action, Caller, HiddenFeatures};
-use granary_proto::internal::Baseline;
+use granary_auth::{Action, Caller};
+use granary_proto::internal::{BaselineSample, JoinSample};
 use granary_proto::v1::{FeatureGroupProfile, ProfileRequest, SavedTrainingSet};
 use granary_statistics::{ProfileOptions, StatisticsStore};
 use granary_types::{Error as Refusal, FeatureGroup, FeatureOrdinal};
@@ -21,32 +21,44 @@ impl Inner {
     ) -> BoxFuture<'static, Result<FeatureGroupProfile, Error>> {
         Box::pin(async move {
             let group = self.current_group(&caller, Action::ReadHistory, &request.feature_group).await?;
-            let hidden = caller.authorize_read(Action::ReadHistory, &group)?;
-            let table = match group.offline {
-                Some(_) => self.session(&Caller::trusted(), Cancellation::default())?.table(&group, None).await?.table,
-                None => None,
-            };
             let training_set = Some(request.training_set).filter(|name| !name.is_empty());
             let options = ProfileOptions { training_set, written_since_us: request.written_since_us };
-            let mut profile = self.profiler.profile(&group, table, options).await?;
-            hide_features(&mut profile, &group, &hidden);
+            let mut profile = self.profile_of(&group, options).await?;
+            restrict_profile(&mut profile, &group, &caller)?;
             Ok(profile)
         })
+    }
+
+    /// Brings the statistics of a group up to date, and returns its whole profile. With the default options it is
+    /// stored.
+    pub(super) async fn profile_of(
+        &self,
+        group: &Arc<FeatureGroup>,
+        options: ProfileOptions,
+    ) -> Result<FeatureGroupProfile, Error> {
+        let table = match group.offline {
+            Some(_) => self.session(&Caller::trusted(), Cancellation::default())?.table(group, None).await?.table,
+            None => None,
+        };
+        Ok(self.profiler.profile(group, table, options).await?)
+    }
+
+    /// Computes the statistics of a group again, without the events that a revert has taken back.
+    pub(super) async fn rebuild_after_revert(&self, group: &Arc<FeatureGroup>) -> Result<(), Error> {
+        self.profiler.forget_served(group).await;
+        self.profile_of(group, ProfileOptions::default()).await.map(drop)
     }
 
     /// Stores what a training set that was just saved took from each group.
     pub(super) async fn save_baselines(
         &self,
         set: &SavedTrainingSet,
-        baselines: Vec<(Arc<FeatureGroup>, Baseline)>,
+        samples: Vec<(Arc<FeatureGroup>, Vec<JoinSample>)>,
     ) -> Result<(), Error> {
-        for (group, baseline) in baselines {
-            let baseline = Baseline {
-                training_set: set.name.clone(),
-                created_at_us: set.created_at_ms.cast_signed() * 1_000,
-                ..baseline
-            };
-            let stored = async { StatisticsStore::new(&self.warehouse, &group)?.put_baseline(baseline).await };
+        for (group, joins) in samples {
+            let created_at_us = set.created_at_ms.cast_signed() * 1_000;
+            let sample = BaselineSample { training_set: set.name.clone(), created_at_us, joins };
+            let stored = async { StatisticsStore::new(&self.warehouse, &group)?.put_baseline(sample).await };
             stored.await.map_err(|error| {
                 let error = Refusal::from(error);
                 Refusal {
@@ -59,10 +71,22 @@ impl Inner {
     }
 }
 
-/// Removes from a profile the features that a caller may not read, and the expectations about them.
-pub fn hide_features(profile: &mut FeatureGroupProfile, group: &FeatureGroup, hidden: &HiddenFeatures) {
+/// Removes from a profile what a caller may not read: hidden features with their expectations, and without `GetRecord`
+/// what was served, which may never have been in the history.
+///
+/// # Errors
+/// `Forbidden` without `ReadHistory`.
+pub fn restrict_profile(
+    profile: &mut FeatureGroupProfile,
+    group: &Arc<FeatureGroup>,
+    caller: &Caller,
+) -> Result<(), Refusal> {
+    let hidden = caller.authorize_read(Action::ReadHistory, group)?;
+    if caller.may_read(Action::GetRecord, group)?.is_none() {
+        profile.features.iter_mut().for_each(|feature| (feature.served, feature.served_drift) = (None, None));
+    }
     if hidden.is_empty() {
-        return;
+        return Ok(());
     }
     let is_visible = |ordinal: FeatureOrdinal| !hidden.contains(ordinal);
     profile.features.retain(|feature| group.schema.by_name(&feature.name).is_some_and(|it| is_visible(it.ordinal)));
@@ -70,4 +94,5 @@ pub fn hide_features(profile: &mut FeatureGroupProfile, group: &FeatureGroup, hi
         group.expectations.list.iter().filter(|expectation| expectation.rule.feature().is_none_or(is_visible));
     let visible: Vec<&str> = visible.map(|expectation| expectation.text.as_str()).collect();
     profile.expectations.retain(|result| visible.contains(&result.expectation.as_str()));
+    Ok(())
 }

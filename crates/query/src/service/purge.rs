@@ -69,7 +69,8 @@ impl Inner {
             Some(_) => self.intact_table(group).await?.erase(&stamped).await?,
             None => ErasureSummary::default(),
         };
-        StatisticsStore::new(&self.warehouse, group)?.delete_computed().await?;
+        let kind = group.record_identifier_feature().kind;
+        StatisticsStore::new(&self.warehouse, group)?.erase_from_baselines(kind, records).await?;
         // One after the other, because a node's writes slow down meanwhile.
         for node in before.nodes() {
             self.remove_traces(node, &erasures).await?;

@@ -99,6 +99,9 @@ impl Inner {
             }
             last = self.revert_round(router, group, request, round < ROUNDS_MAX).await?;
         }
+        if first.events > 0 {
+            self.rebuild_after_revert(group).await?;
+        }
         Ok(RevertResponse {
             unrestored_records: last.unrestored_records,
             unrestored_examples: last.unrestored_examples,

@@ -156,10 +156,8 @@ impl Inner {
                 }
             }
             if let Some(((set, labels), baselines)) = new_set.zip(received).zip(baselines) {
-                let baselines =
-                    self.runtime.blocking(move || baselines.finish()).await.map_err(|_| Error::Panicked)??;
                 self.save_set(set.clone(), labels, response.rows).await?;
-                self.save_baselines(&set, baselines).await?;
+                self.save_baselines(&set, baselines.finish()).await?;
             }
             let finished = response.finish(rows.schema()).await?;
             Ok(self.count_response(method, &response, finished))

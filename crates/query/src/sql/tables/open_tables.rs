@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use granary_auth::{Action, HiddenFeatures, Resource};
 use granary_catalog::CatalogView;
 use granary_offline_store::{AsOf, OfflineTable, TableVersion, Warehouse, arrow_schema};
-use granary_statistics::StatisticsStore;
+use granary_statistics::{StatisticsStore, update_statistics};
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, with_causes};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard};
@@ -280,6 +280,9 @@ impl QueryTables {
                 (Content::Statistics, Some(_)) => return Err(Refusal::invalid("statistics have no versions").into()),
                 (Content::Statistics, None) => {
                     let store = StatisticsStore::new(&self.tables.warehouse, group)?;
+                    if let Some(table) = self.tables.warehouse.existing_table(group).await? {
+                        update_statistics(&store, table).await?;
+                    }
                     return Ok(Arc::new(StatisticsTable::new(store, group, &hidden)) as _);
                 }
                 (Content::Rows | Content::Versions, _) => {}
