@@ -11,6 +11,7 @@ store = granary.connect("http://127.0.0.1:7460")  # or granary.dev()
 
 from .aio import AsyncFeatureGroup, AsyncStore
 from .credentials import Credentials
+from .erasure import DeletedFeatureGroup, PurgeReceipt
 from .errors import (
     AlreadyExists,
     Conflict,
@@ -49,6 +50,7 @@ __all__ = [
     "Conflict",
     "Credentials",
     "DeadlineExceeded",
+    "DeletedFeatureGroup",
     "DevServerError",
     "DevStore",
     "Distribution",
@@ -69,6 +71,7 @@ __all__ = [
     "Overloaded",
     "PermissionDenied",
     "Profile",
+    "PurgeReceipt",
     "PutInterrupted",
     "PutResult",
     "RefusedRow",

@@ -9,10 +9,11 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
-from . import control, offline, records
+from . import control, erasure, offline, records
 from .connection import DEFAULT_TIMEOUT, Connection, default_endpoint
 from .credentials import Credentials
 from .dev_server import DevServer
+from .erasure import DeletedFeatureGroup, PurgeReceipt
 from .errors import AlreadyExists, Conflict, InvalidRequest
 from .features import FeatureQuery, FeatureRead, ServiceGroups, get_many, join_tables, parse_entities
 from .frames import check_dicts, check_keys, is_frame, prepare_put, to_arrow
@@ -28,6 +29,8 @@ Self = TypeVar("Self", bound="Store")
 
 #: Seconds that a query, a training set or the put of a frame may take by default.
 BULK_TIMEOUT = 600.0
+#: Seconds that a purge or a drop may take by default.
+ERASURE_TIMEOUT = 1_800.0
 
 
 def read_of(
@@ -169,8 +172,47 @@ class Store:
                 return names
 
     def delete_feature_group(self, name: str) -> None:
-        """Deletes a feature group. Its records can no longer be read. The files of its history stay."""
+        """Deletes a feature group. The nodes free its records. Its table is kept until `drop_feature_group`."""
         self._connection.run(control.delete_feature_group(name))
+
+    def deleted_feature_groups(self, *, timeout: float = BULK_TIMEOUT) -> list[DeletedFeatureGroup]:
+        """Returns the feature groups that were deleted and not dropped, in the order of their creation."""
+        return self._connection.run(erasure.deleted_groups(timeout))
+
+    def drop_feature_group(self, name: str, *, id: int | None = None, timeout: float = ERASURE_TIMEOUT) -> list[int]:
+        """Erases all that is left of deleted feature groups: their tables, and their traces on the nodes.
+
+        This cannot be undone. A group that has the name now is not touched.
+
+        Args:
+            id: Drops only this one. The default is all deleted groups of the name.
+            timeout: Seconds.
+
+        Returns:
+            The ids of the dropped groups.
+
+        Raises:
+            NotFound: If no deleted group has the name.
+            Unavailable: If a node is down, or the compactor is behind. Repeat the call.
+        """
+        return self._connection.run(erasure.drop(name, id, timeout))
+
+    def purge(
+        self, feature_group: str, records: str | int | Iterable[str | int], *, timeout: float = ERASURE_TIMEOUT
+    ) -> PurgeReceipt:
+        """Erases records with their whole history, from the group of this name and all deleted groups that had it.
+
+        This cannot be undone. The tables lose all earlier versions, and every node rewrites its files. So erase many
+        records with one call.
+
+        Args:
+            records: A record identifier, or a list or column of up to 10,000.
+            timeout: Seconds.
+
+        Raises:
+            Unavailable: If a node is down, or the compactor is behind. Repeat the call.
+        """
+        return self._connection.run(erasure.purge(feature_group, records, timeout))
 
     def create_feature_service(
         self,
@@ -472,6 +514,10 @@ class FeatureGroup:
             hard: Forgets the event time, so that a later put with an older one is the latest value.
         """
         self._connection.run(records.delete(self.schema, identifier(record), event_time, hard, self._time_zone))
+
+    def purge(self, records: str | int | Iterable[str | int], *, timeout: float = ERASURE_TIMEOUT) -> PurgeReceipt:
+        """As `Store.purge`, with the name of this group."""
+        return self._store.purge(self.name, records, timeout=timeout)
 
     def identifiers(self) -> Iterator[str]:
         """Returns the identifiers of all records, in no particular order. Reads them in pages of 1,000."""

@@ -31,6 +31,8 @@ CLASSES = [
     granary.RefusedRow,
     granary.LoadResult,
     granary.EarlierLoad,
+    granary.PurgeReceipt,
+    granary.DeletedFeatureGroup,
     granary.Profile,
     granary.FeatureProfile,
     granary.Distribution,

@@ -90,6 +90,7 @@ GRPC = {
     "Profile": ("ReadHistory", GROUP),
     "Revert": ("WriteHistory", {**GROUP, "written_until_us": 1, "apply": True}),
     "Purge": ("PurgeRecord", {**GROUP, "records": ["1"]}),
+    "DropFeatureGroup": ("DropFeatureGroup", {"feature_group": "gone"}),
     "SetRetention": ("PurgeRecord", {**GROUP, "retention_seconds": 86_400}),
     "ChangeCluster": ("ChangeCluster", {"set_paused": True}),
     **dict.fromkeys(["DescribeCluster", "WatchCatalog", "Hello", "Status"], ("DescribeCluster", {})),
@@ -240,6 +241,8 @@ def populate(cluster):
     s3, glue, athena = (sdk(cluster, service) for service in ("s3", "glue", "athena"))
     for name in ("users", "spare", "reserve"):
         create_people(admin, name, team="growth", feast_push_source=name)
+    admin.call("CreateFeatureGroup", **definition("gone"))
+    admin.call("DeleteFeatureGroup", name="gone")
     admin.call("CreateFeatureService", name="pay", selections=SELECTIONS)
     admin.call("PutPolicy", name="others", text='permit (principal in Role::"others", action, resource);')
     for client in [process.client(cluster.nobody, process.probes) for process in cluster.processes]:

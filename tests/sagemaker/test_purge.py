@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import pathlib
 
 import polars
 import pyarrow as pa
@@ -9,25 +10,14 @@ import pyarrow.parquet as pq
 import pytest
 
 from conftest import create_users, record, running, wait_until
+from file_search import files_with
 from secured import Cluster
+from test_athena import ended, start
 from test_iceberg import Books, create, sorted_rows
 
 # They sort first and last, so that they are among the statistics in the log.
 PERSON, OTHER = "0-erased-7f3a9c51", "zz-kept-2b8e40d6"
 SECRET = "secret-of-the-person"
-
-
-def files_with(directory, text):
-    """The files that contain a text, also if they are compressed Parquet."""
-    def contains(path):
-        try:
-            is_parquet = path.suffix == ".parquet" and path.name != "cut-short.parquet"
-            rows = str(pq.read_table(path).to_pylist()) if is_parquet else ""
-            return text in rows or text.encode() in path.read_bytes()
-        except FileNotFoundError:
-            return False
-
-    return [str(path.relative_to(directory)) for path in directory.rglob("*") if path.is_file() and contains(path)]
 
 
 def put(server, name, user, trips):
@@ -92,6 +82,54 @@ def test_no_file_has_the_identifier_after_a_purge(name, tmp_path, engine, create
         put(server, name, PERSON, 0)
         assert trips(server, name)[0] == 0 and server.run("get", name, PERSON).returncode == 0, "a new record"
         assert "ERROR" not in (tmp_path / "server.log").read_text()
+
+
+def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, tmp_path):
+    with running(tmp_path, compactor__external_files_scan_interval="200ms") as server:
+        create(server.client("sagemaker"), name)
+        athena, s3 = server.client("athena"), server.client("s3")
+        described = server.client("sagemaker").describe_feature_group(FeatureGroupName=name)["OfflineStoreConfig"]
+        table = described["S3StorageConfig"]["ResolvedOutputS3Uri"].removeprefix("s3://features/")
+        put(server, name, PERSON, 0)
+        assert trips(server, name) == [0]
+
+        def upload(path, body):
+            s3.put_object(Bucket="features", Key=f"{table}/{path}", Body=body, Metadata={"from": "a job"})
+
+        upload(f"user={PERSON}/imported.parquet", rows_of(tmp_path / "rows", 1, 2).read_bytes())
+        upload(f"withdrawn-{PERSON}.parquet", rows_of(tmp_path / "rows", 3, 4).read_bytes())
+        wait_until(lambda: trips(server, name) == [0, 1, 2, 3, 4] and Books(server, name).caught_up(), 60, "the imports")
+        (Books(server, name).directory / "data" / f"withdrawn-{PERSON}.parquet").unlink()
+        wait_until(lambda: server.granary("offline", "status", name)["tables"][0]["removed"], 60, "the removal")
+        upload(f"about-{PERSON}.txt", b"")
+        upload("export.csv", PERSON.encode())
+        found = f"SELECT trips FROM {described['DataCatalogConfig']['TableName']} WHERE user_id = "
+        queries = [start(athena, f"{found}'{PERSON}'"), start(athena, f"{found}?", ExecutionParameters=[f"'{PERSON}'"]),
+                   start(athena, f"SELECT cast('{PERSON}' AS bigint)"), start(athena, f"{found}'{OTHER}'")]
+        results = [ended(athena, query)["ResultConfiguration"]["OutputLocation"] for query in queries]
+        spine = f"SELECT '{PERSON}' AS user_id, '2024-01-01T08:00:30Z' AS cut"
+        server.rows("training-set", "--spine", spine, "--cut-off=cut", f"--with={name}", "--name=saved")
+        server.granary("feature-group", "check", name)
+        places = " ".join(files_with(server.data_dir, PERSON))
+        assert all(place in places for place in ["athena", ".avro", "notes", "training-sets"]), places
+        assert "training-samples" in " ".join(files_with(server.data_dir, SECRET))
+
+        receipt = server.granary("purge", name, "--record", PERSON)
+        texts = [ended(athena, query)["Query"] for query in queries]
+        assert (texts, receipt["erased_queries"]) == (["-- erased by a purge"] * 3 + [f"{found}'{OTHER}'"], 4)
+        named = [line.split()[0].rstrip(",") for line in receipt["not_reached"]]
+        assert {f"about-{PERSON}.txt", "export.csv", *results[:2]} <= set(named) and results[3] not in named
+        left = {pathlib.Path(path).name for path in files_with(server.data_dir, PERSON)}
+        assert left == {f"about-{PERSON}.txt", f"about-{PERSON}.txt~note", "export.csv"}
+        for path in (f"about-{PERSON}.txt", "export.csv"):
+            s3.delete_object(Bucket="features", Key=f"{table}/{path}")
+        assert files_with(server.data_dir, PERSON) == files_with(server.data_dir, SECRET) == []
+        put(server, name, OTHER, 5)
+        assert trips(server, name) == [2, 5]
+        books = Books(server, name)
+        wait_until(books.caught_up, 60, "the newest version in Iceberg")
+        assert books.rows() == len(polars.read_delta(str(books.directory / "data"))) == 2
+        assert files_with(server.data_dir, PERSON) == []
 
 
 def test_a_purge_fails_while_a_node_is_down_and_succeeds_when_it_is_repeated(tmp_path):

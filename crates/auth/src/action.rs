@@ -71,6 +71,7 @@ actions! {
     CreateFeatureGroup = "sagemaker:CreateFeatureGroup" on FeatureGroup in Manage,
     UpdateFeatureGroup = "sagemaker:UpdateFeatureGroup" on FeatureGroup in Manage,
     DeleteFeatureGroup = "sagemaker:DeleteFeatureGroup" on FeatureGroup in Manage,
+    DropFeatureGroup = "granary:DropFeatureGroup" on FeatureGroup in Manage,
     PurgeRecord = "granary:PurgeRecord" on FeatureGroup in Manage,
     UpdateFeatureMetadata = "sagemaker:UpdateFeatureMetadata" on FeatureGroup in Manage,
     AddTags = "sagemaker:AddTags" on FeatureGroup in Manage,

@@ -152,7 +152,9 @@ fn check_meaning(statement: &Statement, catalog: Option<&CatalogView>) -> Result
             _ => continue,
         };
         let Some(catalog) = catalog else { continue };
-        let group = catalog.group(group).ok_or_else(|| catalog.unknown_group(group))?;
+        // Statements about a deleted group still protect its table.
+        let deleted = || catalog.deleted_groups().into_iter().rfind(|deleted| deleted.name == group);
+        let group = catalog.group(group).or_else(deleted).ok_or_else(|| catalog.unknown_group(group))?;
         let Some(name) = feature else { continue };
         let feature =
             group.schema.by_name(name).filter(|it| it.name == name).ok_or_else(|| group.unknown_feature(name))?;

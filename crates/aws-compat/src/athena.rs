@@ -33,7 +33,7 @@ use crate::documents::Documents;
 use crate::glue::Glue;
 use crate::json::{AwsError, to_response};
 use crate::object_paths::ObjectPaths;
-use executions::Executions;
+pub(crate) use executions::Executions;
 pub(crate) use statement::{PARQUET_INPUT, PARQUET_OUTPUT, PARQUET_SERDE};
 
 /// How often executions are deleted that Athena would no longer remember.
@@ -44,7 +44,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(3_600);
 pub(crate) struct Athena {
     runtime: Runtime,
     documents: Documents,
-    executions: Executions,
+    pub(crate) executions: Executions,
     query: QueryService,
     paths: Arc<ObjectPaths>,
     settings: Settings,

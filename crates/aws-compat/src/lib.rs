@@ -6,6 +6,7 @@
 //! * `lake_formation` has the permissions on tables.
 //! * `s3` serves the warehouse's own objects, so that a laptop needs no other S3.
 //! * `access` and `object_access` decide what a caller may do with them.
+//! * `erasure` lets purges reach their documents.
 //!
 //! State that must survive a restart is in small JSON objects under [`Warehouse::private_directory`], so any process
 //! with this warehouse can serve requests about it; `docs/formats/lake.md` describes them. `granary-api` verifies
@@ -14,6 +15,7 @@
 mod access;
 mod athena;
 mod documents;
+mod erasure;
 mod glue;
 mod identity;
 mod json;
@@ -38,6 +40,7 @@ use http::Response;
 
 use athena::Athena;
 use documents::Documents;
+use erasure::Eraser;
 use glue::Glue;
 use json::{AwsError, to_response};
 use lake_formation::LakeFormation;
@@ -73,10 +76,12 @@ impl AwsServices {
         settings: Settings,
     ) -> Result<Arc<Self>, granary_offline_store::Error> {
         let documents = Documents::new(warehouse.object_store(), warehouse.private_directory()?);
-        let paths = Arc::new(ObjectPaths::new(warehouse)?);
+        let paths = Arc::new(ObjectPaths::new(Arc::clone(&warehouse))?);
         let s3 = S3::new(runtime.clone(), documents.clone(), query.clone(), Arc::clone(&paths), settings.clone());
         let athena =
             Athena::new(runtime.clone(), documents.clone(), query.clone(), Arc::clone(&paths), settings.clone());
+        let eraser = Eraser { executions: athena.executions.clone(), documents: documents.clone(), warehouse };
+        query.set_document_eraser(Box::new(eraser));
         Ok(Arc::new(Self { athena, s3, runtime, documents, query, paths, settings }))
     }
 

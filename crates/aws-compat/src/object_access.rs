@@ -3,6 +3,7 @@
 //! | object | needs, in addition to its `s3:` action |
 //! |---|---|
 //! | in the directory of a feature group | to read: `ReadHistory` and no hidden feature; to change: `WriteHistory` |
+//! | in that of a deleted group whose name was used again | an administrator: policies mean the new group |
 //! | named like a result of a query execution | that the execution is the caller's |
 //!
 //! These rules use the path in the object store, because one object can have two names in S3. They ignore case, as some
@@ -35,7 +36,8 @@ pub(crate) struct ObjectAccess {
     caller: Caller,
     documents: Documents,
     paths: Arc<ObjectPaths>,
-    /// The groups, including deleted ones, by their [`folded`] directories. `None` if no policy applies to the caller.
+    /// The groups, including deleted ones whose name was not used again, by their [`folded`] directories. `None` if no
+    /// policy applies to the caller.
     groups: Option<HashMap<String, Vec<Arc<FeatureGroup>>>>,
 }
 
@@ -67,8 +69,9 @@ impl ObjectAccess {
     /// Checks the rules of this module for an object or a directory, but not its `s3:` action.
     pub(crate) async fn authorize_path(&self, action: Action, arn: &str, path: &Path) -> Result<(), Error> {
         let refuse = |reason| self.caller.refuse(action, Resource::Aws(arn), reason);
-        let groups =
-            self.groups_of(path).ok_or_else(|| refuse("it is in the directory of an unknown feature group"))?;
+        let groups = self.groups_of(path).ok_or_else(|| {
+            refuse("it is in the directory of an unknown feature group, or of an earlier one of its name")
+        })?;
         for group in groups {
             match action {
                 Action::S3GetObject | Action::S3GetObjectTagging | Action::S3ListBucket => {
@@ -133,8 +136,8 @@ impl ObjectAccess {
 
     /// The groups whose directories contain a path; one can be inside another.
     ///
-    /// `None` in the directory of an unknown group. It may be newer than this process's catalog, or be created later
-    /// and then adopt the files.
+    /// `None` in the directory of any other group. An unknown one may be newer than this process's catalog, or be
+    /// created later and then adopt the files.
     fn groups_of(&self, path: &Path) -> Option<Vec<&Arc<FeatureGroup>>> {
         let mut found = Vec::new();
         let Some(groups) = &self.groups else { return Some(found) };
@@ -171,7 +174,8 @@ pub(crate) fn arn(bucket: &str, key: &str) -> String {
 /// The directory of a group has its table in `data`, and Iceberg's `metadata`.
 fn groups_by_directory(catalog: &CatalogView, paths: &ObjectPaths) -> HashMap<String, Vec<Arc<FeatureGroup>>> {
     let mut groups: HashMap<_, Vec<_>> = HashMap::new();
-    for group in catalog.groups_with_deleted() {
+    let superseded = catalog.superseded_groups();
+    for group in catalog.groups_with_deleted().filter(|group| !superseded.contains(&group.id)) {
         let url = paths.warehouse().table_url(group).ok();
         let Some(table) = url.and_then(|url| Path::from_url_path(url.path()).ok()) else { continue };
         let table: &str = table.as_ref();

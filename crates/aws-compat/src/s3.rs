@@ -28,6 +28,7 @@ use granary_query::QueryService;
 use granary_runtime::{Runtime, TaskKind};
 use http::{Method, Response, StatusCode};
 
+pub(crate) use attributes::delete_orphaned_attributes;
 pub(crate) use encoding::{parse_form, percent_decoded};
 
 use crate::Settings;

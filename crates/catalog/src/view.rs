@@ -1,6 +1,6 @@
 //! An immutable copy of the catalog, for all readers outside the meta group.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use granary_placement::SlotTable;
@@ -126,6 +126,17 @@ impl CatalogView {
     /// Those of [`Self::deleted_groups`] that had this name, in any case.
     pub fn deleted_groups_named(&self, name: &str) -> Vec<Arc<FeatureGroup>> {
         self.deleted_groups().into_iter().filter(|group| group.name.eq_ignore_ascii_case(name)).cloned().collect()
+    }
+
+    /// The deleted groups whose name was given to a later group, in any case. Policies about the name mean that later
+    /// one.
+    pub fn superseded_groups(&self) -> HashSet<FeatureGroupId> {
+        let mut newest: HashMap<String, FeatureGroupId> = HashMap::new();
+        for group in self.by_id.values() {
+            newest.entry(group.name.to_ascii_lowercase()).and_modify(|id| *id = group.id.max(*id)).or_insert(group.id);
+        }
+        let deleted = self.deleted_groups().into_iter();
+        deleted.filter(|group| newest[&group.name.to_ascii_lowercase()] != group.id).map(|group| group.id).collect()
     }
 
     /// Whether the drop of a feature group has begun, so that nothing may be written to its table. That is final, so a

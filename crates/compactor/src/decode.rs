@@ -71,6 +71,9 @@ impl DecodedEvents {
         let reverted_stamp = write.reverted_stamp.map(WriteStamp);
         let write = write_from_wire(write).map_err(|error| error.message)?;
         let blocked = BlockedEvent { sequence: event.sequence, group: write.group };
+        if catalog.is_dropped(write.group) {
+            return Ok(());
+        }
         let Some(group) = catalog.group_by_id(write.group) else {
             self.blocked = Some(blocked);
             return Ok(());

@@ -51,10 +51,16 @@ impl TableMaintainer {
                     continue;
                 }
             };
-            let live =
-                |group: &&Arc<FeatureGroup>| group.offline.is_some() && group.status == FeatureGroupStatus::Created;
-            for group in catalog.groups().filter(live).cloned().collect::<Vec<_>>() {
-                let maintained = self.maintain(&group, &watermarks, round % ROUNDS_PER_VACUUM == 0);
+            let vacuums = round % ROUNDS_PER_VACUUM == 0;
+            // The retention also holds for the table of a deleted group, which gets no new files.
+            let kept = catalog
+                .deleted_groups()
+                .into_iter()
+                .filter(|group| vacuums && group.status == FeatureGroupStatus::Deleted);
+            for group in
+                catalog.groups().chain(kept).filter(|group| group.offline.is_some()).cloned().collect::<Vec<_>>()
+            {
+                let maintained = self.maintain(&group, &watermarks, vacuums);
                 if let Err(error) = self.runtime.run_outside_simulation(maintained).await {
                     self.failed(&group.name, &error);
                 }
@@ -70,6 +76,9 @@ impl TableMaintainer {
     async fn maintain(&self, group: &FeatureGroup, watermarks: &TrimWatermarks, vacuums: bool) -> Result<(), Error> {
         let failed = |source| Error::Table { group: group.id, source };
         let Some(mut table) = self.warehouse.existing_table(group).await.map_err(failed)? else { return Ok(()) };
+        if group.status != FeatureGroupStatus::Created && table.retention().map_err(failed)?.is_none() {
+            return Ok(());
+        }
         check_history(&mut table, &watermarks.of_group(group.id)).await?;
         let maintained = self.change(&mut table, vacuums).await;
         self.publisher.queue(&table);

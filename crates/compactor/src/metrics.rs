@@ -27,6 +27,7 @@ pub(crate) struct Metrics {
     pub(crate) waiting: IntGaugeVec,
     pub(crate) failing_tables: IntGauge,
     pub(crate) lost_tables: IntGauge,
+    pub(crate) deleted_groups: IntGauge,
     pub(crate) rewritten_files: IntCounter,
     pub(crate) expired_files: IntCounter,
     pub(crate) vacuumed_files: IntCounter,
@@ -104,6 +105,10 @@ impl Metrics {
             failing_tables: gauge(
                 "granary_compactor_failing_tables",
                 "Offline tables whose last read or write failed",
+            )?,
+            deleted_groups: gauge(
+                "granary_compactor_deleted_groups",
+                "Feature groups that are deleted and not dropped, so that their tables are kept",
             )?,
             lost_tables: gauge(
                 "granary_compactor_tables_with_data_loss",

@@ -166,6 +166,8 @@ impl Compactor {
             if catalog_version.replace(catalog.version) != Some(catalog.version) {
                 let groups = catalog.groups().filter(|group| group.offline.is_some());
                 self.metrics.freshness.set_groups(groups.map(|group| (group.id, group.name.clone())).collect());
+                self.metrics.deleted_groups.set(catalog.deleted_groups().len().try_into().unwrap_or(i64::MAX));
+                self.tables.remove_dropped(&catalog);
             }
             // Slots are hashed, so a few streams show whether all of them have much to read.
             let in_turns = !is_busy && !self.is_flush_due(&catalog);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use granary_catalog::CatalogView;
 use granary_offline_store::OfflineTable;
 use granary_types::{FeatureGroup, FeatureGroupId, with_causes};
 
@@ -31,6 +32,12 @@ impl Tables {
     /// Takes the open handle of a group's table out of the cache.
     pub(crate) fn take(&mut self, group: FeatureGroupId) -> Option<OfflineTable> {
         self.open.remove(&group).map(|(_, table)| table)
+    }
+
+    /// Forgets the tables that are dropped.
+    pub(crate) fn remove_dropped(&mut self, catalog: &CatalogView) {
+        self.open.retain(|group, _| !catalog.is_dropped(*group));
+        self.failing.0.retain(|group, _| !catalog.is_dropped(*group));
     }
 
     /// Puts a handle into the cache, and queues its version for the Iceberg publisher.

@@ -1,9 +1,11 @@
-//! Erases records from a table: from its files, from files that have left it, and from the statistics in its log
-//! (`docs/adr/0030-erasure.md`).
+//! Erases records from a table: from its files, from files that have left it, and from the statistics and file names in
+//! its log (`docs/adr/0030-erasure.md`).
 //!
 //! Events that were written after the erasure in their shard stay, because they belong to a new record. So a flush never
 //! commits a file with an erased row. Rewrites and loads that are under way are fenced by a commit. After it, every file
 //! with such a row that is not in the table can be deleted.
+
+mod file_names;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -23,13 +25,15 @@ use object_store::{ObjectMeta, ObjectStoreExt};
 use parquet::errors::ParquetError;
 
 use crate::blocking::run_blocking;
+use crate::notes::ReplacedImports;
 use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{open_committed, read_columns};
 use crate::table::schema::{SEQUENCE, WRITE_STAMP, feature_type};
 use crate::table_file::TableFile;
 use crate::time_travel::LOG_DIRECTORY;
-use crate::warehouse::durable_local::remove_staged_files;
-use crate::{Error, OfflineTable};
+use crate::warehouse::durable_local::{remove_empty_directories, remove_staged_files};
+use crate::{Error, Mentions, OfflineTable};
+pub use file_names::RemainingFile;
 
 /// The application transaction whose version is the table version of the last erasure.
 pub(crate) const TRANSACTION: &str = "granary.erasure";
@@ -49,8 +53,8 @@ pub struct ErasureSummary {
     pub version: u64,
     /// The names of the pins of earlier versions.
     pub lost_pins: Vec<String>,
-    /// Parquet files of other programs below the table that are no part of it, and have such rows or cannot be read.
-    pub foreign_files: Vec<String>,
+    /// The files of other programs that stay, and may have a record. The paths are below the table.
+    pub remaining_files: Vec<(String, RemainingFile)>,
 }
 
 /// The erased records, each with the stamp before which its events are erased. Numbers are compared by value.
@@ -77,11 +81,13 @@ impl OfflineTable {
         records: &'a [(String, WriteStamp)],
     ) -> BoxFuture<'a, Result<ErasureSummary, Error>> {
         Box::pin(async move {
+            let mentions = Mentions::of(records.iter().map(|(record, _)| record.as_str()));
             let (records, mut summary) =
                 (Arc::new(ErasedRecords::new(&self.group, records)), ErasureSummary::default());
             let began = UNIX_EPOCH + Duration::from_nanos(self.warehouse.runtime().now_nanos());
             let clean = self.rewrite_without(&records, &mut summary).await?;
-            let unnamed = self.find_outside_files(&records, &clean, &mut summary).await?;
+            let replaced = self.replaced_imports().await?;
+            let unnamed = self.find_outside_files(&records, &clean, &replaced, &mut summary).await?;
             summary.version = self.commit_erasure().await?;
             self.publish_iceberg().await?;
             // A load may have been committed since the search. It is a write that came after the erasure.
@@ -89,9 +95,18 @@ impl OfflineTable {
             let unnamed: Vec<Path> = unnamed.into_iter().filter(|path| !named.contains(path)).collect();
             summary.deleted_files = unnamed.len() as u64;
             self.delete_all(unnamed).await?;
+            self.delete_all(replaced.notes.into_iter().map(|(note, _)| note.location).collect()).await?;
+            if self.forget_deleted_files().await? {
+                summary.version = self.commit_erasure().await?;
+            }
             self.truncate_log(summary.version).await?;
+            self.add_remaining_files(&mentions, &mut summary.remaining_files).await?;
             if let Some(directory) = self.warehouse.local_directory(self.url()) {
-                run_blocking(move || Ok(remove_staged_files(&directory, began)?)).await?;
+                run_blocking(move || {
+                    remove_staged_files(&directory, began)?;
+                    Ok(remove_empty_directories(&directory, &|name| mentions.are_in(name), false)?)
+                })
+                .await?;
             }
             for (name, versions) in self.pins().await? {
                 if versions.iter().any(|version| *version < summary.version) {
@@ -148,11 +163,13 @@ impl OfflineTable {
         Err(Error::Busy { attempts })
     }
 
-    /// Searches all other Parquet files below the table. Returns those with erased rows that Granary may delete.
+    /// Searches all other Parquet files below the table. Returns those that Granary may delete: its own with erased
+    /// rows, and all that it has replaced, since their names may be identifiers.
     async fn find_outside_files(
         &self,
         records: &Arc<ErasedRecords>,
         clean: &HashSet<(Path, u64)>,
+        replaced: &ReplacedImports,
         summary: &mut ErasureSummary,
     ) -> Result<Vec<Path>, Error> {
         let is_unknown = |file: &ObjectMeta| {
@@ -162,16 +179,18 @@ impl OfflineTable {
         };
         let listing = self.delta.object_store().list(None).try_filter(|file| std::future::ready(is_unknown(file)));
         let files: Vec<ObjectMeta> = listing.try_collect().await?;
-        let (replaced, mut deletable) = (self.replaced_imports().await?, Vec::new());
+        let (replaced, files): (Vec<_>, Vec<_>) =
+            files.into_iter().partition(|file| replaced.noted_at_ms(file).is_some());
+        let mut deletable: Vec<Path> = replaced.into_iter().map(|file| file.location).collect();
         let searches: Vec<_> = files.iter().map(|file| self.search(&file.location, records)).collect();
         let found: Vec<_> = stream::iter(searches).buffered(FILES_IN_FLIGHT).collect().await;
         for (file, matches) in files.into_iter().zip(found) {
             match matches {
                 Ok(None | Some(Matches { rows: 0, .. })) => {}
                 Ok(Some(Matches { is_written_by_granary: true, .. })) => deletable.push(file.location),
-                Ok(Some(_)) if replaced.noted_at_ms(&file).is_some() => deletable.push(file.location),
                 Err(error @ (Error::ObjectStore(_) | Error::Parquet(ParquetError::External(_)))) => return Err(error),
-                Ok(Some(_)) | Err(_) => summary.foreign_files.push(file.location.into()),
+                Ok(Some(_)) => summary.remaining_files.push((file.location.into(), RemainingFile::HasRows)),
+                Err(_) => summary.remaining_files.push((file.location.into(), RemainingFile::NotSearched)),
             }
         }
         Ok(deletable)

@@ -11,6 +11,7 @@
 //! log that was shown, or if manifests are missing.
 
 mod columns;
+mod erasure;
 mod log_changes;
 mod manifest;
 mod manifest_writer;

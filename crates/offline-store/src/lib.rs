@@ -12,7 +12,8 @@
 //! [`OfflineTable::rewrite`] combines small files. A file that was written but not committed, because its writer died,
 //! belongs to no table version. [`OfflineTable::vacuum`] deletes such orphans, and files that were replaced.
 //! [`OfflineTable::begin_load`] adds rows in bulk, [`OfflineTable::apply_retention`] removes old ones, and
-//! [`OfflineTable::erase`] removes records with all their traces.
+//! [`OfflineTable::erase`] removes records with all their traces. [`Warehouse::drop_table`] deletes the table of a
+//! deleted group.
 //!
 //! Not here: when to flush and what to acknowledge (`granary-compactor`), SQL (`granary-query`).
 //!
@@ -30,6 +31,7 @@ mod file_writer;
 mod iceberg;
 mod import;
 mod load;
+mod mentions;
 mod notes;
 mod parquet_file;
 mod parquet_reader;
@@ -46,12 +48,13 @@ mod time_travel;
 mod vacuum;
 mod warehouse;
 
-pub use erasure::ErasureSummary;
+pub use erasure::{ErasureSummary, RemainingFile};
 pub use error::Error;
 pub use iceberg::is_proposed_metadata;
 pub use import::{ImportReport, ImportSummary, ImportedFile, OutsideFile, RejectedFiles, is_data_file};
 pub use load::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
 pub use load::{Load, LoadOutcome, LoadRecord};
+pub use mentions::Mentions;
 pub use parquet_file::WrittenFile;
 pub use profiling::{DataFile, TableState};
 pub use record_batch::{OfflineRow, Operation, record_batch};

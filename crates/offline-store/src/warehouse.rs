@@ -1,6 +1,7 @@
 //! The warehouse: the root of the offline store, which is a bucket, or a directory in a bucket or on a local disk.
 
 pub(crate) mod bucket;
+mod drop_table;
 pub(crate) mod durable_local;
 mod kms;
 

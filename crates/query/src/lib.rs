@@ -8,8 +8,9 @@
 //! * `access` decides which feature groups a caller sees. `sql` checks the permission to read when it opens a table.
 //! * [`joins`] computes point-in-time joins. It reads its input through `sql`.
 //!
-//! The service also runs the calls that change a table for a user: bulk loads, erasure, retention and reverts. Queries
-//! only read, except that they add missing columns. A table that does not exist yet has no rows. Only this crate uses DataFusion.
+//! The service also runs the calls that change a table for a user: bulk loads, erasure, drops, retention and reverts.
+//! Queries only read, except that they add missing columns. A table that does not exist yet has no rows. Only this
+//! crate uses DataFusion.
 //!
 //! The CPU work of queries runs on [`Settings::tokio_runtime`], never on the threads that serve requests. A query
 //! yields to others every few milliseconds, and is cancelled when its client disconnects.
@@ -25,7 +26,7 @@ pub mod trino;
 
 pub use access::{GroupAccess, authorize_files, may_read_files};
 pub use error::Error;
-pub use service::{Permit, QueryService, restrict_profile};
+pub use service::{DocumentEraser, ErasedDocuments, Permit, QueryService, restrict_profile};
 pub use settings::Settings;
 pub use sql::functions::intervals::{interval_texts, is_interval};
 pub use sql::tables::information_schema::ListedTable;

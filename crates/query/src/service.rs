@@ -18,11 +18,11 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::{Query, QueryServer};
 use granary_proto::v1::{
-    FeatureGroupProfile, ListTrainingSetsRequest, ListTrainingSetsResponse, LoadRequest, LoadResponse,
-    OfflineStatusRequest, OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest,
-    PurgeReceipt, PurgeRequest, RevertRequest, RevertResponse, SavedTrainingSet, SetRetentionRequest,
-    SetRetentionResponse, SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest,
-    WaitForOfflineResponse,
+    DropFeatureGroupRequest, DropFeatureGroupResponse, FeatureGroupProfile, ListTrainingSetsRequest,
+    ListTrainingSetsResponse, LoadRequest, LoadResponse, OfflineStatusRequest, OfflineStatusResponse,
+    PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest, PurgeReceipt, PurgeRequest, RevertRequest,
+    RevertResponse, SavedTrainingSet, SetRetentionRequest, SetRetentionResponse, SqlRequest, TrainingSetName,
+    TrainingSetRequest, WaitForOfflineRequest, WaitForOfflineResponse,
 };
 use granary_router::{GuardedRouter, Router};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
@@ -45,6 +45,7 @@ use offline_status::offline_status;
 use offline_wait::OfflineWaiter;
 use response_sender::{Disconnected, ResponseItem, ResponseSender};
 
+mod drop_group;
 mod flight;
 mod load;
 mod offline_status;
@@ -60,6 +61,7 @@ mod training_set;
 mod worker;
 
 pub use profile::restrict_profile;
+pub use purge::{DocumentEraser, ErasedDocuments};
 
 /// Runs queries over the offline store. Implements `granary.v1.Query`. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -79,6 +81,8 @@ struct Inner {
     profiler: Profiler,
     /// Writes for loads and reverts, and reads for the console. Created when it is first needed.
     router: OnceLock<GuardedRouter>,
+    /// Erases the documents of Athena and S3.
+    documents: OnceLock<Box<dyn DocumentEraser>>,
     permits: Arc<Semaphore>,
     metrics: Metrics,
     settings: Settings,
@@ -151,6 +155,7 @@ impl QueryService {
             catalog_sync,
             joins,
             router: OnceLock::new(),
+            documents: OnceLock::new(),
             permits: Arc::new(Semaphore::new(settings.queries_max)),
             metrics,
             runtime,
@@ -200,6 +205,12 @@ impl QueryService {
     /// Starts a task on the threads of queries, for work that belongs to a query.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.inner.query_runtime().spawn(TaskKind::Request, name, task);
+    }
+
+    /// Makes purges and drops reach the documents that another service keeps in the warehouse. Only the first call
+    /// counts.
+    pub fn set_document_eraser(&self, eraser: Box<dyn DocumentEraser>) {
+        self.inner.documents.get_or_init(|| eraser);
     }
 
     /// The most concurrent queries.
@@ -544,6 +555,14 @@ impl Query for QueryService {
         self.inner.call("purge", &metadata, Arc::clone(&self.inner).purge(caller, request)).await
     }
 
+    async fn drop_feature_group(
+        &self,
+        request: Request<DropFeatureGroupRequest>,
+    ) -> Result<Response<DropFeatureGroupResponse>, Status> {
+        let (metadata, caller, request) = parts(request)?;
+        self.inner.call("drop_feature_group", &metadata, Arc::clone(&self.inner).drop_groups(caller, request)).await
+    }
+
     async fn set_retention(
         &self,
         request: Request<SetRetentionRequest>,
@@ -591,10 +610,12 @@ impl Query for QueryService {
         let permit = self.inner.try_acquire_permit(METHOD)?;
         let _call = ActiveCall::new(&self.inner.metrics.running, permit);
         let began = self.inner.runtime.instant();
+        // A group may have been deleted a moment ago. Without the meta group, the status is that of the last catalog.
+        self.inner.update_catalog(0).await;
         let catalog = Arc::clone(&self.inner.catalog.borrow());
         let timeout = self.inner.settings.query_time_max.min(call_timeout(&metadata).unwrap_or(Duration::MAX));
         let response = tokio::select! {
-            response = offline_status(&self.inner.warehouse, &caller, catalog, &request.feature_group) => response,
+            response = offline_status(&self.inner.warehouse, &caller, catalog, &request) => response,
             () = self.inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed.into()),
         };
         let outcome = if response.is_ok() { "ok" } else { "error" };

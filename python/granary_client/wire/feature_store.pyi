@@ -42,6 +42,7 @@ class FeatureGroupStatus(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FEATURE_GROUP_STATUS_UNSPECIFIED: _ClassVar[FeatureGroupStatus]
     FEATURE_GROUP_STATUS_CREATED: _ClassVar[FeatureGroupStatus]
     FEATURE_GROUP_STATUS_DELETED: _ClassVar[FeatureGroupStatus]
+    FEATURE_GROUP_STATUS_DROPPING: _ClassVar[FeatureGroupStatus]
 
 class SearchResource(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -119,6 +120,7 @@ GRANULARITY_MONTH: Granularity
 FEATURE_GROUP_STATUS_UNSPECIFIED: FeatureGroupStatus
 FEATURE_GROUP_STATUS_CREATED: FeatureGroupStatus
 FEATURE_GROUP_STATUS_DELETED: FeatureGroupStatus
+FEATURE_GROUP_STATUS_DROPPING: FeatureGroupStatus
 SEARCH_RESOURCE_UNSPECIFIED: SearchResource
 SEARCH_RESOURCE_FEATURE_GROUP: SearchResource
 SEARCH_RESOURCE_FEATURE: SearchResource

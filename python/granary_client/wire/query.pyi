@@ -275,7 +275,7 @@ class PurgeRequest(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., records: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PurgeReceipt(_message.Message):
-    __slots__ = ("feature_group", "record_hashes", "nodes", "erased_rows", "rewritten_files", "deleted_files", "oldest_version", "lost_pins", "completed_at_ms", "not_reached")
+    __slots__ = ("feature_group", "record_hashes", "nodes", "erased_rows", "rewritten_files", "deleted_files", "oldest_version", "lost_pins", "completed_at_ms", "not_reached", "deleted_feature_group_ids", "erased_queries")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     RECORD_HASHES_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -286,6 +286,8 @@ class PurgeReceipt(_message.Message):
     LOST_PINS_FIELD_NUMBER: _ClassVar[int]
     COMPLETED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     NOT_REACHED_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FEATURE_GROUP_IDS_FIELD_NUMBER: _ClassVar[int]
+    ERASED_QUERIES_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     record_hashes: _containers.RepeatedScalarFieldContainer[str]
     nodes: _containers.RepeatedScalarFieldContainer[int]
@@ -296,7 +298,41 @@ class PurgeReceipt(_message.Message):
     lost_pins: _containers.RepeatedScalarFieldContainer[str]
     completed_at_ms: int
     not_reached: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, feature_group: _Optional[str] = ..., record_hashes: _Optional[_Iterable[str]] = ..., nodes: _Optional[_Iterable[int]] = ..., erased_rows: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., deleted_files: _Optional[int] = ..., oldest_version: _Optional[int] = ..., lost_pins: _Optional[_Iterable[str]] = ..., completed_at_ms: _Optional[int] = ..., not_reached: _Optional[_Iterable[str]] = ...) -> None: ...
+    deleted_feature_group_ids: _containers.RepeatedScalarFieldContainer[int]
+    erased_queries: int
+    def __init__(self, feature_group: _Optional[str] = ..., record_hashes: _Optional[_Iterable[str]] = ..., nodes: _Optional[_Iterable[int]] = ..., erased_rows: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., deleted_files: _Optional[int] = ..., oldest_version: _Optional[int] = ..., lost_pins: _Optional[_Iterable[str]] = ..., completed_at_ms: _Optional[int] = ..., not_reached: _Optional[_Iterable[str]] = ..., deleted_feature_group_ids: _Optional[_Iterable[int]] = ..., erased_queries: _Optional[int] = ...) -> None: ...
+
+class DropFeatureGroupRequest(_message.Message):
+    __slots__ = ("feature_group", "id")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    id: int
+    def __init__(self, feature_group: _Optional[str] = ..., id: _Optional[int] = ...) -> None: ...
+
+class DropFeatureGroupResponse(_message.Message):
+    __slots__ = ("dropped", "deleted_files")
+    DROPPED_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FILES_FIELD_NUMBER: _ClassVar[int]
+    dropped: _containers.RepeatedCompositeFieldContainer[DeletedFeatureGroup]
+    deleted_files: int
+    def __init__(self, dropped: _Optional[_Iterable[_Union[DeletedFeatureGroup, _Mapping]]] = ..., deleted_files: _Optional[int] = ...) -> None: ...
+
+class DeletedFeatureGroup(_message.Message):
+    __slots__ = ("name", "id", "created_at_ms", "deleted_at_ms", "is_dropping", "table")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    DELETED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_DROPPING_FIELD_NUMBER: _ClassVar[int]
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    id: int
+    created_at_ms: int
+    deleted_at_ms: int
+    is_dropping: bool
+    table: OfflineTableStatus
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., deleted_at_ms: _Optional[int] = ..., is_dropping: bool = ..., table: _Optional[_Union[OfflineTableStatus, _Mapping]] = ...) -> None: ...
 
 class SetRetentionRequest(_message.Message):
     __slots__ = ("feature_group", "retention_seconds")
@@ -337,16 +373,20 @@ class PendingShard(_message.Message):
     def __init__(self, shard: _Optional[int] = ..., events: _Optional[int] = ...) -> None: ...
 
 class OfflineStatusRequest(_message.Message):
-    __slots__ = ("feature_group",)
+    __slots__ = ("feature_group", "only_deleted")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    ONLY_DELETED_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
-    def __init__(self, feature_group: _Optional[str] = ...) -> None: ...
+    only_deleted: bool
+    def __init__(self, feature_group: _Optional[str] = ..., only_deleted: bool = ...) -> None: ...
 
 class OfflineStatusResponse(_message.Message):
-    __slots__ = ("tables",)
+    __slots__ = ("tables", "deleted")
     TABLES_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FIELD_NUMBER: _ClassVar[int]
     tables: _containers.RepeatedCompositeFieldContainer[OfflineTableStatus]
-    def __init__(self, tables: _Optional[_Iterable[_Union[OfflineTableStatus, _Mapping]]] = ...) -> None: ...
+    deleted: _containers.RepeatedCompositeFieldContainer[DeletedFeatureGroup]
+    def __init__(self, tables: _Optional[_Iterable[_Union[OfflineTableStatus, _Mapping]]] = ..., deleted: _Optional[_Iterable[_Union[DeletedFeatureGroup, _Mapping]]] = ...) -> None: ...
 
 class OfflineTableStatus(_message.Message):
     __slots__ = ("feature_group", "location", "error", "imported_files", "imported_rows", "imported", "suspended", "waiting_files", "old_files", "refused_files", "refused", "removed", "version", "files", "bytes", "rows", "small_files", "rewritten_files", "retention_seconds")
@@ -421,7 +461,7 @@ class ProfileRequest(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., training_set: _Optional[str] = ..., written_since_us: _Optional[int] = ...) -> None: ...
 
 class FeatureGroupProfile(_message.Message):
-    __slots__ = ("feature_group", "computed_at_us", "table_version", "rows", "recent_rows", "newest_event_us", "last_write_us", "features", "expectations", "unreachable_nodes")
+    __slots__ = ("feature_group", "computed_at_us", "table_version", "rows", "recent_rows", "newest_event_us", "last_write_us", "features", "expectations", "unreachable_nodes", "reverted_rows")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     COMPUTED_AT_US_FIELD_NUMBER: _ClassVar[int]
     TABLE_VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -432,6 +472,7 @@ class FeatureGroupProfile(_message.Message):
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     EXPECTATIONS_FIELD_NUMBER: _ClassVar[int]
     UNREACHABLE_NODES_FIELD_NUMBER: _ClassVar[int]
+    REVERTED_ROWS_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     computed_at_us: int
     table_version: int
@@ -442,7 +483,8 @@ class FeatureGroupProfile(_message.Message):
     features: _containers.RepeatedCompositeFieldContainer[FeatureProfile]
     expectations: _containers.RepeatedCompositeFieldContainer[ExpectationResult]
     unreachable_nodes: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, feature_group: _Optional[str] = ..., computed_at_us: _Optional[int] = ..., table_version: _Optional[int] = ..., rows: _Optional[int] = ..., recent_rows: _Optional[int] = ..., newest_event_us: _Optional[int] = ..., last_write_us: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureProfile, _Mapping]]] = ..., expectations: _Optional[_Iterable[_Union[ExpectationResult, _Mapping]]] = ..., unreachable_nodes: _Optional[_Iterable[int]] = ...) -> None: ...
+    reverted_rows: int
+    def __init__(self, feature_group: _Optional[str] = ..., computed_at_us: _Optional[int] = ..., table_version: _Optional[int] = ..., rows: _Optional[int] = ..., recent_rows: _Optional[int] = ..., newest_event_us: _Optional[int] = ..., last_write_us: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureProfile, _Mapping]]] = ..., expectations: _Optional[_Iterable[_Union[ExpectationResult, _Mapping]]] = ..., unreachable_nodes: _Optional[_Iterable[int]] = ..., reverted_rows: _Optional[int] = ...) -> None: ...
 
 class FeatureProfile(_message.Message):
     __slots__ = ("name", "written", "served", "training", "training_set", "written_drift", "served_drift")
@@ -463,20 +505,28 @@ class FeatureProfile(_message.Message):
     def __init__(self, name: _Optional[str] = ..., written: _Optional[_Union[Distribution, _Mapping]] = ..., served: _Optional[_Union[Distribution, _Mapping]] = ..., training: _Optional[_Union[Distribution, _Mapping]] = ..., training_set: _Optional[str] = ..., written_drift: _Optional[_Union[Drift, _Mapping]] = ..., served_drift: _Optional[_Union[Drift, _Mapping]] = ...) -> None: ...
 
 class Distribution(_message.Message):
-    __slots__ = ("rows", "sampled_rows", "null_share", "distinct_values", "quantiles", "frequent_values")
+    __slots__ = ("rows", "sampled_rows", "null_share", "distinct_values", "quantiles", "frequent_values", "integer_quantiles", "omitted_values", "is_sample", "is_estimate")
     ROWS_FIELD_NUMBER: _ClassVar[int]
     SAMPLED_ROWS_FIELD_NUMBER: _ClassVar[int]
     NULL_SHARE_FIELD_NUMBER: _ClassVar[int]
     DISTINCT_VALUES_FIELD_NUMBER: _ClassVar[int]
     QUANTILES_FIELD_NUMBER: _ClassVar[int]
     FREQUENT_VALUES_FIELD_NUMBER: _ClassVar[int]
+    INTEGER_QUANTILES_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_VALUES_FIELD_NUMBER: _ClassVar[int]
+    IS_SAMPLE_FIELD_NUMBER: _ClassVar[int]
+    IS_ESTIMATE_FIELD_NUMBER: _ClassVar[int]
     rows: int
     sampled_rows: int
     null_share: float
     distinct_values: int
     quantiles: _containers.RepeatedScalarFieldContainer[float]
     frequent_values: _containers.RepeatedCompositeFieldContainer[FrequentValue]
-    def __init__(self, rows: _Optional[int] = ..., sampled_rows: _Optional[int] = ..., null_share: _Optional[float] = ..., distinct_values: _Optional[int] = ..., quantiles: _Optional[_Iterable[float]] = ..., frequent_values: _Optional[_Iterable[_Union[FrequentValue, _Mapping]]] = ...) -> None: ...
+    integer_quantiles: _containers.RepeatedScalarFieldContainer[int]
+    omitted_values: int
+    is_sample: bool
+    is_estimate: bool
+    def __init__(self, rows: _Optional[int] = ..., sampled_rows: _Optional[int] = ..., null_share: _Optional[float] = ..., distinct_values: _Optional[int] = ..., quantiles: _Optional[_Iterable[float]] = ..., frequent_values: _Optional[_Iterable[_Union[FrequentValue, _Mapping]]] = ..., integer_quantiles: _Optional[_Iterable[int]] = ..., omitted_values: _Optional[int] = ..., is_sample: bool = ..., is_estimate: bool = ...) -> None: ...
 
 class FrequentValue(_message.Message):
     __slots__ = ("value", "share")

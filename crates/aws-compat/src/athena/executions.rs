@@ -1,4 +1,4 @@
-//! Stores query executions as documents, each written once.
+//! Stores query executions as documents, each written once. Only a purge changes them.
 //!
 //! | document | content | written |
 //! |---|---|---|
@@ -16,7 +16,10 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
 
+use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::Caller;
+use granary_offline_store::Mentions;
+use granary_query::ErasedDocuments;
 use granary_runtime::Runtime;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, Result};
@@ -28,6 +31,11 @@ use super::owners;
 use crate::Settings;
 use crate::access::may_use;
 use crate::documents::Documents;
+
+/// Takes the place of a text that named an erased record.
+const ERASED: &str = "-- erased by a purge";
+/// How many executions a purge reads at the same time.
+const READS_IN_FLIGHT: usize = 16;
 
 /// The request of an execution.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,7 +148,7 @@ impl Execution {
 
 /// The executions of all processes.
 #[derive(Debug, Clone)]
-pub(super) struct Executions {
+pub(crate) struct Executions {
     runtime: Runtime,
     documents: Documents,
     settings: Settings,
@@ -301,6 +309,51 @@ impl Executions {
         let mut ids = self.documents.directories(&self.directory()).await?;
         ids.sort_unstable_by(|a, b| b.cmp(a));
         Ok(ids)
+    }
+
+    /// Erases the texts of the executions that name a record: query, parameters, the reason of a failure, and the names
+    /// of columns. Their results belong to their owners, and are only reported.
+    pub(crate) async fn erase_texts(&self, mentions: &Mentions) -> Result<ErasedDocuments> {
+        let erase = stream::iter(self.ids().await?).map(|id| async move { self.erase_texts_of(&id, mentions).await });
+        let (mut all, mut erased) = (erase.buffered(READS_IN_FLIGHT).boxed(), ErasedDocuments::default());
+        while let Some(one) = all.try_next().await? {
+            erased.queries += one.queries;
+            erased.not_reached.extend(one.not_reached);
+        }
+        Ok(erased)
+    }
+
+    async fn erase_texts_of(&self, id: &str, mentions: &Mentions) -> Result<ErasedDocuments> {
+        let Some(Execution { mut submission, ended, .. }) = self.get(id).await? else {
+            return Ok(ErasedDocuments::default());
+        };
+        let texts = [&submission.query]
+            .into_iter()
+            .chain(&submission.parameters)
+            .chain(ended.iter().flat_map(|end| &end.reason));
+        let is_named = texts.filter(|text| *text != ERASED).any(|text| mentions.are_in(text));
+        // An earlier call may have erased the query, and then failed, or the execution may have ended since.
+        if !is_named && submission.query != ERASED {
+            return Ok(ErasedDocuments::default());
+        }
+        let not_reached = match ended.as_ref().map(|end| end.state) {
+            None => Some(format!("Athena's query {id}, which still runs, and whose text a purge has erased")),
+            Some(FinalState::Succeeded) => {
+                Some(format!("{}, the result of a query whose text a purge has erased", submission.output))
+            }
+            Some(FinalState::Failed | FinalState::Cancelled) => None,
+        };
+        if let Some(mut end) = ended {
+            end.reason = end.reason.map(|_| ERASED.to_owned());
+            end.columns
+                .iter_mut()
+                .filter(|column| mentions.are_in(&column.name))
+                .for_each(|column| column.name = "_erased".to_owned());
+            self.documents.put(&self.document(id, "ended"), &end).await?;
+        }
+        (submission.query, submission.parameters) = (ERASED.to_owned(), Vec::new());
+        self.documents.put(&self.document(id, "begun"), &submission).await?;
+        Ok(ErasedDocuments { queries: is_named.into(), not_reached: not_reached.into_iter().collect() })
     }
 
     /// Deletes everything that is older than Athena's history.

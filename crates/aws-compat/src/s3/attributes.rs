@@ -15,6 +15,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 use super::S3;
+use crate::documents::Documents;
+
+/// Keeps documents and directories apart.
+const SUFFIX: &str = "~note";
 
 /// The attributes of an object.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,11 +56,27 @@ impl WriteLocks {
     }
 }
 
+/// Deletes the attributes of the objects below `directory` that no longer exist. Returns the directory of their
+/// documents.
+pub(crate) async fn delete_orphaned_attributes(documents: &Documents, directory: &Path) -> object_store::Result<Path> {
+    let root = documents.path(&["s3", "notes"]);
+    let notes = Path::from_iter(root.parts().chain(directory.parts()));
+    for note in documents.list(&notes).await? {
+        let object = note.location.as_ref()[root.as_ref().len()..].strip_suffix(SUFFIX).map(Path::parse);
+        let Some(Ok(object)) = object else { continue };
+        match documents.store().head(&object).await {
+            Err(object_store::Error::NotFound { .. }) => drop(documents.delete(&note.location).await?),
+            found => drop(found?),
+        }
+    }
+    Ok(notes)
+}
+
 impl S3 {
-    /// The document with an object's attributes. The suffix keeps documents and directories apart.
+    /// The document with an object's attributes.
     fn attributes_path(&self, path: &Path) -> Path {
         let directory = self.documents.path(&["s3", "notes"]);
-        Path::parse(format!("{directory}/{path}~note")).expect("a path below a path")
+        Path::parse(format!("{directory}/{path}{SUFFIX}")).expect("a path below a path")
     }
 
     /// Stores the attributes of the object that was just written, while its lock is held. `written` is the store's ETag

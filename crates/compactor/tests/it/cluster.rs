@@ -182,7 +182,7 @@ impl Cluster {
             feature_groups: groups.iter().map(feature_group_to_wire).collect(),
             next_node: 1_000,
             next_replica: 1_000,
-            next_feature_group: 1_000,
+            next_feature_group: groups.iter().map(|group| group.id.0).max().unwrap_or(0) + 1,
             ..Catalog::default()
         };
         self.catalog.send_replace(Arc::new(CatalogView::from_wire(&wire).expect("a catalog")));
@@ -375,7 +375,7 @@ impl Cluster {
     /// Checks CL-3 at an acknowledgement: the tables hold the acknowledged events.
     async fn check_committed(&self, shard: u32, until: u64) {
         let groups = self.groups.lock().clone();
-        for group in groups {
+        for group in groups.into_iter().filter(|group| group.status != FeatureGroupStatus::Dropping) {
             let last = {
                 let events = self.events.lock();
                 let of_group =

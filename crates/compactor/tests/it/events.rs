@@ -97,6 +97,22 @@ async fn events_of_a_deleted_group_still_reach_its_table() {
     compactor.abort();
 }
 
+#[tokio::test]
+async fn events_of_a_dropped_group_are_skipped_also_if_its_table_fails() {
+    let groups = [group(1, "customers", 1), group(2, "sellers", 1)];
+    let cluster = Cluster::start(2, &groups).await;
+    cluster.faults.refused_sellers.store(usize::MAX, Ordering::SeqCst);
+    cluster.put_some(&groups, 5);
+    let compactor = cluster.compactor(None);
+    cluster.wait_for_failing_tables(|failing| !failing.is_empty()).await;
+    let [customers, mut sellers] = groups;
+    sellers.status = FeatureGroupStatus::Dropping;
+    cluster.publish(&[customers, sellers]);
+    cluster.wait_until_all_acknowledged().await;
+    cluster.wait_for_failing_tables(<[String]>::is_empty).await;
+    compactor.abort();
+}
+
 /// Events are acknowledged only up to what every table holds, however long one of the tables cannot be written.
 #[tokio::test]
 async fn streams_wait_for_a_table_that_fails() {

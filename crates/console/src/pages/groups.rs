@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use granary_auth::{Action, Resource};
+use granary_catalog::CatalogView;
 use granary_proto::v1::{ExpectationState, FeatureGroupProfile};
 use granary_query::restrict_profile;
 use granary_statistics::judge_freshness;
@@ -56,9 +57,36 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
                     p { "No feature group matches." }
                 }
             }
+            (deleted_groups(visit, &catalog)?)
         }
     };
     Ok(Page::new(Section::Groups, "Feature groups", body))
+}
+
+/// The newest of the deleted groups that match the search.
+fn deleted_groups(visit: &Visit, catalog: &CatalogView) -> Result<Markup, Error> {
+    let mut groups = Vec::new();
+    for group in catalog.deleted_groups().into_iter().rev().filter(|group| is_found(visit.parameter("q"), group)) {
+        groups.extend(visit.caller.may(Action::DescribeFeatureGroup, Resource::Group(group))?.then_some(group));
+    }
+    let rows = html! {
+        @for group in groups.iter().take(FINDINGS_MAX) {
+            tr {
+                th scope="row" { (group.name) }
+                td { (age(group.updated_at_ms.cast_signed() * 1_000, visit.now_us())) }
+                td { code { "granary offline drop " (group.name) " --id " (group.id.0) } }
+            }
+        }
+    };
+    Ok(html! {
+        @if !groups.is_empty() {
+            section {
+                h2 { (counted(groups.len(), "deleted group")) }
+                p.muted { "Their tables are kept until they are dropped. " code { "granary offline status --deleted" } " lists all." }
+                (table("Deleted groups", &["Name", "Deleted", "To erase what is left"], rows))
+            }
+        }
+    })
 }
 
 fn is_found(search: &str, group: &FeatureGroup) -> bool {

@@ -330,7 +330,7 @@ pub(crate) enum FeatureGroupCommand {
     Check(CheckArgs),
     /// Take back a bad batch of writes, online and in the history
     Revert(RevertArgs),
-    /// Delete a feature group. Its records can no longer be read; its history is kept
+    /// Delete a feature group. The nodes free its records; its table is kept until `granary offline drop`
     Delete {
         /// Name of the feature group
         name: String,
@@ -617,7 +617,8 @@ pub(crate) struct StatusArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OfflineCommand {
-    /// Show the files and sizes of the tables, and which files of other programs were imported or refused
+    /// Show the files and sizes of the tables, also of deleted groups, and which files of other programs were imported
+    /// or refused
     #[command(after_help = "\
 Parquet files that other programs write into the directory of a feature group's table are imported into the table. Files
 that cannot be imported are listed with the reason.
@@ -627,6 +628,25 @@ Example:
     Status {
         /// Feature group [default: all]
         group: Option<String>,
+        /// Show only the deleted groups, whose tables are kept
+        #[arg(long)]
+        deleted: bool,
+    },
+    /// Erase all that is left of deleted feature groups: their tables, and their traces on the nodes
+    #[command(after_help = "\
+This cannot be undone. It deletes all files in the directories of the groups, also those of other programs, and
+every node rewrites its files. A group that has the name now is not touched. All nodes must be up; if the command fails,
+repeat it.
+
+Examples:
+  granary offline status --deleted
+  granary offline drop users")]
+    Drop {
+        /// The name that the deleted groups had
+        group: String,
+        /// Drop only the group with this id [default: all deleted groups of the name]
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+        id: Option<u32>,
     },
     /// Set for how long after their event time rows stay in a table
     #[command(after_help = "\

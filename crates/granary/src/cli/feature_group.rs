@@ -109,7 +109,10 @@ async fn delete(context: &Context, name: String) -> anyhow::Result<()> {
     let request = DeleteFeatureGroupRequest { name: name.clone() };
     let response = context.client.store.clone().delete_feature_group(request).await;
     response.map_err(|status| context.client.error(&status))?;
-    context.output.write_result(|| format!("deleted feature group {name}"), || json!({ "deleted": name }))
+    context.output.write_result(
+        || format!("deleted feature group {name}; its history is kept until `granary offline drop {name}`"),
+        || json!({ "deleted": name }),
+    )
 }
 
 fn to_request(args: CreateArgs) -> Result<CreateFeatureGroupRequest, Error> {

@@ -1,6 +1,7 @@
 //! `granary offline`: shows which files of other programs were imported into the offline tables, maintains
-//! tables, and lets an operator accept that one lost history.
+//! and drops tables, and lets an operator accept that one lost history.
 
+mod deleted;
 mod maintenance;
 
 use std::sync::Arc;
@@ -10,7 +11,9 @@ use anyhow::Context;
 use granary_catalog::CatalogView;
 use granary_compactor::{LostEvents, find_data_loss};
 use granary_offline_store::{OfflineTable, Warehouse};
-use granary_proto::v1::{ImportedFile, OfflineStatusRequest, OfflineTableStatus, OutsideFile, SetRetentionRequest};
+use granary_proto::v1::{
+    ImportedFile, OfflineStatusRequest, OfflineStatusResponse, OfflineTableStatus, OutsideFile, SetRetentionRequest,
+};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroup};
 use indicatif::HumanBytes;
@@ -32,7 +35,16 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let output = Output::new(global.output);
     match command {
-        OfflineCommand::Status { group } => show_status(group.unwrap_or_default(), global).await,
+        OfflineCommand::Status { group, deleted } => {
+            show_status(
+                OfflineStatusRequest { feature_group: group.unwrap_or_default(), only_deleted: deleted },
+                global,
+            )
+            .await
+        }
+        OfflineCommand::Drop { group, id } => {
+            deleted::drop_groups(&super::Context::for_long_calls(global)?, group, id).await
+        }
         OfflineCommand::Retention { group, retention } => set_retention(group, retention, global).await,
         OfflineCommand::Rewrite { table, dry_run } => {
             maintenance::rewrite(open_intact(&table, config, runtime, global).await?, dry_run, output).await
@@ -64,13 +76,14 @@ async fn set_retention(feature_group: String, retention: Duration, global: &Glob
     )
 }
 
-async fn show_status(feature_group: String, global: &Global) -> anyhow::Result<()> {
-    let client = Client::new(&global.endpoint, &global.client)?;
-    let response = client.query.clone().offline_status(OfflineStatusRequest { feature_group }).await;
-    let tables = response.map_err(|status| client.error(&status))?.into_inner().tables;
+async fn show_status(request: OfflineStatusRequest, global: &Global) -> anyhow::Result<()> {
+    let (client, only_deleted) = (Client::new(&global.endpoint, &global.client)?, request.only_deleted);
+    let response = client.query.clone().offline_status(request).await;
+    let OfflineStatusResponse { tables, deleted } = response.map_err(|status| client.error(&status))?.into_inner();
+    let kept = (only_deleted || !deleted.is_empty()).then(|| deleted::to_text(&deleted));
     Output::new(global.output).write_result(
-        || tables.iter().map(status_text).collect::<Vec<_>>().join("\n"),
-        || json!({ "tables": tables.iter().map(status_json).collect::<Vec<_>>() }),
+        || tables.iter().map(status_text).chain(kept).collect::<Vec<_>>().join("\n"),
+        || json!({ "tables": tables.iter().map(status_json).collect::<Vec<_>>(), "deleted": deleted::to_json(&deleted) }),
     )
 }
 

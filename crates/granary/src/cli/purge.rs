@@ -19,7 +19,7 @@ Examples:
   granary purge users --record 42 43
   granary purge users --records-from requests.txt --output json >receipt.json")]
 pub(crate) struct PurgeArgs {
-    /// Name of the feature group
+    /// Name of the feature group. All deleted groups that had the name are purged too
     group: String,
     /// Record identifiers
     #[arg(long = "record", num_args = 1.., required_unless_present = "records_from", value_name = "ID")]
@@ -53,11 +53,14 @@ fn to_text(receipt: &PurgeReceipt) -> String {
         _ => format!("\n{title}:\n  {}\n", items.join("\n  ")),
     };
     let nodes: Vec<_> = receipt.nodes.iter().map(u64::to_string).collect();
+    let deleted: Vec<_> = receipt.deleted_feature_group_ids.iter().map(u32::to_string).collect();
     [
-        format!("{feature_group}: the last copy was deleted at {}\n", time_text(receipt.completed_at_ms)),
+        format!("{feature_group}: erased at {}, except from what is not reached\n", time_text(receipt.completed_at_ms)),
         format!("nodes {} have rewritten their Raft logs, snapshots and storage engines\n", nodes.join(", ")),
         format!("history: {erased_rows} rows erased, {rewritten_files} files rewritten, {deleted_files} deleted; "),
         format!("the oldest version is now {oldest_version}\n"),
+        format!("{} texts of queries erased\n", receipt.erased_queries),
+        list("ids of the deleted groups of this name that were purged too", &deleted),
         list("records (SHA-256 of the group's name, a zero byte and the identifier)", &receipt.record_hashes),
         list("pinned training sets that can no longer be rebuilt", &receipt.lost_pins),
         list("not reached", &receipt.not_reached),
@@ -75,6 +78,8 @@ fn to_json(receipt: &PurgeReceipt) -> serde_json::Value {
         "rewritten_files": receipt.rewritten_files,
         "deleted_files": receipt.deleted_files,
         "oldest_version": receipt.oldest_version,
+        "deleted_feature_group_ids": receipt.deleted_feature_group_ids,
+        "erased_queries": receipt.erased_queries,
         "lost_pins": receipt.lost_pins,
         "not_reached": receipt.not_reached,
     })

@@ -177,6 +177,24 @@ impl MetadataDir {
         Ok(())
     }
 
+    /// The URIs of all manifests.
+    pub(crate) async fn manifests(&self) -> Result<Vec<String>, Error> {
+        let is_manifest = |path: &&Path| path.filename().is_some_and(|name| name.starts_with(MANIFEST));
+        Ok(self
+            .list()
+            .await?
+            .avro
+            .iter()
+            .map(|(_, path)| path)
+            .filter(is_manifest)
+            .map(|path| self.uri(path))
+            .collect())
+    }
+
+    pub(crate) async fn delete_avro(&self, uri: &str) -> Result<(), Error> {
+        self.delete(vec![self.path(uri)?]).await
+    }
+
     /// Deletes old proposed documents. They were adopted, or never will be.
     pub(crate) async fn delete_old_proposals(&self, listing: &Listing) -> Result<(), Error> {
         let now = i64::try_from(self.warehouse.runtime().now_millis()).unwrap_or(i64::MAX);

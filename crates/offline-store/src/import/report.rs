@@ -128,10 +128,24 @@ impl OfflineTable {
         };
         report.merge_previous(&previous);
         if report != previous {
+            // An erasure may have removed names since `previous` was read.
+            let stored = self.import_report().await?;
+            report.removed.retain(|file| file.found_at_ms == found_at_ms || stored.removed.contains(file));
             self.put_import_report(&report).await?;
         }
         rejected.report = Some(report);
         Ok(())
+    }
+
+    /// Removes the files that `is_gone` selects from the report.
+    pub(crate) async fn forget_in_import_report(&self, is_gone: &(dyn Fn(&str) -> bool + Sync)) -> Result<(), Error> {
+        let stored = self.import_report().await?;
+        let mut report = stored.clone();
+        report.removed.retain(|file| !is_gone(&file.path));
+        report.refused.retain(|file| !is_gone(&file.path));
+        report.refused_files =
+            report.refused_files.saturating_sub((stored.refused.len() - report.refused.len()) as u64);
+        if report == stored { Ok(()) } else { self.put_import_report(&report).await }
     }
 
     async fn put_import_report(&self, report: &ImportReport) -> Result<(), Error> {

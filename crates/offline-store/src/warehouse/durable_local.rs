@@ -285,6 +285,29 @@ pub(crate) fn remove_staged_files(directory: &std::path::Path, before: std::time
     Ok(())
 }
 
+/// Removes the empty directories below `directory` whose name `is_selected`, and those below them. With
+/// `is_within_selected`, all of them and `directory` itself. The names of directories stay when their objects are
+/// deleted.
+pub(crate) fn remove_empty_directories(
+    directory: &FsPath,
+    is_selected: &dyn Fn(&str) -> bool,
+    is_within_selected: bool,
+) -> std::io::Result<()> {
+    let removed = || {
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            if entry.file_type()?.is_dir() {
+                let is_within = is_within_selected || is_selected(&entry.file_name().to_string_lossy());
+                remove_empty_directories(&entry.path(), is_selected, is_within)?;
+            }
+        }
+        if is_within_selected { fs::remove_dir(directory) } else { Ok(()) }
+    };
+    removed().or_else(|error| {
+        if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) { Ok(()) } else { Err(error) }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use object_store::ObjectStoreExt;

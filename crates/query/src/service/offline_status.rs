@@ -1,14 +1,15 @@
 //! `OfflineStatus`: the sizes of the offline tables, and which files of other programs were imported, refused or removed.
+//! It also lists the deleted groups with their tables.
 //!
 //! The information is in the log of each table, and in the import report that the compactor stores next to it.
 
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use granary_auth::{Action, Caller};
+use granary_auth::{Action, Caller, Resource};
 use granary_catalog::CatalogView;
 use granary_offline_store::{ImportReport, ImportedFile, OfflineTable, OutsideFile, RewriteScope, Warehouse};
-use granary_proto::v1::{self, OfflineStatusResponse, OfflineTableStatus};
+use granary_proto::v1::{self, DeletedFeatureGroup, OfflineStatusRequest, OfflineStatusResponse, OfflineTableStatus};
 use granary_types::{Error, FeatureGroup, FeatureGroupStatus, with_causes};
 
 use crate::{GroupAccess, may_read_files};
@@ -18,8 +19,8 @@ const FILES_MAX: usize = 1_000;
 /// How many tables are opened concurrently.
 const TABLES_IN_FLIGHT: usize = 8;
 
-/// The status of one feature group's table, or of all tables if `name` is empty. If a table cannot be read, its status
-/// has the error. Files are only listed for a caller who may read them, because a reason can quote a row.
+/// The status of one feature group's table, or of all tables if the request names none. If a table cannot be read, its
+/// status has the error. Files are only listed for a caller who may read them, because a reason can quote a row.
 ///
 /// # Errors
 /// `NotFound` if there is no such group, `Invalid` if it has no offline store, `Forbidden`.
@@ -27,21 +28,65 @@ pub(crate) async fn offline_status(
     warehouse: &Warehouse,
     caller: &Caller,
     catalog: Arc<CatalogView>,
-    name: &str,
+    request: &OfflineStatusRequest,
 ) -> Result<OfflineStatusResponse, Error> {
+    let name = request.feature_group.as_str();
+    let deleted = deleted_groups(warehouse, caller, &catalog, name).await?;
     let access = GroupAccess::new(caller, catalog)?;
     let groups = match name {
-        "" => {
-            let live =
-                |group: &&Arc<FeatureGroup>| group.offline.is_some() && group.status == FeatureGroupStatus::Created;
-            access.visible().groups().filter(live).cloned().collect()
-        }
-        name => vec![find_group(&access, name)?],
+        _ if request.only_deleted => Vec::new(),
+        "" => access.visible().groups().filter(|group| group.offline.is_some()).cloned().collect(),
+        _ if deleted.is_empty() => vec![find_group(&access, name)?],
+        _ => access.visible().group(name).filter(|group| group.offline.is_some()).into_iter().cloned().collect(),
     };
     let tables = groups.into_iter().map(|group| async move { table_status(warehouse, caller, &group).await });
     let mut tables: Vec<_> = stream::iter(tables).buffered(TABLES_IN_FLIGHT).collect().await;
     tables.sort_by(|a, b| a.feature_group.cmp(&b.feature_group));
-    Ok(OfflineStatusResponse { tables })
+    Ok(OfflineStatusResponse { tables, deleted })
+}
+
+/// The deleted groups that the caller may describe or drop: those that had `name`, or all if it is empty.
+async fn deleted_groups(
+    warehouse: &Warehouse,
+    caller: &Caller,
+    catalog: &CatalogView,
+    name: &str,
+) -> Result<Vec<DeletedFeatureGroup>, Error> {
+    let mut groups = Vec::new();
+    for group in
+        catalog.deleted_groups().into_iter().filter(|group| name.is_empty() || group.name.eq_ignore_ascii_case(name))
+    {
+        let may = |action| caller.may(action, Resource::Group(group));
+        groups
+            .extend((may(Action::DescribeFeatureGroup)? || may(Action::DropFeatureGroup)?).then(|| Arc::clone(group)));
+    }
+    let described = groups.into_iter().map(|group| async move {
+        let mut described = describe_deleted(warehouse, &group);
+        if let Some(table) = described.table.as_mut().filter(|_| !described.is_dropping) {
+            // Nothing is imported any more, and the names of the files may not be the caller's to see.
+            let status = table_status(warehouse, caller, &group).await;
+            *table = OfflineTableStatus { imported: Vec::new(), refused: Vec::new(), removed: Vec::new(), ..status };
+        }
+        described
+    });
+    Ok(stream::iter(described).buffered(TABLES_IN_FLIGHT).collect().await)
+}
+
+/// A deleted group, with only the location of its table.
+pub(super) fn describe_deleted(warehouse: &Warehouse, group: &FeatureGroup) -> DeletedFeatureGroup {
+    let table = |location: String| OfflineTableStatus {
+        feature_group: group.name.clone(),
+        location,
+        ..OfflineTableStatus::default()
+    };
+    DeletedFeatureGroup {
+        name: group.name.clone(),
+        id: group.id.0,
+        created_at_ms: group.created_at_ms,
+        deleted_at_ms: group.updated_at_ms,
+        is_dropping: group.status == FeatureGroupStatus::Dropping,
+        table: warehouse.table_url(group).ok().map(|url| table(url.into())),
+    }
 }
 
 fn find_group(access: &GroupAccess, name: &str) -> Result<Arc<FeatureGroup>, Error> {

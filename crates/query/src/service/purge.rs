@@ -1,25 +1,29 @@
-//! `Purge`: erases records from the shards, from the files of all nodes and from the offline table
+//! `Purge`: erases records from the shards, from the files of all nodes and from the offline tables
 //! (`docs/adr/0030-erasure.md`). It keeps no state: a call that fails is repeated from the beginning.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogView, NodeEntry};
-use granary_offline_store::ErasureSummary;
+use granary_offline_store::{Mentions, OfflineTable, RemainingFile};
 use granary_placement::slot_of;
 use granary_proto::internal::erasure_client::ErasureClient;
 use granary_proto::internal::{EraseRequest, ErasurePoint, RecordKey, RemoveTracesRequest, erase_response};
 use granary_proto::v1::{PurgeReceipt, PurgeRequest, WaitForOfflineRequest};
 use granary_runtime::Backoff;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, not_leader};
-use granary_statistics::StatisticsStore;
+use granary_statistics::{ProfileOptions, StatisticsStore};
 use granary_transport::{Channel, ChannelPool};
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, RecordIdentifier, ShardId, WriteStamp};
+use granary_types::{
+    Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupStatus, RecordIdentifier, ShardId, WriteStamp,
+};
+use object_store::path::Path;
 use ring::digest::{SHA256, digest};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Inner;
 use crate::Error;
@@ -30,14 +34,51 @@ const IDENTIFIER_BYTES_MAX: usize = 512 << 10;
 /// How long a shard may be without a leader.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The most single objects that a receipt names.
+const NAMED_OBJECTS_MAX: usize = 1_000;
+
 /// The places that Granary does not manage, or in which it cannot tell what belongs to a record.
-const NOT_REACHED: [&str; 5] = [
+const NOT_REACHED: [&str; 10] = [
     "results of queries, including Athena's in the object store",
-    "training sets that were written, and the labels of saved ones",
+    "the texts of queries that have values of the records, but no identifier",
+    "training sets that were written, and the labels of saved ones that do not read this feature group",
+    "other feature groups, and the values of other records",
+    "files and objects outside of the tables, such as the sources of loads",
+    "the ids of loads, and hashes: of loaded files, of recent writes on the nodes, and in the audit log",
+    "names, descriptions, tags, expectations and policies that people wrote",
     "backups, snapshots of volumes, and older versions of objects in a bucket with versioning",
     "disks of nodes that have left the cluster, and free blocks of file systems",
-    "logs of processes, and other feature groups",
+    "logs, temporary files and the memory of processes",
 ];
+
+/// Erases records from the documents that another service keeps in the warehouse.
+pub trait DocumentEraser: Debug + Send + Sync {
+    /// Erases the texts of the queries that name a record.
+    fn erase_queries<'a>(&'a self, mentions: &'a Mentions) -> BoxFuture<'a, Result<ErasedDocuments, Refusal>>;
+
+    /// Deletes what is stored about those objects below `directory` that no longer exist. `mentions` is `None` if the
+    /// whole directory is gone.
+    fn forget_deleted_objects<'a>(
+        &'a self,
+        directory: &'a Path,
+        mentions: Option<Arc<Mentions>>,
+    ) -> BoxFuture<'a, Result<(), Refusal>>;
+}
+
+/// The result of [`DocumentEraser::erase_queries`].
+#[derive(Debug, Default)]
+pub struct ErasedDocuments {
+    /// The number of queries whose texts were erased.
+    pub queries: u64,
+    /// A line for each object that stays, and may have a record.
+    pub not_reached: Vec<String>,
+}
+
+/// A feature group that has or had the name, with those of the identifiers that its records can have.
+struct Target {
+    group: Arc<FeatureGroup>,
+    records: Vec<String>,
+}
 
 impl Inner {
     pub(super) fn purge(
@@ -46,51 +87,137 @@ impl Inner {
         request: PurgeRequest,
     ) -> BoxFuture<'static, Result<PurgeReceipt, Error>> {
         Box::pin(async move {
-            let group = self.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
-            let records = parse_records(&group, &request.records)?;
-            let record_hashes: Vec<_> = records.iter().map(|record| hash(&group.name, record)).collect();
+            let PurgeRequest { feature_group, records } = request;
+            let groups = self.groups_to_purge(&caller, &feature_group).await?;
+            let (targets, canonical) = targets(&groups, &records)?;
+            let record_hashes: Vec<_> = canonical.iter().map(|record| hash(&feature_group, record)).collect();
+            let erased = async { self.erase(&targets).await.map_err(|error| unfinished("purge", error)) };
             let details = json!({ "record_hashes": record_hashes });
-            let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
-            let receipt = audit.finish(self.erase(&group, &records).await.map_err(unfinished))?;
-            Ok(PurgeReceipt { record_hashes, ..receipt })
+            let receipt = audited(&caller, Action::PurgeRecord, &groups, details, erased).await?;
+            Ok(PurgeReceipt { feature_group, record_hashes, ..receipt })
         })
     }
 
-    async fn erase(&self, group: &FeatureGroup, records: &[String]) -> Result<PurgeReceipt, Error> {
-        let before = Arc::clone(&self.catalog.borrow());
-        let (mut erasures, mut stamped) = (Vec::new(), Vec::new());
-        for (shard, records) in by_shard(&before, records)? {
-            let erasure = self.erase_in_shard(shard, group, &records).await?;
-            stamped.extend(records.into_iter().map(|record| (record.to_owned(), WriteStamp(erasure.stamp))));
-            erasures.push(erasure);
+    /// The deleted groups that had the name, and last the group that has it. The caller must be permitted to purge all.
+    async fn groups_to_purge(&self, caller: &Caller, name: &str) -> Result<Vec<Arc<FeatureGroup>>, Error> {
+        self.catalog_sync.run(self.settings.node_call_timeout).await?;
+        let catalog = Arc::clone(&self.catalog.borrow());
+        let mut groups = catalog.deleted_groups_named(name);
+        if groups.is_empty() {
+            return Ok(vec![self.current_group(caller, Action::PurgeRecord, name).await?]);
         }
-        self.wait_until_flushed().await?;
-        let table = match group.offline {
-            Some(_) => self.intact_table(group).await?.erase(&stamped).await?,
-            None => ErasureSummary::default(),
+        groups.extend(catalog.groups().filter(|group| group.name.eq_ignore_ascii_case(name)).cloned());
+        groups.iter().try_for_each(|group| caller.authorize(Action::PurgeRecord, Resource::Group(group)))?;
+        if let Some(group) = groups.iter().find(|group| group.status == FeatureGroupStatus::Dropping) {
+            let message =
+                format!("repeat the drop of the deleted group {name:?} first, which is not complete: id={}", group.id);
+            return Err(Refusal::new(ErrorKind::Conflict, message).into());
+        }
+        Ok(groups)
+    }
+
+    async fn erase(&self, targets: &[Target]) -> Result<PurgeReceipt, Error> {
+        let (before, mut receipt) = (Arc::clone(&self.catalog.borrow()), PurgeReceipt::default());
+        let mentions = Arc::new(Mentions::of(targets.iter().flat_map(|target| &target.records).map(String::as_str)));
+        // The last erasure of a shard covers its earlier ones.
+        let mut erasures = BTreeMap::new();
+        for Target { group, records } in targets {
+            let mut stamped = Vec::new();
+            for (shard, records) in by_shard(&before, records)? {
+                let erasure = self.erase_in_shard(shard, group, &records).await?;
+                stamped.extend(records.into_iter().map(|record| (record.to_owned(), WriteStamp(erasure.stamp))));
+                erasures.insert(shard, erasure);
+            }
+            self.profiler.forget_served(group).await;
+            self.wait_until_flushed().await?;
+            self.erase_in_table(group, &stamped, &mentions, &mut receipt).await?;
+            self.erase_in_statistics(group, records).await?;
+            self.delete_labels_of_lost_sets(group).await?;
+        }
+        receipt.erased_queries = self.erase_queries_of_sets(&mentions).await?;
+        if let Some(documents) = self.documents.get() {
+            let ErasedDocuments { queries, not_reached } = documents.erase_queries(&mentions).await?;
+            receipt.erased_queries += queries;
+            receipt.not_reached.extend(not_reached);
+        }
+        let request = RemoveTracesRequest { erasures: erasures.into_values().collect(), deleted_groups: Vec::new() };
+        self.remove_traces(&before, request).await?;
+        for Target { group, .. } in targets {
+            match group.status {
+                FeatureGroupStatus::Created => drop(self.profile_of(group, ProfileOptions::default()).await?),
+                FeatureGroupStatus::Deleted | FeatureGroupStatus::Dropping => {
+                    receipt.deleted_feature_group_ids.push(group.id.0)
+                }
+            }
+        }
+        let more = receipt.not_reached.len().saturating_sub(NAMED_OBJECTS_MAX);
+        receipt.not_reached.truncate(NAMED_OBJECTS_MAX);
+        receipt.not_reached.extend((more > 0).then(|| format!("{more} more such objects")));
+        receipt.not_reached.extend(NOT_REACHED.map(str::to_owned));
+        let nodes = before.nodes().iter().map(|node| node.id.0).collect();
+        Ok(PurgeReceipt { nodes, completed_at_ms: self.runtime.now_millis(), ..receipt })
+    }
+
+    async fn erase_in_table(
+        &self,
+        group: &FeatureGroup,
+        records: &[(String, WriteStamp)],
+        mentions: &Arc<Mentions>,
+        receipt: &mut PurgeReceipt,
+    ) -> Result<(), Error> {
+        let erased = async {
+            let Some(mut table) = self.table_to_purge(group).await? else { return Ok(None) };
+            Ok::<_, Error>(Some((table.erase(records).await?, table.url().clone())))
         };
-        let kind = group.record_identifier_feature().kind;
-        StatisticsStore::new(&self.warehouse, group)?.erase_from_baselines(kind, records).await?;
-        // One after the other, because a node's writes slow down meanwhile.
-        for node in before.nodes() {
-            self.remove_traces(node, &erasures).await?;
-        }
-        self.check_no_replica_moved(&before, &erasures).await?;
-        let files = table.foreign_files.iter().map(|path| {
-            format!("{path}, a file of another program outside of the table, and why its import was refused")
+        let erased = erased.await.map_err(Refusal::from).map_err(|error| match group.status {
+            FeatureGroupStatus::Created => error,
+            _ => Refusal {
+                message: format!("the kept table of id {}, which can also be dropped: {}", group.id, error.message),
+                ..error
+            },
         });
-        Ok(PurgeReceipt {
-            feature_group: group.name.clone(),
-            record_hashes: Vec::new(),
-            nodes: before.nodes().iter().map(|node| node.id.0).collect(),
-            erased_rows: table.rows,
-            rewritten_files: table.rewritten_files,
-            deleted_files: table.deleted_files,
-            oldest_version: table.version,
-            not_reached: files.chain(NOT_REACHED.map(str::to_owned)).collect(),
-            lost_pins: table.lost_pins,
-            completed_at_ms: self.runtime.now_millis(),
-        })
+        let Some((summary, url)) = erased? else { return Ok(()) };
+        if let Some(documents) = self.documents.get() {
+            documents
+                .forget_deleted_objects(&self.warehouse.group_directory(group)?, Some(Arc::clone(mentions)))
+                .await?;
+        }
+        receipt.erased_rows += summary.rows;
+        receipt.rewritten_files += summary.rewritten_files;
+        receipt.deleted_files += summary.deleted_files;
+        receipt.oldest_version = summary.version;
+        receipt.lost_pins.extend(summary.lost_pins);
+        receipt.not_reached.extend(summary.remaining_files.into_iter().map(|(path, why)| {
+            let why = match why {
+                RemainingFile::HasRows => "that is no part of the table, and has rows of a record",
+                RemainingFile::NotSearched => "that is no part of the table, and cannot be searched",
+                RemainingFile::NamesRecord => "whose name, or the reason why it was refused, has an identifier",
+            };
+            format!("{path} in {url}, a file of another program {why}")
+        }));
+        Ok(())
+    }
+
+    /// `None` without an offline store, and if the files of a deleted group are gone: users remove them over S3, as on
+    /// AWS.
+    async fn table_to_purge(&self, group: &FeatureGroup) -> Result<Option<OfflineTable>, Error> {
+        if group.offline.is_none()
+            || (group.status != FeatureGroupStatus::Created && !self.warehouse.has_objects(group).await?)
+        {
+            return Ok(None);
+        }
+        self.intact_table(group).await.map(Some)
+    }
+
+    /// The statistics of the table are computed again at the end of the purge.
+    async fn erase_in_statistics(&self, group: &FeatureGroup, records: &[String]) -> Result<(), Error> {
+        let store = StatisticsStore::new(&self.warehouse, group)?;
+        Ok(match group.status {
+            FeatureGroupStatus::Created => {
+                store.erase_from_baselines(group.record_identifier_feature().kind, records).await
+            }
+            FeatureGroupStatus::Deleted | FeatureGroupStatus::Dropping => store.delete_all().await,
+        }?)
     }
 
     async fn erase_in_shard(
@@ -138,13 +265,26 @@ impl Inner {
         if waited.caught_up { Ok(()) } else { Err(Refusal::new(ErrorKind::Unavailable, message())) }
     }
 
-    async fn remove_traces(&self, node: &NodeEntry, erasures: &[ErasurePoint]) -> Result<(), Refusal> {
+    /// Makes all nodes of `before` rewrite their files, one after the other, because a node's writes slow down
+    /// meanwhile.
+    pub(super) async fn remove_traces(
+        &self,
+        before: &CatalogView,
+        request: RemoveTracesRequest,
+    ) -> Result<(), Refusal> {
+        for node in before.nodes() {
+            self.remove_traces_from(node, request.clone()).await?;
+        }
+        self.check_no_replica_moved(before, &request.erasures).await
+    }
+
+    async fn remove_traces_from(&self, node: &NodeEntry, request: RemoveTracesRequest) -> Result<(), Refusal> {
         let failed =
             |why: &str| Refusal::new(ErrorKind::Unavailable, format!("node {} at {}: {why}", node.id, node.address));
         let channel =
             ChannelPool::new(&self.runtime, granary_transport::Settings::default()).new_channel(&node.address);
         let mut client = ErasureClient::new(channel.map_err(|error| failed(&error.to_string()))?);
-        let removed = client.remove_traces(RemoveTracesRequest { erasures: erasures.to_vec() }).await;
+        let removed = client.remove_traces(request).await;
         removed.map(drop).map_err(|status| failed(status.message()))
     }
 
@@ -163,16 +303,45 @@ impl Inner {
     }
 }
 
-/// The canonical texts of the identifiers.
-fn parse_records(group: &FeatureGroup, records: &[String]) -> Result<Vec<String>, Refusal> {
+/// Groups of one name may have identifiers of different types. An identifier that fits none of them is
+/// refused. Also returns the canonical text of each identifier in the newest group that it fits.
+fn targets(groups: &[Arc<FeatureGroup>], records: &[String]) -> Result<(Vec<Target>, Vec<String>), Refusal> {
     let (count, bytes) = (records.len(), records.iter().map(String::len).sum::<usize>());
     if !(1..=RECORDS_MAX).contains(&count) || bytes > IDENTIFIER_BYTES_MAX {
         let limit = format!("a purge takes 1 to {RECORDS_MAX} identifiers with at most {IDENTIFIER_BYTES_MAX} bytes");
         return Err(Refusal::invalid(format!("{limit}: records={count} bytes={bytes}")));
     }
-    let parse =
-        |record: &String| Ok(RecordIdentifier::parse(group.record_identifier_feature(), record.clone())?.text());
-    records.iter().map(parse).collect()
+    let mut targets: Vec<_> =
+        groups.iter().map(|group| Target { group: Arc::clone(group), records: Vec::new() }).collect();
+    let mut canonical = Vec::new();
+    for record in records {
+        let add = |target: &mut Target| {
+            let text = RecordIdentifier::parse(target.group.record_identifier_feature(), record.clone())?.text();
+            target.records.push(text.clone());
+            Ok::<_, Refusal>(text)
+        };
+        canonical.extend(targets.iter_mut().rev().map(add).reduce(Result::or).transpose()?);
+    }
+    targets.retain(|target| !target.records.is_empty());
+    Ok((targets, canonical))
+}
+
+/// Checks the permission for a change of several groups, runs it, and writes an entry for each into the audit log.
+pub(super) async fn audited<T>(
+    caller: &Caller,
+    action: Action,
+    groups: &[Arc<FeatureGroup>],
+    details: Value,
+    change: impl Future<Output = Result<T, Refusal>>,
+) -> Result<T, Refusal> {
+    groups.iter().try_for_each(|group| caller.authorize(action, Resource::Group(group)))?;
+    let begin = |group: &Arc<FeatureGroup>| {
+        let mut details = details.clone();
+        details["feature_group_id"] = group.id.0.into();
+        caller.authorize_change(action, Resource::Group(group), details)
+    };
+    let entries = groups.iter().map(begin).collect::<Result<Vec<_>, _>>()?;
+    entries.into_iter().fold(change.await, |outcome, entry| entry.finish(outcome))
 }
 
 fn by_shard<'a>(catalog: &CatalogView, records: &'a [String]) -> Result<BTreeMap<ShardId, Vec<&'a str>>, Refusal> {
@@ -190,7 +359,7 @@ fn hash(group: &str, record: &str) -> String {
     hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn unfinished(error: Error) -> Refusal {
+pub(super) fn unfinished(call: &str, error: Error) -> Refusal {
     let error = Refusal::from(error);
-    Refusal { message: format!("the purge is not complete and must be repeated: {}", error.message), ..error }
+    Refusal { message: format!("the {call} is not complete and must be repeated: {}", error.message), ..error }
 }

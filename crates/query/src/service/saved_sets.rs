@@ -10,7 +10,7 @@ use arrow::error::ArrowError;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
-use granary_offline_store::OfflineTable;
+use granary_offline_store::{Mentions, OfflineTable};
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::{
     ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet, TrainingSetOptions,
@@ -37,6 +37,8 @@ const SET_BYTES_MAX: usize = 60 << 10;
 const LABELS_LEN_MAX: usize = 8 << 10;
 /// The number of sets that are read at the same time.
 const READS_IN_FLIGHT: usize = 16;
+/// Takes the place of a description of labels that named an erased record.
+const ERASED_LABELS: &str = "(erased by a purge)";
 /// Labels are uploaded in parts of this size.
 const PART_BYTES: usize = 8 << 20;
 
@@ -135,10 +137,8 @@ impl Inner {
 
     /// The sets that the caller created, and those of whose groups it may read the history, the newest first.
     pub(super) async fn visible_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, Error> {
-        let (paths, mut sets) = (self.set_paths().await?, Vec::new());
-        let reads: Vec<_> = paths.iter().map(|path| self.read_document(path)).collect();
-        let stored: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
-        for mut set in stored.into_iter().flatten() {
+        let mut sets = Vec::new();
+        for mut set in self.all_sets().await? {
             if !is_owner(caller, &set)? {
                 let may_read = |group: Arc<FeatureGroup>| crate::may_read_files(caller, &group).unwrap_or(false);
                 if !self.groups_of(&set).into_iter().all(|group| group.is_some_and(may_read)) {
@@ -150,6 +150,42 @@ impl Inner {
         }
         sets.sort_by_key(|set| std::cmp::Reverse(set.created_at_ms));
         Ok(sets)
+    }
+
+    /// Deletes the labels of the sets that read a group and cannot be rebuilt. They are of no use, and have
+    /// identifiers.
+    pub(super) async fn delete_labels_of_lost_sets(&self, group: &FeatureGroup) -> Result<(), Error> {
+        let session = self.session(&Caller::trusted(), Cancellation::default())?;
+        for set in self.all_sets().await?.iter().filter(|set| set.feature_group_ids.contains(&group.id.0)) {
+            if self.why_lost(&session, set).await?.is_some() {
+                self.delete_object(&self.labels_path(set)?).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Erases the descriptions of labels, usually their SQL, that name a record. Returns their number.
+    pub(super) async fn erase_queries_of_sets(&self, mentions: &Mentions) -> Result<u64, Error> {
+        let mut sets = self.all_sets().await?;
+        sets.retain(|set| set.labels != ERASED_LABELS && mentions.are_in(&set.labels));
+        for set in &mut sets {
+            ERASED_LABELS.clone_into(&mut set.labels);
+            self.warehouse
+                .object_store()
+                .put(&self.set_path(&set.name)?, set.encode_to_vec().into())
+                .await
+                .map_err(stored)?;
+        }
+        Ok(sets.len() as u64)
+    }
+
+    /// Deletes a set that was just saved if a purge has come in between, which has not found it.
+    pub(super) async fn discard_if_lost(&self, set: &SavedTrainingSet) -> Result<(), Error> {
+        let session = self.session(&Caller::trusted(), Cancellation::default())?;
+        let Some(reason) = self.why_lost(&session, set).await? else { return Ok(()) };
+        self.delete_set(set.clone()).await?;
+        Err(Refusal::new(ErrorKind::Conflict, format!("the training set is not saved, because {reason}; repeat it"))
+            .into())
     }
 
     /// Joins the stored labels with the stored versions. The caller's present permissions apply.
@@ -201,19 +237,31 @@ impl Inner {
         caller: Caller,
         name: String,
     ) -> BoxFuture<'static, Result<SavedTrainingSet, Error>> {
-        Box::pin(async move {
-            let set = self.set_pinned(self.own_set(&caller, &name).await?, false).await?;
-            for group in self.groups_of(&set).into_iter().flatten() {
-                StatisticsStore::new(&self.warehouse, &group)?.delete_baseline(&name).await?;
-            }
-            for path in [self.labels_path(&set)?, self.set_path(&name)?] {
-                match self.warehouse.object_store().delete(&path).await {
-                    Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                    Err(error) => return Err(stored(error)),
-                }
-            }
-            Ok(set)
-        })
+        Box::pin(async move { self.delete_set(self.own_set(&caller, &name).await?).await })
+    }
+
+    async fn delete_set(&self, set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
+        let (set, catalog) = (self.set_pinned(set, false).await?, Arc::clone(&self.catalog.borrow()));
+        for group in set.feature_group_ids.iter().filter_map(|id| catalog.group_by_id(FeatureGroupId(*id))) {
+            StatisticsStore::new(&self.warehouse, group)?.delete_baseline(&set.name).await?;
+        }
+        self.delete_object(&self.labels_path(&set)?).await?;
+        self.delete_object(&self.set_path(&set.name)?).await?;
+        Ok(set)
+    }
+
+    async fn delete_object(&self, path: &Path) -> Result<(), Error> {
+        match self.warehouse.object_store().delete(path).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(stored(error)),
+        }
+    }
+
+    async fn all_sets(&self) -> Result<Vec<SavedTrainingSet>, Error> {
+        let paths = self.set_paths().await?;
+        let reads: Vec<_> = paths.iter().map(|path| self.read_document(path)).collect();
+        let stored: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
+        Ok(stored.into_iter().flatten().collect())
     }
 
     /// Pins or releases the versions in all tables. The stored set only says that it is pinned while all of them are.

@@ -158,6 +158,7 @@ impl Inner {
             if let Some(((set, labels), baselines)) = new_set.zip(received).zip(baselines) {
                 self.save_set(set.clone(), labels, response.rows).await?;
                 self.save_baselines(&set, baselines.finish()).await?;
+                self.discard_if_lost(&set).await?;
             }
             let finished = response.finish(rows.schema()).await?;
             Ok(self.count_response(method, &response, finished))

@@ -9,7 +9,7 @@ use granary_catalog::{CatalogView, DATA_QUALITY_VERSION};
 use granary_proto::convert::feature_group_from_wire;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Reply;
-use granary_proto::internal::{UpdateFeature, UpdateGroup, UpdateTags};
+use granary_proto::internal::{DropGroup, UpdateFeature, UpdateGroup, UpdateTags};
 use granary_proto::v1;
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_types::{Error, ErrorKind, FeatureGroup};
@@ -88,6 +88,16 @@ impl Router {
         let audit = self.authorize_change(action, &request.feature_group, details).await?;
         let command = Command::UpdateTags(UpdateTags { request: Some(request) });
         self.execute_change("update_tags", audit, command, group_of, |_| None).await
+    }
+
+    /// Records in the catalog that the drop of a deleted group begins, or that it is complete. Can be repeated.
+    ///
+    /// # Errors
+    /// `Forbidden`; `InUse` if the group is not deleted; `Unavailable` or `Unknown` if the meta group did not respond.
+    pub async fn record_drop(&self, group: &Arc<FeatureGroup>, is_complete: bool) -> Result<(), Error> {
+        self.caller.authorize(Action::DropFeatureGroup, Resource::Group(group))?;
+        let command = Command::DropFeatureGroup(DropGroup { feature_group: group.id.0, is_complete });
+        Box::pin(self.propose_change(command, |_| Ok(()), |_| None)).await
     }
 
     /// Searches feature groups or features in this router's catalog.

@@ -1,0 +1,111 @@
+"""Purges of records, and the deleted feature groups whose tables are kept until they are dropped."""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from .connection import Call, Method
+from .errors import InvalidRequest
+from .selection import identifier, identifiers, is_single
+from .wire import query as wire
+
+_PURGE = Method("/granary.v1.Query/Purge", wire.PurgeReceipt)
+_STATUS = Method("/granary.v1.Query/OfflineStatus", wire.OfflineStatusResponse)
+_DROP = Method("/granary.v1.Query/DropFeatureGroup", wire.DropFeatureGroupResponse)
+_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
+
+
+@dataclass(frozen=True)
+class PurgeReceipt:
+    """What a purge has erased, and where copies may still be.
+
+    Attributes:
+        feature_group: The name that was purged.
+        record_hashes: For each record, in hex: the SHA-256 of the name, a zero byte and the identifier.
+        completed_at: When the purge ended.
+        nodes: The nodes that have rewritten their files.
+        erased_rows: The rows that left the tables. A call that was repeated counts only those of its last attempt.
+        erased_queries: The queries of Athena and of saved training sets whose texts were erased.
+        deleted_feature_group_ids: The deleted groups of the name that were purged too.
+        lost_pins: The pinned training sets that can no longer be rebuilt.
+        not_reached: Single objects that may still have a record, and then the places that a purge never searches.
+    """
+
+    feature_group: str
+    record_hashes: list[str]
+    completed_at: dt.datetime
+    nodes: list[int]
+    erased_rows: int
+    erased_queries: int
+    deleted_feature_group_ids: list[int]
+    lost_pins: list[str]
+    not_reached: list[str]
+
+
+@dataclass(frozen=True)
+class DeletedFeatureGroup:
+    """A feature group that was deleted, and not dropped yet.
+
+    Attributes:
+        name: Several deleted groups, and one that exists, may have the same name.
+        id: Distinguishes them.
+        deleted_at: When it was deleted.
+        location: The URL of its Delta table; None if it had no offline store.
+        rows: Of the table; None if there is none, or it cannot be read.
+        is_dropping: A drop has begun, and must be repeated.
+    """
+
+    name: str
+    id: int
+    deleted_at: dt.datetime
+    location: str | None
+    rows: int | None
+    is_dropping: bool
+
+
+def purge(group: str, records: str | int | Iterable[str | int], timeout: float) -> Call[PurgeReceipt]:
+    """Erases records from all groups that have or had the name."""
+    listed = [identifier(records)] if is_single(records) else identifiers(records, "records")
+    request = wire.PurgeRequest(feature_group=group, records=listed)
+    return Call(_PURGE, request, _parse_receipt, timeout)
+
+
+def deleted_groups(timeout: float) -> Call[list[DeletedFeatureGroup]]:
+    """Lists the deleted groups."""
+    request = wire.OfflineStatusRequest(only_deleted=True)
+    return Call(_STATUS, request, lambda response: [_parse_deleted(group) for group in response.deleted], timeout)
+
+
+def drop(group: str, group_id: int | None, timeout: float) -> Call[list[int]]:
+    """Drops the deleted groups of a name, or one of them."""
+    if group_id is not None and (not isinstance(group_id, int) or not 0 < group_id < 2**32):
+        raise InvalidRequest(f"id is that of a deleted feature group, got {group_id!r}")
+    request = wire.DropFeatureGroupRequest(feature_group=group, id=group_id or 0)
+    return Call(_DROP, request, lambda response: [dropped.id for dropped in response.dropped], timeout)
+
+
+def _time(milliseconds: int) -> dt.datetime:
+    return _EPOCH + dt.timedelta(milliseconds=milliseconds)
+
+
+def _parse_receipt(message: wire.PurgeReceipt) -> PurgeReceipt:
+    return PurgeReceipt(
+        message.feature_group,
+        list(message.record_hashes),
+        _time(message.completed_at_ms),
+        list(message.nodes),
+        message.erased_rows,
+        message.erased_queries,
+        list(message.deleted_feature_group_ids),
+        list(message.lost_pins),
+        list(message.not_reached),
+    )
+
+
+def _parse_deleted(message: wire.DeletedFeatureGroup) -> DeletedFeatureGroup:
+    location = message.table.location or None
+    rows = message.table.rows if location and not message.table.error and not message.is_dropping else None
+    deleted_at = _time(message.deleted_at_ms)
+    return DeletedFeatureGroup(message.name, message.id, deleted_at, location, rows, message.is_dropping)
