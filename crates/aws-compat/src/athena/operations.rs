@@ -63,6 +63,7 @@ struct AthenaRequest {
     name: Option<String>,
     next_token: Option<String>,
     max_results: Option<usize>,
+    query_result_type: Option<String>,
 }
 
 fn invalid(message: impl Into<String>) -> AwsError {
@@ -159,7 +160,8 @@ impl Athena {
             Action::AthenaGetQueryResults => {
                 let execution = self.execution(caller, request.id()?).await?;
                 authorize_output(glue, Action::S3GetObject, &execution.submission).await?;
-                results::read_page(self, &execution, request.next_token.as_deref(), request.max_results).await
+                let (kind, token) = (request.query_result_type.as_deref(), request.next_token.as_deref());
+                results::read_page(self, &execution, kind, token, request.max_results).await
             }
             Action::AthenaGetWorkGroup => self.get_work_group(&request),
             Action::AthenaListWorkGroups => {

@@ -1,5 +1,6 @@
 //! Reads results in pages. A page's token is the position of its first byte in the result's file.
 
+use arrow::datatypes::DataType;
 use bytes::{Buf, BytesMut};
 use futures::StreamExt;
 use object_store::{GetOptions, GetRange};
@@ -19,10 +20,12 @@ fn invalid(message: impl Into<String>) -> AwsError {
     AwsError::new("InvalidRequestException", message)
 }
 
-/// A page of an execution's result. The first page of a query begins with the names of the columns.
+/// A page of an execution's result, or of its manifest if `kind` is `DATA_MANIFEST`. The first page of a query begins
+/// with the names of the columns.
 pub(super) async fn read_page(
     athena: &Athena,
     execution: &Execution,
+    kind: Option<&str>,
     token: Option<&str>,
     max: Option<usize>,
 ) -> JsonResult {
@@ -43,12 +46,22 @@ pub(super) async fn read_page(
         None => 0,
         Some(token) => offset_of(token, &execution.id).ok_or_else(|| invalid("NextToken is not one of this result"))?,
     };
-    let (rows, next) = rows(athena, execution, from, max).await?;
+    let (output, path_column) = (&execution.submission.output, [values::column("path", &DataType::Utf8)]);
+    let ((rows, next), columns) = match (kind.unwrap_or("DATA_ROWS"), &ended.manifest) {
+        ("DATA_ROWS", _) if output.ends_with(".csv") || output.ends_with(".txt") => {
+            (rows(athena, output, output.ends_with(".csv"), from, max).await?, &ended.columns[..])
+        }
+        // The result was written to a table or to separate files.
+        ("DATA_ROWS", _) => ((Vec::new(), None), &ended.columns[..]),
+        ("DATA_MANIFEST", Some(manifest)) => (rows(athena, manifest, false, from, max).await?, &path_column[..]),
+        ("DATA_MANIFEST", None) => return Err(invalid("Only CREATE TABLE AS and UNLOAD have a manifest")),
+        (other, _) => return Err(invalid(format!("QueryResultType is DATA_ROWS or DATA_MANIFEST, not {other}"))),
+    };
     Ok(json!({
         "UpdateCount": ended.rows_changed(),
         "ResultSet": {
             "Rows": rows,
-            "ResultSetMetadata": { "ColumnInfo": ended.columns.iter().map(column_info).collect::<Vec<_>>() },
+            "ResultSetMetadata": { "ColumnInfo": columns.iter().map(column_info).collect::<Vec<_>>() },
         },
         "NextToken": next.map(|at| format!("{at}-{}", execution.id)),
     }))
@@ -66,19 +79,14 @@ fn offset_of(token: &str, id: &str) -> Option<u64> {
     (of == id).then(|| offset.parse().ok())?
 }
 
-/// Reads rows of the result's file, starting at byte `from`. Returns them with the start of the next page.
+/// Reads rows of the file `output`, starting at byte `from`. Returns them with the start of the next page.
 async fn rows(
     athena: &Athena,
-    execution: &Execution,
+    output: &str,
+    csv: bool,
     from: u64,
     max: usize,
 ) -> Result<(Vec<Value>, Option<u64>), AwsError> {
-    let output = &execution.submission.output;
-    let csv = output.ends_with(".csv");
-    if !csv && !output.ends_with(".txt") {
-        // The result was written to a table or to separate files.
-        return Ok((Vec::new(), None));
-    }
     let gone = || invalid("Could not find results");
     let uri = S3Uri::parse(output).map_err(|_| gone())?;
     let path = athena.paths.object(&uri.bucket, &uri.key).map_err(|_| gone())?;
