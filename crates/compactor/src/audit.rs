@@ -1,58 +1,115 @@
 //! Checks that offline tables still hold the events that were trimmed from the change logs (CP-2), also those tables
 //! that get no new events.
+//!
+//! The auditor lists the files that a reader needs to open a table. It reads all of them only if one of those that it
+//! has read before is gone or has changed, or if there is a new checkpoint. So a table at rest costs three requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use granary_offline_store::{OfflineTable, Warehouse};
-use granary_types::{FeatureGroup, FeatureGroupId, StreamId};
-use tokio::time::Instant;
+use granary_catalog::CatalogView;
+use granary_offline_store::{LogSegment, OfflineTable, Warehouse};
+use granary_runtime::Runtime;
+use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, StreamId};
+use tokio::sync::watch;
 
-use crate::Error;
-use crate::tables::Tables;
+use crate::metadata::MetadataPublisher;
+use crate::tables::FailingTables;
+use crate::trim_watermarks::TrimWatermarks;
+use crate::{Error, Settings};
 
-/// Says which table is checked next, and when. Every second turn belongs to the tables that fail, so that it is soon
-/// reported when they work again.
+/// The task that audits one table after the other.
 #[derive(Debug)]
-pub(crate) struct AuditSchedule {
-    pub(crate) next_at: Instant,
+pub(crate) struct Auditor {
+    pub(crate) runtime: Runtime,
+    pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
+    pub(crate) warehouse: Arc<Warehouse>,
+    pub(crate) watermarks: TrimWatermarks,
+    pub(crate) failing: FailingTables,
+    pub(crate) publisher: Arc<MetadataPublisher>,
+    pub(crate) settings: Settings,
+}
+
+/// A table that has passed an audit, and the files of its log that the audit has read.
+#[derive(Debug)]
+struct AuditedTable {
+    table: OfflineTable,
+    log: LogSegment,
+}
+
+impl Auditor {
+    /// Audits one table in each interval. Never ends.
+    pub(crate) async fn run(&self) {
+        let (mut schedule, mut audited) = (AuditSchedule::default(), BTreeMap::new());
+        loop {
+            self.runtime.sleep(self.settings.audit_interval).await;
+            let Some(id) = schedule.next_group(&self.watermarks, &self.failing) else { continue };
+            let known = audited.remove(&id);
+            let live =
+                |group: &Arc<FeatureGroup>| group.offline.is_some() && group.status == FeatureGroupStatus::Created;
+            let Some(group) = self.catalog.borrow().group_by_id(id).cloned().filter(live) else {
+                self.failing.clear(id);
+                continue;
+            };
+            let mut result = self.runtime.run_outside_simulation(self.audit(&group, known)).await;
+            if matches!(result, Err(Error::Table { .. })) {
+                // An erasure may have deleted the commits while they were read.
+                result = self.runtime.run_outside_simulation(self.audit(&group, None)).await;
+            }
+            match result {
+                Ok(table) => {
+                    self.failing.clear(id);
+                    audited.extend((audited.len() < self.settings.tables_open_max).then_some((id, table)));
+                }
+                Err(error) => self.failing.record(&group, &error),
+            }
+        }
+    }
+
+    /// Checks that a table can be opened, and has its history.
+    ///
+    /// # Errors
+    /// [`Error::DataLoss`], [`Error::Table`].
+    async fn audit(&self, group: &Arc<FeatureGroup>, known: Option<AuditedTable>) -> Result<AuditedTable, Error> {
+        let failed = |source| Error::Table { group: group.id, source };
+        let watermarks = self.watermarks.of_group(group.id);
+        let log = self.warehouse.log_segment(group).await.map_err(failed)?;
+        let is_unchanged = known.as_ref().is_some_and(|known| known.log == log);
+        let mut table = match known.filter(|known| log.extends(&known.log)) {
+            Some(known) => known.table,
+            None => open_existing(&self.warehouse, group, &watermarks).await?,
+        };
+        check_history(&mut table, &watermarks).await?;
+        table.evolve_schema(group).await.map_err(failed)?;
+        if !is_unchanged || self.publisher.iceberg.is_failing(group.id) {
+            self.publisher.queue(&table);
+        }
+        Ok(AuditedTable { table, log })
+    }
+}
+
+/// Says which table is checked next. Every second turn belongs to the tables that fail, so that it is soon reported
+/// when they work again.
+#[derive(Debug, Default)]
+struct AuditSchedule {
     last: Option<FeatureGroupId>,
     last_failing: Option<FeatureGroupId>,
     is_turn_of_failing: bool,
 }
 
 impl AuditSchedule {
-    pub(crate) fn new(now: Instant) -> Self {
-        Self { next_at: now, last: None, last_failing: None, is_turn_of_failing: false }
-    }
-
     /// The feature group whose table is checked next.
-    pub(crate) fn next_group(&mut self, tables: &Tables) -> Option<FeatureGroupId> {
+    fn next_group(&mut self, watermarks: &TrimWatermarks, failing: &FailingTables) -> Option<FeatureGroupId> {
         self.is_turn_of_failing = !self.is_turn_of_failing;
-        let failing = tables.failing.next_group(self.last_failing).filter(|_| self.is_turn_of_failing);
+        let failing = failing.next_group(self.last_failing).filter(|_| self.is_turn_of_failing);
         // A table that has nothing to lose yet is tried again with its next events.
-        if let Some(failing) = failing.filter(|failing| !tables.watermarks.of_group(*failing).is_empty()) {
+        if let Some(failing) = failing.filter(|failing| !watermarks.of_group(*failing).is_empty()) {
             self.last_failing = Some(failing);
             return Some(failing);
         }
-        self.last = tables.watermarks.next_group(self.last);
+        self.last = watermarks.next_group(self.last);
         self.last
     }
-}
-
-/// Opens a table and checks its history. This reads the whole log of the table, which an open handle does not read
-/// again.
-///
-/// # Errors
-/// [`Error::DataLoss`], [`Error::Table`].
-pub(crate) async fn audit(
-    warehouse: &Warehouse,
-    group: &Arc<FeatureGroup>,
-    watermarks: &BTreeMap<StreamId, u64>,
-) -> Result<OfflineTable, Error> {
-    let mut table = open_existing(warehouse, group, watermarks).await?;
-    check_history(&mut table, watermarks).await?;
-    Ok(table)
 }
 
 /// Opens a table that must exist, because its group has watermarks.

@@ -1,7 +1,8 @@
 //! Imports files that other programs wrote into the directories of feature groups' tables.
 //!
 //! To list a directory may take long. The importer therefore runs next to the flushes, with table handles of its own,
-//! and delays nothing. It scans one group at a time, and all of them once in an interval.
+//! and delays nothing. It scans one group at a time, and all of them once in an interval. Only a table with
+//! very many files is scanned less often.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future;
@@ -15,13 +16,18 @@ use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, with_cause
 use tokio::sync::watch;
 
 use crate::Error;
-use crate::iceberg::IcebergPublisher;
+use crate::metadata::MetadataPublisher;
 use crate::metrics::{EXTERNAL_FILE_OUTCOMES, Metrics};
 use crate::tables::refreshed;
 use crate::trim_watermarks::TrimWatermarks;
 
 /// The most refused files, and the most removed files, that the log names for one scan.
 const LOGGED_FILES_MAX: usize = 20;
+/// A table may cost the listing of this many objects for each interval, which are ten requests. A larger one skips
+/// scans.
+const OBJECTS_PER_SCAN: usize = 10_000;
+/// The most scans that a table skips in a row: an hour by default. Files that wait for days are too old to be imported.
+const SKIPPED_SCANS_MAX: usize = 119;
 
 /// The task that scans for files and imports them.
 #[derive(Debug)]
@@ -30,7 +36,7 @@ pub(crate) struct FileImporter {
     pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
     pub(crate) warehouse: Arc<Warehouse>,
     pub(crate) watermarks: TrimWatermarks,
-    pub(crate) publisher: Arc<IcebergPublisher>,
+    pub(crate) publisher: Arc<MetadataPublisher>,
     pub(crate) metrics: Metrics,
     /// The pause between two scans of all groups. Zero means that there are none.
     pub(crate) interval: Duration,
@@ -66,7 +72,7 @@ impl FileImporter {
             return future::pending().await;
         }
         let mut state = ScanState::default();
-        loop {
+        for round in 0_usize.. {
             self.runtime.sleep(self.interval).await;
             let catalog = self.catalog.borrow().clone();
             let live =
@@ -74,7 +80,10 @@ impl FileImporter {
             let groups: Vec<Arc<FeatureGroup>> = catalog.groups().filter(live).cloned().collect();
             state.retain(&groups.iter().map(|group| group.id).collect());
             for group in &groups {
-                self.scan(&catalog, group, &mut state).await;
+                let listed = state.rejected.get(&group.id).map_or(0, RejectedFiles::listed_objects);
+                if round.is_multiple_of(1 + (listed / OBJECTS_PER_SCAN).min(SKIPPED_SCANS_MAX)) {
+                    self.scan(&catalog, group, &mut state).await;
+                }
             }
         }
     }

@@ -51,10 +51,8 @@ pub(crate) async fn flush(
     for stream in streams {
         outcomes.insert(stream.stream, stream.outcome(&committed));
     }
-    for (_, CommittedBatch { mut table, .. }) in committed {
-        if let Err(error) = writer.runtime.run_outside_simulation(table.maintain()).await {
-            tracing::warn!(error = with_causes(&error), table = %table.url(), "checkpoint the table log");
-        }
+    for CommittedBatch { table, .. } in committed.into_values() {
+        writer.rewrites.note_flush(table.group().id);
         tables.put(table);
     }
     outcomes

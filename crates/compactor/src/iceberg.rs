@@ -1,7 +1,6 @@
-//! Publishes Iceberg metadata after the flushes. No flush waits for it. A publication that fails or is skipped is made
-//! up for when the table is next written or audited.
+//! Publishes Iceberg metadata after the flushes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
@@ -9,10 +8,10 @@ use granary_offline_store::OfflineTable;
 use granary_runtime::Runtime;
 use granary_types::{FeatureGroupId, with_causes};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 
 use crate::metrics::Metrics;
 use crate::settings::Settings;
+use crate::table_queue::TableQueue;
 
 /// A queue of tables whose newest version may not be published yet, and the task that publishes them.
 #[derive(Debug)]
@@ -21,9 +20,7 @@ pub(crate) struct IcebergPublisher {
     metrics: Metrics,
     interval: Duration,
     in_flight: usize,
-    queued_max: usize,
-    queued: Mutex<BTreeMap<FeatureGroupId, OfflineTable>>,
-    was_queued: Notify,
+    queued: TableQueue,
     /// Tables whose last publication failed, which is logged once.
     failing: Mutex<BTreeSet<FeatureGroupId>>,
 }
@@ -35,34 +32,29 @@ impl IcebergPublisher {
             metrics,
             interval: settings.iceberg_interval,
             in_flight: settings.tables_in_flight.max(1),
-            queued_max: settings.tables_open_max,
-            queued: Mutex::default(),
-            was_queued: Notify::new(),
+            queued: TableQueue::new(settings.tables_open_max),
             failing: Mutex::default(),
         }
     }
 
-    /// Queues a table's newest version, if it is an Iceberg table. If the queue is full, the table is left out until it
-    /// is written or audited again.
+    /// Queues a table's newest version, if it is an Iceberg table.
     pub(crate) fn queue(&self, table: &OfflineTable) {
-        if !table.group().is_iceberg() {
-            return;
+        if table.group().is_iceberg() {
+            self.metrics.iceberg_waiting.set(i64::try_from(self.queued.push(table)).unwrap_or(i64::MAX));
         }
-        let mut queued = self.queued.lock();
-        if queued.len() < self.queued_max || queued.contains_key(&table.group().id) {
-            queued.insert(table.group().id, table.clone());
-            self.metrics.iceberg_waiting.set(i64::try_from(queued.len()).unwrap_or(i64::MAX));
-            self.was_queued.notify_one();
-        }
+    }
+
+    /// Whether the last publication of a group's table has failed.
+    pub(crate) fn is_failing(&self, group: FeatureGroupId) -> bool {
+        self.failing.lock().contains(&group)
     }
 
     /// Publishes the queued tables, each at most once in an interval. Never ends.
     pub(crate) async fn run(&self) {
         loop {
-            self.was_queued.notified().await;
-            let queued = std::mem::take(&mut *self.queued.lock());
+            let queued = self.queued.take_all().await;
             self.metrics.iceberg_waiting.set(0);
-            let publications = queued.into_values().map(|table| self.publish(table));
+            let publications = queued.into_iter().map(|table| self.publish(table));
             stream::iter(publications).buffer_unordered(self.in_flight).collect::<()>().await;
             self.runtime.sleep(self.interval).await;
         }

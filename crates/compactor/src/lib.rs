@@ -24,9 +24,10 @@
 //! ([`Error::DataLoss`]) until it is restored, or an operator accepts the loss ([`accept_data_loss`]). Tables without
 //! new events are checked in turn.
 //!
-//! Five tasks run next to the rounds and do not delay them. One publishes Iceberg metadata for the groups that ask for
-//! it, one creates the tables of new groups of that kind, one imports files that other programs wrote into the tables'
-//! directories, one maintains the tables, and one keeps the statistics of their features.
+//! Other tasks run next to the rounds and do not delay them. They audit the tables, write checkpoints of their logs,
+//! publish Iceberg metadata, create the tables of new Iceberg groups, import files that other programs wrote into the
+//! tables' directories, maintain the tables, and keep the statistics of their features. The requests that these tasks
+//! make do not grow with the number of shards or of commits (`docs/performance/object-store-requests.md`).
 //!
 //! This is not the compaction of an LSM tree: the storage engines do that themselves. Also not here: the format of the
 //! tables (`granary-offline-store`).
@@ -45,11 +46,13 @@ mod failpoint;
 mod flush;
 mod iceberg;
 mod maintenance;
+mod metadata;
 mod metrics;
 mod run;
 mod settings;
 mod statistics;
 mod table_creator;
+mod table_queue;
 mod tables;
 mod trim_watermarks;
 

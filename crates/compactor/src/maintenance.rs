@@ -3,6 +3,7 @@
 //! It works on one table at a time, with handles of its own, and delays no flush. Each step is fenced by its commit, so
 //! several compactors and the `granary offline` commands may do the same work at once.
 
+use std::collections::BTreeMap;
 use std::future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,18 +11,45 @@ use std::time::Duration;
 use granary_catalog::CatalogView;
 use granary_offline_store::{OfflineTable, RewriteScope, Warehouse};
 use granary_runtime::Runtime;
-use granary_types::{FeatureGroup, FeatureGroupStatus, Granularity, with_causes};
-use tokio::sync::watch;
+use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, Granularity, with_causes};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 
 use crate::audit::check_history;
 use crate::data_loss::read_watermarks;
-use crate::iceberg::IcebergPublisher;
+use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
 use crate::trim_watermarks::TrimWatermarks;
 use crate::{Error, Settings};
 
 /// A vacuum lists all files of a table, so only the first of this many rounds has one.
 const ROUNDS_PER_VACUUM: u64 = 36;
+/// A table is maintained after this many flushes, without waiting for the next round. A query reads a file for each.
+const FLUSHES_PER_REWRITE: u32 = 64;
+
+/// Counts the flushes of each table since the last round, and wakes the maintainer when a table has had enough.
+#[derive(Debug, Default)]
+pub(crate) struct RewriteTrigger {
+    flushes: Mutex<BTreeMap<FeatureGroupId, u32>>,
+    is_due: Notify,
+}
+
+impl RewriteTrigger {
+    pub(crate) fn note_flush(&self, group: FeatureGroupId) {
+        let mut flushes = self.flushes.lock();
+        let count = flushes.entry(group).or_default();
+        *count = count.saturating_add(1);
+        if *count == FLUSHES_PER_REWRITE {
+            self.is_due.notify_one();
+        }
+    }
+
+    /// Waits until tables have had enough flushes, and returns their groups.
+    async fn due_groups(&self) -> Vec<FeatureGroupId> {
+        self.is_due.notified().await;
+        self.flushes.lock().extract_if(.., |_, count| *count >= FLUSHES_PER_REWRITE).map(|(group, _)| group).collect()
+    }
+}
 
 /// The task that maintains all tables.
 #[derive(Debug)]
@@ -29,9 +57,10 @@ pub(crate) struct TableMaintainer {
     pub(crate) runtime: Runtime,
     pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
     pub(crate) warehouse: Arc<Warehouse>,
-    pub(crate) publisher: Arc<IcebergPublisher>,
+    pub(crate) publisher: Arc<MetadataPublisher>,
     pub(crate) metrics: Metrics,
     pub(crate) settings: Settings,
+    pub(crate) trigger: Arc<RewriteTrigger>,
 }
 
 impl TableMaintainer {
@@ -41,29 +70,30 @@ impl TableMaintainer {
             return future::pending().await;
         }
         for round in 0.. {
-            self.runtime.sleep(self.settings.maintenance_interval).await;
-            let catalog = self.catalog.borrow().clone();
-            // Without them, a table that has lost history would not be recognised.
-            let watermarks = match read_watermarks(&self.runtime, &catalog, self.settings.call_timeout).await {
-                Ok(watermarks) => watermarks,
-                Err(error) => {
-                    self.failed("all", &error);
-                    continue;
-                }
-            };
-            let vacuums = round % ROUNDS_PER_VACUUM == 0;
-            // The retention also holds for the table of a deleted group, which gets no new files.
-            let kept = catalog
-                .deleted_groups()
-                .into_iter()
-                .filter(|group| vacuums && group.status == FeatureGroupStatus::Deleted);
-            for group in
-                catalog.groups().chain(kept).filter(|group| group.offline.is_some()).cloned().collect::<Vec<_>>()
+            let next_round = self.runtime.instant() + self.settings.maintenance_interval;
+            while self.runtime.instant() < next_round
+                && let Ok(due) = tokio::time::timeout_at(next_round, self.trigger.due_groups()).await
             {
-                let maintained = self.maintain(&group, &watermarks, vacuums);
-                if let Err(error) = self.runtime.run_outside_simulation(maintained).await {
-                    self.failed(&group.name, &error);
-                }
+                self.maintain_all(|group| due.contains(&group.id), false).await;
+            }
+            self.trigger.flushes.lock().clear();
+            self.maintain_all(|_| true, round % ROUNDS_PER_VACUUM == 0).await;
+        }
+    }
+
+    async fn maintain_all(&self, is_wanted: impl Fn(&FeatureGroup) -> bool, vacuums: bool) {
+        let catalog = self.catalog.borrow().clone();
+        // Without them, a table that has lost history would not be recognised.
+        let watermarks = match read_watermarks(&self.runtime, &catalog, self.settings.call_timeout).await {
+            Ok(watermarks) => watermarks,
+            Err(error) => return self.failed("all", &error),
+        };
+        // The retention also holds for the table of a deleted group, which gets no new files.
+        let kept = catalog.deleted_groups().into_iter().filter(|it| vacuums && it.status == FeatureGroupStatus::Deleted);
+        let groups = catalog.groups().chain(kept).filter(|group| group.offline.is_some() && is_wanted(group));
+        for group in groups.cloned().collect::<Vec<_>>() {
+            if let Err(error) = self.runtime.run_outside_simulation(self.maintain(&group, &watermarks, vacuums)).await {
+                self.failed(&group.name, &error);
             }
         }
     }

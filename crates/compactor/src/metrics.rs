@@ -19,6 +19,7 @@ pub(crate) struct Metrics {
     pub(crate) file_bytes: IntCounter,
     pub(crate) external_files: IntCounterVec,
     pub(crate) commits: IntCounter,
+    pub(crate) checkpoints: IntCounter,
     pub(crate) conflicts: IntCounter,
     pub(crate) failures: IntCounterVec,
     pub(crate) flush_seconds: Histogram,
@@ -73,6 +74,7 @@ impl Metrics {
             external_files,
             freshness: Freshness::register(registry)?,
             commits: counter("granary_compactor_commits_total", "Commits to offline tables")?,
+            checkpoints: counter("granary_compactor_checkpoints_total", "Checkpoints of the logs of offline tables")?,
             conflicts: counter(
                 "granary_compactor_commit_conflicts_total",
                 "Commits that failed because another compactor had committed the same events",
@@ -125,7 +127,7 @@ impl Metrics {
             )?,
             maintenance_failures: counter(
                 "granary_compactor_maintenance_failures_total",
-                "Attempts to rewrite or vacuum a table, or to apply its retention, that failed",
+                "Attempts to checkpoint, rewrite or vacuum a table, or to apply its retention, that failed",
             )?,
             iceberg_published: counter(
                 "granary_compactor_iceberg_commits_total",

@@ -6,27 +6,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
+use futures::{FutureExt, StreamExt, stream};
 use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
 use granary_proto::internal::{self, ReadSegmentsRequest, ReadSegmentsResponse};
 use granary_runtime::{Runtime, TaskKind};
-use granary_types::{FeatureGroup, FeatureGroupStatus, ShardId, StreamId, with_causes};
+use granary_types::{ShardId, StreamId, with_causes};
+use parking_lot::Mutex;
 use prometheus::Registry;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::Error;
-use crate::audit::{AuditSchedule, audit};
+use crate::audit::Auditor;
 use crate::change_log_consumer::ChangeLogConsumer;
 use crate::change_log_reader::ChangeLogReader;
 use crate::commit::TableWriter;
 use crate::external_files::FileImporter;
 use crate::failpoint::Failpoint;
 use crate::flush::{FlushOutcome, flush};
-use crate::iceberg::IcebergPublisher;
-use crate::maintenance::TableMaintainer;
+use crate::maintenance::{RewriteTrigger, TableMaintainer};
+use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
 use crate::settings::Settings;
 use crate::statistics::StatisticsCollector;
@@ -46,6 +47,9 @@ const FAILED_READS_BEFORE_WARNING: u32 = 5;
 /// The shortest time between two warnings of one kind. Shards fail together, and there may be a thousand.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// The name of a task, and its work.
+type Task = (&'static str, BoxFuture<'static, ()>);
+
 /// A compactor. It may be dropped or killed at any point of [`Self::run`].
 pub struct Compactor {
     runtime: Runtime,
@@ -56,11 +60,8 @@ pub struct Compactor {
     consumers: BTreeMap<StreamId, ChangeLogConsumer>,
     tables: Tables,
     writer: TableWriter,
-    audits: AuditSchedule,
-    publisher: Arc<IcebergPublisher>,
-    importer: Arc<FileImporter>,
-    creator: Arc<TableCreator>,
-    maintainer: Arc<TableMaintainer>,
+    /// The tasks that run next to the rounds, with their names, until they are started.
+    tasks: Mutex<Vec<Task>>,
     /// Until it is started.
     statistics: Option<StatisticsCollector>,
     read_warnings: WarningLimiter,
@@ -87,47 +88,24 @@ impl Compactor {
         registry: &Registry,
     ) -> Result<Self, prometheus::Error> {
         let metrics = Metrics::register(registry)?;
-        let publisher = Arc::new(IcebergPublisher::new(runtime.clone(), &settings, metrics.clone()));
+        let publisher = Arc::new(MetadataPublisher::new(&runtime, &settings, &metrics));
         let tables = Tables::new(publisher.clone(), settings.tables_open_max);
-        let creator = TableCreator {
-            runtime: runtime.clone(),
-            catalog: catalog.clone(),
-            warehouse: warehouse.clone(),
-            watermarks: tables.watermarks.clone(),
-            publisher: publisher.clone(),
-            backoff: settings.backoff(),
-        };
-        let importer = FileImporter {
-            runtime: runtime.clone(),
-            catalog: catalog.clone(),
-            warehouse: warehouse.clone(),
-            watermarks: tables.watermarks.clone(),
-            publisher: publisher.clone(),
-            metrics: metrics.clone(),
-            interval: settings.external_files_scan_interval,
-            open_max: settings.tables_open_max,
-        };
-        let maintainer = TableMaintainer {
-            runtime: runtime.clone(),
-            catalog: catalog.clone(),
-            warehouse: warehouse.clone(),
-            publisher: publisher.clone(),
-            metrics: metrics.clone(),
-            settings: settings.clone(),
-        };
+        let rewrites = Arc::new(RewriteTrigger::default());
         let statistics = Some(StatisticsCollector::new(&runtime, &catalog, &warehouse, &settings, registry)?);
-        let writer =
-            TableWriter { warehouse, runtime: runtime.clone(), settings: settings.clone(), metrics: metrics.clone() };
+        let writer = TableWriter {
+            warehouse,
+            runtime: runtime.clone(),
+            settings: settings.clone(),
+            metrics: metrics.clone(),
+            rewrites,
+        };
+        let tasks = Mutex::new(table_tasks(&catalog, &tables, &writer, publisher));
         Ok(Self {
             reader: ChangeLogReader::new(&runtime, catalog.clone(), settings.call_timeout),
             consumers: BTreeMap::new(),
             tables,
             writer,
-            audits: AuditSchedule::new(runtime.instant()),
-            publisher,
-            importer: Arc::new(importer),
-            creator: Arc::new(creator),
-            maintainer: Arc::new(maintainer),
+            tasks,
             statistics,
             read_warnings: WarningLimiter::default(),
             acknowledge_warnings: WarningLimiter::default(),
@@ -141,19 +119,15 @@ impl Compactor {
     /// Runs until shutdown, then stops at once. The next compactor repeats what is unfinished.
     pub fn run(mut self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let (runtime, publisher) = (self.runtime.clone(), self.publisher.clone());
-            let (importer, creator, maintainer) =
-                (self.importer.clone(), self.creator.clone(), self.maintainer.clone());
-            // In a task of its own, because it computes between its waits. It ends with this future.
+            let runtime = self.runtime.clone();
+            // Each is a task of its own, because it computes between its waits. They end with this future.
+            let spawn = |(name, task): Task| AbortOnDropHandle::new(runtime.spawn(TaskKind::Service, name, task));
+            let _tasks: Vec<_> = self.tasks.get_mut().drain(..).map(spawn).collect();
             let statistics = self.statistics.take().map(|it| runtime.spawn(TaskKind::Request, "statistics", it.run()));
             let _statistics = statistics.map(AbortOnDropHandle::new);
             tokio::select! {
                 () = runtime.shutdown_begun() => {}
                 () = self.run_rounds() => {}
-                () = publisher.run() => {}
-                () = importer.run() => {}
-                () = creator.run() => {}
-                () = maintainer.run() => {}
             }
         })
     }
@@ -180,7 +154,6 @@ impl Compactor {
                 self.flush(&catalog).await;
             }
             self.acknowledge().await;
-            self.audit(&catalog).await;
             self.update_metrics();
             let expects_more = is_busy || (has_filled && new_bytes > 0);
             if !expects_more {
@@ -326,31 +299,6 @@ impl Compactor {
         }
     }
 
-    /// Checks one table for data loss when it is time, whether or not there are events for it.
-    async fn audit(&mut self, catalog: &CatalogView) {
-        let now = self.runtime.instant();
-        if now < self.audits.next_at {
-            return;
-        }
-        self.audits.next_at = now + self.settings.audit_interval;
-        let Some(id) = self.audits.next_group(&self.tables) else { return };
-        let live = |group: &&Arc<FeatureGroup>| group.offline.is_some() && group.status == FeatureGroupStatus::Created;
-        let Some(group) = catalog.group_by_id(id).filter(live) else {
-            self.tables.failing.clear(id);
-            return;
-        };
-        // The open handle has read the log long ago.
-        drop(self.tables.take(id));
-        let watermarks = self.tables.watermarks.of_group(id);
-        match self.runtime.run_outside_simulation(audit(&self.writer.warehouse, group, &watermarks)).await {
-            Ok(table) => {
-                self.tables.failing.clear(id);
-                self.tables.put(table);
-            }
-            Err(error) => self.tables.failing.record(group, &error),
-        }
-    }
-
     /// Drops what a stream has buffered, and backs off before it starts again from the committed offsets.
     fn restart(&mut self, stream: StreamId) {
         let consumer = self.consumers.get_mut(&stream).expect("only streams with a consumer fail");
@@ -385,6 +333,61 @@ impl Compactor {
             () = self.runtime.sleep(self.settings.poll_interval) => {}
         }
     }
+}
+
+/// The tasks that work on the tables next to the flushes. None of them ends.
+fn table_tasks(
+    catalog: &watch::Receiver<Arc<CatalogView>>,
+    tables: &Tables,
+    writer: &TableWriter,
+    publisher: Arc<MetadataPublisher>,
+) -> Vec<Task> {
+    let TableWriter { warehouse, runtime, settings, metrics, rewrites } = writer;
+    let creator = TableCreator {
+        runtime: runtime.clone(),
+        catalog: catalog.clone(),
+        warehouse: warehouse.clone(),
+        watermarks: tables.watermarks.clone(),
+        publisher: publisher.clone(),
+        backoff: settings.backoff(),
+    };
+    let importer = FileImporter {
+        runtime: runtime.clone(),
+        catalog: catalog.clone(),
+        warehouse: warehouse.clone(),
+        watermarks: tables.watermarks.clone(),
+        publisher: publisher.clone(),
+        metrics: metrics.clone(),
+        interval: settings.external_files_scan_interval,
+        open_max: settings.tables_open_max,
+    };
+    let maintainer = TableMaintainer {
+        runtime: runtime.clone(),
+        catalog: catalog.clone(),
+        warehouse: warehouse.clone(),
+        publisher: publisher.clone(),
+        metrics: metrics.clone(),
+        settings: settings.clone(),
+        trigger: rewrites.clone(),
+    };
+    let auditor = Auditor {
+        runtime: runtime.clone(),
+        catalog: catalog.clone(),
+        warehouse: warehouse.clone(),
+        watermarks: tables.watermarks.clone(),
+        failing: tables.failing.clone(),
+        publisher: publisher.clone(),
+        settings: settings.clone(),
+    };
+    let checkpointer = publisher.clone();
+    vec![
+        ("create-tables", async move { creator.run().await }.boxed()),
+        ("import-files", async move { importer.run().await }.boxed()),
+        ("maintain-tables", async move { maintainer.run().await }.boxed()),
+        ("audit-tables", async move { auditor.run().await }.boxed()),
+        ("checkpoint-tables", async move { checkpointer.write_checkpoints().await }.boxed()),
+        ("publish-iceberg", async move { publisher.iceberg.run().await }.boxed()),
+    ]
 }
 
 /// Allows one warning per [`WARNING_INTERVAL`].

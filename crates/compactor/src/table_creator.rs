@@ -11,7 +11,7 @@ use granary_runtime::{Backoff, Runtime};
 use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, with_causes};
 use tokio::sync::watch;
 
-use crate::iceberg::IcebergPublisher;
+use crate::metadata::MetadataPublisher;
 use crate::trim_watermarks::TrimWatermarks;
 
 /// The task that creates tables.
@@ -21,7 +21,7 @@ pub(crate) struct TableCreator {
     pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
     pub(crate) warehouse: Arc<Warehouse>,
     pub(crate) watermarks: TrimWatermarks,
-    pub(crate) publisher: Arc<IcebergPublisher>,
+    pub(crate) publisher: Arc<MetadataPublisher>,
     /// Pauses while there is a table that could not be created.
     pub(crate) backoff: Backoff,
 }

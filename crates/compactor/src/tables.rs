@@ -6,9 +6,11 @@ use std::sync::Arc;
 use granary_catalog::CatalogView;
 use granary_offline_store::OfflineTable;
 use granary_types::{FeatureGroup, FeatureGroupId, with_causes};
+use parking_lot::Mutex;
 
 use crate::Error;
-use crate::iceberg::IcebergPublisher;
+use crate::metadata::MetadataPublisher;
+use crate::metrics::Metrics;
 use crate::trim_watermarks::TrimWatermarks;
 
 /// The state of all tables, with an LRU cache of open handles.
@@ -16,7 +18,7 @@ use crate::trim_watermarks::TrimWatermarks;
 pub(crate) struct Tables {
     pub(crate) watermarks: TrimWatermarks,
     pub(crate) failing: FailingTables,
-    publisher: Arc<IcebergPublisher>,
+    publisher: Arc<MetadataPublisher>,
     /// The handles, each with the number of its last use.
     open: HashMap<FeatureGroupId, (u64, OfflineTable)>,
     open_max: usize,
@@ -24,23 +26,24 @@ pub(crate) struct Tables {
 }
 
 impl Tables {
-    pub(crate) fn new(publisher: Arc<IcebergPublisher>, open_max: usize) -> Self {
-        let (watermarks, failing) = (TrimWatermarks::default(), FailingTables::default());
-        Self { watermarks, failing, publisher, open: HashMap::new(), open_max, uses: 0 }
+    pub(crate) fn new(publisher: Arc<MetadataPublisher>, metrics: &Metrics, open_max: usize) -> Self {
+        let failing = FailingTables { tables: Arc::default(), metrics: metrics.clone() };
+        Self { watermarks: TrimWatermarks::default(), failing, publisher, open: HashMap::new(), open_max, uses: 0 }
     }
 
-    /// Takes the open handle of a group's table out of the cache.
+    /// Takes the open handle of a group's table out of the cache. A table that fails has none: its handle would not
+    /// notice damage in the commits that it has already read.
     pub(crate) fn take(&mut self, group: FeatureGroupId) -> Option<OfflineTable> {
-        self.open.remove(&group).map(|(_, table)| table)
+        self.open.remove(&group).map(|(_, table)| table).filter(|_| !self.failing.contains(group))
     }
 
     /// Forgets the tables that are dropped.
     pub(crate) fn remove_dropped(&mut self, catalog: &CatalogView) {
         self.open.retain(|group, _| !catalog.is_dropped(*group));
-        self.failing.0.retain(|group, _| !catalog.is_dropped(*group));
+        self.failing.remove_dropped(catalog);
     }
 
-    /// Puts a handle into the cache, and queues its version for the Iceberg publisher.
+    /// Puts a handle into the cache, and queues its version for checkpoints and Iceberg metadata.
     pub(crate) fn put(&mut self, table: OfflineTable) {
         self.publisher.queue(&table);
         self.uses += 1;
@@ -63,9 +66,12 @@ pub(crate) async fn refreshed(
     }
 }
 
-/// The tables that cannot be written or read, with the reasons.
-#[derive(Debug, Default)]
-pub(crate) struct FailingTables(BTreeMap<FeatureGroupId, FailingTable>);
+/// The tables that cannot be written or read, with the reasons. Clones share their contents.
+#[derive(Debug, Clone)]
+pub(crate) struct FailingTables {
+    tables: Arc<Mutex<BTreeMap<FeatureGroupId, FailingTable>>>,
+    metrics: Metrics,
+}
 
 #[derive(Debug)]
 struct FailingTable {
@@ -77,37 +83,53 @@ struct FailingTable {
 impl FailingTables {
     /// Records an error. Only the first one in a row is logged as an error, and one that turns into a data loss or
     /// back.
-    pub(crate) fn record(&mut self, group: &Arc<FeatureGroup>, error: &Error) {
+    pub(crate) fn record(&self, group: &Arc<FeatureGroup>, error: &Error) {
         let (name, reason) = (&group.name, with_causes(error));
         let is_data_loss = matches!(error, Error::DataLoss { .. });
-        if self.0.get(&group.id).is_some_and(|known| known.is_data_loss == is_data_loss) {
+        let mut failing = self.tables.lock();
+        if failing.get(&group.id).is_some_and(|known| known.is_data_loss == is_data_loss) {
             tracing::debug!(group = name, error = reason, "offline table still fails");
         } else {
             tracing::error!(group = name, error = reason, "offline table fails, retrying from the committed offsets");
         }
-        self.0.insert(group.id, FailingTable { group: group.clone(), reason, is_data_loss });
+        failing.insert(group.id, FailingTable { group: group.clone(), reason, is_data_loss });
+        self.update_metrics(&failing);
     }
 
     /// Records that a table works.
-    pub(crate) fn clear(&mut self, group: FeatureGroupId) {
-        if let Some(failing) = self.0.remove(&group) {
-            tracing::info!(group = failing.group.name, "offline table works again");
+    pub(crate) fn clear(&self, group: FeatureGroupId) {
+        let mut failing = self.tables.lock();
+        if let Some(table) = failing.remove(&group) {
+            tracing::info!(group = table.group.name, "offline table works again");
+            self.update_metrics(&failing);
         }
+    }
+
+    pub(crate) fn remove_dropped(&self, catalog: &CatalogView) {
+        let mut failing = self.tables.lock();
+        failing.retain(|group, _| !catalog.is_dropped(*group));
+        self.update_metrics(&failing);
+    }
+
+    fn contains(&self, group: FeatureGroupId) -> bool {
+        self.tables.lock().contains_key(&group)
     }
 
     /// The first group after `last`, or the first of all.
     pub(crate) fn next_group(&self, last: Option<FeatureGroupId>) -> Option<FeatureGroupId> {
-        let after = self.0.keys().find(|group| last.is_none_or(|last| **group > last));
-        after.or_else(|| self.0.keys().next()).copied()
+        let failing = self.tables.lock();
+        let after = failing.keys().find(|group| last.is_none_or(|last| **group > last));
+        after.or_else(|| failing.keys().next()).copied()
     }
 
-    /// The number of tables that fail, and how many of them have lost data.
-    pub(crate) fn count(&self) -> (usize, usize) {
-        (self.0.len(), self.0.values().filter(|failing| failing.is_data_loss).count())
+    fn update_metrics(&self, failing: &BTreeMap<FeatureGroupId, FailingTable>) {
+        let lost = failing.values().filter(|table| table.is_data_loss).count();
+        self.metrics.failing_tables.set(i64::try_from(failing.len()).unwrap_or(i64::MAX));
+        self.metrics.lost_tables.set(i64::try_from(lost).unwrap_or(i64::MAX));
     }
 
     /// A line of text for each table, for `granary status`.
     pub(crate) fn lines(&self) -> Vec<String> {
-        self.0.values().map(|failing| format!("{}: {}", failing.group.name, failing.reason)).collect()
+        self.tables.lock().values().map(|failing| format!("{}: {}", failing.group.name, failing.reason)).collect()
     }
 }

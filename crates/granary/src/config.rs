@@ -259,7 +259,7 @@ impl Default for Compactor {
             maintenance_interval: Duration::from_mins(10),
             statistics_interval: Duration::from_secs(30),
             iceberg_interval: Duration::from_secs(5),
-            iceberg_snapshots_max: 500,
+            iceberg_snapshots_max: 100,
         }
     }
 }

@@ -28,9 +28,9 @@ use crate::blocking::run_blocking;
 use crate::notes::ReplacedImports;
 use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{open_committed, read_columns};
+use crate::table::log::list_log;
 use crate::table::schema::{SEQUENCE, WRITE_STAMP, feature_type};
 use crate::table_file::TableFile;
-use crate::time_travel::LOG_DIRECTORY;
 use crate::warehouse::durable_local::{remove_empty_directories, remove_staged_files};
 use crate::{Error, Mentions, OfflineTable};
 pub use file_names::RemainingFile;
@@ -173,11 +173,9 @@ impl OfflineTable {
         summary: &mut ErasureSummary,
     ) -> Result<Vec<Path>, Error> {
         let is_unknown = |file: &ObjectMeta| {
-            file.location.extension() == Some("parquet")
-                && !file.location.as_ref().starts_with(LOG_DIRECTORY)
-                && !clean.contains(&(file.location.clone(), file.size))
+            file.location.extension() == Some("parquet") && !clean.contains(&(file.location.clone(), file.size))
         };
-        let listing = self.delta.object_store().list(None).try_filter(|file| std::future::ready(is_unknown(file)));
+        let listing = self.list_outside_log().await?.try_filter(|file| std::future::ready(is_unknown(file)));
         let files: Vec<ObjectMeta> = listing.try_collect().await?;
         let (replaced, files): (Vec<_>, Vec<_>) =
             files.into_iter().partition(|file| replaced.noted_at_ms(file).is_some());
@@ -238,11 +236,8 @@ impl OfflineTable {
         let mut delta = DeltaTable::new(self.delta.log_store());
         delta.load_version(version).await?;
         deltalake_core::checkpoints::create_checkpoint(&delta, None).await?;
-        let listing = self.delta.object_store().list(Some(&Path::from(LOG_DIRECTORY)));
-        let mut old: Vec<Path> = listing.map_ok(|file| file.location).try_collect().await?;
-        let number = |path: &Path| path.filename()?.split_once('.')?.0.parse::<u64>().ok();
-        old.retain(|path| number(path).is_some_and(|number| number < version));
-        self.delete_all(old).await
+        let old = list_log(&self.delta.object_store(), 0).try_filter(|file| std::future::ready(file.version < version));
+        self.delete_all(old.map_ok(|file| file.meta.location).try_collect().await?).await
     }
 }
 

@@ -37,6 +37,10 @@ use self::metadata_dir::{Listing, MetadataDir, PutOutcome};
 use self::partition_spec::UNPARTITIONED;
 use crate::{Error, OfflineTable, Warehouse};
 
+/// The number of metadata documents that are kept. Each repeats all snapshots, and a reader needs an older document
+/// only between learning its name and reading it.
+const DOCUMENTS_MAX: usize = 20;
+
 impl OfflineTable {
     /// Publishes the newest version of the table as Iceberg metadata, if it is an Iceberg table and this version is not
     /// published yet. Returns the number of the document that was written. Makes some ten requests, and does not change
@@ -176,8 +180,7 @@ async fn build_document(
     let mut metadata = match (known, published) {
         (Some(known), Some(published)) => {
             let mut metadata = known.clone();
-            let kept = table.warehouse.settings().iceberg_snapshots_max;
-            metadata.set_previous(dir.document_uri(published.number), kept.saturating_sub(1));
+            metadata.set_previous(dir.document_uri(published.number), kept_documents(table) - 1);
             metadata
         }
         _ => Metadata::new(group, table.delta.snapshot()?.metadata().id(), table_location(group)),
@@ -249,12 +252,17 @@ fn sum(files: &[DataFile]) -> Totals {
     files.iter().map(one).fold(Totals::default(), Totals::plus)
 }
 
-/// Deletes documents, manifests and lists that no kept document names. A manifest is named by the snapshots from the
-/// one that it was written for until the last one before it was merged. A manifest that is older than the oldest
-/// snapshot is therefore needed only if that snapshot names it.
+/// Deletes old documents, and the manifests and lists that no kept snapshot names. A manifest is named by the snapshots
+/// from the one that it was written for until the last one before it was merged. A manifest that is older than the
+/// oldest snapshot is therefore needed only if that snapshot names it.
 async fn prune(table: &OfflineTable, dir: &MetadataDir, listing: &Listing, metadata: &Metadata) -> Result<(), Error> {
-    let kept = table.warehouse.settings().iceberg_snapshots_max;
-    let Some(oldest) = metadata.snapshots.first().filter(|_| listing.numbers.len() >= kept) else { return Ok(()) };
+    let kept = kept_documents(table);
+    if listing.numbers.len() < kept {
+        return Ok(());
+    }
+    let Some(oldest) = metadata.snapshots.first() else {
+        return dir.prune(listing, kept - 1, 0, &BTreeSet::new()).await;
+    };
     let mut used = BTreeSet::from([oldest.manifest_list.clone()]);
     match dir.read_avro(&oldest.manifest_list).await {
         Ok(list) => used.extend(decode_list(&list)?.into_iter().map(|manifest| manifest.uri)),
@@ -263,7 +271,11 @@ async fn prune(table: &OfflineTable, dir: &MetadataDir, listing: &Listing, metad
         Err(error) => return Err(error),
     }
     let oldest = u64::try_from(oldest.snapshot_id).unwrap_or(0);
-    dir.prune(listing, kept.saturating_sub(1), oldest, &used).await
+    dir.prune(listing, kept - 1, oldest, &used).await
+}
+
+fn kept_documents(table: &OfflineTable) -> usize {
+    table.warehouse.settings().iceberg_snapshots_max.clamp(1, DOCUMENTS_MAX)
 }
 
 fn invalid(reason: String) -> Error {

@@ -41,8 +41,9 @@ use crate::{Error, OfflineTable};
 
 /// The number of files that are read at the same time: two columns of a row group of each.
 const FILES_IN_FLIGHT: usize = 4;
-/// The most rejected files that are remembered.
-const REJECTED_FILES_MAX: usize = 100_000;
+/// The most rejected files that are remembered. They include the files that rewrites have replaced, of which a flush
+/// every five seconds leaves 120,000 in a week.
+const REJECTED_FILES_MAX: usize = 250_000;
 
 /// Files in a table's directory that earlier scans did not import, so that each is opened only once.
 #[derive(Debug, Default)]
@@ -55,6 +56,8 @@ pub struct RejectedFiles {
     features: usize,
     /// The report that was written last.
     report: Option<ImportReport>,
+    /// The number of objects that the last scan listed, if it covered the whole directory.
+    listed: usize,
 }
 
 /// The result of one scan of a table's directory.
@@ -252,6 +255,11 @@ impl ExternalFile {
 }
 
 impl RejectedFiles {
+    /// The number of objects that the last scan listed; 0 if that scan left files for the next one.
+    pub fn listed_objects(&self) -> usize {
+        self.listed
+    }
+
     /// Remembers the result of a scan of the table at `version`.
     fn update(&mut self, scan: ScanResult, version: u64) {
         // If files have been waiting since the first scan, it is not known whether an older commit removed them.
@@ -259,12 +267,13 @@ impl RejectedFiles {
         if !scan.is_partial && is_complete {
             self.scanned_version = Some(version);
         }
+        self.listed = if scan.is_partial { 0 } else { scan.listed };
         match scan.is_partial {
             true => self.files.extend(scan.rejected),
             false => self.files = scan.rejected,
         }
         if self.files.len() > REJECTED_FILES_MAX {
-            *self = Self::default();
+            *self = Self { listed: self.listed, ..Self::default() };
         }
     }
 }

@@ -64,6 +64,7 @@ pub use settings::{Options, Settings};
 pub use table::OfflineTable;
 pub use table::commit::{CommitOutcome, OffsetMove};
 pub use table::layout::is_granary_file_name;
+pub use table::log::LogSegment;
 pub use table::schema::{
     API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, PRINCIPAL, REVERTED_STAMP,
     SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME, arrow_schema,

@@ -24,8 +24,8 @@ pub struct Settings {
     /// The number of table versions between two checkpoints of the log, and so the most small commit files that a
     /// reader has to read.
     pub checkpoint_interval: u64,
-    /// The number of snapshots and of metadata documents of an Iceberg table that are kept. Older ones are deleted. The
-    /// compactor writes at most one document in five seconds, so 500 last at least 40 minutes.
+    /// The number of snapshots of an Iceberg table that are kept. Older ones are deleted. The compactor writes at most
+    /// one in five seconds, so 100 last at least eight minutes. Each adds about 500 bytes to every metadata document.
     pub iceberg_snapshots_max: usize,
     /// How far ahead of the clock the event times in files of other programs may be.
     pub event_time_ahead_max: Duration,
@@ -42,7 +42,7 @@ impl Default for Settings {
             compression_level: 1,
             commit_attempts_max: 16,
             checkpoint_interval: 50,
-            iceberg_snapshots_max: 500,
+            iceberg_snapshots_max: 100,
             event_time_ahead_max: EventTime::DEFAULT_AHEAD_MAX,
             kms_exempt_groups: Vec::new(),
         }

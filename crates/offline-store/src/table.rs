@@ -4,31 +4,33 @@
 pub(crate) mod commit;
 pub(crate) mod file_tags;
 pub(crate) mod layout;
+pub(crate) mod log;
 pub(crate) mod schema;
+mod transactions;
 
 use std::collections::HashMap;
 use std::fmt;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::SchemaRef;
-use chrono::{DateTime, Utc};
 use deltalake_core::kernel::transaction::{CommitBuilder, CommitProperties, TableReference};
 use deltalake_core::kernel::{Action, MetadataExt, StructField, StructType};
 use deltalake_core::logstore::LogStoreRef;
 use deltalake_core::operations::create::CreateBuilder;
 use deltalake_core::protocol::{DeltaOperation, SaveMode};
-use deltalake_core::table::config::TablePropertiesExt;
 use deltalake_core::{DeltaTable, DeltaTableError};
 use futures::future::BoxFuture;
 use granary_types::{FeatureGroup, FeatureGroupId, StreamId, WriteStamp};
-use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use url::Url;
 
 use crate::parquet_file::WrittenFile;
-use crate::table::commit::{OffsetCache, is_conflict};
+use crate::table::commit::is_conflict;
 use crate::table::file_tags::ImportStamps;
+use crate::table::log::LogFile;
 use crate::table::schema::{EXPIRES_AT, arrow_schema, delta_columns, evolved_columns};
+use crate::table::transactions::TransactionCache;
 use crate::warehouse::durable_local::sync_directory;
 use crate::{Error, OfflineRow, Warehouse, parquet_file, statistics};
 
@@ -41,12 +43,15 @@ pub(crate) const GROUP_PROPERTY: &str = "granary.featureGroupId";
 pub struct OfflineTable {
     pub(crate) group: Arc<FeatureGroup>,
     pub(crate) delta: DeltaTable,
-    pub(crate) offsets: OffsetCache,
     pub(crate) warehouse: Warehouse,
-    /// The version at which this handle knows of a checkpoint.
-    checkpoint_version: u64,
-    /// The newest commit that was read.
-    last_commit: Option<CommitFile>,
+    transactions: TransactionCache,
+    /// The offsets that were read last, which must not decrease (CP-2).
+    read_offsets: HashMap<StreamId, u64>,
+    /// The version of the last checkpoint that this handle or a clone of it knows of; 0 for none.
+    known_checkpoint: Arc<AtomicU64>,
+    /// The file of the loaded version's commit as it was when it was read. Later versions build on it, so it must not
+    /// change.
+    pub(crate) last_commit: Option<LogFile>,
     /// The import stamps of the loaded version, once they were computed.
     pub(crate) import_stamps: Arc<OnceLock<ImportStamps>>,
     /// The import stamps of an older version.
@@ -57,15 +62,6 @@ pub struct OfflineTable {
     pub(crate) unmeasurable: Vec<String>,
     /// The latest write stamps of files without tags, from their footers.
     pub(crate) untagged_stamps: Arc<HashMap<Path, WriteStamp>>,
-}
-
-/// The file of a commit as it was when it was read. Later versions build on it, so it must not change.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct CommitFile {
-    version: u64,
-    size: u64,
-    modified: DateTime<Utc>,
-    e_tag: Option<String>,
 }
 
 impl fmt::Debug for OfflineTable {
@@ -140,13 +136,13 @@ impl OfflineTable {
         delta: DeltaTable,
         warehouse: &Warehouse,
     ) -> Result<Self, Error> {
-        let checkpoint_version = delta.version().unwrap_or_default();
         let mut table = Self {
             group: Arc::new(group.clone()),
             delta,
-            offsets: OffsetCache::default(),
             warehouse: warehouse.clone(),
-            checkpoint_version,
+            transactions: Arc::default(),
+            read_offsets: HashMap::new(),
+            known_checkpoint: Arc::default(),
             last_commit: None,
             import_stamps: Arc::default(),
             older_import_stamps: Arc::default(),
@@ -154,7 +150,7 @@ impl OfflineTable {
             unmeasurable: Vec::new(),
             untagged_stamps: Arc::default(),
         };
-        table.last_commit = table.commit_file(checkpoint_version).await?;
+        table.last_commit = table.find_commit().await?.0;
         table.check_owner()?;
         Ok(table)
     }
@@ -192,38 +188,26 @@ impl OfflineTable {
         Ok(self.files()?.into_iter().map(|file| (file.path, file.bytes)).collect())
     }
 
-    /// Reads the commits since [`Self::version`].
+    /// Reads the commits since [`Self::version`]. Makes one request if there are none.
     ///
     /// # Errors
     /// [`Error::Table`]; the handle stays at its version. [`Error::LogReplaced`] if the commits that it read before no
     /// longer exist: the handle is useless then.
     pub fn refresh(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            let version = self.version();
-            if self.last_commit.is_none() || self.last_commit != self.commit_file(version).await? {
+            let (version, (commit, has_later)) = (self.version(), self.find_commit().await?);
+            if commit.is_none() || commit != self.last_commit {
                 return Err(Error::LogReplaced { location: self.url().to_string(), version });
             }
-            self.delta.update_incremental(None).await?;
-            if self.version() != version {
+            if has_later {
+                self.delta.update_incremental(None).await?;
                 if let Some(known) = std::mem::take(&mut self.import_stamps).get() {
                     self.older_import_stamps = known.clone();
                 }
-                self.last_commit = self.commit_file(self.version()).await?;
+                self.last_commit = self.find_commit().await?.0;
             }
             Ok(())
         })
-    }
-
-    /// The file of a version's commit, if it exists.
-    async fn commit_file(&self, version: u64) -> Result<Option<CommitFile>, Error> {
-        let file = Path::from(format!("_delta_log/{version:020}.json"));
-        match self.delta.object_store().head(&file).await {
-            Ok(meta) => {
-                Ok(Some(CommitFile { version, size: meta.size, modified: meta.last_modified, e_tag: meta.e_tag }))
-            }
-            Err(object_store::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
     }
 
     /// Takes a newer version of the group, and adds columns for features that were added since.
@@ -247,7 +231,7 @@ impl OfflineTable {
     pub fn offsets<'a>(&'a mut self, streams: &'a [StreamId]) -> BoxFuture<'a, Result<HashMap<StreamId, u64>, Error>> {
         Box::pin(async move {
             self.refresh().await?;
-            self.offsets.read(&self.delta, streams).await
+            self.loaded_offsets(streams).await
         })
     }
 
@@ -276,37 +260,6 @@ impl OfflineTable {
         Box::pin(async move {
             let store = self.delta.object_store();
             parquet_file::write(&self.group, rows, &store, self.warehouse.runtime(), self.warehouse.settings()).await
-        })
-    }
-
-    /// Writes a checkpoint of the log if enough versions have passed since the last one that this handle knows of, and
-    /// removes log files that are older than the table's log retention and every pin. Not part of commits: call it after them.
-    /// Returns whether it wrote a checkpoint.
-    ///
-    /// # Errors
-    /// [`Error::Table`]. No data is lost then.
-    pub fn maintain(&mut self) -> BoxFuture<'_, Result<bool, Error>> {
-        Box::pin(async move {
-            let version = self.version();
-            if version < self.checkpoint_version + self.warehouse.settings().checkpoint_interval {
-                return Ok(false);
-            }
-            // Set before the work, so that a checkpoint that fails is tried again after an interval, and not after
-            // every commit.
-            self.checkpoint_version = version;
-            deltalake_core::checkpoints::create_checkpoint(&self.delta, None).await?;
-            if self.commit_file(version).await?.is_none() {
-                // An erasure has deleted this version meanwhile, and its statistics must not stay.
-                self.delete_all(vec![Path::from(format!("_delta_log/{version:020}.checkpoint.parquet"))]).await?;
-                return Ok(false);
-            }
-            let pinned = self.pins().await?.into_values().flatten().fold(version, u64::min);
-            let retention = self.delta.snapshot()?.table_config().log_retention_duration();
-            let retention_ms = i64::try_from(retention.as_millis()).unwrap_or(i64::MAX);
-            let before_ms = Utc::now().timestamp_millis().saturating_sub(retention_ms);
-            let log = self.delta.log_store();
-            deltalake_core::checkpoints::cleanup_expired_logs_for(pinned, log.as_ref(), before_ms, None).await?;
-            Ok(true)
         })
     }
 
@@ -356,11 +309,6 @@ impl OfflineTable {
         }
     }
 
-    /// The version of an application transaction in the loaded version of the table.
-    pub(crate) async fn transaction_version(&self, application: &str) -> Result<Option<i64>, Error> {
-        Ok(self.delta.snapshot()?.transaction_version(self.delta.log_store().as_ref(), application).await?)
-    }
-
     /// Makes a commit on the version that this handle has loaded, and on no other. Returns the new version.
     pub(crate) async fn commit_on_loaded(
         &self,
@@ -398,7 +346,7 @@ async fn create(group: &FeatureGroup, log_store: LogStoreRef) -> Result<(), Erro
     Ok(())
 }
 
-/// The properties of every commit. [`OfflineTable::maintain`] does the maintenance, so that a commit that was made
+/// The properties of every commit. [`OfflineTable::checkpoint_if_due`] writes the checkpoints, so that a commit that was made
 /// cannot fail for another reason. There are no retries inside a commit either, because they would use a version that
 /// was not checked: the same file would be named twice, and the loser of a race to create a table would commit its
 /// metadata as version 1.

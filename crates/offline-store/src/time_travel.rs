@@ -4,7 +4,7 @@
 //! delta-rs uses the modification times of the log's files, and answers with version 0 for any earlier time. Here the
 //! result is the requested version with all its files, or an error.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 use std::fmt;
 
 use chrono::{DateTime, SecondsFormat};
@@ -15,9 +15,9 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::Deserialize;
 
+use crate::table::log::{LOG_DIRECTORY, LogFileKind, list_log};
 use crate::{Error, OfflineTable};
 
-pub(crate) const LOG_DIRECTORY: &str = "_delta_log";
 const COMMITS_IN_FLIGHT: usize = 16;
 
 /// Selects a version of a table.
@@ -56,24 +56,28 @@ struct CommitInfo {
 }
 
 impl OfflineTable {
-    /// A handle for reading one version up to [`Self::version`], with the columns that the table had then. Lists the
-    /// log, and looks up each file that has left the table since.
+    /// A handle for reading one version up to [`Self::version`], with the columns that the table had then. Reads the
+    /// log from the checkpoint before that version, and looks up each file that has left the table since.
     ///
     /// # Errors
     /// [`Error::NoSuchVersion`], [`Error::TimeInFuture`], [`Error::VersionLostFile`], [`Error::Table`],
     /// [`Error::ObjectStore`].
     pub fn as_of(&self, as_of: AsOf) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
-            if as_of == AsOf::Version(self.version()) {
-                return Ok(self.clone());
-            }
-            let version = self.find_version(as_of, self.oldest_version().await?).await?;
+            let version = self.find_version(as_of).await?;
             if version == self.version() {
                 return Ok(self.clone());
             }
-            let mut delta = DeltaTable::new(self.delta.log_store());
-            delta.load_version(version).await?;
-            let table = Self::of_loaded(&self.group, delta, &self.warehouse).await?;
+            // Delta's reader would log an error for a version that has left the log.
+            if self.read_version(version).await?.is_none() {
+                return Err(self.missing_version(as_of, Some(version)).await?);
+            }
+            let table = match self.load_version(version).await {
+                Ok(table) if table.last_commit.is_some() => table,
+                // Only a listing tells a version that has left the log from a failure of the object store.
+                Err(error) if self.first_loadable(version).await?.is_some() => return Err(error),
+                Ok(_) | Err(_) => return Err(self.missing_version(as_of, Some(version)).await?),
+            };
             match table.find_lost_file(self).await? {
                 Some(file) => Err(Error::VersionLostFile { version, file, newest: self.version() }),
                 None => Ok(table),
@@ -87,50 +91,71 @@ impl OfflineTable {
     /// [`Error::NoSuchVersion`], [`Error::TimeInFuture`], [`Error::Table`], [`Error::ObjectStore`].
     pub fn versions(&self, as_of: AsOf, count_max: usize) -> BoxFuture<'_, Result<Vec<TableVersion>, Error>> {
         Box::pin(async move {
-            let oldest = self.oldest_version().await?;
-            let last = self.find_version(as_of, oldest).await?;
-            let reads = (oldest..=last).rev().take(count_max).map(|number| self.read_version(number));
+            let last = self.find_version(as_of).await?;
+            let reads = (0..=last).rev().take(count_max).map(|number| self.read_version(number));
             let (mut reads, mut versions) = (stream::iter(reads).buffered(COMMITS_IN_FLIGHT), Vec::new());
-            while let Some(Some(version)) = reads.try_next().await? {
+            while let Some(version) = reads.try_next().await? {
+                let Some(version) = version else {
+                    // The commits before the first checkpoint are useless without those that have left the log.
+                    let Some(oldest) = self.first_loadable(last).await? else {
+                        return Err(self.missing_version(as_of, Some(last)).await?);
+                    };
+                    versions.retain(|version: &TableVersion| version.number >= oldest);
+                    break;
+                };
                 versions.push(version);
             }
             Ok(versions)
         })
     }
 
-    async fn find_version(&self, as_of: AsOf, oldest: u64) -> Result<u64, Error> {
+    async fn load_version(&self, version: u64) -> Result<Self, Error> {
+        let mut delta = DeltaTable::new(self.delta.log_store());
+        delta.load_version(version).await?;
+        Self::of_loaded(&self.group, delta, &self.warehouse).await
+    }
+
+    /// The number of a version up to the loaded one. The version may have left the log.
+    async fn find_version(&self, as_of: AsOf) -> Result<u64, Error> {
         let found = match as_of {
             AsOf::Version(number) => Some(number),
             AsOf::TimeMicros(time) if time > self.warehouse.runtime().now_micros() => {
                 return Err(Error::TimeInFuture { requested: as_of.to_string(), newest: self.version() });
             }
-            AsOf::TimeMicros(time) => self.last_version_at(time, oldest).await?,
+            AsOf::TimeMicros(time) => self.last_version_at(time).await?,
         };
-        if let Some(number) = found.filter(|number| (oldest..=self.version()).contains(number)) {
-            return Ok(number);
+        match found {
+            Some(number) if number <= self.version() => Ok(number),
+            _ => Err(self.missing_version(as_of, found).await?),
         }
-        if found.is_none_or(|number| number < oldest) && self.last_erasure().await? == Some(oldest) {
-            return Err(Error::VersionErased { requested: as_of.to_string(), oldest });
+    }
+
+    /// The error for a version that cannot be read, which names the versions that can. Lists the whole log.
+    async fn missing_version(&self, as_of: AsOf, number: Option<u64>) -> Result<Error, Error> {
+        let oldest = self.first_loadable(self.version()).await?.unwrap_or(self.version());
+        if number.is_none_or(|number| number < oldest) && self.last_erasure().await? == Some(oldest) {
+            return Ok(Error::VersionErased { requested: as_of.to_string(), oldest });
         }
         let mut ends = Vec::new();
         for number in [oldest, self.version()] {
             let time = self.read_version(number).await?.map(|version| time_text(version.committed_at_micros));
             ends.push(time.map_or_else(|| number.to_string(), |time| format!("{number} ({time})")));
         }
-        Err(Error::NoSuchVersion { requested: as_of.to_string(), existing: ends.join(" to ") })
+        Ok(Error::NoSuchVersion { requested: as_of.to_string(), existing: ends.join(" to ") })
     }
 
     /// A binary search that decides one bit of the number after the other. Writers' clocks differ, so times may be out
     /// of order. The search then still reads the same commits, and finds the same version, after the table has grown.
-    async fn last_version_at(&self, time_micros: i64, oldest: u64) -> Result<Option<u64>, Error> {
+    async fn last_version_at(&self, time_micros: i64) -> Result<Option<u64>, Error> {
         let mut found = 0;
         for bit in (0..u64::BITS).rev() {
             let candidate = found | (1 << bit);
             if candidate > self.version() {
                 continue;
             }
-            // A commit that has left the log is older than all that are in it.
-            let version = if candidate < oldest { None } else { self.read_version(candidate).await? };
+            // A commit that has left the log counts as early enough. The search then goes past the commits that a pin
+            // has kept before it, and finds no version rather than a wrong one.
+            let version = self.read_version(candidate).await?;
             if version.is_none_or(|version| version.committed_at_micros <= time_micros) {
                 found = candidate;
             }
@@ -139,23 +164,20 @@ impl OfflineTable {
         Ok(version.filter(|version| version.committed_at_micros <= time_micros).map(|version| version.number))
     }
 
-    /// The first version from which on all can be loaded: version 0 or a checkpoint, with all commits since.
-    async fn oldest_version(&self) -> Result<u64, Error> {
-        let (mut commits, mut checkpoints) = (HashSet::new(), vec![0]);
-        let store = self.delta.object_store();
-        let mut listing = store.list(Some(&Path::from(LOG_DIRECTORY)));
-        while let Some(meta) = listing.try_next().await? {
-            let Some((number, kind)) = meta.location.filename().and_then(|name| name.split_once('.')) else { continue };
-            let Ok(number) = number.parse::<u64>() else { continue };
-            if kind == "json" {
-                commits.insert(number);
-            } else if kind.starts_with("checkpoint.") {
-                checkpoints.push(number);
+    /// The first version from which on all up to `last` can be loaded: version 0 or a checkpoint, with all commits
+    /// since. `None` if `last` cannot be loaded. Lists the whole log.
+    async fn first_loadable(&self, last: u64) -> Result<Option<u64>, Error> {
+        let (mut commits, mut checkpoints) = (BTreeSet::new(), BTreeSet::from([0]));
+        let mut files = list_log(&self.delta.object_store(), 0);
+        while let Some(file) = files.try_next().await? {
+            match file.kind {
+                LogFileKind::Commit => drop(commits.insert(file.version)),
+                LogFileKind::Checkpoint => drop(checkpoints.insert(file.version)),
+                LogFileKind::Other => {}
             }
         }
-        let newest = self.version();
-        let first_commit = (0..=newest).rev().take_while(|number| commits.contains(number)).last().unwrap_or(newest);
-        Ok(checkpoints.into_iter().filter(|number| *number >= first_commit).fold(newest, u64::min))
+        let first_commit = (0..=last).rev().take_while(|number| commits.contains(number)).last();
+        Ok(first_commit.and_then(|first| checkpoints.range(first..=last).next().copied()))
     }
 
     /// `None` if the commit is not in the log. One without a time has the modification time of its file.

@@ -147,7 +147,7 @@ impl OfflineTable {
         let named: HashSet<Path> = self.files()?.into_iter().map(|file| file.location).collect();
         let mut unlisted: HashSet<Path> = named.iter().filter(|path| is_own(path)).cloned().collect();
         let (store, mut unnamed, mut imports) = (self.delta.object_store(), Vec::new(), HashSet::new());
-        let mut listing = store.list(None);
+        let mut listing = self.list_outside_log().await?;
         while let Some(file) = listing.try_next().await? {
             unlisted.remove(&file.location);
             let is_replaced = replaced.noted_at_ms(&file).is_some();

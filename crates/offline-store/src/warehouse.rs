@@ -150,6 +150,11 @@ impl Warehouse {
         self.local
     }
 
+    /// Whether listings are in the order of the paths. Those of a local disk and of S3's directory buckets are not.
+    pub(crate) fn lists_in_order(&self) -> bool {
+        !self.local && !self.root.host_str().is_some_and(|bucket| bucket.ends_with("-s3") && bucket.contains("--x"))
+    }
+
     /// Whether the warehouse is in a bucket, where other programs find it without Granary.
     pub(crate) fn is_bucket(&self) -> bool {
         BUCKET_SCHEMES.contains(&self.root.scheme())

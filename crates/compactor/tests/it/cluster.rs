@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arrow::array::{AsArray, RecordBatch};
@@ -74,6 +74,8 @@ pub(crate) struct Cluster {
     pub(crate) damaged_reads: AtomicUsize,
     /// The number of reads that are refused.
     pub(crate) refused_reads: AtomicUsize,
+    /// Whether acknowledgements are accepted without a look at the tables, which takes long.
+    pub(crate) trusts_acknowledgements: AtomicBool,
     /// The faults of the object store.
     pub(crate) faults: Arc<Faults>,
     /// The object store, for tests that change objects directly.
@@ -111,6 +113,7 @@ impl Cluster {
             leader: 2,
             damaged_reads: AtomicUsize::new(0),
             refused_reads: AtomicUsize::new(0),
+            trusts_acknowledgements: AtomicBool::new(false),
             faults,
             objects,
             failing: watch::Sender::default(),
@@ -480,7 +483,9 @@ impl ChangeLog for FakeNode {
         let shard = of.shard.0;
         assert_eq!(of, stream(shard));
         let result = if self.node == self.cluster.leader {
-            self.cluster.check_committed(shard, request.sequence).await;
+            if !self.cluster.trusts_acknowledgements.load(Ordering::SeqCst) {
+                self.cluster.check_committed(shard, request.sequence).await;
+            }
             let trimmed = {
                 let mut logs = self.cluster.logs.lock();
                 let log = logs.get_mut(&shard).expect("a shard");

@@ -1,4 +1,4 @@
-//! An object store that refuses puts, or makes them and returns an error.
+//! An object store that refuses puts, or makes them and returns an error, and that counts its requests.
 
 use std::fmt;
 use std::ops::Range;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
@@ -34,8 +34,20 @@ pub(crate) fn take(counter: &AtomicUsize) -> bool {
     counter.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
 }
 
+/// What was asked of the store.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct Requests {
+    /// Reads, puts and listings. A listing counts once.
+    pub(crate) all: u64,
+    /// The files of Delta logs that listings have returned.
+    pub(crate) listed_log_files: u64,
+    /// Reads of `_last_checkpoint`, of which an audit makes one.
+    pub(crate) checkpoint_lookups: u64,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct FaultyStore {
+    pub(crate) requests: watch::Sender<Requests>,
     inner: InMemory,
     pub(crate) faults: Arc<Faults>,
     /// The number of puts.
@@ -50,6 +62,22 @@ impl fmt::Display for FaultyStore {
     }
 }
 
+impl FaultyStore {
+    fn count(&self) {
+        self.requests.send_modify(|requests| requests.all += 1);
+    }
+
+    fn counted(&self, listing: BoxStream<'static, Result<ObjectMeta>>) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.count();
+        let requests = self.requests.clone();
+        let count = move |meta: &ObjectMeta| {
+            let is_in_log = meta.location.as_ref().contains("_delta_log/");
+            requests.send_modify(|requests| requests.listed_log_files += u64::from(is_in_log));
+        };
+        listing.inspect_ok(count).boxed()
+    }
+}
+
 fn broken() -> Error {
     Error::Generic { store: "faulty", source: "the connection broke".into() }
 }
@@ -57,6 +85,7 @@ fn broken() -> Error {
 #[tonic::async_trait]
 impl ObjectStore for FaultyStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, opts: PutOptions) -> Result<PutResult> {
+        self.count();
         if location.as_ref().contains("sellers") && take(&self.faults.refused_sellers) {
             return Err(broken());
         }
@@ -77,10 +106,14 @@ impl ObjectStore for FaultyStore {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
+        self.count();
+        let is_lookup = location.filename() == Some("_last_checkpoint");
+        self.requests.send_modify(|requests| requests.checkpoint_lookups += u64::from(is_lookup));
         self.inner.get_opts(location, options).await
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
+        self.count();
         self.inner.get_ranges(location, ranges).await
     }
 
@@ -94,7 +127,11 @@ impl ObjectStore for FaultyStore {
         if directory && self.faults.endless_listing.load(Ordering::SeqCst) {
             return stream::pending().boxed();
         }
-        self.inner.list(prefix)
+        self.counted(self.inner.list(prefix))
+    }
+
+    fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
+        self.counted(self.inner.list_with_offset(prefix, offset))
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {

@@ -11,3 +11,4 @@ mod external_files;
 mod faulty_store;
 mod iceberg;
 mod node_failures;
+mod requests;

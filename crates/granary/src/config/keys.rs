@@ -157,8 +157,7 @@ keys! {
          only updated on request.",
     compactor.iceberg_interval: "Shortest time between two Iceberg metadata files of one table.",
     compactor.iceberg_snapshots_max:
-        "Number of snapshots of an Iceberg table that can be read, and of its metadata files that are kept. Each \
-         metadata file grows with it.",
+        "Number of snapshots of an Iceberg table that can be read. Each adds about 500 bytes to every metadata file.",
     query.listen: "Address (host:port) of a query service that runs as its own process.",
     query.memory_limit:
         "Memory that all queries share. When it is used up, they spill to disk or fail. Defaults to half of the memory \

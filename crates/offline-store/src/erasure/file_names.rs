@@ -11,7 +11,7 @@ use futures::TryStreamExt;
 use object_store::ObjectMeta;
 
 use crate::table::layout::is_granary_file_path;
-use crate::time_travel::LOG_DIRECTORY;
+use crate::table::log::LOG_DIRECTORY;
 use crate::{Error, Mentions, OfflineTable};
 
 /// Granary's notes below a table.

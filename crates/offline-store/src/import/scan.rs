@@ -43,6 +43,8 @@ pub(super) struct ScanResult {
     pub(super) suspended: Option<String>,
     /// The number of files that wait for that to change.
     pub(super) waiting: u64,
+    /// The number of objects that were listed.
+    pub(super) listed: usize,
     /// Whether there may be more files.
     pub(super) is_partial: bool,
 }
@@ -88,8 +90,9 @@ impl OfflineTable {
         let (mut committed, mut removed) = (self.committed_files()?, None);
         let mut scan = ScanResult { suspended, ..ScanResult::default() };
         let store = self.delta.object_store();
-        let mut listing = store.list(None);
+        let mut listing = self.list_outside_log().await?;
         while let Some(meta) = listing.try_next().await? {
+            scan.listed += 1;
             let path = meta.location.as_ref();
             let known = committed.remove(path);
             if let Some(reason) = rejected.files.get(&file_version(&meta)).filter(|_| known.is_none()) {

@@ -8,19 +8,17 @@
 //! repeated. Only a caller that has read the offsets again may make a second one.
 
 use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 
+use deltalake_core::DeltaTableError;
 use deltalake_core::kernel::transaction::TransactionError;
 use deltalake_core::kernel::{Action, Transaction};
-use deltalake_core::logstore::{LogStore, get_actions};
-use deltalake_core::{DeltaTable, DeltaTableError};
 use futures::future::BoxFuture;
 use granary_types::StreamId;
 use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
 
 use crate::table::{append_operation, commit_properties};
-use crate::{Error, OfflineTable, WrittenFile, erasure};
+use crate::{Error, OfflineTable, WrittenFile};
 
 /// The commit info of a commit that moves offsets without adding files: the events that it skips.
 const HISTORY_LOST: &str = "granary.historyLost";
@@ -91,6 +89,22 @@ impl OfflineTable {
         self.append(&[], moves).await
     }
 
+    /// The offsets in the loaded version.
+    pub(super) async fn loaded_offsets(&mut self, streams: &[StreamId]) -> Result<HashMap<StreamId, u64>, Error> {
+        let (transactions, mut offsets) = (self.transactions().await?, HashMap::new());
+        for stream in streams {
+            let now = transactions.get(&stream.to_string()).and_then(|version| version.try_into().ok()).unwrap_or(0);
+            let before = self.read_offsets.entry(*stream).or_default();
+            let detail = || format!("offset of stream {stream} went from {before} to {now}");
+            if !check(Invariant::WatermarkMonotone, now >= *before, detail) {
+                return Err(Error::OffsetRetreated { stream: stream.to_string(), from: *before, to: now });
+            }
+            *before = now;
+            offsets.insert(*stream, now);
+        }
+        Ok(offsets)
+    }
+
     async fn commit(&self, files: &[WrittenFile], moves: &[OffsetMove]) -> Result<u64, Error> {
         let lost = moves.iter().map(|lost| format!("{}: {} to {}", lost.stream, lost.expected + 1, lost.new));
         let lost: Option<Vec<String>> = files.is_empty().then(|| lost.collect());
@@ -145,78 +159,4 @@ pub(crate) fn is_conflict(error: &DeltaTableError) -> bool {
                     | TransactionError::MaxCommitAttempts(_)
             }
     )
-}
-
-/// A cache of the offsets in the table, up to one version of it.
-///
-/// A stream that is requested for the first time is looked up in the whole log, from its checkpoint on. Afterwards only
-/// new commits are read.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct OffsetCache {
-    version: u64,
-    by_stream: HashMap<StreamId, u64>,
-}
-
-impl OffsetCache {
-    /// The offsets in the version that `table` has loaded.
-    pub(crate) async fn read(
-        &mut self,
-        table: &DeltaTable,
-        streams: &[StreamId],
-    ) -> Result<HashMap<StreamId, u64>, Error> {
-        let snapshot = table.snapshot()?;
-        let log_store = table.log_store();
-        self.advance(log_store.as_ref(), snapshot.version()).await?;
-        for stream in streams.iter().copied() {
-            if let Entry::Vacant(unknown) = self.by_stream.entry(stream) {
-                let found = snapshot.transaction_version(log_store.as_ref(), stream).await?;
-                unknown.insert(offset(found.unwrap_or(0)));
-            }
-        }
-        Ok(streams.iter().map(|stream| (*stream, self.by_stream[stream])).collect())
-    }
-
-    /// Applies the commits after the version that was read last, up to `newest`.
-    async fn advance(&mut self, log_store: &dyn LogStore, newest: u64) -> Result<(), Error> {
-        while self.version < newest && !self.by_stream.is_empty() {
-            let next = self.version + 1;
-            let Some(bytes) = log_store.read_commit_entry(next).await? else {
-                // The log was cleaned up to a later version: look up everything again.
-                self.by_stream.clear();
-                break;
-            };
-            for action in get_actions(next, &bytes)? {
-                if let Action::Txn(transaction) = action {
-                    self.apply(&transaction)?;
-                }
-            }
-            self.version = next;
-        }
-        self.version = newest;
-        Ok(())
-    }
-
-    fn apply(&mut self, transaction: &Transaction) -> Result<(), Error> {
-        if transaction.app_id == erasure::TRANSACTION {
-            // The commits before were deleted, and a writer that was behind may have created one of them again.
-            self.by_stream.clear();
-        }
-        let Some((stream, before)) =
-            self.by_stream.iter_mut().find(|(stream, _)| stream.to_string() == transaction.app_id)
-        else {
-            return Ok(());
-        };
-        let now = offset(transaction.version);
-        let detail = || format!("offset of stream {stream} went from {before} to {now}");
-        if !check(Invariant::WatermarkMonotone, now >= *before, detail) {
-            return Err(Error::OffsetRetreated { stream: stream.to_string(), from: *before, to: now });
-        }
-        *before = now;
-        Ok(())
-    }
-}
-
-/// The offset that a Delta transaction version stands for.
-fn offset(version: i64) -> u64 {
-    u64::try_from(version).unwrap_or(0)
 }

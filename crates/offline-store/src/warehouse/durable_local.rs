@@ -16,13 +16,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use granary_runtime::Runtime;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMode,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result, UploadPart,
+    CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
+    PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result, UploadPart,
 };
 
 const STORE: &str = "durable local disk";
@@ -58,6 +59,26 @@ impl DurableLocal {
         Ok(PutResult { e_tag: None, version: None })
     }
 
+    /// The objects below `directory` whose paths come after `name` in it. Only the names of the other entries are read.
+    /// [`LocalFileSystem`] would convert each to a path, and the end of a table's log is listed for every flush and
+    /// query.
+    async fn list_after(&self, directory: &Path, name: String) -> Result<Vec<ObjectMeta>> {
+        let (path, offset) = (self.inner.path_to_filesystem(directory)?, directory.clone().join(name.as_str()));
+        let mut objects = Vec::new();
+        for (entry, is_directory) in on_disk(move || entries_after(&path, &name)).await? {
+            let Ok(path) = Path::parse(format!("{directory}/{entry}")) else { continue };
+            if is_directory {
+                objects.extend(self.inner.list_with_offset(Some(&path), &offset).try_collect::<Vec<_>>().await?);
+            } else if !is_staged(&entry) {
+                match self.inner.head(&path).await {
+                    Err(Error::NotFound { .. }) => {}
+                    found => objects.push(found?),
+                }
+            }
+        }
+        Ok(objects)
+    }
+
     /// A new name next to `target` for a file that is not complete yet. `LocalFileSystem` hides names that end in `#`
     /// and digits, as it does with its own unfinished files.
     fn staged(&self, target: &FsPath) -> PathBuf {
@@ -65,6 +86,32 @@ impl DurableLocal {
         staged.push(format!("#{}", self.runtime.random_id()));
         staged.into()
     }
+}
+
+/// The names of all directories in a directory and of the files after `name`, each with whether it is a directory.
+fn entries_after(directory: &FsPath, name: &str) -> std::io::Result<Vec<(String, bool)>> {
+    let listing = match fs::read_dir(directory) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(Vec::new()),
+        listing => listing?,
+    };
+    let mut entries = Vec::new();
+    for entry in listing {
+        let entry = entry?;
+        // An entry that was deleted meanwhile has no type.
+        let is_directory =
+            entry.file_type().is_ok_and(|kind| kind.is_dir() || kind.is_symlink() && entry.path().is_dir());
+        if let Ok(entry) = entry.file_name().into_string()
+            && (is_directory || entry.as_str() > name)
+        {
+            entries.push((entry, is_directory));
+        }
+    }
+    Ok(entries)
+}
+
+/// Whether a name is that of a file that is not complete yet.
+fn is_staged(name: &str) -> bool {
+    name.rsplit_once('#').is_some_and(|(_, number)| number.parse::<u128>().is_ok())
 }
 
 /// Runs blocking disk work on a blocking thread.
@@ -195,7 +242,13 @@ impl ObjectStore for DurableLocal {
     }
 
     fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.inner.list_with_offset(prefix, offset)
+        let directory = prefix.filter(|prefix| offset.prefix_match(prefix).is_some_and(|below| below.count() == 1));
+        let (Some(directory), Some(name)) = (directory, offset.filename()) else {
+            return self.inner.list_with_offset(prefix, offset);
+        };
+        let (store, directory, name) = (self.clone(), directory.clone(), name.to_owned());
+        let listing = async move { store.list_after(&directory, name).await };
+        stream::once(listing).map_ok(|objects| stream::iter(objects).map(Ok)).try_flatten().boxed()
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
@@ -272,9 +325,7 @@ impl Drop for StagedUpload {
 pub(crate) fn remove_staged_files(directory: &std::path::Path, before: std::time::SystemTime) -> std::io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let name = entry.file_name();
-        let is_staged =
-            name.to_string_lossy().rsplit_once('#').is_some_and(|(_, number)| number.parse::<u128>().is_ok());
+        let is_staged = is_staged(&entry.file_name().to_string_lossy());
         let removed = entry.metadata().and_then(|file| match file.is_dir() {
             true => remove_staged_files(&entry.path(), before),
             false if is_staged && file.modified()? < before => fs::remove_file(entry.path()),
@@ -310,8 +361,6 @@ pub(crate) fn remove_empty_directories(
 
 #[cfg(test)]
 mod tests {
-    use object_store::ObjectStoreExt;
-
     use super::*;
 
     fn names_in(directory: &FsPath) -> Vec<String> {
@@ -338,6 +387,28 @@ mod tests {
         let won = results.iter().position(Result::is_ok).expect("one won");
         let content = store.get(&location).await.expect("there").bytes().await.expect("readable");
         assert_eq!(content, vec![u8::try_from(won).expect("small"); 100]);
+    }
+
+    #[tokio::test]
+    async fn a_listing_with_an_offset_must_equal_that_of_the_library() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = DurableLocal::new(Runtime::system());
+        let log = Path::from_absolute_path(directory.path().join("log")).expect("a path");
+        let sorted = async |store: &dyn ObjectStore, offset: &str| {
+            let listing = store.list_with_offset(Some(&log), &log.clone().join(offset));
+            let mut objects: Vec<ObjectMeta> = listing.try_collect().await.expect("a listing");
+            objects.sort_by(|one, other| one.location.cmp(&other.location));
+            objects
+        };
+        assert_eq!(sorted(&store, "1").await, [], "the directory does not exist");
+        for name in ["1.json", "2", "2.json", "3/a", "0/b", "_last"] {
+            store.put(&Path::from(format!("{log}/{name}")), "x".into()).await.expect("put");
+        }
+        fs::write(directory.path().join("log/4.json#17"), "incomplete").expect("written");
+        for (offset, count) in [("0", 6), ("2", 3), ("3", 2), ("z", 0)] {
+            let listed = sorted(&store, offset).await;
+            assert_eq!((listed.len(), &listed), (count, &sorted(store.inner.as_ref(), offset).await), "{offset}");
+        }
     }
 
     #[tokio::test]

@@ -8,6 +8,8 @@ mod external_files;
 mod faulty_store;
 mod iceberg;
 mod import_stamps;
+mod log;
+mod owner;
 mod removed_files;
 mod rewrite;
 mod statistics;

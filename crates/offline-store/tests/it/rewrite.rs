@@ -28,10 +28,10 @@ const DAY: Duration = Duration::from_hours(24);
 
 /// The system's time, and as many seconds more as a test has skipped.
 #[derive(Debug)]
-struct TestTime(Runtime, AtomicU64);
+pub(crate) struct TestTime(Runtime, AtomicU64);
 
 impl TestTime {
-    fn skip(&self, time: Duration) {
+    pub(crate) fn skip(&self, time: Duration) {
         self.1.fetch_add(time.as_secs(), Ordering::SeqCst);
     }
 }
@@ -49,8 +49,12 @@ impl Rng for TestTime {
 }
 
 async fn warehouse_with_time() -> (Warehouse, Arc<TestTime>) {
+    warehouse_with(Settings::default()).await
+}
+
+pub(crate) async fn warehouse_with(settings: Settings) -> (Warehouse, Arc<TestTime>) {
     let time = Arc::new(TestTime(Runtime::system(), AtomicU64::new(0)));
-    let options = Options { runtime: Runtime::new(time.clone(), time.clone()), ..Options::default() };
+    let options = Options { runtime: Runtime::new(time.clone(), time.clone()), settings, ..Options::default() };
     let root = Url::parse("memory:///warehouse").expect("a URL");
     (Warehouse::with_store(Arc::new(InMemory::new()), root, options).await.expect("a warehouse"), time)
 }

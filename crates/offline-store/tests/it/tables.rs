@@ -164,7 +164,7 @@ async fn the_log_gets_checkpoints_and_keeps_the_offsets() {
     for sequence in 1..=7 {
         append(&mut table, sequence - 1, vec![simple(&group, stream(1), sequence, "a", 8)]).await.expect("a commit");
         table.refresh().await.expect("newest");
-        made += u32::from(table.maintain().await.expect("housekeeping"));
+        made += u32::from(table.checkpoint_if_due().await.expect("a checkpoint"));
     }
     assert_eq!(made, 2);
     let path = table.url().to_file_path().expect("a path");

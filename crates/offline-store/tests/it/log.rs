@@ -1,0 +1,63 @@
+//! A table's log gets its checkpoints whoever opens the table, and loses the files that no version needs.
+
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use granary_offline_store::{AsOf, Error, OfflineTable, Settings};
+use object_store::path::Path;
+
+use crate::rewrite::{flush, warehouse_with};
+use crate::support::{group, sequences, stream};
+
+/// The versions of the log's files whose names end like this.
+async fn versions(table: &OfflineTable, suffix: &str) -> Vec<u64> {
+    let listing = table.delta().object_store().list(Some(&Path::from("_delta_log")));
+    let files: Vec<_> = listing.try_collect().await.expect("a listing");
+    files.iter().filter_map(|file| file.location.filename()?.strip_suffix(suffix)?.parse().ok()).collect()
+}
+
+#[tokio::test]
+async fn checkpoints_must_be_written_although_each_commit_has_a_new_handle() {
+    let (warehouse, _) = warehouse_with(Settings { checkpoint_interval: 3, ..Settings::default() }).await;
+    for commit in 0..7 {
+        let mut table = warehouse.table(&group()).await.expect("a table");
+        flush(&mut table, 2 * commit).await;
+        table.refresh().await.expect("the newest version");
+        table.checkpoint_if_due().await.expect("a checkpoint");
+        assert!(!table.may_need_checkpoint());
+    }
+    let table = warehouse.table(&group()).await.expect("a table");
+    assert_eq!(versions(&table, ".checkpoint.parquet").await, [3, 6]);
+}
+
+#[tokio::test]
+async fn a_pin_must_keep_only_the_part_of_the_log_that_its_version_needs() {
+    let (warehouse, time) = warehouse_with(Settings { checkpoint_interval: 3, ..Settings::default() }).await;
+    let mut table = warehouse.table(&group()).await.expect("a table");
+    let (mut idle, mut time_of_5) = (table.clone(), 0);
+    for version in 1..=12 {
+        flush(&mut table, 2 * (version - 1)).await;
+        table.refresh().await.expect("the newest version");
+        match version {
+            4 => {
+                table.pin("set", &[4]).await.expect("pinned");
+                idle = table.clone();
+            }
+            5 => time_of_5 = table.versions(AsOf::Version(5), 1).await.expect("listed")[0].committed_at_micros,
+            12 => {
+                assert_eq!(versions(&table, ".json").await.len(), 13, "nothing has expired yet");
+                time.skip(Duration::from_hours(31 * 24));
+            }
+            _ => {}
+        }
+        table.checkpoint_if_due().await.expect("a checkpoint");
+    }
+    assert_eq!(versions(&table, ".json").await, [3, 4, 12]);
+    assert_eq!(versions(&table, ".checkpoint.parquet").await, [3, 12]);
+    assert_eq!(table.as_of(AsOf::Version(4)).await.expect("pinned").file_sizes().expect("files").len(), 8);
+    for as_of in [AsOf::Version(2), AsOf::Version(5), AsOf::Version(11), AsOf::TimeMicros(time_of_5)] {
+        assert!(matches!(table.as_of(as_of).await, Err(Error::NoSuchVersion { .. })), "{as_of}");
+    }
+    assert_eq!(idle.offsets(&[stream(1)]).await.expect("a handle before the gap")[&stream(1)], 24);
+    assert_eq!(sequences(&mut idle).await, (1..=24).collect::<Vec<_>>());
+}
