@@ -337,7 +337,6 @@ def test_writing_into_a_group_needs_write_history(lake):
 @pytest.mark.parametrize("catalog, is_disabled", [("Other", False), ("AwsDataCatalog", True)])
 def test_a_new_group_cannot_take_the_table_name_of_another(lake, catalog, is_disabled):
     def create(table):
-        # Of two groups with one table, queries find the first by name.
         lake.hana.sagemaker.create_feature_group(
             FeatureGroupName="a-first", RecordIdentifierFeatureName="id", EventTimeFeatureName="at", RoleArn=ROLE,
             FeatureDefinitions=[{"FeatureName": name, "FeatureType": "String"} for name in ("id", "at", "city")],
@@ -346,7 +345,7 @@ def test_a_new_group_cannot_take_the_table_name_of_another(lake, catalog, is_dis
                 "DataCatalogConfig": {"Catalog": catalog, "Database": DATABASE, "TableName": table}})
 
     for table in (lake.people.table, lake.people.table.upper()):
-        with pytest.raises(ClientError, match='AccessDeniedException.*WriteHistory on FeatureGroup::"people"'):
+        with pytest.raises(ClientError, match="ResourceInUse.*another feature group has a table of this name"):
             create(table)
     create("unused")
     lake.admin.sagemaker.delete_feature_group(FeatureGroupName="a-first")

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use granary_types::Error;
+use granary_types::names::check_one_case;
 use ring::rand::{SystemRandom, generate};
 use subtle::ConstantTimeEq;
 
@@ -93,7 +94,8 @@ impl AccessKeys {
     /// Parses one key per line. Empty lines and lines that begin with `#` are ignored.
     ///
     /// # Errors
-    /// `Invalid`, with the number of the line and never its text.
+    /// `Invalid`, with the number of the line and never its text; also for principals or roles whose names differ only
+    /// in case.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let mut keys = Self::default();
         for (line, number) in text.lines().map(str::trim).zip(1..) {
@@ -103,6 +105,9 @@ impl AccessKeys {
             let added = AccessKey::parse(line).and_then(|key| keys.add(key));
             added.map_err(|error| Error::invalid(format!("line {number} of the access keys: {error}")))?;
         }
+        let principals = || keys.by_id.values().map(AccessKey::principal);
+        check_one_case("principals", principals().map(|principal| &**principal.name()))?;
+        check_one_case("roles", principals().flat_map(|principal| principal.roles().iter().map(String::as_str)))?;
         // A file is empty for a moment while an editor writes it.
         if keys.by_id.is_empty() { Err(Error::invalid("there are no access keys")) } else { Ok(keys) }
     }

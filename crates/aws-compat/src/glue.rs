@@ -20,10 +20,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use granary_api::aws::Call;
 use granary_auth::{Action, Caller, Resource};
+use granary_catalog::offline::check_table_name;
 use granary_query::trino::{UserTable, UserTables};
 use granary_query::{ListedTable, QueryService, type_name};
 use granary_runtime::Runtime;
-use granary_types::{Error, ErrorKind, FeatureGroup};
+use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupStatus};
 use http::Response;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
@@ -81,6 +82,32 @@ fn store_failed(error: &object_store::Error) -> AwsError {
 
 fn not_found(what: &str, name: &str) -> AwsError {
     AwsError::new("EntityNotFoundException", format!("{what} {name} not found."))
+}
+
+fn lacks_permission(permission: Permission, table: &str) -> AwsError {
+    let message = format!("Insufficient Lake Formation permission(s): Required {permission:?} on {table}");
+    AwsError::new("AccessDeniedException", message)
+}
+
+fn ambiguous(database: &str, name: &str) -> String {
+    format!(
+        "AMBIGUOUS_NAME: {database}.{name} is both a table that a user created and the table of a feature group: \
+         DROP TABLE removes the former"
+    )
+}
+
+/// Refuses a table with two columns of one name. Glue and SQL ignore case.
+fn check_columns(input: &Map<String, Value>) -> Result<(), AwsError> {
+    let lists = [input.get("StorageDescriptor").and_then(|storage| storage.get("Columns")), input.get("PartitionKeys")];
+    let columns = lists.into_iter().flatten().filter_map(Value::as_array).flatten();
+    let mut seen = BTreeSet::new();
+    match columns.filter_map(|column| column.get("Name")?.as_str()).find(|name| !seen.insert(name.to_lowercase())) {
+        Some(name) => {
+            let message = format!("DUPLICATE_COLUMN_NAME: Column name '{name}' specified more than once");
+            Err(AwsError::new("InvalidInputException", message))
+        }
+        None => Ok(()),
+    }
 }
 
 /// The spelling of a name under which it is stored, and which policies see.
@@ -174,7 +201,7 @@ impl Glue {
         let stored = self.documents.list(&directory).await.map_err(|e| store_failed(&e))?;
         let mut names: Vec<String> =
             stored.iter().filter_map(|meta| meta.location.filename().map(str::to_owned)).collect();
-        // The table of a group replaces that of a user.
+        // A user's table with the name of a group's is listed once, and cannot be read.
         names.retain(|name| self.group(database, name).is_none());
         let catalog = Arc::clone(self.groups()?.visible());
         let groups = catalog.groups().filter_map(|group| feature_groups::name(group));
@@ -216,9 +243,21 @@ impl Glue {
             // Permissions may be stored for a table that no longer exists.
             if self.table_id(&table.database, &table.name).await?.as_ref() == Some(&table) {
                 closed.insert((table.database, table.name));
+            } else if self.is_of_deleted_group(&table) {
+                self.permissions.forget(&table).await.map_err(|e| store_failed(&e))?;
             }
         }
         Ok(closed)
+    }
+
+    /// A group that the catalog does not have at all may be newer than the catalog.
+    fn is_of_deleted_group(&self, table: &TableId) -> bool {
+        let name = Some((table.database.clone(), table.name.clone()));
+        self.query.catalog().groups_with_deleted().any(|group| {
+            group.status == FeatureGroupStatus::Deleted
+                && group.created_at_ms == table.created_ms
+                && feature_groups::name(group) == name
+        })
     }
 
     /// Refuses callers that lack a permission on a table. Every permission is granted on a table that does not exist.
@@ -227,13 +266,15 @@ impl Glue {
         if self.denied_tables(&[database, name], of).await?.is_empty() {
             return Ok(());
         }
-        let message = format!("Insufficient Lake Formation permission(s): Required {of:?} on {name}");
-        Err(AwsError::new("AccessDeniedException", message))
+        Err(lacks_permission(of, name))
     }
 
     /// The table, if the caller may describe it.
     pub(crate) async fn visible_table(&self, database: &str, name: &str) -> Result<Option<Table>, AwsError> {
         self.check_permission(database, name, Permission::Describe).await?;
+        if self.group(database, name).is_some() && self.user_table(database, name).await?.is_some() {
+            return Err(AwsError::new("InvalidInputException", ambiguous(database, name)));
+        }
         self.table(database, name).await
     }
 
@@ -275,6 +316,8 @@ impl Glue {
     pub(crate) async fn create_table(&self, database: &str, input: Map<String, Value>) -> Result<bool, AwsError> {
         self.check_database(database).await?;
         let name = normalized_name(input.get("Name").and_then(Value::as_str).unwrap_or_default())?;
+        check_table_name(&name).map_err(|error| AwsError::new("InvalidInputException", error.message))?;
+        check_columns(&input)?;
         if self.group(database, &name).is_some() {
             return Ok(false);
         }
@@ -284,18 +327,35 @@ impl Glue {
         self.documents.create(&self.table_path(database, &name), &table).await.map_err(|e| store_failed(&e))
     }
 
-    /// Deletes a user's table; returns `false` if it does not exist.
+    /// Deletes a user's table with its permissions; returns `false` if it does not exist.
     pub(crate) async fn delete_table(&self, database: &str, name: &str) -> Result<bool, AwsError> {
-        if let Some(group) = self.group(database, name) {
+        let Some(table) = self.user_table_id(database, name).await? else {
+            let Some(group) = self.group(database, name) else { return Ok(false) };
             let message = format!("the table is the history of feature group {:?}; delete that", group.name);
             return Err(AwsError::new("InvalidInputException", message));
-        }
-        self.documents.delete(&self.table_path(database, name)).await.map_err(|e| store_failed(&e))
+        };
+        let existed = self.documents.delete(&self.table_path(database, name)).await.map_err(|e| store_failed(&e))?;
+        self.permissions.forget(&table).await.map_err(|e| store_failed(&e))?;
+        Ok(existed)
+    }
+
+    async fn user_table_id(&self, database: &str, name: &str) -> Result<Option<TableId>, AwsError> {
+        let id = |table: Table| TableId { database: database.into(), name: name.into(), created_ms: table.created_ms };
+        Ok(self.user_table(database, name).await?.map(id))
     }
 
     /// Deletes a table for a caller, after checking the permission.
     pub(crate) async fn drop_table(&self, database: &str, name: &str) -> Result<bool, AwsError> {
         self.check_permission(database, name, Permission::Drop).await?;
+        if self.group(database, name).is_some()
+            && let Some(table) = self.user_table_id(database, name).await?
+        {
+            // That check was for the group's table of this name.
+            let denied = self.permissions.denied_tables(&[database, name], Permission::Drop).await;
+            if denied.map_err(|e| store_failed(&e))?.contains(&table) {
+                return Err(lacks_permission(Permission::Drop, name));
+            }
+        }
         self.delete_table(database, name).await
     }
 
@@ -321,8 +381,10 @@ impl Glue {
                 self.check_permission(name, &table, Permission::Drop).await?;
             }
         }
-        let tables = self.documents.path(&["glue", "tables", name]);
-        self.documents.delete_all(&tables).await.map_err(|e| store_failed(&e))?;
+        let tables = self.documents.list(&self.documents.path(&["glue", "tables", name])).await;
+        for table in tables.map_err(|e| store_failed(&e))? {
+            self.delete_table(name, table.location.filename().unwrap_or_default()).await?;
+        }
         self.documents.delete(&self.database_path(name)).await.map_err(|e| store_failed(&e))
     }
 
@@ -355,6 +417,15 @@ impl UserTables for Glue {
         let unreadable = |why| Error::invalid(format!("table {database}.{name} cannot be read: {why}"));
         let (table, location) = self.to_user_table(&table).map_err(unreadable)?;
         Ok(Some(UserTable { files: self.objects().table_files(&location).await?, ..table }))
+    }
+
+    async fn check_unambiguous(&self, database: &str, name: &str) -> Result<(), Error> {
+        let (Ok(database), Ok(name)) = (normalized_name(database), normalized_name(name)) else { return Ok(()) };
+        match self.user_table(&database, &name).await {
+            Ok(None) => Ok(()),
+            Ok(Some(_)) => Err(Error::invalid(ambiguous(&database, &name))),
+            Err(error) => Err(Error::new(ErrorKind::Unavailable, error.message)),
+        }
     }
 
     async fn listed(&self) -> Result<Vec<ListedTable>, Error> {

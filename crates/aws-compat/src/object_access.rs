@@ -17,6 +17,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::CatalogView;
 use granary_query::{authorize_files, may_read_files};
+use granary_types::names::fold_case;
 use granary_types::{Error, ErrorKind, FeatureGroup};
 use object_store::ObjectMeta;
 use object_store::path::Path;
@@ -36,7 +37,7 @@ pub(crate) struct ObjectAccess {
     caller: Caller,
     documents: Documents,
     paths: Arc<ObjectPaths>,
-    /// The groups, including deleted ones whose name was not used again, by their [`folded`] directories. `None` if no
+    /// The groups, including deleted ones whose name was not used again, by their directories without case. `None` if no
     /// policy applies to the caller.
     groups: Option<HashMap<String, Vec<Arc<FeatureGroup>>>>,
 }
@@ -141,7 +142,7 @@ impl ObjectAccess {
     fn groups_of(&self, path: &Path) -> Option<Vec<&Arc<FeatureGroup>>> {
         let mut found = Vec::new();
         let Some(groups) = &self.groups else { return Some(found) };
-        let path = folded(path.as_ref());
+        let path = fold_case(path.as_ref());
         for end in path.match_indices('/').map(|(at, _)| at).chain([path.len()]) {
             match groups.get(&path[..end]) {
                 Some(groups) => found.extend(groups),
@@ -156,7 +157,7 @@ impl ObjectAccess {
         if self.caller.is_unrestricted() {
             return Ok(false);
         }
-        let name = folded(path.filename().unwrap_or_default());
+        let name = fold_case(path.filename().unwrap_or_default());
         let owner = owners::of_file(&self.documents, &name).await.map_err(|error| store_failed(&error))?;
         Ok(owner.is_some_and(|owner| !crate::access::may_use(&self.caller, owner.principal.as_deref())))
     }
@@ -179,7 +180,7 @@ fn groups_by_directory(catalog: &CatalogView, paths: &ObjectPaths) -> HashMap<St
         let url = paths.warehouse().table_url(group).ok();
         let Some(table) = url.and_then(|url| Path::from_url_path(url.path()).ok()) else { continue };
         let table: &str = table.as_ref();
-        groups.entry(folded(table.strip_suffix("/data").unwrap_or(table))).or_default().push(Arc::clone(group));
+        groups.entry(fold_case(table.strip_suffix("/data").unwrap_or(table))).or_default().push(Arc::clone(group));
     }
     groups
 }
@@ -189,11 +190,6 @@ fn is_group_directory(path: &str) -> bool {
     let mut parts = path.rsplit('/');
     let has_time = |name: &str| name.rsplit_once('-').is_some_and(|(_, seconds)| seconds.parse::<u64>().is_ok());
     parts.next().is_some_and(has_time) && parts.next() == Some("offline-store") && parts.nth(1) == Some("sagemaker")
-}
-
-/// A text without case. Some letters only meet their plain form in upper case.
-fn folded(text: &str) -> String {
-    text.to_uppercase().to_lowercase()
 }
 
 fn store_failed(error: &object_store::Error) -> Error {

@@ -8,6 +8,7 @@ use granary_proto::internal::CreateGroup;
 use granary_proto::v1;
 use granary_types::Error;
 use granary_types::feature_group::check_name;
+use granary_types::names::fold_case;
 
 /// The longest S3 URI that a request may have, in bytes. A resolved URI is longer by account, region and name.
 const URI_LEN_MAX: usize = 1_024;
@@ -18,6 +19,8 @@ const DATABASE: &str = "sagemaker_featurestore";
 const CATALOG_NAME_LEN_MAX: usize = 255;
 /// The directories of Granary's own objects in a warehouse, such as Glue's tables and Lake Formation's grants.
 const RESERVED_DIRECTORIES: [&str; 2] = ["_granary", "_granary_probe"];
+/// The schemas that SQL has whatever the groups are. They would hide a database of the same name.
+const RESERVED_DATABASES: [&str; 2] = ["feature_groups", "information_schema"];
 
 /// Deployment defaults for what a request leaves out.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,8 +43,8 @@ pub struct OfflineDefaults {
 /// again with a later `now_ms`.
 ///
 /// # Errors
-/// `Invalid` for a bad name, URI or granularity, for a data catalog name that is too long, and for an Iceberg table
-/// without a table in the data catalog.
+/// `Invalid` for a bad name, URI or granularity, for a data catalog name that is too long or reserved, and for an
+/// Iceberg table without a table in the data catalog.
 pub fn resolve_offline(command: &mut CreateGroup, defaults: &OfflineDefaults) -> Result<(), Error> {
     let created_s = command.now_ms / 1_000;
     let request = command.request.as_mut().ok_or_else(|| Error::invalid("a feature group needs a description"))?;
@@ -98,12 +101,30 @@ fn resolve_data_catalog(
             return Err(Error::invalid(format!("{field} has more than {CATALOG_NAME_LEN_MAX} characters")));
         }
     }
+    if RESERVED_DATABASES.contains(&fold_case(&given.database).as_str()) {
+        return Err(Error::invalid(format!("Database {:?} is reserved for SQL: choose another name", given.database)));
+    }
+    check_table_name(&given.table)?;
     let or = |given: String, usual: &dyn Fn() -> String| if given.is_empty() { usual() } else { given };
     Ok(Some(v1::DataCatalog {
         catalog: or(given.catalog, &|| CATALOG.to_owned()),
         database: or(given.database, &|| DATABASE.to_owned()),
         table: or(given.table, &|| format!("{}_{created_s}", group.replace('-', "_").to_ascii_lowercase())),
     }))
+}
+
+/// Refuses a name that SQL would take for a part of another table, as it does `users$history` and `users@v3`.
+///
+/// # Errors
+/// `Invalid`.
+pub fn check_table_name(name: &str) -> Result<(), Error> {
+    let folded = fold_case(name);
+    if folded.contains('@') || ["$history", "$statistics"].iter().any(|suffix| folded.ends_with(suffix)) {
+        return Err(Error::invalid(format!(
+            "a table's name has no @, and does not end in $history or $statistics: {name:?}"
+        )));
+    }
+    Ok(())
 }
 
 /// Checks that a URI has the form `(https|s3)://([^/]+)/?(.*)` and that its path has no empty segment, `.` or `..`. On

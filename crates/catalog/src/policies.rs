@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use granary_proto::v1::Policy;
 use granary_types::feature_group::check_name;
+use granary_types::names::check_no_other_case;
 use granary_types::{Error, ErrorKind, suggest};
 use prost::Message;
 
@@ -45,6 +46,7 @@ impl Policies {
 
     pub(crate) fn put(&mut self, index: u64, policy: &Policy) -> Result<(), Error> {
         check_name("policy", &policy.name)?;
+        check_no_other_case("policy", &policy.name, self.by_name.keys())?;
         let others = self.by_name.values().filter(|other| other.name != policy.name);
         if others.chain([policy]).map(Message::encoded_len).sum::<usize>() > TOTAL_BYTES_MAX {
             let message = format!("all policies together have at most {TOTAL_BYTES_MAX} bytes");

@@ -81,7 +81,7 @@ impl Feature {
         if self.parameters.len() > PARAMETER_COUNT_MAX {
             return Err(Error::invalid(format!("feature {name:?} has more than {PARAMETER_COUNT_MAX} parameters")));
         }
-        Ok(())
+        crate::names::check_one_case("parameters", self.parameters.keys().map(String::as_str))
     }
 }
 
@@ -283,7 +283,7 @@ impl Schema {
 pub struct FeatureGroup {
     /// Assigned by the meta group, never reused.
     pub id: FeatureGroupId,
-    /// Unique among the groups that are not deleted.
+    /// Unique among the groups that are not deleted, without regard to case.
     pub name: String,
     /// The features.
     pub schema: Schema,

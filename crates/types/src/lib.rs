@@ -14,6 +14,7 @@ pub mod identifier;
 pub mod ids;
 pub mod invariants;
 pub mod mutants;
+pub mod names;
 pub mod number;
 pub mod record;
 pub mod suggest;

@@ -223,6 +223,7 @@ impl Glue {
         }
         let stored = self.user_table(&database, &name).await?.ok_or_else(|| not_found("Table", &name))?;
         check_version(request.version_id.as_deref(), stored.version)?;
+        super::check_columns(&input)?;
         input.insert("Name".to_owned(), name.clone().into());
         let updated_ms = self.runtime.now_millis();
         let table = Table { input, created_ms: stored.created_ms, updated_ms, version: stored.version + 1 };

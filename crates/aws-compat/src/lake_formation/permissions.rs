@@ -184,6 +184,16 @@ impl Permissions {
         self.documents.put(&self.settings_path(), administrators).await
     }
 
+    /// Deletes the permissions of a table that was deleted. Every query lists the permissions of all tables.
+    pub(crate) async fn forget(&self, table: &TableId) -> Result<()> {
+        let created = table.created_ms.to_string();
+        let directory = self.documents.path(&["lake-formation", "permissions", &table.database, &table.name, &created]);
+        for document in self.documents.list(&directory).await? {
+            self.documents.delete(&document.location).await?;
+        }
+        Ok(())
+    }
+
     /// Opens a table to everybody.
     pub(super) async fn grant_everybody(&self, table: &TableId) -> Result<()> {
         self.documents.delete(&self.path(table, IAM_REVOKED)).await.map(drop)

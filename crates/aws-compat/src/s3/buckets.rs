@@ -11,7 +11,7 @@ use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::{NAMESPACE, S3, S3Error, S3Result};
-use crate::object_paths::{S3Uri, is_bucket_name};
+use crate::object_paths::{PathError, S3Uri, is_bucket_name};
 use crate::xml::Xml;
 
 /// A bucket that was created explicitly.
@@ -89,6 +89,10 @@ impl S3 {
     /// Creating one's own bucket again succeeds, as in the region that SDKs use by default.
     pub(super) async fn create_bucket(&self, bucket: &str) -> S3Result {
         self.paths.bucket(bucket)?;
+        if bucket.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            // As on S3, so that no two names differ only in case.
+            return Err(PathError::InvalidBucket.into());
+        }
         self.documents
             .create(&self.created_path(bucket), &CreatedBucket { created_ms: self.runtime.now_millis() })
             .await?;

@@ -7,6 +7,7 @@ use granary_proto::convert::{feature_group_from_wire, feature_group_to_wire};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{CreateGroup, DeleteGroup, DropGroup, MetaCommand};
 use granary_proto::v1;
+use granary_types::names::{check_no_other_case, check_one_case, fold_case};
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, OfflineConfig, Subject};
 use prost::Message;
 
@@ -26,6 +27,8 @@ impl CatalogState {
             let subject = Subject::FeatureGroup { name: group.name.clone() };
             return Err(Error::new(ErrorKind::InUse, message).about(subject));
         }
+        check_no_other_case("feature group", &group.name, self.names.keys())?;
+        check_one_case("tags", group.tags.keys().map(String::as_str))?;
         self.check_location_is_free(&group, command)?;
         self.check_group_count(command.feature_groups_max)?;
         self.check_capacity(message_len(&group))?;
@@ -128,34 +131,30 @@ impl CatalogState {
         for other in self.groups.values() {
             let Some(taken) = &other.offline else { continue };
             let same_table = have_same_table(place, taken);
-            if place.resolved_uri == taken.resolved_uri || (same_table && named_by_caller.is_none()) {
+            if place.resolved_uri.eq_ignore_ascii_case(&taken.resolved_uri) || (same_table && named_by_caller.is_none())
+            {
                 return Err(Error::new(
                     ErrorKind::Unavailable,
                     format!("feature group {:?} of the same second uses this offline location, try again", other.name),
                 ));
             }
-            let alive = other.status == FeatureGroupStatus::Created;
-            if same_table && alive && !place.disable_glue_table_creation {
-                return Err(Error::new(
-                    ErrorKind::InUse,
-                    format!("data catalog table belongs to feature group {:?}", other.name),
-                ));
+            if same_table && other.status == FeatureGroupStatus::Created {
+                // The caller may not be allowed to know the other group.
+                let message = "another feature group has a table of this name in this database: choose another name";
+                return Err(Error::new(ErrorKind::InUse, message));
             }
         }
         Ok(())
     }
 }
 
-/// Whether two groups have the same table for SQL clients, which ignore case.
+/// Whether two groups have the same table for SQL clients, which ignore case and the name of the catalog. A table that
+/// is disabled in Glue counts too, because Granary's own SQL finds it.
 fn have_same_table(one: &OfflineConfig, other: &OfflineConfig) -> bool {
-    match (&one.data_catalog, &other.data_catalog) {
-        (Some(one), Some(other)) => {
-            one.table.eq_ignore_ascii_case(&other.table)
-                && one.database.eq_ignore_ascii_case(&other.database)
-                && one.catalog.eq_ignore_ascii_case(&other.catalog)
-        }
-        _ => false,
-    }
+    let name = |offline: &OfflineConfig| {
+        offline.data_catalog.as_ref().map(|entry| (fold_case(&entry.database), fold_case(&entry.table)))
+    };
+    one.data_catalog.is_some() && name(one) == name(other)
 }
 
 /// Validates a command and returns the group that it describes.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use granary_proto::internal::{CreateService, DeleteService, ServiceInfo, UpdateService};
 use granary_proto::v1;
 use granary_types::feature_group::check_name;
+use granary_types::names::check_no_other_case;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupStatus, FeatureOrdinal};
 use prost::Message;
 
@@ -37,6 +38,7 @@ impl CatalogState {
         if self.services.contains_key(name) {
             return Err(Error::new(ErrorKind::InUse, format!("feature service {name:?} already exists")));
         }
+        check_no_other_case("feature service", name, self.services.keys())?;
         let created_at_ms = command.now_ms;
         self.change_service(FeatureService {
             name: name.clone(),

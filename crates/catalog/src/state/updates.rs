@@ -8,6 +8,7 @@ use granary_proto::internal::{UpdateFeature, UpdateGroup};
 use granary_proto::v1;
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_types::feature_group::{ADDITION_COUNT_MAX, PARAMETER_COUNT_MAX};
+use granary_types::names::check_one_case;
 use granary_types::{Error, ErrorKind, Expectations, Feature, FeatureGroup, OnlineConfig, Subject, ThroughputConfig};
 
 use super::feature_groups::without_times;
@@ -179,6 +180,7 @@ pub(super) fn change_entries(
         entries.remove(key);
     }
     entries.extend(set.clone());
+    check_one_case(&format!("{what}s"), entries.keys().map(String::as_str))?;
     // A group may have more than the present limit from before. It can still lose some.
     if entries.len() > most.max(before) {
         let message = format!("there would be {} {what}s, and the limit is {most}", entries.len());

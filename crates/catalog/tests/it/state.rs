@@ -253,9 +253,8 @@ fn a_table_name_belongs_to_one_live_group() {
     let mut meta = Meta::new();
     meta.create(named("a", false)).expect("the table is free");
     assert_eq!(meta.create(named("b", false)).map_err(|(kind, _)| kind), Err("in_use".to_owned()));
-    meta.create(named("c", true)).expect("a mere association may share");
+    assert_eq!(meta.create(named("c", true)).map_err(|(kind, _)| kind), Err("in_use".to_owned()));
     meta.apply(delete("a")).expect("it is there");
-    meta.apply(delete("c")).expect("it is there");
     meta.create(named("d", false)).expect("the table is free again");
 }
 

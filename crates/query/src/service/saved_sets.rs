@@ -1,7 +1,8 @@
 //! Saved training sets: what is needed to build one again, stored in the warehouse, so that every query service has it.
 //!
-//! A set is a `SavedTrainingSet` message in `_granary/training-sets/<name>.pb`, and its labels are an Arrow stream in
-//! `labels/<id>.arrows` there. The labels may be the result of a query, so only the creator and administrators get them.
+//! A set is a `SavedTrainingSet` message in `_granary/training-sets/<name in lower case>.pb`, so that no two names
+//! differ only in case. Its labels are an Arrow stream in `labels/<id>.arrows` there. The labels may be the result of a
+//! query, so only the creator and administrators get them.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use granary_proto::v1::{
     ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet, TrainingSetOptions,
 };
 use granary_statistics::StatisticsStore;
+use granary_types::names::other_case_exists;
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode, WriteMultipart};
@@ -47,8 +49,8 @@ impl Inner {
     pub(super) async fn check_new_set(&self, save: &SaveOptions) -> Result<(), Error> {
         check_name("the name of a training set", &save.name)?;
         let paths = self.set_paths().await?;
-        if paths.contains(&self.set_path(&save.name)?) {
-            return Err(name_in_use(&save.name));
+        if let Some(existing) = self.read_document(&self.set_path(&save.name)?).await? {
+            return Err(name_in_use(&save.name, &existing));
         }
         if paths.len() >= SETS_MAX {
             let message = format!("there are {SETS_MAX} saved training sets: delete some");
@@ -105,14 +107,17 @@ impl Inner {
             upload.write(&part[..len]);
         }
         upload.finish().await.map_err(stored)?;
-        match store.put_opts(&self.set_path(&set.name)?, unpinned.encode_to_vec().into(), PutMode::Create.into()).await
-        {
-            // The store's client may have repeated this very request.
-            Err(object_store::Error::AlreadyExists { .. }) if self.read_set(&set.name).await?.id != set.id => {
-                store.delete(&self.labels_path(&set)?).await.map_err(stored)?;
-                return Err(name_in_use(&set.name));
+        let path = self.set_path(&set.name)?;
+        match store.put_opts(&path, unpinned.encode_to_vec().into(), PutMode::Create.into()).await {
+            Ok(_) => {}
+            Err(object_store::Error::AlreadyExists { .. }) => {
+                let existing = self.read_document(&path).await?.ok_or_else(|| no_such_set(&set.name))?;
+                // The store's client may have repeated this very request.
+                if existing.id != set.id {
+                    store.delete(&self.labels_path(&set)?).await.map_err(stored)?;
+                    return Err(name_in_use(&set.name, &existing));
+                }
             }
-            Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => {}
             Err(error) => return Err(stored(error)),
         }
         if set.pinned { self.set_pinned(unpinned, true).await.map(drop) } else { Ok(()) }
@@ -330,8 +335,8 @@ impl Inner {
     }
 
     async fn read_set(&self, name: &str) -> Result<SavedTrainingSet, Error> {
-        let missing = || Refusal::new(ErrorKind::NotFound, format!("training set {name:?} does not exist")).into();
-        self.read_document(&self.set_path(name)?).await?.ok_or_else(missing)
+        let set = self.read_document(&self.set_path(name)?).await?;
+        set.filter(|set| set.name == name).ok_or_else(|| no_such_set(name))
     }
 
     async fn read_document(&self, path: &Path) -> Result<Option<SavedTrainingSet>, Error> {
@@ -359,7 +364,7 @@ impl Inner {
     }
 
     fn set_path(&self, name: &str) -> Result<Path, Error> {
-        Ok(self.sets_directory()?.join(format!("{name}.pb")))
+        Ok(self.sets_directory()?.join(format!("{}.pb", name.to_ascii_lowercase())))
     }
 
     fn labels_path(&self, set: &SavedTrainingSet) -> Result<Path, Error> {
@@ -381,7 +386,14 @@ fn is_owner(caller: &Caller, set: &SavedTrainingSet) -> Result<bool, Refusal> {
     Ok(set.created_by == principal_of(caller) || caller.may(Action::ChangePolicies, Resource::Cluster)?)
 }
 
-fn name_in_use(name: &str) -> Error {
+fn no_such_set(name: &str) -> Error {
+    Refusal::new(ErrorKind::NotFound, format!("training set {name:?} does not exist")).into()
+}
+
+fn name_in_use(name: &str, existing: &SavedTrainingSet) -> Error {
+    if existing.name != name {
+        return other_case_exists("training set", name, &existing.name).into();
+    }
     Refusal::new(ErrorKind::InUse, format!("training set {name:?} exists: rebuild it, delete it, or use another name"))
         .into()
 }

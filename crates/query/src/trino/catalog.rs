@@ -224,7 +224,11 @@ impl SchemaProvider for Database {
             return Ok(Some(Arc::clone(table)));
         }
         let table = match self.group(name) {
-            Some(group) => Some(self.group_table(group, parts).await?),
+            Some(group) => {
+                let checked = self.users.check_unambiguous(&self.name, name).await;
+                checked.map_err(|error| DataFusionError::External(Box::new(error)))?;
+                Some(self.group_table(group, parts).await?)
+            }
             None => self.user_table(parts).await?,
         };
         cache.extend(table.clone().map(|table| (key, table)));

@@ -68,6 +68,13 @@ pub trait UserTables: Send + Sync + fmt::Debug {
     /// When the look-up fails, the caller may not read the files, or the format of the table is not supported.
     async fn table(&self, database: &str, name: &str) -> Result<Option<UserTable>, granary_types::Error>;
 
+    /// Refuses the name of a feature group's table if a user's table has it too. The meta group does not know the
+    /// tables of users, so it accepts such a group.
+    ///
+    /// # Errors
+    /// `Invalid` then; others when the look-up fails.
+    async fn check_unambiguous(&self, database: &str, name: &str) -> Result<(), granary_types::Error>;
+
     /// Lists the tables that the caller may see.
     ///
     /// # Errors

@@ -15,6 +15,10 @@ struct NoTables;
 
 #[tonic::async_trait]
 impl UserTables for NoTables {
+    async fn check_unambiguous(&self, _: &str, _: &str) -> Result<(), Error> {
+        Ok(())
+    }
+
     async fn table(&self, _: &str, _: &str) -> Result<Option<UserTable>, Error> {
         Ok(None)
     }

@@ -12,7 +12,7 @@ use granary_proto::internal::meta_client::MetaClient;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Reply;
 use granary_proto::internal::{CreateGroup, DeleteGroup, MetaCommand, MetaError, MetaReply, ProposeRequest};
-use granary_proto::v1::{CreateFeatureGroupRequest, DataCatalog};
+use granary_proto::v1::CreateFeatureGroupRequest;
 use granary_shard_client::{Deadline, ReplicaCallError};
 use granary_types::{Error, ErrorKind, FeatureGroup, Subject};
 use serde_json::{Value, json};
@@ -40,7 +40,7 @@ impl Router {
     /// finds it.
     ///
     /// # Errors
-    /// `Invalid` for a group that breaks a rule; `InUse` if the name is taken; `LimitExceeded` if there are too many
+    /// `Invalid` for a group that breaks a rule; `InUse` if its name or its table's is taken, in any case; `LimitExceeded` if there are too many
     /// groups; `Unavailable` or `Unknown` if the meta group did not respond.
     pub async fn create_feature_group(&self, request: CreateFeatureGroupRequest) -> Result<Arc<FeatureGroup>, Error> {
         let began = self.context.runtime.instant();
@@ -85,7 +85,6 @@ impl Router {
     ) -> Result<Option<Arc<FeatureGroup>>, Error> {
         let settings = &self.context.settings;
         let name = request.name.clone();
-        let names_table = request.offline.as_ref().is_some_and(|offline| offline.data_catalog.is_some());
         for feature in features_from_wire(0, &request.features)? {
             feature.check_metadata()?;
         }
@@ -103,9 +102,6 @@ impl Router {
         resolve_offline(&mut create, &defaults)?;
         check_new(&create)?;
         self.authorize_location(&create.resolved_uri)?;
-        if let Some(table) = create.data_catalog.as_ref().filter(|_| names_table) {
-            self.authorize_table_name(&name, table)?;
-        }
         let response = self.propose(Command::CreateFeatureGroup(create), deadline).await?;
         match response.reply {
             Reply::FeatureGroup(group) => {
@@ -133,24 +129,6 @@ impl Router {
         for group in self.context.view().groups_with_deleted() {
             if group.offline.as_ref().and_then(|it| it.resolved_uri.rsplit('/').nth(1)).is_some_and(is_above) {
                 self.caller.authorize(Action::WriteHistory, Resource::Group(group))?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Queries find a table by its database and name alone. So a new group with the same two would supply the rows of
-    /// another group's table, although the meta group accepts it in another catalog, or with its table disabled.
-    fn authorize_table_name(&self, name: &str, new: &DataCatalog) -> Result<(), Error> {
-        let folded = |database: &str, table: &str| (database.to_lowercase(), table.to_lowercase());
-        let wanted = folded(&new.database, &new.table);
-        // The meta group reports a group of the same name as existing.
-        for group in self.context.view().groups().filter(|group| group.name != name) {
-            let taken = group.offline.as_ref().and_then(|offline| offline.data_catalog.as_ref());
-            if taken.is_some_and(|taken| folded(&taken.database, &taken.table) == wanted) {
-                self.caller.authorize(Action::WriteHistory, Resource::Group(group)).map_err(|error| Error {
-                    message: format!("{}; that group has a table of this name, choose another", error.message),
-                    ..error
-                })?;
             }
         }
         Ok(())

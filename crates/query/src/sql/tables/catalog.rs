@@ -33,15 +33,16 @@ impl GroupCatalog {
         Self { catalog, tables }
     }
 
-    fn databases(&self) -> BTreeSet<&str> {
+    /// In lower case, as in Glue.
+    fn databases(&self) -> BTreeSet<String> {
         let entries = self.catalog.groups().filter_map(|group| group.offline.as_ref()?.data_catalog.as_ref());
-        entries.map(|entry| entry.database.as_str()).collect()
+        entries.map(|entry| entry.database.to_lowercase()).collect()
     }
 }
 
 impl CatalogProvider for GroupCatalog {
     fn schema_names(&self) -> Vec<String> {
-        self.databases().into_iter().chain([SCHEMA]).map(str::to_owned).collect()
+        self.databases().into_iter().chain([SCHEMA.to_owned()]).collect()
     }
 
     fn schema(&self, name: &str) -> Option<Arc<dyn SchemaProvider>> {
@@ -51,7 +52,7 @@ impl CatalogProvider for GroupCatalog {
         }
         let database = match name {
             SCHEMA => None,
-            name => Some((*self.databases().iter().find(|database| database.eq_ignore_ascii_case(name))?).to_owned()),
+            name => Some(self.databases().take(&name.to_lowercase())?),
         };
         Some(Arc::new(GroupSchema { catalog: Arc::clone(&self.catalog), tables: Arc::clone(&self.tables), database }))
     }
@@ -64,7 +65,7 @@ impl ListTables for GroupCatalog {
     }
 
     async fn tables(&self) -> Result<Vec<ListedTable>> {
-        let databases = self.databases().into_iter().map(|database| Some(database.to_owned()));
+        let databases = self.databases().into_iter().map(Some);
         let schemas = databases.chain([None]).map(|database| GroupSchema {
             catalog: Arc::clone(&self.catalog),
             tables: Arc::clone(&self.tables),
@@ -92,7 +93,7 @@ impl GroupSchema {
     fn table_name<'a>(&self, group: &'a FeatureGroup) -> Option<&'a str> {
         match (&self.database, &group.offline.as_ref()?.data_catalog) {
             (None, _) => Some(&group.name),
-            (Some(database), Some(entry)) if entry.database == *database => Some(&entry.table),
+            (Some(database), Some(entry)) if entry.database.to_lowercase() == *database => Some(&entry.table),
             _ => None,
         }
     }
@@ -107,18 +108,9 @@ impl GroupSchema {
         self.entries().map(table).collect()
     }
 
-    /// Finds a group by its exact name, or else the only one with this name without regard to case.
-    fn find(&self, name: &str) -> Result<Option<&Arc<FeatureGroup>>> {
-        if let Some((_, group)) = self.entries().find(|(entry, _)| *entry == name) {
-            return Ok(Some(group));
-        }
-        let mut folded = self.entries().filter(|(entry, _)| entry.eq_ignore_ascii_case(name));
-        match (folded.next(), folded.next()) {
-            (Some((first, _)), Some((second, _))) => Err(DataFusionError::Plan(format!(
-                "table {name:?} may be {first:?} or {second:?}, write the one that is meant in double quotes"
-            ))),
-            (first, _) => Ok(first.map(|(_, group)| group)),
-        }
+    /// Finds a group without regard to case. The catalog has no two names that differ only in case.
+    fn find(&self, name: &str) -> Option<&Arc<FeatureGroup>> {
+        self.entries().find(|(entry, _)| entry.eq_ignore_ascii_case(name)).map(|(_, group)| group)
     }
 
     /// Returns a specific error for a group that exists but has no offline store. Other unknown names are no error
@@ -143,7 +135,7 @@ impl SchemaProvider for GroupSchema {
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>> {
         let parts = TableName::parse(name);
         let name = parts.base;
-        let Some(group) = self.find(name)? else {
+        let Some(group) = self.find(name) else {
             let is_named =
                 |group: &FeatureGroup| self.table_name(group).is_some_and(|it| it.eq_ignore_ascii_case(name));
             let checked = self.tables.access().check_concealed(Action::ReadHistory, is_named);
@@ -157,10 +149,10 @@ impl SchemaProvider for GroupSchema {
 
     /// Does not open the table, because `SHOW TABLES` calls this for each table.
     async fn table_type(&self, name: &str) -> Result<Option<TableType>> {
-        Ok(self.find(name)?.map(|_| TableType::Base))
+        Ok(self.find(name).map(|_| TableType::Base))
     }
 
     fn table_exist(&self, name: &str) -> bool {
-        matches!(self.find(name), Ok(Some(_)))
+        self.find(name).is_some()
     }
 }
