@@ -3,14 +3,13 @@
 //! * [`statement`] parses the statements that change or describe the data catalog, and recognizes queries.
 //! * [`executions`] stores query executions, so that any process can report them and none runs forever after a crash.
 //! * [`run`] runs an execution, and [`values`] writes its result in Athena's format.
-//! * [`results`] reads results in pages, and [`owners`] knows whose they are.
+//! * [`results`] reads results in pages, and [`execution_id`] knows whose they are.
 //!
 //! An invalid statement is an execution that failed, never an error of the call.
 
-mod execution_id;
+pub(crate) mod execution_id;
 mod executions;
 mod operations;
-pub(crate) mod owners;
 mod parameters;
 mod results;
 mod routes;

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{StreamExt, TryStreamExt};
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::CatalogView;
 use granary_query::{authorize_files, may_read_files};
@@ -22,14 +22,12 @@ use granary_types::{Error, ErrorKind, FeatureGroup};
 use object_store::ObjectMeta;
 use object_store::path::Path;
 
-use crate::athena::owners;
+use crate::athena::execution_id::is_result_of_another;
 use crate::documents::Documents;
 use crate::object_paths::{ObjectPaths, PathError, S3Uri};
 
 /// The most files of a user's table that are checked for a query.
 const TABLE_FILES_MAX: usize = 100_000;
-/// How many objects of a list are checked at the same time.
-const CHECKS_IN_FLIGHT: usize = 16;
 
 /// Checks the permissions of one caller, with the feature groups of one moment.
 #[derive(Debug)]
@@ -56,19 +54,19 @@ impl ObjectAccess {
     /// Checks an action on an object, or on a bucket if `key` is empty.
     ///
     /// # Errors
-    /// `Forbidden`; `Unavailable` if the policies or the owner of a result cannot be read.
-    pub(crate) async fn authorize(&self, action: Action, bucket: &str, key: &str) -> Result<(), Error> {
+    /// `Forbidden`; `Unavailable` if the policies cannot be read.
+    pub(crate) fn authorize(&self, action: Action, bucket: &str, key: &str) -> Result<(), Error> {
         let arn = arn(bucket, key);
         self.caller.authorize(action, Resource::Aws(&arn))?;
         match self.paths.object(bucket, key) {
-            Ok(path) => self.authorize_path(action, &arn, &path).await,
+            Ok(path) => self.authorize_path(action, &arn, &path),
             // Without a path there is no object that an operation could reach.
             Err(_) => Ok(()),
         }
     }
 
     /// Checks the rules of this module for an object or a directory, but not its `s3:` action.
-    pub(crate) async fn authorize_path(&self, action: Action, arn: &str, path: &Path) -> Result<(), Error> {
+    pub(crate) fn authorize_path(&self, action: Action, arn: &str, path: &Path) -> Result<(), Error> {
         let refuse = |reason| self.caller.refuse(action, Resource::Aws(arn), reason);
         let groups = self.groups_of(path).ok_or_else(|| {
             refuse("it is in the directory of an unknown feature group, or of an earlier one of its name")
@@ -81,21 +79,21 @@ impl ObjectAccess {
                 _ => self.caller.authorize(Action::WriteHistory, Resource::Group(group))?,
             }
         }
-        if self.is_foreign_result(path).await? {
+        if self.is_foreign_result(path) {
             return Err(refuse("it is the result of somebody else's query"));
         }
         Ok(())
     }
 
     /// Whether a list may show an object or a directory.
-    pub(crate) async fn may_list(&self, path: &Path) -> Result<bool, Error> {
+    pub(crate) fn may_list(&self, path: &Path) -> Result<bool, Error> {
         let Some(groups) = self.groups_of(path) else { return Ok(false) };
         for group in groups {
             if !may_read_files(&self.caller, group)? {
                 return Ok(false);
             }
         }
-        Ok(!self.is_foreign_result(path).await?)
+        Ok(!self.is_foreign_result(path))
     }
 
     /// The objects that a list may show.
@@ -103,10 +101,8 @@ impl ObjectAccess {
         &'a self,
         objects: BoxStream<'a, Result<ObjectMeta, E>>,
     ) -> BoxStream<'a, Result<ObjectMeta, E>> {
-        let check = move |meta: ObjectMeta| {
-            async move { Ok::<_, E>(self.may_list(&meta.location).await?.then_some(meta)) }.boxed()
-        };
-        objects.map_ok(check).try_buffered(CHECKS_IN_FLIGHT).try_filter_map(futures::future::ok).boxed()
+        let check = move |meta: ObjectMeta| self.may_list(&meta.location).map(|may| may.then_some(meta));
+        objects.try_filter_map(move |meta| std::future::ready(check(meta).map_err(E::from))).boxed()
     }
 
     /// Checks that the caller may list a table's location and read every file below it, and returns these files. `None`
@@ -114,7 +110,7 @@ impl ObjectAccess {
     pub(crate) async fn table_files(&self, location: &str) -> Result<Option<Vec<ObjectMeta>>, Error> {
         let invalid = |error: PathError| Error::invalid(error.to_string());
         let S3Uri { bucket, key } = S3Uri::parse(location).map_err(invalid)?;
-        self.authorize(Action::S3ListBucket, &bucket, "").await?;
+        self.authorize(Action::S3ListBucket, &bucket, "")?;
         if self.caller.is_unrestricted() {
             return Ok(None);
         }
@@ -125,7 +121,7 @@ impl ObjectAccess {
         let location_arn = arn(&bucket, &key);
         while let Some(meta) = found.try_next().await.map_err(|error| store_failed(&error))? {
             let Some(key) = self.paths.key_of(&root, &meta.location) else { continue };
-            self.authorize_path(Action::S3GetObject, &location_arn, &meta.location).await?;
+            self.authorize_path(Action::S3GetObject, &location_arn, &meta.location)?;
             self.caller.authorize(Action::S3GetObject, Resource::Aws(&arn(&bucket, &key)))?;
             if files.len() == TABLE_FILES_MAX {
                 return Err(Error::invalid(format!("{location} has too many files: limit={TABLE_FILES_MAX}")));
@@ -153,13 +149,8 @@ impl ObjectAccess {
         Some(found)
     }
 
-    async fn is_foreign_result(&self, path: &Path) -> Result<bool, Error> {
-        if self.caller.is_unrestricted() {
-            return Ok(false);
-        }
-        let name = fold_case(path.filename().unwrap_or_default());
-        let owner = owners::of_file(&self.documents, &name).await.map_err(|error| store_failed(&error))?;
-        Ok(owner.is_some_and(|owner| !crate::access::may_use(&self.caller, owner.principal.as_deref())))
+    fn is_foreign_result(&self, path: &Path) -> bool {
+        is_result_of_another(&self.caller, path.filename().unwrap_or_default())
     }
 }
 

@@ -315,7 +315,7 @@ impl S3 {
         if action == Action::S3DeleteObject && request.key.is_empty() {
             objects::authorize_any_key(&request)?;
         } else {
-            request.access.authorize(action, &request.bucket, &request.key).await?;
+            request.access.authorize(action, &request.bucket, &request.key)?;
         }
         operation.await
     }

@@ -8,7 +8,7 @@
 //! | `tokens/<hash of the token>` | the execution's id for a request token | unless it exists |
 //! | `processes/<process>` | the lease of a process | every few seconds while it has executions |
 //!
-//! Ids are UUIDs of version 7, which sort by time. A process that is killed leaves executions without an end. The next
+//! Ids sort by time. A process that is killed leaves executions without an end. The next
 //! request for such an execution finds that the lease has expired, and ends it as failed. If the process was only slow,
 //! it finds that end and deletes its result.
 
@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::owners;
+use super::execution_id::{millis_of, new_id};
 use crate::Settings;
 use crate::access::may_use;
 use crate::documents::Documents;
@@ -176,12 +176,9 @@ impl Executions {
         self.documents.path(&["athena", "executions", id, name])
     }
 
-    /// A new id.
-    pub(super) fn random_id(&self) -> String {
-        let random = self.runtime.random_id().to_be_bytes();
-        let mut bytes = [0; 10];
-        bytes.copy_from_slice(&random[..10]);
-        uuid::Builder::from_unix_timestamp_millis(self.runtime.now_millis(), &bytes).into_uuid().to_string()
+    /// A new id for an execution of `principal`.
+    pub(super) fn new_id(&self, principal: Option<&str>) -> String {
+        new_id(self.runtime.now_millis(), self.runtime.random_id(), principal)
     }
 
     /// Claims a request token; returns the existing claim if there is one, else `own`.
@@ -362,7 +359,6 @@ impl Executions {
         let oldest = self.runtime.now_millis().saturating_sub(history);
         let is_old = |id: &str| millis_of(id).is_some_and(|millis| millis < oldest);
         for id in self.ids().await?.into_iter().filter(|id| is_old(id)) {
-            owners::keep(&self.documents, &id).await?;
             self.documents.delete_all(&self.directory().join(id)).await?;
         }
         for directory in ["tokens", "processes"] {
@@ -374,12 +370,6 @@ impl Executions {
         }
         Ok(())
     }
-}
-
-/// The time in an id, in milliseconds.
-fn millis_of(id: &str) -> Option<u64> {
-    let (seconds, nanos) = uuid::Uuid::parse_str(id).ok()?.get_timestamp()?.to_unix();
-    Some(seconds * 1_000 + u64::from(nanos) / 1_000_000)
 }
 
 #[cfg(test)]
@@ -417,7 +407,7 @@ mod tests {
     async fn executions_of_a_dead_process_fail() {
         let store = Arc::new(InMemory::new());
         let first = executions(&store, true);
-        let id = first.random_id();
+        let id = first.new_id(None);
         assert!(is_id(&id) && millis_of(&id).is_some());
         assert!(first.submit(&id, &submission(&first)).await.expect("kept").is_some());
         assert_eq!(first.get(&id).await.expect("read").expect("there").state(), "QUEUED");
@@ -433,7 +423,7 @@ mod tests {
     async fn executions_of_a_live_process_continue() {
         let store = Arc::new(InMemory::new());
         let (one, other) = (executions(&store, false), executions(&store, false));
-        let id = one.random_id();
+        let id = one.new_id(None);
         one.submit(&id, &submission(&one)).await.expect("kept");
         assert_eq!(other.get(&id).await.expect("read").expect("there").state(), "QUEUED");
         one.start(&id, &ExecutionStart { started_ms: 2 }).await.expect("kept");
@@ -443,6 +433,19 @@ mod tests {
         one.cancel_ended_elsewhere().await.expect("read");
         assert!(one.local.lock()[&id].is_cancelled());
         assert_eq!(one.ids().await.expect("read"), [id]);
+    }
+
+    #[tokio::test]
+    async fn an_old_execution_must_leave_no_document() {
+        let executions = executions(&Arc::new(InMemory::new()), false);
+        let (old, recent) = (new_id(1, 0, Some("alice")), executions.new_id(Some("alice")));
+        for id in [&old, &recent] {
+            executions.submit(id, &submission(&executions)).await.expect("kept");
+        }
+        executions.delete_old().await.expect("deleted");
+        let documents = executions.documents.list(&Path::from("_granary")).await.expect("listed");
+        let count = |id: &str| documents.iter().filter(|meta| meta.location.as_ref().contains(id)).count();
+        assert_eq!((count(&old), count(&recent)), (0, 1));
     }
 
     #[tokio::test]

@@ -159,7 +159,7 @@ impl Athena {
             Action::AthenaStopQueryExecution => self.stop_query_execution(caller, &request).await,
             Action::AthenaGetQueryResults => {
                 let execution = self.execution(caller, request.id()?).await?;
-                authorize_output(glue, Action::S3GetObject, &execution.submission).await?;
+                authorize_output(glue, Action::S3GetObject, &execution.submission)?;
                 let (kind, token) = (request.query_result_type.as_deref(), request.next_token.as_deref());
                 results::read_page(self, &execution, kind, token, request.max_results).await
             }
@@ -197,7 +197,7 @@ impl Athena {
 
     async fn start_query_execution(&self, glue: &Glue, request: AthenaRequest) -> JsonResult {
         let submission = self.submission(glue.caller(), &request)?;
-        let mut id = self.executions.random_id();
+        let mut id = self.executions.new_id(submission.principal.as_deref());
         if let Some(token) = &request.client_request_token {
             if !TOKEN_CHARS.contains(&token.chars().count()) {
                 return Err(invalid("ClientRequestToken must have 32 to 128 characters"));
@@ -221,7 +221,7 @@ impl Athena {
         }
         let output = format!("{}{id}{}", submission.output, extension(&submission.query));
         let submission = Submission { output, ..submission };
-        authorize_output(glue, Action::S3PutObject, &submission).await?;
+        authorize_output(glue, Action::S3PutObject, &submission)?;
         // A repeated request finds the existing execution. If a process died between claiming the token and storing the
         // execution, it is stored now.
         if let Some(stop) = self.executions.submit(&id, &submission).await.map_err(|error| store_failed(&error))? {
@@ -386,9 +386,9 @@ impl Athena {
 }
 
 /// As on AWS, Athena writes and reads a result with the caller's permissions in S3.
-async fn authorize_output(glue: &Glue, action: Action, submission: &Submission) -> Result<(), AwsError> {
+fn authorize_output(glue: &Glue, action: Action, submission: &Submission) -> Result<(), AwsError> {
     let uri = S3Uri::parse(&submission.output).map_err(|error| invalid(error.to_string()))?;
-    Ok(glue.objects().authorize(action, &uri.bucket, &uri.key).await?)
+    Ok(glue.objects().authorize(action, &uri.bucket, &uri.key)?)
 }
 
 fn table_metadata(table: &crate::glue::Table) -> Value {

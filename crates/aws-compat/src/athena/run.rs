@@ -324,16 +324,16 @@ impl QueryRun<'_> {
         Ok(rows)
     }
 
-    /// The path of an object that the caller may write. Its name must begin with the id, see [`super::owners`].
-    async fn writable_path(&self, location: &str) -> Result<Path, ExecutionError> {
+    /// The path of an object that the caller may write. Its name must begin with the id, see [`super::execution_id`].
+    fn writable_path(&self, location: &str) -> Result<Path, ExecutionError> {
         let uri = S3Uri::parse(location).map_err(|error| ExecutionError::user(error.to_string()))?;
-        self.glue.objects().authorize(Action::S3PutObject, &uri.bucket, &uri.key).await?;
+        self.glue.objects().authorize(Action::S3PutObject, &uri.bucket, &uri.key)?;
         self.athena.paths.object(&uri.bucket, &uri.key).map_err(|error| ExecutionError::user(error.to_string()))
     }
 
     async fn write_csv(&mut self, mut rows: TrinoRows) -> Result<(), ExecutionError> {
         let failed = |error: &dyn std::error::Error| ExecutionError::system("write the result", error);
-        let path = self.writable_path(&self.submission.output).await?;
+        let path = self.writable_path(&self.submission.output)?;
         let schema = Arc::clone(rows.schema());
         self.progress.columns =
             schema.fields().iter().map(|field| values::column(field.name(), field.data_type())).collect();
@@ -362,7 +362,7 @@ impl QueryRun<'_> {
         check_names(&schema)?;
         check_types(&schema)?;
         let file = self.parquet_file(location);
-        let path = self.writable_path(&file).await?;
+        let path = self.writable_path(&file)?;
         let mut writer = None;
         while let Some(batch) = rows.next().await.map_err(query_error)? {
             if batch.num_rows() == 0 {
@@ -401,7 +401,7 @@ impl QueryRun<'_> {
     }
 
     async fn write_object(&mut self, location: &str, text: String) -> Result<(), ExecutionError> {
-        let path = self.writable_path(location).await?;
+        let path = self.writable_path(location)?;
         self.progress.written.push(path.clone());
         let put = self.athena.documents.store().put(&path, PutPayload::from(text)).await;
         put.map(drop).map_err(|error| ExecutionError::system("write the result", &error))
@@ -424,7 +424,7 @@ impl QueryRun<'_> {
 
     async fn check_empty(&self, location: &str) -> Result<(), ExecutionError> {
         self.check_location(location)?;
-        self.writable_path(&self.parquet_file(location)).await?;
+        self.writable_path(&self.parquet_file(location))?;
         let uri = S3Uri::parse(location).map_err(|error| ExecutionError::user(error.to_string()))?;
         let directory = self
             .athena
@@ -753,7 +753,7 @@ mod tests {
 
     async fn submission_in(services: &crate::AwsServices, query: &str) -> (String, Submission) {
         let executions = &services.athena.executions;
-        let id = executions.random_id();
+        let id = executions.new_id(None);
         let submission = Submission {
             query: query.to_owned(),
             kind: "DDL".to_owned(),

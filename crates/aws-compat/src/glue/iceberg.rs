@@ -50,7 +50,7 @@ impl Glue {
             return Err(wrong(&"not called <number>-<uuid>.metadata.json"));
         }
         let S3Uri { bucket, key } = S3Uri::parse(uri).map_err(|error| wrong(&error))?;
-        self.objects().authorize(Action::S3GetObject, &bucket, &key).await?;
+        self.objects().authorize(Action::S3GetObject, &bucket, &key)?;
         let path = self.paths.object(&bucket, &key).map_err(|error| wrong(&error))?;
         let found = match self.documents.store().get(&path).await {
             Err(object_store::Error::NotFound { .. }) => return Err(wrong(&"is not there")),

@@ -129,7 +129,7 @@ impl S3 {
             // No key can have this prefix.
             return Ok(page);
         };
-        parameters.access.authorize_path(Action::S3ListBucket, &arn(bucket, parameters.prefix), &directory).await?;
+        parameters.access.authorize_path(Action::S3ListBucket, &arn(bucket, parameters.prefix), &directory)?;
         if parameters.max == 0 {
             return Ok(page);
         }
@@ -194,7 +194,7 @@ impl S3 {
             let common = format!("{key}/");
             if !common.starts_with(parameters.prefix)
                 || common <= parameters.after
-                || !parameters.access.may_list(&path).await?
+                || !parameters.access.may_list(&path)?
             {
                 continue;
             }

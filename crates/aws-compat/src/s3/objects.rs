@@ -154,7 +154,7 @@ impl S3 {
         let quiet = body.child_text("Quiet") == Some("true");
         let mut ends = Vec::with_capacity(objects.len());
         for (key, object) in objects {
-            let permitted = request.access.authorize(Action::S3DeleteObject, &request.bucket, key).await;
+            let permitted = request.access.authorize(Action::S3DeleteObject, &request.bucket, key);
             let end = match permitted.map_err(S3Error::from).and_then(|()| check_deletable(object)) {
                 Ok(()) => self.delete_key(&request.bucket, key).await,
                 Err(error) => Err(error),
@@ -186,7 +186,7 @@ impl S3 {
         let source = percent_decoded(source).filter(|source| !source.is_empty());
         let source = source.ok_or_else(|| S3Error::argument("x-amz-copy-source is not bucket/key"))?;
         let source = S3Uri::parse(&format!("s3://{}", source.trim_start_matches('/')))?;
-        request.access.authorize(Action::S3GetObject, &source.bucket, &source.key).await?;
+        request.access.authorize(Action::S3GetObject, &source.bucket, &source.key)?;
         let (from, to) =
             (self.paths.object(&source.bucket, &source.key)?, self.paths.object(&request.bucket, &request.key)?);
         let _lock = self.write_locks.lock(&to).await;
