@@ -26,6 +26,33 @@ tests:
       - {expr: *ReplicasDiverged, eval_time: 2m, exp_samples: [{value: 1}]}
       - {expr: *ReplicasDiverged, eval_time: 3m, exp_samples: []}
 
+  - name: nodes of another cluster, and after a restart the warehouse of another cluster
+    interval: 1m
+    input_series:
+      - series: granary_cluster_mismatch{job="granary"}
+        values: 0 1 1 1 0 0 0 0
+      - series: granary_warehouse_refused{job="granary"}
+        values: 0 0 0 0 1 1 1 0
+    promql_expr_test:
+      - expr: &OtherCluster count(ALERTS{alertname="GranaryOtherCluster", alertstate="firing"})
+        eval_time: 0m
+        exp_samples: []
+      - {expr: *OtherCluster, eval_time: 3m, exp_samples: [{value: 1}]}
+      - {expr: *OtherCluster, eval_time: 6m, exp_samples: [{value: 1}]}
+      - {expr: *OtherCluster, eval_time: 7m, exp_samples: []}
+
+  - name: a catalog that is not stored for a quarter of an hour
+    interval: 1m
+    input_series:
+      - series: granary_compactor_catalog_copy_failing{job="granary"}
+        values: 1x20 0
+    promql_expr_test:
+      - expr: &CatalogCopyFailing count(ALERTS{alertname="GranaryCatalogCopyFailing", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - {expr: *CatalogCopyFailing, eval_time: 16m, exp_samples: [{value: 1}]}
+      - {expr: *CatalogCopyFailing, eval_time: 21m, exp_samples: []}
+
   - name: moves for over six hours
     interval: 1m
     input_series:

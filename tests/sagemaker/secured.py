@@ -239,7 +239,7 @@ class Client:
             config=Config(retries={"total_max_attempts": 1}, **config))
 
     def granary(self, *arguments, text="", code=0, environment=None):
-        """All output of a command that must end with this code."""
+        """All output of a command that must end with this code, unless that is None."""
         variables = {**self.identity.environment(), "GRANARY_CA_FILE": self.roots or "", **(environment or {})}
         return granary(*arguments, "--endpoint", self.endpoint, text=text, code=code, environment=variables)
 
@@ -247,7 +247,7 @@ class Client:
 def granary(*arguments, text="", code=0, environment=None):
     variables = {**os.environ, **(environment or {})}
     done = subprocess.run([binary(), *arguments], input=text, capture_output=True, text=True, timeout=90, env=variables)
-    assert done.returncode == code, (done.returncode, arguments, done.stdout, done.stderr)
+    assert code in (None, done.returncode), (done.returncode, arguments, done.stdout, done.stderr)
     return done.stdout + done.stderr
 
 

@@ -98,7 +98,7 @@ GRPC = {
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read List
         ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
-        ReadServedSample ForgetServedSample""".split(), (PEER, {})),
+        ReadServedSample ForgetServedSample ReportWarehouse""".split(), (PEER, {})),
 }
 
 

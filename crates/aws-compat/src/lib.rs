@@ -98,6 +98,13 @@ impl AwsServices {
 impl AwsHandler for AwsServices {
     fn handle(&self, service: Service, caller: Caller, call: Call) -> BoxFuture<'_, Response<Body>> {
         async move {
+            if let Err(error) = self.query.check_cluster() {
+                match service {
+                    Service::S3 => return s3::refusal(error, &call),
+                    Service::Sts | Service::Iam => {}
+                    _ => return to_response(Err(error.into())),
+                }
+            }
             match service {
                 Service::Athena => self.athena.handle(&self.glue(caller), &call).await,
                 Service::Glue => self.glue(caller).handle(&call).await,

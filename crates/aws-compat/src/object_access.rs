@@ -4,6 +4,7 @@
 //! |---|---|
 //! | in the directory of a feature group | to read: `ReadHistory` and no hidden feature; to change: `WriteHistory` |
 //! | in that of a deleted group whose name was used again | an administrator: policies mean the new group |
+//! | in such a directory of a group that this cluster does not have | to be an administrator, also without policies |
 //! | named like a result of a query execution | that the execution is the caller's |
 //!
 //! These rules use the path in the object store, because one object can have two names in S3. They ignore case, as some
@@ -24,7 +25,7 @@ use object_store::path::Path;
 
 use crate::athena::execution_id::is_result_of_another;
 use crate::documents::Documents;
-use crate::object_paths::{ObjectPaths, PathError, S3Uri};
+use crate::object_paths::{ObjectPaths, PathError, S3Uri, is_group_directory};
 
 /// The most files of a user's table that are checked for a query.
 const TABLE_FILES_MAX: usize = 100_000;
@@ -35,15 +36,14 @@ pub(crate) struct ObjectAccess {
     caller: Caller,
     documents: Documents,
     paths: Arc<ObjectPaths>,
-    /// The groups, including deleted ones whose name was not used again, by their directories without case. `None` if no
-    /// policy applies to the caller.
+    /// The groups, including deleted ones whose name was not used again, by their directories without case. `None` if the
+    /// caller may do everything.
     groups: Option<HashMap<String, Vec<Arc<FeatureGroup>>>>,
 }
 
 impl ObjectAccess {
     pub(crate) fn new(caller: Caller, catalog: &CatalogView, documents: Documents, paths: Arc<ObjectPaths>) -> Self {
-        let has_policies = catalog.version == 0 || catalog.policies().are_enforced();
-        let groups = (has_policies && !caller.is_unrestricted()).then(|| groups_by_directory(catalog, &paths));
+        let groups = (!caller.is_unrestricted()).then(|| groups_by_directory(catalog, &paths));
         Self { caller, documents, paths, groups }
     }
 
@@ -133,8 +133,9 @@ impl ObjectAccess {
 
     /// The groups whose directories contain a path; one can be inside another.
     ///
-    /// `None` in the directory of any other group. An unknown one may be newer than this process's catalog, or be
-    /// created later and then adopt the files.
+    /// `None` in the directory of any other group. An unknown group may be newer than this process's catalog, be created
+    /// later and then adopt the files, or belong to another cluster in the same bucket, whose policies this cluster does
+    /// not have.
     fn groups_of(&self, path: &Path) -> Option<Vec<&Arc<FeatureGroup>>> {
         let mut found = Vec::new();
         let Some(groups) = &self.groups else { return Some(found) };
@@ -174,13 +175,6 @@ fn groups_by_directory(catalog: &CatalogView, paths: &ObjectPaths) -> HashMap<St
         groups.entry(fold_case(table.strip_suffix("/data").unwrap_or(table))).or_default().push(Arc::clone(group));
     }
     groups
-}
-
-/// Whether a path ends in `sagemaker/<region>/offline-store/<name>-<seconds>`, as the catalog places groups.
-fn is_group_directory(path: &str) -> bool {
-    let mut parts = path.rsplit('/');
-    let has_time = |name: &str| name.rsplit_once('-').is_some_and(|(_, seconds)| seconds.parse::<u64>().is_ok());
-    parts.next().is_some_and(has_time) && parts.next() == Some("offline-store") && parts.nth(1) == Some("sagemaker")
 }
 
 fn store_failed(error: &object_store::Error) -> Error {

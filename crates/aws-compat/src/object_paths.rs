@@ -15,6 +15,7 @@
 use std::sync::Arc;
 
 use granary_offline_store::Warehouse;
+use granary_types::names::fold_case;
 use object_store::path::Path;
 use thiserror::Error as ThisError;
 
@@ -108,8 +109,13 @@ impl ObjectPaths {
         Ok(if folder { join(&path, "%") } else { path })
     }
 
+    /// Whether a path is among the private objects of this warehouse, or of another one in the same bucket or
+    /// directory. A table has a directory of that name too, which is part of the table.
     fn is_private(&self, path: &Path) -> bool {
+        let folded = fold_case(&format!("/{path}/"));
+        let is_in_table = |at: usize| folded[..at].strip_suffix("/data").is_some_and(is_group_directory);
         self.private.iter().any(|private| path.prefix_matches(private))
+            || folded.match_indices("/_granary/").any(|(at, _)| !is_in_table(at))
     }
 
     /// The directory that contains all keys with `prefix`: the prefix up to its last slash.
@@ -181,6 +187,13 @@ pub(crate) fn is_bucket_name(name: &str) -> bool {
         && bytes[bytes.len() - 1].is_ascii_alphanumeric()
         && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(byte))
         && !name.contains("..")
+}
+
+/// Whether a path ends in `sagemaker/<region>/offline-store/<name>-<seconds>`, as the catalog places groups.
+pub(crate) fn is_group_directory(path: &str) -> bool {
+    let mut parts = path.rsplit('/');
+    let has_time = |name: &str| name.rsplit_once('-').is_some_and(|(_, seconds)| seconds.parse::<u64>().is_ok());
+    parts.next().is_some_and(has_time) && parts.next() == Some("offline-store") && parts.nth(1) == Some("sagemaker")
 }
 
 fn join(path: &Path, segment: &str) -> Path {
@@ -278,6 +291,15 @@ mod tests {
             assert_eq!(at("t/x").as_deref(), Ok("t/x"));
             assert_eq!(paths.table_directory("s3://other").as_deref(), Ok(below("other").as_str()));
         }
+    }
+
+    #[tokio::test]
+    async fn the_private_objects_of_another_warehouse_are_private_too() {
+        let paths = paths("s3://lake/new").await;
+        for key in ["old/_granary/catalog/1-ab/7", "old/_granary", "_GRANARY/owner/1", "old/data/_granary/owner/1"] {
+            assert!(matches!(paths.object("lake", key), Err(PathError::Private(_))), "{key}");
+        }
+        assert!(paths.object("lake", "x/sagemaker/us-east-1/offline-store/users-17/data/_granary/pins/a").is_ok());
     }
 
     #[tokio::test]

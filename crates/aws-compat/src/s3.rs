@@ -106,6 +106,11 @@ impl From<granary_types::Error> for S3Error {
     }
 }
 
+/// The response to a call that is refused before it is parsed.
+pub(crate) fn refusal(error: granary_types::Error, call: &Call) -> Response<Body> {
+    S3Error::from(error).respond(call.method == Method::HEAD)
+}
+
 impl From<PathError> for S3Error {
     fn from(error: PathError) -> Self {
         let message = error.to_string();

@@ -26,6 +26,7 @@ use granary_proto::internal::meta_reply::Result as Outcome;
 use granary_proto::internal::{MetaCommand, MetaError, MetaReply};
 use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, ShardId, Subject};
 
+use crate::view::NextIds;
 use crate::{CatalogView, FeatureService, Membership, NodeEntry, Policies, ShardEntry};
 
 use feature_groups::without_months;
@@ -139,6 +140,8 @@ impl CatalogState {
     /// The view of this state for readers. Takes one pass over nodes, shards and groups; their entries are shared, not
     /// copied.
     pub fn view(&self) -> CatalogView {
+        let next_ids =
+            NextIds { node: self.next_node, replica: self.next_replica, feature_group: self.next_feature_group };
         CatalogView::new(
             self.version,
             self.cluster,
@@ -148,8 +151,7 @@ impl CatalogState {
             self.groups.values().cloned().collect(),
             self.services.values().cloned().collect(),
         )
-        .with_membership(self.membership.clone(), self.next_replica)
-        .with_next_feature_group(self.next_feature_group)
+        .with_membership(self.membership.clone(), next_ids)
         .with_policies(Arc::clone(&self.policies))
     }
 }

@@ -40,7 +40,8 @@ pub struct CatalogSync {
 impl CatalogSync {
     /// A sync for `view`.
     pub fn new(runtime: &Runtime, view: watch::Receiver<Arc<CatalogView>>) -> Self {
-        let channels = ChannelPool::new(runtime, granary_transport::Settings::default());
+        let channels =
+            ChannelPool::new(runtime, granary_transport::Settings::default(), crate::watch::own_cluster(&view));
         Self { runtime: runtime.clone(), view, channels, responsive: AtomicUsize::new(0), last_began: Mutex::default() }
     }
 
@@ -49,6 +50,7 @@ impl CatalogSync {
     /// # Errors
     /// `Unavailable` if that takes longer than `limit`, for example because the meta group has no majority.
     pub async fn run(&self, limit: Duration) -> Result<(), Error> {
+        self.view.borrow().check_cluster()?;
         if self.view.borrow().nodes().is_empty() {
             return Err(Error::new(ErrorKind::Unavailable, "the catalog has no node that could bring it up to date"));
         }

@@ -21,23 +21,31 @@ pub struct CatalogView {
     pub version: u64,
     /// The cluster; 0 before the first catalog is received.
     pub cluster: ClusterId,
+    /// Set while another cluster answers in the place of this one. The view is then the last one of a cluster that may
+    /// be gone for good.
+    pub replaced_by: Option<ClusterId>,
     /// Sorted by id.
     nodes: Vec<NodeEntry>,
     /// Sorted by id.
     shards: Vec<ShardEntry>,
     membership: Membership,
-    /// The lowest replica id that is not assigned yet.
-    next_replica: u64,
+    pub(crate) next_ids: NextIds,
     table: Option<Arc<SlotTable>>,
     /// Sorted by name, without deleted groups.
     listed: Vec<Arc<FeatureGroup>>,
     by_name: HashMap<String, Arc<FeatureGroup>>,
     by_id: HashMap<FeatureGroupId, Arc<FeatureGroup>>,
-    /// The lowest id of a feature group that is not assigned yet.
-    next_feature_group: u32,
     /// Sorted by name.
     services: Vec<Arc<FeatureService>>,
     policies: Arc<Policies>,
+}
+
+/// The lowest ids that are not assigned yet.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct NextIds {
+    pub(crate) node: u64,
+    pub(crate) replica: u64,
+    pub(crate) feature_group: u32,
 }
 
 /// The error for a feature group that does not exist, which names some that do.
@@ -67,34 +75,44 @@ impl CatalogView {
         listed.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         let by_name = listed.iter().map(|group| (group.name.clone(), group.clone())).collect();
         let by_id = groups.into_iter().map(|group| (group.id, group)).collect();
-        let (membership, next_replica, policies) = (Membership::default(), 0, Arc::default());
+        let (membership, next_ids, policies) = (Membership::default(), NextIds::default(), Arc::default());
         Self {
             version,
             cluster,
+            replaced_by: None,
             nodes,
             shards,
             membership,
-            next_replica,
+            next_ids,
             table,
             listed,
             by_name,
             by_id,
-            next_feature_group: 0,
             services,
             policies,
         }
     }
 
-    pub(crate) fn with_membership(self, membership: Membership, next_replica: u64) -> Self {
-        Self { membership, next_replica, ..self }
-    }
-
-    pub(crate) fn with_next_feature_group(self, next_feature_group: u32) -> Self {
-        Self { next_feature_group, ..self }
+    pub(crate) fn with_membership(self, membership: Membership, next_ids: NextIds) -> Self {
+        Self { membership, next_ids, ..self }
     }
 
     pub(crate) fn with_policies(self, policies: Arc<Policies>) -> Self {
         Self { policies, ..self }
+    }
+
+    /// Checks that no other cluster has taken the place of this one (ID-1).
+    ///
+    /// # Errors
+    /// `Unavailable`, naming both clusters.
+    pub fn check_cluster(&self) -> Result<(), Error> {
+        let Some(other) = self.replaced_by else { return Ok(()) };
+        let message = format!(
+            "the nodes belong to another cluster than this process, probably because they have lost their disks: see \
+             docs/operations/lost-cluster.md cluster={} other_cluster={other}",
+            self.cluster
+        );
+        Err(Error::new(ErrorKind::Unavailable, message))
     }
 
     /// The access policies.
@@ -142,7 +160,9 @@ impl CatalogView {
     /// Whether the drop of a feature group has begun, so that nothing may be written to its table. That is final, so a
     /// stale view never says it wrongly.
     pub fn is_dropped(&self, id: FeatureGroupId) -> bool {
-        self.by_id.get(&id).map_or(id.0 < self.next_feature_group, |group| group.status == FeatureGroupStatus::Dropping)
+        self.by_id
+            .get(&id)
+            .map_or(id.0 < self.next_ids.feature_group, |group| group.status == FeatureGroupStatus::Dropping)
     }
 
     /// The feature group called `name`, unless it is deleted.
@@ -246,7 +266,7 @@ impl CatalogView {
     /// Whether a replica was removed from its group. That is final, so a stale view never says it wrongly.
     pub fn is_retired(&self, shard: ShardId, replica: ReplicaId) -> bool {
         let is_missing = |group: RaftGroup<'_>| group.members().all(|member| member.replica != replica);
-        replica.0 < self.next_replica && self.raft_group(shard).is_some_and(is_missing)
+        replica.0 < self.next_ids.replica && self.raft_group(shard).is_some_and(is_missing)
     }
 
     /// The nodes, sorted by id.

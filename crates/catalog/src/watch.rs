@@ -6,6 +6,9 @@
 //! long as the meta group can reach a majority. Apart from this, the view may be stale. This is safe, because shards
 //! decide about ownership when an entry is applied.
 //!
+//! The first catalog decides which cluster the process belongs to. Nodes of another cluster refuse the watch. If that
+//! happens and no node of the own cluster answers, the view says so ([`CatalogView::check_cluster`]) until one does.
+//!
 //! Resources are bounded: one connection, one message in memory, and pauses between [`Settings::backoff_min`] and
 //! [`Settings::backoff_max`]. When a node has sent nothing new for [`Settings::idle_timeout`], the client moves on to
 //! the next one, because a node that is cut off from the meta group looks the same as one whose catalog does not
@@ -18,11 +21,11 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::internal::meta_client::MetaClient;
 use granary_proto::internal::{Catalog, WatchCatalogRequest};
 use granary_runtime::{Backoff, Runtime, TaskKind};
-use granary_transport::ChannelPool;
-use granary_types::{Error, ErrorKind};
+use granary_transport::{ChannelPool, OwnCluster, other_cluster_of};
+use granary_types::{ClusterId, Error, ErrorKind};
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 use crate::CatalogView;
 
@@ -69,6 +72,30 @@ enum StreamEnd {
     Idle,
     /// The connection failed, or the node closed it.
     Failed { why: String, progressed: bool },
+    /// The node cannot be reached, or has refused the watch.
+    NotOpened(Status),
+}
+
+/// The cluster of the catalogs in `view`, for the calls of the process.
+pub fn own_cluster(view: &watch::Receiver<Arc<CatalogView>>) -> OwnCluster {
+    let view = view.clone();
+    OwnCluster::new(move || Some(view.borrow()).filter(|view| view.version > 0).map(|view| view.cluster))
+}
+
+/// Sets or clears [`CatalogView::replaced_by`] of a view that has a catalog, and logs a change.
+fn set_replaced_by(view: &watch::Sender<Arc<CatalogView>>, other: Option<ClusterId>) {
+    let has_changed = view.send_if_modified(|view| {
+        let changes = view.version > 0 && view.replaced_by != other;
+        if changes {
+            Arc::make_mut(view).replaced_by = other;
+        }
+        changes
+    });
+    match view.borrow().check_cluster() {
+        Err(error) if has_changed => tracing::error!(%error, "refusing requests"),
+        Ok(()) if has_changed => tracing::info!("the nodes of this process's cluster answer again"),
+        _ => {}
+    }
 }
 
 /// Watches the catalog with the default settings; see [`CatalogClient::spawn`].
@@ -123,6 +150,8 @@ impl CatalogClient {
     async fn watch_nodes(&self) {
         let mut next = self.random_below(self.seeds.len());
         let mut backoff = Backoff::new(self.settings.backoff_min, self.settings.backoff_max);
+        // The nodes in a row that have not opened a watch, and the other cluster that one of them belongs to.
+        let (mut not_opened, mut other) = (0_usize, None);
         loop {
             let nodes = self.candidates();
             if nodes.is_empty() {
@@ -132,15 +161,33 @@ impl CatalogClient {
             let node = &nodes[next % nodes.len()];
             next = next.wrapping_add(1);
             match self.watch_node(node).await {
-                StreamEnd::Idle => backoff.reset(),
+                StreamEnd::Idle => {
+                    (not_opened, other) = (0, None);
+                    backoff.reset();
+                    continue;
+                }
                 StreamEnd::Failed { why, progressed } => {
                     tracing::debug!(%node, why, "catalog stream ended");
+                    (not_opened, other) = (0, None);
                     if progressed {
                         backoff.reset();
                     }
-                    self.runtime.sleep(backoff.next_pause(&self.runtime)).await;
+                }
+                StreamEnd::NotOpened(status) => {
+                    tracing::debug!(%node, %status, "catalog stream was not opened");
+                    if other.is_none() && other_cluster_of(&status).is_some() {
+                        (not_opened, other) = (0, other_cluster_of(&status));
+                    }
+                    not_opened = not_opened.saturating_add(1);
+                    match other {
+                        // One such node may only have got the address of a node that has left. Ask the others at once.
+                        Some(_) if not_opened < nodes.len() => continue,
+                        Some(_) => set_replaced_by(&self.view, other_cluster_of(&status).or(other)),
+                        None => {}
+                    }
                 }
             }
+            self.runtime.sleep(backoff.next_pause(&self.runtime)).await;
         }
     }
 
@@ -159,8 +206,14 @@ impl CatalogClient {
     }
 
     async fn watch_node(&self, node: &str) -> StreamEnd {
+        let opened = timeout(self.settings.response_timeout, Box::pin(self.open(node))).await;
+        let catalogs = match opened.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
+            Ok(catalogs) => catalogs,
+            Err(status) => return StreamEnd::NotOpened(status),
+        };
+        set_replaced_by(&self.view, None);
         let mut progressed = false;
-        match self.receive_from(node, &mut progressed).await {
+        match self.receive(catalogs, &mut progressed).await {
             Ok(()) => StreamEnd::Idle,
             Err(why) => StreamEnd::Failed { why, progressed },
         }
@@ -168,10 +221,7 @@ impl CatalogClient {
 
     /// Receives catalogs from a node until it has sent nothing new for too long. Sets `progressed` if it sent anything
     /// new.
-    async fn receive_from(&self, node: &str, progressed: &mut bool) -> Result<(), String> {
-        let limit = self.settings.response_timeout;
-        let opening = Box::pin(self.open(node));
-        let mut catalogs = timeout(limit, opening).await.map_err(|_| "no answer".to_owned())??;
+    async fn receive(&self, mut catalogs: Streaming<Catalog>, progressed: &mut bool) -> Result<(), String> {
         loop {
             // Without any catalog there is no point in waiting long: another node may have one.
             let known = self.view.borrow().version > 0;
@@ -188,18 +238,18 @@ impl CatalogClient {
         }
     }
 
-    async fn open(&self, node: &str) -> Result<Streaming<Catalog>, String> {
+    async fn open(&self, node: &str) -> Result<Streaming<Catalog>, Status> {
         // A new channel, so that a broken one is not kept for the next attempt at this node.
         let settings = granary_transport::Settings {
             connect_timeout: self.settings.response_timeout,
             keep_alive: self.settings.keep_alive,
             keep_alive_timeout: self.settings.response_timeout,
         };
-        let channel = ChannelPool::new(&self.runtime, settings).get(node).map_err(|error| error.to_string())?;
+        let channel = ChannelPool::new(&self.runtime, settings, own_cluster(&self.view.subscribe())).get(node);
+        let channel = channel.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let mut meta = MetaClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
         let after_version = self.view.borrow().version;
-        let answer = meta.watch_catalog(WatchCatalogRequest { after_version, at_once: false }).await;
-        Ok(answer.map_err(|status| status.to_string())?.into_inner())
+        Ok(meta.watch_catalog(WatchCatalogRequest { after_version, at_once: false }).await?.into_inner())
     }
 
     /// Publishes a catalog if it is newer than the current one, and returns whether it was.
@@ -213,7 +263,7 @@ impl CatalogClient {
             error.to_string()
         })?;
         if present.version > 0 && next.cluster != present.cluster {
-            return Err(format!("the node belongs to another cluster: cluster={:032x}", next.cluster.0));
+            return Err(format!("the node belongs to another cluster: cluster={}", next.cluster));
         }
         self.view.send_replace(Arc::new(next));
         Ok(true)

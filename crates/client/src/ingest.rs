@@ -9,7 +9,7 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_router::{DeleteCommand, IngestItem, IngestOutcome, IngestWrite, PutCommand, Router};
 use granary_runtime::{Backoff, Runtime};
-use granary_transport::{Channel, ChannelPool, Credentials};
+use granary_transport::{Channel, ChannelPool, Credentials, OwnCluster};
 use granary_types::{Error, ErrorKind, WriteId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -80,7 +80,8 @@ impl Ingest {
     /// `Invalid` for an invalid endpoint.
     pub fn through_with(endpoint: &str, credentials: &Credentials) -> Result<Self, Error> {
         let runtime = credentials.attach_to(Runtime::system());
-        let channel = ChannelPool::new(&runtime, granary_transport::Settings::default()).get(endpoint);
+        let channel =
+            ChannelPool::new(&runtime, granary_transport::Settings::default(), OwnCluster::none()).get(endpoint);
         let channel = channel.map_err(|error| Error::invalid(error.to_string()))?;
         let client = FeatureStoreClient::new(channel)
             .max_decoding_message_size(MESSAGE_LEN_MAX)

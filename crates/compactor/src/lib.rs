@@ -24,10 +24,11 @@
 //! ([`Error::DataLoss`]) until it is restored, or an operator accepts the loss ([`accept_data_loss`]). Tables without
 //! new events are checked in turn.
 //!
-//! Other tasks run next to the rounds and do not delay them. They audit the tables, write checkpoints of their logs,
-//! publish Iceberg metadata, create the tables of new Iceberg groups, import files that other programs wrote into the
-//! tables' directories, maintain the tables, and keep the statistics of their features. The requests that these tasks
-//! make do not grow with the number of shards or of commits (`docs/performance/object-store-requests.md`).
+//! Other tasks run next to the rounds and do not delay them. They store the catalog, audit the tables, write
+//! checkpoints of their logs, publish Iceberg metadata, create the tables of new Iceberg groups, import files that
+//! other programs wrote into the tables' directories, maintain the tables, and keep the statistics of their features.
+//! The requests that these tasks make do not grow with the number of shards or of commits
+//! (`docs/performance/object-store-requests.md`).
 //!
 //! This is not the compaction of an LSM tree: the storage engines do that themselves. Also not here: the format of the
 //! tables (`granary-offline-store`).
@@ -35,6 +36,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests run in real time"))]
 
 mod audit;
+mod catalog_copies;
 mod change_log_consumer;
 mod change_log_reader;
 mod commit;

@@ -89,7 +89,8 @@ impl TableMaintainer {
             Err(error) => return self.failed("all", &error),
         };
         // The retention also holds for the table of a deleted group, which gets no new files.
-        let kept = catalog.deleted_groups().into_iter().filter(|it| vacuums && it.status == FeatureGroupStatus::Deleted);
+        let kept =
+            catalog.deleted_groups().into_iter().filter(|it| vacuums && it.status == FeatureGroupStatus::Deleted);
         let groups = catalog.groups().chain(kept).filter(|group| group.offline.is_some() && is_wanted(group));
         for group in groups.cloned().collect::<Vec<_>>() {
             if let Err(error) = self.runtime.run_outside_simulation(self.maintain(&group, &watermarks, vacuums)).await {

@@ -27,6 +27,7 @@ pub(crate) struct Metrics {
     pub(crate) buffered_bytes: IntGauge,
     pub(crate) waiting: IntGaugeVec,
     pub(crate) failing_tables: IntGauge,
+    pub(crate) catalog_copy_failing: IntGauge,
     pub(crate) lost_tables: IntGauge,
     pub(crate) deleted_groups: IntGauge,
     pub(crate) rewritten_files: IntCounter,
@@ -111,6 +112,10 @@ impl Metrics {
             deleted_groups: gauge(
                 "granary_compactor_deleted_groups",
                 "Feature groups that are deleted and not dropped, so that their tables are kept",
+            )?,
+            catalog_copy_failing: gauge(
+                "granary_compactor_catalog_copy_failing",
+                "1 while the newest version of the catalog cannot be stored in the warehouse",
             )?,
             lost_tables: gauge(
                 "granary_compactor_tables_with_data_loss",

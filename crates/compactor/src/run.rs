@@ -20,6 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::Error;
 use crate::audit::Auditor;
+use crate::catalog_copies::CatalogCopier;
 use crate::change_log_consumer::ChangeLogConsumer;
 use crate::change_log_reader::ChangeLogReader;
 use crate::commit::TableWriter;
@@ -89,7 +90,7 @@ impl Compactor {
     ) -> Result<Self, prometheus::Error> {
         let metrics = Metrics::register(registry)?;
         let publisher = Arc::new(MetadataPublisher::new(&runtime, &settings, &metrics));
-        let tables = Tables::new(publisher.clone(), settings.tables_open_max);
+        let tables = Tables::new(publisher.clone(), &metrics, settings.tables_open_max);
         let rewrites = Arc::new(RewriteTrigger::default());
         let statistics = Some(StatisticsCollector::new(&runtime, &catalog, &warehouse, &settings, registry)?);
         let writer = TableWriter {
@@ -99,13 +100,21 @@ impl Compactor {
             metrics: metrics.clone(),
             rewrites,
         };
-        let tasks = Mutex::new(table_tasks(&catalog, &tables, &writer, publisher));
+        let copier = CatalogCopier {
+            runtime: runtime.clone(),
+            catalog: catalog.clone(),
+            warehouse: writer.warehouse.clone(),
+            metrics: metrics.clone(),
+            backoff: settings.backoff(),
+        };
+        let mut tasks = table_tasks(&catalog, &tables, &writer, publisher);
+        tasks.push(("store-catalog", copier.run().boxed()));
         Ok(Self {
             reader: ChangeLogReader::new(&runtime, catalog.clone(), settings.call_timeout),
             consumers: BTreeMap::new(),
             tables,
             writer,
-            tasks,
+            tasks: Mutex::new(tasks),
             statistics,
             read_warnings: WarningLimiter::default(),
             acknowledge_warnings: WarningLimiter::default(),
@@ -307,9 +316,6 @@ impl Compactor {
     }
 
     fn update_metrics(&self) {
-        let (failing, lost) = self.tables.failing.count();
-        self.metrics.failing_tables.set(i64::try_from(failing).unwrap_or(i64::MAX));
-        self.metrics.lost_tables.set(i64::try_from(lost).unwrap_or(i64::MAX));
         let buffered: usize = self.consumers.values().map(ChangeLogConsumer::buffered_bytes).sum();
         self.metrics.buffered_bytes.set(i64::try_from(buffered).unwrap_or(i64::MAX));
         for consumer in self.consumers.values() {

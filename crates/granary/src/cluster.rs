@@ -5,10 +5,11 @@ mod diagnosis;
 use std::collections::BTreeSet;
 
 use futures::future::join_all;
+use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal::{
-    Catalog, ClusterMembership, HelloRequest, ReplicaStatus, StatusRequest, WatchCatalogRequest,
+    Catalog, ClusterMembership, HelloRequest, Node, ReplicaStatus, StatusRequest, WarehouseReport, WatchCatalogRequest,
 };
-use granary_types::{Error, ErrorKind};
+use granary_types::{ClusterId, Error, ErrorKind};
 
 use crate::client::{self, Options};
 use crate::errors;
@@ -30,6 +31,10 @@ pub(crate) struct NodeStatus {
     pub(crate) report: NodeReport,
     /// What its process uses and may use; 0 if that is not known.
     pub(crate) memory_bytes: (u64, u64),
+    /// The other clusters whose processes have recently called it.
+    calling_clusters: Vec<ClusterId>,
+    /// What compactors and query services have recently reported to it.
+    warehouses: Vec<WarehouseReport>,
 }
 
 /// The result of asking the node's address for its status.
@@ -39,6 +44,8 @@ pub(crate) enum NodeReport {
     Replicas(Vec<ReplicaStatus>),
     /// The node is lost, and this one has its address.
     ReplacedBy(u64),
+    /// A node of this other cluster has its address.
+    OtherCluster(ClusterId),
     Failed(Error),
 }
 
@@ -46,7 +53,7 @@ impl NodeStatus {
     pub(crate) fn replicas(&self) -> &[ReplicaStatus] {
         match &self.report {
             NodeReport::Replicas(replicas) => replicas,
-            NodeReport::ReplacedBy(_) | NodeReport::Failed(_) => &[],
+            NodeReport::ReplacedBy(_) | NodeReport::OtherCluster(_) | NodeReport::Failed(_) => &[],
         }
     }
 }
@@ -59,7 +66,7 @@ impl ClusterState {
     pub(crate) async fn fetch(seeds: &[String], options: &Options) -> anyhow::Result<Self> {
         // The meta group may have no majority, which may be the reason for this call.
         let first = first_catalog(seeds, options, true).await?;
-        let mut nodes = join_all(first.nodes.iter().map(|node| node_status(node.id, &node.address, options))).await;
+        let mut nodes = join_all(first.nodes.iter().map(|node| node_status(&first, node, options))).await;
         // That seed may have missed the last moves.
         let responding = nodes.iter().filter(|node| matches!(node.report, NodeReport::Replicas(_)));
         let catalogs =
@@ -68,7 +75,7 @@ impl ClusterState {
             catalogs.into_iter().flatten().filter(|it| it.cluster == first.cluster && it.version > first.version);
         let catalog = newer.max_by_key(|catalog| catalog.version).unwrap_or_else(|| first.clone());
         if catalog.nodes != first.nodes {
-            nodes = join_all(catalog.nodes.iter().map(|node| node_status(node.id, &node.address, options))).await;
+            nodes = join_all(catalog.nodes.iter().map(|node| node_status(&catalog, node, options))).await;
         }
         let unlisted = catalog.nodes.iter().filter(|_| catalog.membership.is_none());
         let members = join_all(unlisted.map(|node| meta_members(&node.address, options))).await;
@@ -78,6 +85,13 @@ impl ClusterState {
 
     pub(crate) fn membership(&self) -> ClusterMembership {
         self.catalog.membership.clone().unwrap_or_default()
+    }
+
+    /// The location of each warehouse that compactors and query services have recently checked, and why they do not use
+    /// it; an empty text if they do.
+    pub(crate) fn warehouses(&self) -> BTreeSet<(&str, &str)> {
+        let reports = self.nodes.iter().flat_map(|node| &node.warehouses);
+        reports.map(|report| (report.location.as_str(), report.problem.as_str())).collect()
     }
 
     /// Tables that the compactors cannot write, as they report them to the nodes.
@@ -110,21 +124,28 @@ async fn catalog_of(seed: &str, options: &Options, at_once: bool) -> anyhow::Res
     Ok(first.ok_or_else(|| Error::new(ErrorKind::Unavailable, format!("{seed} has no catalog yet")))?)
 }
 
-async fn node_status(id: u64, address: &str, options: &Options) -> NodeStatus {
+async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeStatus {
+    let (id, address) = (node.id, node.address.as_str());
     let request = async {
         let mut meta = client::meta(address, options).map_err(|error| Error::invalid(error.to_string()))?;
         let response = meta.status(StatusRequest {}).await;
         response.map(tonic::Response::into_inner).map_err(|status| errors::of_node_status(address, &status))
     };
     let response = request.await;
-    let own = response.as_ref().ok().filter(|status| status.node == id);
+    let own = response.as_ref().ok().filter(|status| status.cluster == catalog.cluster && status.node == id);
     let memory_bytes = own.map_or((0, 0), |status| (status.memory_used_bytes, status.memory_limit_bytes));
+    let calling_clusters = own.iter().flat_map(|status| &status.calling_clusters);
+    let calling_clusters = calling_clusters.filter_map(|cluster| cluster_from_wire(cluster).ok()).collect();
+    let warehouses = own.map(|status| status.warehouses.clone()).unwrap_or_default();
     let report = match response {
+        Ok(status) if status.cluster != catalog.cluster => {
+            NodeReport::OtherCluster(cluster_from_wire(&status.cluster).unwrap_or_default())
+        }
         Ok(status) if status.node != id => NodeReport::ReplacedBy(status.node),
         Ok(status) => NodeReport::Replicas(status.replicas),
         Err(error) => NodeReport::Failed(error),
     };
-    NodeStatus { id, address: address.to_owned(), report, memory_bytes }
+    NodeStatus { id, address: address.to_owned(), report, memory_bytes, calling_clusters, warehouses }
 }
 
 /// The members of the meta group, which each of them knows.

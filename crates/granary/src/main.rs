@@ -16,6 +16,7 @@ mod demo;
 mod errors;
 mod key_file;
 mod memory;
+mod metrics;
 mod output;
 mod progress;
 mod roles;

@@ -14,6 +14,7 @@ mod console;
 pub(crate) mod dev;
 mod http;
 mod offline;
+mod owner_monitor;
 mod ports;
 mod security;
 mod service_settings;
@@ -37,8 +38,10 @@ use tonic::service::Routes;
 
 use crate::config::Config;
 use crate::controller::Controller;
+use crate::metrics::register_cluster_mismatch;
 use crate::telemetry;
 use offline::OfflineStore;
+use owner_monitor::OwnerMonitor;
 use ports::{Probes, serve, wait_for_stop};
 use security::Security;
 use service_settings::ServiceSettings;
@@ -61,6 +64,20 @@ impl Process {
     }
 }
 
+/// Watches the catalog, from which the process takes its cluster and its policies.
+fn follow_catalog(
+    runtime: &Runtime,
+    seeds: &[String],
+    security: &Security,
+    registry: &Registry,
+) -> anyhow::Result<watch::Receiver<Arc<CatalogView>>> {
+    let catalog = granary_catalog::watch::follow(runtime, seeds.to_vec());
+    security.access.follow(catalog.clone());
+    let watched = catalog.clone();
+    register_cluster_mismatch(registry, move || watched.borrow().replaced_by.is_some())?;
+    Ok(catalog)
+}
+
 /// Runs a node until the process is asked to stop.
 pub(crate) async fn node(config: Config, runtime: Runtime) -> anyhow::Result<()> {
     let Process { runtime, signals, registry, security } = Process::start(&config, runtime).await?;
@@ -69,7 +86,8 @@ pub(crate) async fn node(config: Config, runtime: Runtime) -> anyhow::Result<()>
     let (listener, probes) = (security.bind(&config.node.listen).await?, security.bind(&config.metrics.listen).await?);
     // A node that waits for its cluster is alive, so the probes are served before it has started.
     let started: Arc<OnceLock<Arc<Node>>> = Arc::default();
-    let ready_node = Arc::clone(&started);
+    let (ready_node, measured_node) = (Arc::clone(&started), Arc::clone(&started));
+    register_cluster_mismatch(&registry, move || measured_node.get().is_some_and(|node| node.replaced_by().is_some()))?;
     let readiness = signals.readiness(move || match ready_node.get() {
         None => Err("the node is starting, or waits for its cluster".to_owned()),
         Some(node) => node.readiness(),
@@ -110,8 +128,7 @@ pub(crate) async fn router(config: Config, runtime: Runtime) -> anyhow::Result<(
     let listener = security.bind(&config.router.listen).await?;
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
-    let catalog = granary_catalog::watch::follow(&runtime, config.cluster.seeds.clone());
-    security.access.follow(catalog.clone());
+    let catalog = follow_catalog(&runtime, &config.cluster.seeds, &security, &registry)?;
     let router = granary_router::Router::new(runtime.clone(), catalog, parts.router(), &registry);
     let (ready, access) = (router.clone(), security.access.clone());
     let readiness = signals.readiness(move || ready.ready().and(access.ready()).map_err(|error| error.to_string()));
@@ -129,7 +146,7 @@ pub(crate) async fn router(config: Config, runtime: Runtime) -> anyhow::Result<(
     stopped
 }
 
-/// Opens the offline store.
+/// Opens the offline store without a check of its owner.
 pub(crate) async fn warehouse(config: &Config, runtime: &Runtime) -> anyhow::Result<Arc<Warehouse>> {
     ServiceSettings::new(config, runtime).warehouse(&config.node.data_dir).await
 }
@@ -140,15 +157,15 @@ pub(crate) async fn compactor(config: Config, runtime: Runtime) -> anyhow::Resul
     let probes = security.bind(&config.metrics.listen).await?;
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
-    let catalog = granary_catalog::watch::follow(&runtime, config.cluster.seeds.clone());
-    security.access.follow(catalog.clone());
+    let catalog = follow_catalog(&runtime, &config.cluster.seeds, &security, &registry)?;
     let store = OfflineStore::default();
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let server = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());
     let warehouse = tokio::select! {
-        warehouse = store.open(&parts, &config.node.data_dir, &runtime) => warehouse?,
+        warehouse = store.open(&parts, &config.node.data_dir, &runtime, &catalog) => warehouse?,
         stopped = wait_for_stop(&runtime) => return stopped,
     };
+    OwnerMonitor::start(&runtime, &catalog, &warehouse, &registry)?;
     let compactor = Compactor::new(runtime.clone(), catalog, warehouse, parts.compactor(), &registry)?;
     tracing::info!("the compactor is running");
     let stop = runtime.clone();
@@ -171,15 +188,15 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let probes = security.bind(&config.metrics.listen).await?;
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
-    let catalog = granary_catalog::watch::follow(&runtime, config.cluster.seeds.clone());
-    security.access.follow(catalog.clone());
+    let catalog = follow_catalog(&runtime, &config.cluster.seeds, &security, &registry)?;
     let store = OfflineStore::default();
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let probes = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());
     let warehouse = tokio::select! {
-        warehouse = store.open(&parts, &config.node.data_dir, &runtime) => warehouse?,
+        warehouse = store.open(&parts, &config.node.data_dir, &runtime, &catalog) => warehouse?,
         stopped = wait_for_stop(&runtime) => return stopped,
     };
+    OwnerMonitor::start(&runtime, &catalog, &warehouse, &registry)?;
     // Bound only now: until then clients are refused, and do not wait for a response.
     let listener = security.bind(&config.query.listen).await?;
     let tokio_runtime = service_settings::query_runtime()?;
@@ -212,8 +229,9 @@ pub(crate) async fn controller(config: Config, stateful_set: String, runtime: Ru
     let (seeds, credentials) = (config.cluster.seeds.clone(), security.credentials.clone());
     let controller = Arc::new(Controller::new(runtime.clone(), stateful_set, seeds.clone(), credentials, &registry)?);
     let (probes, ready) = (security.bind(&config.metrics.listen).await?, Arc::clone(&controller));
-    security.access.follow(granary_catalog::watch::follow(&runtime, seeds));
-    let readiness = signals.readiness(move || ready.readiness());
+    let catalog = follow_catalog(&runtime, &seeds, &security, &registry)?;
+    let readiness = signals
+        .readiness(move || catalog.borrow().check_cluster().map_err(|error| error.message).and(ready.readiness()));
     let server = serve(&runtime, probes, Probes::new(registry, readiness).into_service());
     tracing::info!("the controller is running");
     let stopped = tokio::select! {
@@ -225,7 +243,7 @@ pub(crate) async fn controller(config: Config, stateful_set: String, runtime: Ru
     stopped
 }
 
-/// Whether a process that works on the offline store has opened it, and knows the feature groups.
+/// Whether a process that works on the offline store has opened it, and belongs to the cluster that owns it.
 fn offline_readiness(
     store: &OfflineStore,
     catalog: &watch::Receiver<Arc<CatalogView>>,
@@ -233,10 +251,8 @@ fn offline_readiness(
 ) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
     let (store, catalog, access) = (store.clone(), catalog.clone(), access.clone());
     move || {
+        catalog.borrow().check_cluster().map_err(|error| error.message)?;
         store.ready()?;
-        if catalog.borrow().version == 0 {
-            return Err("the catalog has not been received yet".to_owned());
-        }
         access.ready().map_err(|error| error.to_string())
     }
 }

@@ -13,6 +13,7 @@ use granary_consensus::{Member, PeerPool};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::internal::{Catalog, WatchCatalogRequest, meta_client::MetaClient};
 use granary_runtime::Runtime;
+use granary_transport::other_cluster_status;
 use granary_types::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -24,6 +25,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 const FETCH_INTERVAL: Duration = Duration::from_millis(300);
 const ANNOUNCED_FOR: Duration = Duration::from_secs(30);
+const REPLACED: &str = "the seeds belong to another cluster than this node, probably because they have lost their \
+                        disks: see docs/operations/lost-cluster.md";
 
 /// The newest catalog that this node has seen.
 #[derive(Debug)]
@@ -37,6 +40,8 @@ pub(crate) struct LocalCatalog {
     announced: Mutex<HashMap<NodeId, Announced>>,
     /// The sender and the time of the last heartbeat.
     heartbeat: Mutex<Option<(NodeId, Instant)>>,
+    /// The cluster that most seeds belong to, if that is another one. The node may have no catalog yet.
+    replaced_by: Mutex<Option<ClusterId>>,
     /// Lets the members of the meta group take turns while its leader is unknown.
     turn: AtomicUsize,
 }
@@ -58,6 +63,7 @@ impl LocalCatalog {
             view: watch::Sender::new(Arc::new(CatalogView::empty())),
             announced: Mutex::default(),
             heartbeat: Mutex::default(),
+            replaced_by: Mutex::default(),
             turn: AtomicUsize::default(),
         }
     }
@@ -96,6 +102,26 @@ impl LocalCatalog {
                 self.view.send_replace(Arc::new(view));
             }
         }
+    }
+
+    /// Records whether another cluster has taken the place of this node's.
+    pub(crate) fn set_replaced_by(&self, other: Option<ClusterId>) {
+        match (std::mem::replace(&mut *self.replaced_by.lock(), other), other) {
+            (None, Some(other)) => tracing::error!(other_cluster = %other, "{REPLACED}"),
+            (Some(_), None) => tracing::info!("the seeds no longer belong to another cluster"),
+            _ => {}
+        }
+    }
+
+    /// The cluster that has taken the place of this node's, if any.
+    pub(crate) fn replaced_by(&self) -> Option<ClusterId> {
+        *self.replaced_by.lock()
+    }
+
+    /// Fails while another cluster has taken the place of `cluster`, this node's (ID-1).
+    pub(crate) fn check_cluster(&self, cluster: ClusterId) -> Result<(), tonic::Status> {
+        let Some(other) = self.replaced_by() else { return Ok(()) };
+        Err(other_cluster_status(other, format!("{REPLACED} cluster={cluster} other_cluster={other}")))
     }
 
     /// Uses this address of a node for a while, until the catalog has it. The meta group may need it to commit it.

@@ -20,7 +20,7 @@ use granary_proto::internal::{
 use granary_proto::{DESCRIPTORS, MESSAGE_LEN_MAX};
 use granary_runtime::{Runtime, TaskKind};
 use granary_tls::Listener;
-use granary_transport::Services;
+use granary_transport::{ClusterCheck, OwnCluster, SameCluster, Services};
 use granary_types::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
@@ -123,6 +123,7 @@ pub struct Node {
     pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
     pub(crate) replicas: Arc<Replicas>,
     meta_service: MetaService,
+    cluster: ClusterId,
     pub(crate) node: NodeId,
     /// The tasks of the supervisor and the peer port, until [`Self::stop`] waits for them.
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -163,7 +164,9 @@ impl Node {
             let runtime = runtime.child();
             let metrics = Arc::new(Metrics::register(registry)?);
             let opened = open(&settings, &runtime).await?;
-            let peers = Arc::new(PeerPool::new(&runtime));
+            let identity = Arc::clone(&opened.identity);
+            let own_cluster = OwnCluster::new(move || identity.lock().membership().map(|(cluster, _)| cluster));
+            let peers = Arc::new(PeerPool::new(&runtime, own_cluster.clone()));
             let replicas = Arc::new(Replicas::default());
             let consensus = ConsensusService::new();
             let catalog = Arc::new(LocalCatalog::new(&runtime, &peers, settings.seeds.clone()));
@@ -180,6 +183,8 @@ impl Node {
                 runtime: runtime.clone(),
                 catalog,
                 context: Arc::default(),
+                cluster_check: ClusterCheck::new(&runtime, own_cluster),
+                warehouses: Arc::default(),
                 replicas,
                 peers: Arc::clone(&peers),
             };
@@ -211,13 +216,24 @@ impl Node {
             runtime.spawn_until_shutdown("reclaimer", reclaimer.run(node, catalog.clone(), Arc::clone(&start.metrics)));
             ExpirySweeper::start(&start.meta.settings, &runtime, Arc::clone(&replicas), catalog.clone(), start.metrics);
             let tasks = Mutex::new(vec![supervisor, server]);
-            Ok(Self { runtime, catalog, replicas, meta_service: start.meta, node, tasks })
+            Ok(Self { runtime, catalog, replicas, meta_service: start.meta, cluster, node, tasks })
         })
     }
 
     /// The node's id in its cluster.
     pub fn id(&self) -> NodeId {
         self.node
+    }
+
+    /// The node's cluster.
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// The other cluster that most seeds belong to, while this node's meta group has no leader. The node is not ready
+    /// then.
+    pub fn replaced_by(&self) -> Option<ClusterId> {
+        self.meta_service.catalog.replaced_by()
     }
 
     /// The newest catalog that this node knows.
@@ -231,8 +247,11 @@ impl Node {
     }
 
     /// The service of the meta group, for a process that also serves it on its public port.
-    pub fn meta_service(&self, access: AccessControl) -> Authorized<MetaServer<MetaService>> {
-        Authorized { access, service: MetaServer::new(self.meta_service.clone()) }
+    pub fn meta_service(&self, access: AccessControl) -> Authorized<SameCluster<MetaServer<MetaService>>> {
+        Authorized {
+            access,
+            service: self.meta_service.cluster_check.guard(MetaServer::new(self.meta_service.clone())),
+        }
     }
 
     /// Whether this node has a replica of the meta group.
@@ -309,19 +328,20 @@ async fn routes(
         .expect("the descriptors were compiled with this crate");
     let change_log = ChangeLogService { replicas: Arc::clone(&shard.replicas) };
     let replica = ReplicaService { replicas: Arc::clone(&shard.replicas) };
+    let served = ServedSampleServer::from_arc(Arc::clone(&shard.served)).max_encoding_message_size(MESSAGE_LEN_MAX);
+    let shard =
+        ShardServer::new(shard).max_decoding_message_size(MESSAGE_LEN_MAX).max_encoding_message_size(MESSAGE_LEN_MAX);
+    let check = meta.cluster_check.clone();
     Services::default()
-        .with(AdminServer::new(meta.clone()))
-        .with(ServedSampleServer::from_arc(Arc::clone(&shard.served)).max_encoding_message_size(MESSAGE_LEN_MAX))
-        .with(NodeHealthServer::new(meta.clone()).max_decoding_message_size(MESSAGE_LEN_MAX))
-        .with(MetaServer::new(meta).max_decoding_message_size(MESSAGE_LEN_MAX))
-        .with(
-            ShardServer::new(shard)
-                .max_decoding_message_size(MESSAGE_LEN_MAX)
-                .max_encoding_message_size(MESSAGE_LEN_MAX),
-        )
-        .with(ChangeLogServer::new(change_log).max_encoding_message_size(MESSAGE_LEN_MAX))
-        .with(ReplicaServer::new(replica))
-        .with(ErasureServer::new(erasure))
+        .with(check.guard(AdminServer::new(meta.clone())))
+        .with(check.guard(served))
+        .with(check.guard(NodeHealthServer::new(meta.clone()).max_decoding_message_size(MESSAGE_LEN_MAX)))
+        .with(check.guard(MetaServer::new(meta).max_decoding_message_size(MESSAGE_LEN_MAX)))
+        .with(check.guard(shard))
+        .with(check.guard(ChangeLogServer::new(change_log).max_encoding_message_size(MESSAGE_LEN_MAX)))
+        .with(check.guard(ReplicaServer::new(replica)))
+        .with(check.guard(ErasureServer::new(erasure)))
+        // Raft's messages name their cluster themselves.
         .with(consensus.into_server())
         .with(health_service)
         .with(reflection)
@@ -413,7 +433,6 @@ impl Start {
             catalog: Arc::clone(&catalog),
             uuid: identity.lock().uuid(),
             peers,
-            cluster,
             node,
             registered_at,
         };

@@ -21,6 +21,28 @@ pub enum Error {
         /// The URL of the warehouse.
         location: String,
     },
+    /// The process's cluster does not own the warehouse, or its nodes have been replaced by another cluster (ID-1).
+    #[error("the warehouse is not used: {reason}")]
+    NotOwner {
+        /// Why, with the location and the clusters.
+        reason: String,
+    },
+    /// The table at the group's location names another owner than the warehouse does (ID-1).
+    #[error("the table belongs to another cluster: location={location} owner={found} warehouse_owner={expected}")]
+    TableOfOtherOwner {
+        /// The URL of the table.
+        location: String,
+        /// The generation and the cluster in the table's properties.
+        found: String,
+        /// Those of the warehouse.
+        expected: String,
+    },
+    /// A stored version of the catalog does not match its checksum.
+    #[error("the stored catalog is damaged: path={path}")]
+    CatalogDamaged {
+        /// Its path in the object store.
+        path: String,
+    },
     /// The feature group has no offline store.
     #[error("feature group has no offline store: group={group}")]
     NoOfflineStore {
@@ -218,7 +240,10 @@ impl Error {
             Self::NewerSchema { .. } | Self::ObjectStore(_) | Self::Table(_) | Self::Busy { .. } | Self::Io(_) => {
                 ErrorKind::Unavailable
             }
-            Self::LoadOutdated { .. } => ErrorKind::Unavailable,
+            Self::LoadOutdated { .. } | Self::NotOwner { .. } | Self::TableOfOtherOwner { .. } => {
+                ErrorKind::Unavailable
+            }
+            Self::CatalogDamaged { .. } => ErrorKind::Corrupt,
             Self::NoSuchVersion { .. } | Self::VersionLostFile { .. } | Self::VersionErased { .. } => {
                 ErrorKind::NotFound
             }

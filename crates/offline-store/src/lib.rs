@@ -15,6 +15,8 @@
 //! [`OfflineTable::erase`] removes records with all their traces. [`Warehouse::drop_table`] deletes the table of a
 //! deleted group.
 //!
+//! One cluster owns a warehouse and its tables ([`Warehouse::for_cluster`]), and stores copies of its catalog there.
+//!
 //! Not here: when to flush and what to acknowledge (`granary-compactor`), SQL (`granary-query`).
 //!
 //! Keeps CP-1 (committed rows are the change log up to the committed offset, each once) and CP-2 (offsets come from
@@ -74,3 +76,4 @@ pub use time_travel::{AsOf, TableVersion};
 pub use vacuum::VacuumPlan;
 pub use warehouse::Warehouse;
 pub use warehouse::bucket::open_bucket;
+pub use warehouse::owner::{Claim, Owner};

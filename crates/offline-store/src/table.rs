@@ -5,6 +5,7 @@ pub(crate) mod commit;
 pub(crate) mod file_tags;
 pub(crate) mod layout;
 pub(crate) mod log;
+mod owner;
 pub(crate) mod schema;
 mod transactions;
 
@@ -29,7 +30,8 @@ use crate::parquet_file::WrittenFile;
 use crate::table::commit::is_conflict;
 use crate::table::file_tags::ImportStamps;
 use crate::table::log::LogFile;
-use crate::table::schema::{EXPIRES_AT, arrow_schema, delta_columns, evolved_columns};
+use crate::table::owner::owner_properties;
+use crate::table::schema::{arrow_schema, delta_columns, evolved_columns};
 use crate::table::transactions::TransactionCache;
 use crate::warehouse::durable_local::sync_directory;
 use crate::{Error, OfflineRow, Warehouse, parquet_file, statistics};
@@ -79,7 +81,7 @@ impl Warehouse {
     ///
     /// # Errors
     /// [`Error::NoOfflineStore`], [`Error::Location`], [`Error::TableMismatch`] if the location has the table of
-    /// another group, [`Error::Table`].
+    /// another group, [`Error::NotOwner`], [`Error::TableOfOtherOwner`], [`Error::Table`].
     pub fn table<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<OfflineTable, Error>> {
         Box::pin(async move { OfflineTable::open(group, self.log_store(group)?, self).await })
     }
@@ -104,7 +106,7 @@ impl OfflineTable {
         if let Some(table) = Self::open_existing(group, log_store.clone(), warehouse).await? {
             return Ok(table);
         }
-        let created = create(group, log_store.clone()).await;
+        let created = create(group, log_store.clone(), warehouse).await;
         // Another process may have created it, or the response may have been lost. What counts is the table that exists
         // now.
         match Self::open_existing(group, log_store, warehouse).await {
@@ -126,11 +128,14 @@ impl OfflineTable {
         }
         delta.load().await?;
         let mut table = Self::of_loaded(group, delta, warehouse).await?;
+        table.check_owner()?;
+        table.adopt().await?;
         table.add_missing_columns().await?;
         Ok(Some(table))
     }
 
-    /// A handle at the version that `delta` has loaded. Writes nothing.
+    /// A handle at the version that `delta` has loaded. Writes nothing, and does not check the owner: an earlier
+    /// version may have had another.
     pub(crate) async fn of_loaded(
         group: &FeatureGroup,
         delta: DeltaTable,
@@ -151,7 +156,6 @@ impl OfflineTable {
             untagged_stamps: Arc::default(),
         };
         table.last_commit = table.find_commit().await?.0;
-        table.check_owner()?;
         Ok(table)
     }
 
@@ -192,9 +196,10 @@ impl OfflineTable {
     ///
     /// # Errors
     /// [`Error::Table`]; the handle stays at its version. [`Error::LogReplaced`] if the commits that it read before no
-    /// longer exist: the handle is useless then.
+    /// longer exist: the handle is useless then. [`Error::NotOwner`], [`Error::TableOfOtherOwner`].
     pub fn refresh(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
+            self.warehouse.owner()?;
             let (version, (commit, has_later)) = (self.version(), self.find_commit().await?);
             if commit.is_none() || commit != self.last_commit {
                 return Err(Error::LogReplaced { location: self.url().to_string(), version });
@@ -206,7 +211,7 @@ impl OfflineTable {
                 }
                 self.last_commit = self.find_commit().await?.0;
             }
-            Ok(())
+            self.check_owner()
         })
     }
 
@@ -263,23 +268,6 @@ impl OfflineTable {
         })
     }
 
-    /// Refuses the table of another group: its offsets would hide this group's events. Also refuses a table of the
-    /// format without expiries, in which they are hard deletes.
-    fn check_owner(&self) -> Result<(), Error> {
-        let owner = self.delta.snapshot()?.metadata().configuration().get(GROUP_PROPERTY);
-        match owner {
-            Some(owner) if *owner != self.group.id.to_string() => Err(Error::TableMismatch {
-                group: self.group.id,
-                reason: format!("the table belongs to feature group {owner}"),
-            }),
-            Some(_) if self.delta.snapshot()?.schema().field(EXPIRES_AT).is_none() => Err(Error::TableMismatch {
-                group: self.group.id,
-                reason: "an older version of Granary wrote the table, and there is no migration".to_owned(),
-            }),
-            _ => Ok(()),
-        }
-    }
-
     /// Adds the columns that the table lacks, in one commit. Tries again when another commit comes first.
     async fn add_missing_columns(&mut self) -> Result<(), Error> {
         let attempts = self.warehouse.settings().commit_attempts_max;
@@ -316,6 +304,7 @@ impl OfflineTable {
         actions: Vec<Action>,
         operation: DeltaOperation,
     ) -> Result<u64, DeltaTableError> {
+        self.check_owner().map_err(|error| DeltaTableError::GenericError { source: error.into() })?;
         let snapshot = self.delta.snapshot()? as &dyn TableReference;
         let commit = CommitBuilder::from(properties).with_actions(actions);
         let prepared = commit.build(Some(snapshot), self.delta.log_store(), operation).into_prepared_commit_future();
@@ -329,27 +318,25 @@ pub(crate) fn append_operation() -> DeltaOperation {
 }
 
 /// Creates a group's table, which is version 0 of it.
-async fn create(group: &FeatureGroup, log_store: LogStoreRef) -> Result<(), Error> {
-    let indexed = statistics::indexed_columns(group);
+async fn create(group: &FeatureGroup, log_store: LogStoreRef, warehouse: &Warehouse) -> Result<(), Error> {
+    let (indexed, mut properties) = (statistics::indexed_columns(group), owner_properties(group, warehouse)?);
+    properties.push((statistics::PROPERTY.to_owned(), statistics::column_list(indexed.iter().map(|(name, _)| *name))));
     CreateBuilder::new()
         .with_log_store(log_store)
         .with_table_name(group.name.clone())
         .with_columns(delta_columns(group))
         .with_save_mode(SaveMode::Ignore)
         .with_raise_if_key_not_exists(false)
-        .with_configuration([
-            (GROUP_PROPERTY, Some(group.id.to_string())),
-            (statistics::PROPERTY, Some(statistics::column_list(indexed.iter().map(|(name, _)| *name)))),
-        ])
+        .with_configuration(properties.into_iter().map(|(key, value)| (key, Some(value))))
         .with_commit_properties(commit_properties())
         .await?;
     Ok(())
 }
 
-/// The properties of every commit. [`OfflineTable::checkpoint_if_due`] writes the checkpoints, so that a commit that was made
-/// cannot fail for another reason. There are no retries inside a commit either, because they would use a version that
-/// was not checked: the same file would be named twice, and the loser of a race to create a table would commit its
-/// metadata as version 1.
+/// The properties of every commit. [`OfflineTable::checkpoint_if_due`] writes the checkpoints, so that a commit that
+/// was made cannot fail for another reason. There are no retries inside a commit either, because they would use a
+/// version that was not checked: the same file would be named twice, and the loser of a race to create a table would
+/// commit its metadata as version 1.
 pub(crate) fn commit_properties() -> CommitProperties {
     CommitProperties::default().with_create_checkpoint(false).with_cleanup_expired_logs(Some(false)).with_max_retries(0)
 }

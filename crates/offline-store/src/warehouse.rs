@@ -4,6 +4,9 @@ pub(crate) mod bucket;
 mod drop_table;
 pub(crate) mod durable_local;
 mod kms;
+mod owned_store;
+pub(crate) mod owner;
+mod stored_catalogs;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -26,6 +29,8 @@ use url::Url;
 use crate::table::layout::{bucket_url, table_url};
 use crate::warehouse::durable_local::DurableLocal;
 use crate::warehouse::kms::KmsClients;
+use crate::warehouse::owned_store::OwnedStore;
+use crate::warehouse::owner::Ownership;
 use crate::{Error, Options, Settings};
 
 /// The URL schemes of the supported object stores, in addition to the local disk.
@@ -41,7 +46,10 @@ const PRIVATE_DIRECTORY: &str = "_granary";
 #[derive(Clone)]
 pub struct Warehouse {
     root: Url,
+    /// Not checked: [`Self::object_store`] is.
     store: ObjectStoreRef,
+    /// `None` unless the warehouse is [for a cluster](Self::for_cluster).
+    ownership: Option<Arc<Ownership>>,
     /// `None` unless the warehouse is on S3.
     kms: Option<Arc<KmsClients>>,
     /// The groups of which the log has said that their KMS key has no effect. At most those of the catalog.
@@ -63,6 +71,7 @@ impl Warehouse {
     ///
     /// Environment variables (`AWS_ACCESS_KEY_ID`, `GOOGLE_...`, `AZURE_...`) configure the store, and `options.store`
     /// overrides them. Probes the store with two conditional puts of one key, of which the second must be refused.
+    /// The owner is not checked: a process of a cluster continues with [`Self::for_cluster`].
     ///
     /// # Errors
     /// [`Error::Location`] if the URL is invalid, [`Error::NoConditionalPut`] if two compactors would not be safe on
@@ -95,7 +104,8 @@ impl Warehouse {
             register_schemes();
             let local = root.scheme() == "file";
             let Options { runtime, settings, .. } = options;
-            let warehouse = Self { root, store, kms: None, warned: Arc::default(), local, runtime, settings };
+            let warehouse =
+                Self { root, store, ownership: None, kms: None, warned: Arc::default(), local, runtime, settings };
             let runtime = warehouse.runtime.clone();
             tokio::select! {
                 probed = warehouse.probe() => probed?,
@@ -123,21 +133,30 @@ impl Warehouse {
 
     /// The underlying object store. Its root is that of the file system or bucket, not [`Self::root`].
     pub fn object_store(&self) -> Arc<dyn ObjectStore> {
-        Arc::clone(&self.store)
+        self.while_owned(Arc::clone(&self.store))
+    }
+
+    /// `store` for as long as the process's cluster owns the warehouse.
+    fn while_owned(&self, store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
+        match self.ownership.clone() {
+            Some(ownership) => Arc::new(OwnedStore { store, ownership }),
+            None => store,
+        }
     }
 
     /// Like [`Self::object_store`], for the files of a group: S3 encrypts them with the group's KMS key, if it has one.
     /// Warns once if the key has no effect.
     ///
     /// # Errors
-    /// [`Error::ObjectStore`] if the key cannot be sent.
+    /// [`Error::ObjectStore`] if the key cannot be sent, [`Error::NotOwner`].
     pub fn group_store(&self, group: &FeatureGroup) -> Result<Arc<dyn ObjectStore>, Error> {
+        self.owner()?;
         let key = group.offline.as_ref().and_then(|offline| offline.kms_key_id.as_ref());
         let Some(key) = key else { return Ok(self.object_store()) };
         let reason = match &self.kms {
             None => "the offline store is not on S3",
             Some(_) if self.settings.kms_exempt_groups.contains(&group.name) => "the configuration exempts the group",
-            Some(kms) => return Ok(kms.client(key)?),
+            Some(kms) => return Ok(self.while_owned(kms.client(key)?)),
         };
         if self.warned.lock().insert(group.id) {
             tracing::warn!(group = group.name, reason, "the offline store's KmsKeyId has no effect");

@@ -12,6 +12,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::future::BoxFuture;
 use granary_auth::Caller;
+use granary_catalog::watch::own_cluster;
 use granary_catalog::{CatalogSync, CatalogView};
 use granary_offline_store::Warehouse;
 use granary_proto::MESSAGE_LEN_MAX;
@@ -145,7 +146,7 @@ impl QueryService {
     ) -> Result<Self, Error> {
         let catalog_sync = Arc::new(CatalogSync::new(&runtime, catalog.clone()));
         let metrics = Metrics::register(registry, settings.memory_bytes_max)?;
-        let joins = Arc::new(JoinEnvironment::new(runtime.clone(), &settings, metrics.clone()));
+        let joins = Arc::new(JoinEnvironment::new(runtime.clone(), own_cluster(&catalog), &settings, metrics.clone()));
         let join_function = Arc::new(JoinFunction(Arc::clone(&joins)));
         let inner = Inner {
             engine: Engine::new(runtime.clone(), warehouse.clone(), &settings, metrics.memory.clone(), join_function)?,
@@ -168,6 +169,14 @@ impl QueryService {
     /// The gRPC server. It accepts requests of up to [`MESSAGE_LEN_MAX`] bytes.
     pub fn server(service: Arc<Self>) -> QueryServer<Self> {
         QueryServer::from_arc(service).max_decoding_message_size(MESSAGE_LEN_MAX)
+    }
+
+    /// Checks that the nodes and the warehouse belong to the cluster of this process's catalog (ID-1). Every call does.
+    ///
+    /// # Errors
+    /// `Unavailable`, with the reason.
+    pub fn check_cluster(&self) -> Result<(), granary_types::Error> {
+        self.inner.check_cluster()
     }
 
     /// Waits for permission to run a query. The caller must limit how many callers wait.
@@ -279,7 +288,13 @@ impl Inner {
         self.router.get_or_init(create).for_caller(caller.clone())
     }
 
+    fn check_cluster(&self) -> Result<(), granary_types::Error> {
+        self.catalog.borrow().check_cluster()?;
+        self.warehouse.owner().map(drop).map_err(|error| granary_types::Error::new(error.kind(), error.to_string()))
+    }
+
     fn try_acquire_permit(&self, method: &'static str) -> Result<OwnedSemaphorePermit, Status> {
+        self.check_cluster().map_err(|error| status_of(&error))?;
         let overloaded = |message: String| {
             self.metrics.calls.with_label_values(&[method, "overloaded"]).inc();
             status_of(&granary_types::Error::new(ErrorKind::Overloaded, message))

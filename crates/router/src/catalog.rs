@@ -19,6 +19,7 @@ impl Router {
     /// Those of `find`; `Unavailable` if the catalog could not be brought up to date, or was never received.
     pub async fn look_up<T, E: From<Error>>(&self, find: impl Fn(&CatalogView) -> Result<T, E>) -> Result<T, E> {
         let view = self.context.view();
+        view.check_cluster()?;
         let error = match find(&view) {
             Ok(found) => return Ok(found),
             Err(error) => error,

@@ -127,11 +127,13 @@ impl Router {
         self.context.view()
     }
 
-    /// Checks that this router knows a cluster with shards, so that it can serve requests.
+    /// Checks that this router knows a cluster with shards, and that the nodes belong to that cluster, so that it can
+    /// serve requests.
     ///
     /// # Errors
     /// `Unavailable`, with a message that says what is missing.
     pub fn ready(&self) -> Result<(), Error> {
+        self.context.view().check_cluster()?;
         if self.context.view().shards().is_empty() {
             return Err(Error::new(ErrorKind::Unavailable, "the catalog has not been received or has no shards yet"));
         }
@@ -247,8 +249,10 @@ impl Context {
     /// more than there are.
     ///
     /// # Errors
-    /// `Overloaded` if too many requests are in flight, or the process is short of memory.
+    /// `Overloaded` if too many requests are in flight, or the process is short of memory; `Unavailable` if the nodes
+    /// belong to another cluster.
     pub(crate) fn admit(&self, permits: usize) -> Result<OwnedSemaphorePermit, Error> {
+        self.catalog.borrow().check_cluster()?;
         if self.settings.memory.pressure() == MemoryPressure::Critical {
             return Err(Error::new(ErrorKind::Overloaded, "the router is short of memory"));
         }

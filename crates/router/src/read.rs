@@ -247,6 +247,12 @@ pub(crate) struct BatchRead {
 }
 
 impl Consistency {
+    /// Refuses a session of another cluster than the router's.
+    pub(crate) fn check_cluster(&self, router: &Router) -> Result<(), Error> {
+        let Self::Session(session) = self else { return Ok(()) };
+        session.check_cluster(router.context.catalog.borrow().cluster)
+    }
+
     fn request(&self, shard: ShardId) -> ShardReadRequest {
         let (level, index, staleness) = match self {
             Self::Linearizable => (ReadLevel::Linearizable, 0, 0),
@@ -326,6 +332,10 @@ impl BatchRead {
     /// Calls the shards until every key has a result or the deadline passes. After [`SLOW_AFTER`] that needs a permit
     /// for slow reads, without which the other keys are refused.
     pub(crate) async fn run(&mut self, router: &Router, timeout: Option<Duration>) {
+        if let Err(error) = self.consistency.check_cluster(router) {
+            self.pending.drain(..).for_each(|key| self.keys[key].error = Some(error.clone()));
+            return;
+        }
         {
             let mut reads = pin!(self.run_with_retries(router, timeout));
             if tokio::time::timeout(SLOW_AFTER, &mut reads).await.is_ok() {
@@ -374,10 +384,11 @@ impl BatchRead {
             Ok([only]) => vec![call(only).await],
             Err(requests) => Box::pin(stream::iter(requests).map(call).buffer_unordered(fan_out).collect()).await,
         };
+        let cluster = router.context.catalog.borrow().cluster;
         for (shard, keys, result) in results {
             match result {
                 Ok(rows) => {
-                    self.session.observe(shard, rows.applied_index);
+                    self.session.observe(cluster, shard, rows.applied_index);
                     self.record_rows(&keys, rows, &mut retry);
                 }
                 Err(failed) => self.record_failure(&keys, failed, &mut retry),

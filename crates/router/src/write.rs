@@ -21,7 +21,7 @@ use granary_proto::internal;
 use granary_shard_client::Deadline;
 use granary_types::record::RawValue;
 use granary_types::{
-    Epoch, Error, ErrorKind, EventTime, FeatureGroup, FeatureType, ShardId, Slot, Targets, Ttl, WriteId,
+    ClusterId, Epoch, Error, ErrorKind, EventTime, FeatureGroup, FeatureType, ShardId, Slot, Targets, Ttl, WriteId,
 };
 
 use crate::attempts::Attempts;
@@ -67,6 +67,8 @@ pub struct DeleteCommand {
 /// The acknowledgement of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WriteAck {
+    /// The cluster of the shard.
+    pub cluster: ClusterId,
     /// The shard that applied the write.
     pub shard: ShardId,
     /// The index of its Raft entry, or of the entry that recognised it as a retry.
@@ -82,7 +84,7 @@ pub struct WriteAck {
 impl WriteAck {
     /// The session in which a read sees this write.
     pub fn session(&self) -> Session {
-        Session::of(self.shard, self.raft_index)
+        Session::of(self.cluster, self.shard, self.raft_index)
     }
 }
 
@@ -211,7 +213,7 @@ impl Router {
             return vec![Err(AttemptError::retryable("no_route", error)); count];
         };
         match self.write_batcher(shard, queue).write(messages, deadline).await {
-            Ok(applied) => write_results(shard, &applied),
+            Ok(applied) => write_results(self.context.catalog.borrow().cluster, shard, &applied),
             Err(failed) => vec![Err(failed.into()); count],
         }
     }

@@ -65,7 +65,7 @@ impl ReplicaClient {
         let connect_timeout = settings.connect_timeout;
         let transport = granary_transport::Settings { connect_timeout, ..granary_transport::Settings::default() };
         Self {
-            channels: ChannelPool::new(runtime, transport),
+            channels: ChannelPool::new(runtime, transport, granary_catalog::watch::own_cluster(&catalog)),
             leaders: LeaderCache::default(),
             retry_budget: RetryBudget::new(&settings, runtime.instant()),
             read_latency: LatencyEstimator::new(settings.hedging.as_ref()),

@@ -56,7 +56,11 @@ impl Profiler {
     /// Connects to the nodes when it first needs them.
     pub fn new(runtime: Runtime, catalog: watch::Receiver<Arc<CatalogView>>, warehouse: Arc<Warehouse>) -> Self {
         Self {
-            channels: ChannelPool::new(&runtime, granary_transport::Settings::default()),
+            channels: ChannelPool::new(
+                &runtime,
+                granary_transport::Settings::default(),
+                granary_catalog::watch::own_cluster(&catalog),
+            ),
             runtime,
             catalog,
             warehouse,

@@ -8,8 +8,11 @@
 //! Many small calls are cheaper over [`Channel::multiplexed`], where they share one stream. The server needs
 //! [`Services`] for that.
 //!
+//! Every call carries the id of the caller's cluster ([`OwnCluster`]), which servers check ([`ClusterCheck`]).
+//!
 //! This crate does not know the calls, does not retry them, and does not choose which node to call.
 
+mod cluster_check;
 mod coalesce;
 mod credentials;
 mod multiplexed_client;
@@ -32,6 +35,8 @@ use tonic::body::Body;
 use tonic::transport::{self, Endpoint};
 use tower::Service;
 
+use crate::cluster_check::CLUSTER_HEADER;
+pub use crate::cluster_check::{ClusterCheck, OwnCluster, SameCluster, other_cluster_of, other_cluster_status};
 pub use crate::credentials::{Authorization, Credentials, GrpcChannel, InvalidAddress, tls_from_environment};
 use crate::multiplexed_client::MultiplexedClient;
 pub use crate::multiplexed_server::Services;
@@ -109,7 +114,7 @@ impl Connector for Credentials {
         };
         let single = self.channel(address, configure)?;
         let multiplexed = Arc::new(MultiplexedClient::new(self.channel(address, configure)?, single.clone()));
-        Ok(Channel(Kind::Tcp { single, multiplexed }))
+        Ok(Channel { kind: Kind::Tcp { single, multiplexed }, cluster: None })
     }
 }
 
@@ -142,7 +147,11 @@ pub trait Transport: Send + Sync + fmt::Debug {
 
 /// A channel to one address. Cheap to clone; clones share the connection.
 #[derive(Debug, Clone)]
-pub struct Channel(Kind);
+pub struct Channel {
+    kind: Kind,
+    /// The id of the caller's cluster.
+    cluster: Option<http::HeaderValue>,
+}
 
 #[derive(Debug, Clone)]
 enum Kind {
@@ -154,17 +163,24 @@ enum Kind {
 impl Channel {
     /// A channel over `transport`.
     pub fn over(transport: Arc<dyn Transport>) -> Self {
-        Self(Kind::Custom(transport))
+        Self { kind: Kind::Custom(transport), cluster: None }
+    }
+
+    /// The same channel for a call to a node that belongs to no cluster yet.
+    #[must_use]
+    pub fn without_cluster_id(self) -> Self {
+        Self { cluster: None, ..self }
     }
 
     /// The same channel for small calls, which share one stream. The calls must be unary and have no metadata of their
     /// own. A caller that needs a timeout stops waiting, which cancels the call.
     #[must_use]
     pub fn multiplexed(&self) -> Self {
-        Self(match &self.0 {
+        let kind = match &self.kind {
             Kind::Tcp { multiplexed, .. } => Kind::Multiplexed(Arc::clone(multiplexed)),
             other => other.clone(),
-        })
+        };
+        Self { kind, cluster: self.cluster.clone() }
     }
 }
 
@@ -174,14 +190,17 @@ impl Service<http::Request<Body>> for Channel {
     type Future = ResponseFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), CallError>> {
-        match &mut self.0 {
+        match &mut self.kind {
             Kind::Tcp { single, .. } => single.poll_ready(context).map_err(CallError::from),
             Kind::Multiplexed(_) | Kind::Custom(_) => Poll::Ready(Ok(())),
         }
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> ResponseFuture {
-        ResponseFuture(match &mut self.0 {
+    fn call(&mut self, mut request: http::Request<Body>) -> ResponseFuture {
+        if let Some(cluster) = &self.cluster {
+            request.headers_mut().insert(CLUSTER_HEADER, cluster.clone());
+        }
+        ResponseFuture(match &mut self.kind {
             Kind::Tcp { single, .. } => Either::Left(single.call(request).map_err(boxed as _)),
             Kind::Multiplexed(client) => Either::Right(Arc::clone(client).call(request)),
             Kind::Custom(transport) => Either::Right(transport.call(request)),
@@ -217,25 +236,27 @@ impl fmt::Debug for ResponseFuture {
 pub struct ChannelPool {
     connector: Arc<dyn Connector>,
     settings: Settings,
+    cluster: OwnCluster,
     channels: Mutex<HashMap<String, Channel>>,
 }
 
 impl ChannelPool {
     /// An empty pool, whose connections live on the threads of `runtime`. They go through its network if it has
-    /// one, which must be an `Arc<dyn Connector>`.
-    pub fn new(runtime: &Runtime, settings: Settings) -> Self {
+    /// one, which must be an `Arc<dyn Connector>`. Its channels send the id of `cluster`, if that is known when they
+    /// are taken from the pool.
+    pub fn new(runtime: &Runtime, settings: Settings, cluster: OwnCluster) -> Self {
         let connector = runtime.network::<Arc<dyn Connector>>().cloned();
         let connector = connector.unwrap_or_else(|| Arc::new(TcpConnector));
         let connector = match runtime.dedicated_threads() {
             Some(threads) => Arc::new(PinnedConnector { threads: threads.clone(), connector }),
             None => connector,
         };
-        Self::with_connector(connector, settings)
+        Self { cluster, ..Self::with_connector(connector, settings) }
     }
 
-    /// An empty pool, which creates its channels with `connector`.
+    /// An empty pool, which creates its channels with `connector`. They send no cluster id.
     pub fn with_connector(connector: Arc<dyn Connector>, settings: Settings) -> Self {
-        Self { connector, settings, channels: Mutex::default() }
+        Self { connector, settings, cluster: OwnCluster::none(), channels: Mutex::default() }
     }
 
     /// The channel to `address`.
@@ -243,16 +264,16 @@ impl ChannelPool {
     /// # Errors
     /// If the address is invalid.
     pub fn get(&self, address: &str) -> Result<Channel, InvalidAddress> {
-        let mut channels = self.channels.lock();
+        let (cluster, mut channels) = (self.cluster.header(), self.channels.lock());
         if let Some(channel) = channels.get(address) {
-            return Ok(channel.clone());
+            return Ok(Channel { kind: channel.kind.clone(), cluster });
         }
         if channels.len() >= CHANNELS_MAX {
             channels.clear();
         }
-        let channel = self.new_channel(address)?;
+        let channel = self.connector.connect(address, &self.settings)?;
         channels.insert(address.to_owned(), channel.clone());
-        Ok(channel)
+        Ok(Channel { cluster, ..channel })
     }
 
     /// A new channel to `address`, which the pool does not keep. It has a connection of its own.
@@ -260,7 +281,7 @@ impl ChannelPool {
     /// # Errors
     /// If the address is invalid.
     pub fn new_channel(&self, address: &str) -> Result<Channel, InvalidAddress> {
-        self.connector.connect(address, &self.settings)
+        Ok(Channel { cluster: self.cluster.header(), ..self.connector.connect(address, &self.settings)? })
     }
 
     /// Removes the channel to a node that has left the cluster.

@@ -29,9 +29,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::body::Body;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, ConnectError, Status};
 use tower::ServiceExt;
 
+use crate::cluster_check::CLUSTER_HEADER;
 use crate::coalesce::coalesce;
 use crate::credentials::GrpcChannel;
 use crate::{CallError, CallResult, LONG_BYTES, PREFIX_BYTES};
@@ -72,6 +74,8 @@ struct Stream {
     /// sent frees its message at once.
     commands: mpsc::UnboundedSender<Command>,
     pending: Arc<Mutex<PendingCalls>>,
+    /// The cluster id that the stream was opened with. It applies to all its calls.
+    cluster: Option<HeaderValue>,
 }
 
 #[derive(Debug, Default)]
@@ -131,7 +135,8 @@ impl MultiplexedClient {
             let (parts, body) = request.into_parts();
             let message = body.collect().await?.to_bytes();
             if message.len() <= REQUEST_BYTES_MAX
-                && let Some(reply) = self.stream().and_then(|stream| stream.send(parts.uri.path(), &message))
+                && let Some(stream) = self.stream(parts.headers.get(CLUSTER_HEADER))
+                && let Some(reply) = stream.send(parts.uri.path(), &message)
             {
                 match reply.await {
                     Err(StreamEnd::Unsupported) => {}
@@ -143,13 +148,15 @@ impl MultiplexedClient {
         })
     }
 
-    /// The stream, which is opened if necessary. `None` while the node is known not to support it.
+    /// The stream for calls of `cluster`, which is opened if necessary. `None` while the node is known not to support
+    /// it.
     #[expect(clippy::disallowed_methods, reason = "the simulation has a transport of its own")]
-    fn stream(&self) -> Option<Stream> {
+    fn stream(&self, cluster: Option<&HeaderValue>) -> Option<Stream> {
         let mut state = self.state.lock();
         let is_unsupported = match &*state {
             State::Open(stream) => match &stream.pending.lock().ended {
-                None => return Some(stream.clone()),
+                None if stream.cluster.as_ref() == cluster => return Some(stream.clone()),
+                None => false,
                 Some(end) => matches!(end, StreamEnd::Unsupported),
             },
             State::Unsupported(since) if since.elapsed() < UNSUPPORTED_FOR => return None,
@@ -159,23 +166,24 @@ impl MultiplexedClient {
             *state = State::Unsupported(Instant::now());
             return None;
         }
-        let stream = Stream::open(self.channel.clone(), &self.runtime);
+        let stream = Stream::open(self.channel.clone(), cluster.cloned(), &self.runtime);
         *state = State::Open(stream.clone());
         Some(stream)
     }
 }
 
 impl Stream {
-    fn open(channel: GrpcChannel, runtime: &Handle) -> Self {
+    fn open(channel: GrpcChannel, cluster: Option<HeaderValue>, runtime: &Handle) -> Self {
         let (commands, sent) = mpsc::unbounded_channel();
         let pending = Arc::<Mutex<PendingCalls>>::default();
         let reason = StreamEnd::Lost("the runtime of the connection has ended".to_owned());
         let on_end = FailPendingCalls { reason, pending: Arc::clone(&pending) };
+        let headers: HeaderMap = cluster.iter().map(|cluster| (CLUSTER_HEADER, cluster.clone())).collect();
         runtime.spawn(async move {
-            let reason = run(channel, sent, &on_end.pending).await;
+            let reason = run(channel, headers, sent, &on_end.pending).await;
             on_end.fail_with(reason);
         });
-        Self { commands, pending }
+        Self { commands, pending, cluster }
     }
 
     /// `None` if the stream has ended or too many calls are pending.
@@ -223,6 +231,7 @@ impl Drop for FailPendingCalls {
 /// Sends the commands and distributes the replies until the stream ends. Returns why it ended.
 async fn run(
     channel: GrpcChannel,
+    headers: HeaderMap,
     commands: mpsc::UnboundedReceiver<Command>,
     pending: &Arc<Mutex<PendingCalls>>,
 ) -> StreamEnd {
@@ -237,7 +246,8 @@ async fn run(
     let calls = Arc::clone(pending);
     let calls = UnboundedReceiverStream::new(commands).filter_map(move |command| ready(calls.lock().message(command)));
     let batches = coalesce(calls).map(|calls| CallBatch { calls });
-    let mut batches = match client.batch_commands(batches).await {
+    let request = tonic::Request::from_parts(MetadataMap::from_headers(headers), http::Extensions::new(), batches);
+    let mut batches = match client.batch_commands(request).await {
         Ok(response) => response.into_inner(),
         Err(status) => return end_of(&status),
     };

@@ -27,6 +27,7 @@ use tonic::service::Routes;
 use tonic::{Status, Streaming};
 use tower::Service;
 
+use crate::cluster_check::CLUSTER_HEADER;
 use crate::coalesce::coalesce;
 use crate::response_body;
 
@@ -108,7 +109,8 @@ impl Service<Request<Body>> for MultiplexedServer {
             return ready(Ok(Status::unimplemented("the service has no such method").into_http()));
         }
         let (replies, queued) = mpsc::channel(REPLIES_QUEUED_MAX);
-        let dispatcher = Dispatcher { server: self.clone(), replies, in_flight: JoinMap::new() };
+        let cluster = request.headers().get(CLUSTER_HEADER).cloned();
+        let dispatcher = Dispatcher { server: self.clone(), cluster, replies, in_flight: JoinMap::new() };
         tokio::spawn(dispatcher.run(Streaming::new_request(decoder(), request.into_body(), None, None)));
         let mut response = http::Response::new(response_body::body(coalesce(ReceiverStream::new(queued))));
         response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
@@ -119,6 +121,8 @@ impl Service<Request<Body>> for MultiplexedServer {
 /// Dispatches the calls of one stream.
 struct Dispatcher {
     server: MultiplexedServer,
+    /// The id of the caller's cluster, which each call gets as its own.
+    cluster: Option<HeaderValue>,
     replies: mpsc::Sender<Reply>,
     /// By the id of the call. When the stream breaks, the remaining calls are dropped with this map.
     in_flight: JoinMap<u64, ()>,
@@ -149,12 +153,13 @@ impl Dispatcher {
     /// not.
     fn dispatch(&mut self, call: Call, is_stopping: bool) {
         let (id, replies, handlers) = (call.id, self.replies.clone(), Arc::clone(&self.server.handlers));
+        let cluster = self.cluster.clone();
         self.in_flight.spawn(id, async move {
             // The panic hook reports a panic, which fails only this call.
             let result = async {
                 match is_stopping {
                     true => Err(Status::unavailable("the node is stopping")),
-                    false => handle(&handlers, call).await,
+                    false => handle(&handlers, call, cluster).await,
                 }
             };
             let result = AssertUnwindSafe(result).catch_unwind().await;
@@ -167,7 +172,11 @@ impl Dispatcher {
 }
 
 /// Returns the message and the trailers of the response, both encoded as for a separate call.
-async fn handle(handlers: &HashMap<&'static str, Handler>, call: Call) -> Result<(Bytes, HeaderMap), Status> {
+async fn handle(
+    handlers: &HashMap<&'static str, Handler>,
+    call: Call,
+    cluster: Option<HeaderValue>,
+) -> Result<(Bytes, HeaderMap), Status> {
     let handler = call.path.split('/').nth(1).and_then(|name| handlers.get(name));
     let handler = handler.ok_or_else(|| Status::unimplemented("the node has no such service"))?;
     let mut request = Request::new(Body::new(Full::new(call.message)));
@@ -175,6 +184,9 @@ async fn handle(handlers: &HashMap<&'static str, Handler>, call: Call) -> Result
     *request.uri_mut() =
         call.path.try_into().map_err(|_| Status::invalid_argument("the path of the call is invalid"))?;
     request.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    if let Some(cluster) = cluster {
+        request.headers_mut().insert(CLUSTER_HEADER, cluster);
+    }
     let Ok(response) = handler(request).await;
     let (head, body) = response.into_parts();
     let body = body.collect().await?;

@@ -16,10 +16,25 @@ macro_rules! id {
     };
 }
 
-id!(
-    /// A cluster. Random, chosen when the cluster is initialised. Part of every request between peers.
-    ClusterId(u128)
-);
+/// A cluster. Random, chosen when the cluster is initialised. Part of every request between peers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct ClusterId(pub u128);
+
+/// 32 hexadecimal digits.
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", self.0)
+    }
+}
+
+impl std::str::FromStr for ClusterId {
+    type Err = std::num::ParseIntError;
+
+    fn from_str(digits: &str) -> Result<Self, Self::Err> {
+        u128::from_str_radix(digits, 16).map(Self)
+    }
+}
+
 id!(
     /// A node (a process with a disk). Assigned by the meta group, starting at 1, and never reused.
     NodeId(u64)
@@ -79,7 +94,7 @@ pub struct StreamId {
 impl fmt::Display for StreamId {
     /// `<cluster, 32 hex digits>-<shard>-<incarnation>`. This is the application id in commits of Delta tables.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}-{}-{}", self.cluster.0, self.shard, self.incarnation)
+        write!(f, "{}-{}-{}", self.cluster, self.shard, self.incarnation)
     }
 }
 

@@ -37,11 +37,13 @@ pub enum Invariant {
     TrustedState,
     /// LIN-1: a linearizable read returns the maximum over all writes acknowledged before it began.
     LinearizableRead,
+    /// ID-1: a process acts only on the calls, catalogs, warehouse and tables of its own cluster.
+    OwnClusterOnly,
 }
 
 impl Invariant {
     /// All invariants, in the order of the table in `docs/architecture.md`.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::AcknowledgedIsDurable,
         Self::NothingSupersedesOnline,
         Self::OneEventPerWrite,
@@ -56,6 +58,7 @@ impl Invariant {
         Self::EqualReplicas,
         Self::TrustedState,
         Self::LinearizableRead,
+        Self::OwnClusterOnly,
     ];
 
     /// The id, such as `WR-1`.
@@ -75,6 +78,7 @@ impl Invariant {
             Self::EqualReplicas => "RG-2",
             Self::TrustedState => "ST-1",
             Self::LinearizableRead => "LIN-1",
+            Self::OwnClusterOnly => "ID-1",
         }
     }
 }

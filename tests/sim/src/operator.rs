@@ -100,7 +100,9 @@ impl Operator {
 
 /// Requests a change. Many are refused, and the operator does not care.
 async fn call(runtime: Runtime, address: String, change: Change) {
-    let channel = ChannelPool::new(&runtime, Default::default()).get(&address).expect("an address");
+    let channel = ChannelPool::new(&runtime, Default::default(), granary_transport::OwnCluster::none())
+        .get(&address)
+        .expect("an address");
     let request = ChangeClusterRequest { dry_run: false, change: Some(change) };
     drop(tokio::time::timeout(CALL_TIMEOUT, AdminClient::new(channel).change_cluster(request)).await);
 }

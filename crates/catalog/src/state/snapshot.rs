@@ -21,23 +21,7 @@ use crate::{
 impl CatalogState {
     /// Converts the whole state to a message.
     pub fn to_wire(&self) -> Catalog {
-        let (slot_shards, slot_epochs) = self.table.as_ref().map(|table| table.to_vectors()).unwrap_or_default();
-        Catalog {
-            version: self.version,
-            cluster: cluster_to_wire(self.cluster),
-            nodes: self.nodes.values().map(node_to_wire).collect(),
-            shards: self.shards.values().map(shard_to_wire).collect(),
-            slot_shards,
-            slot_epochs,
-            feature_groups: self.groups.values().map(|group| feature_group_to_wire(group)).collect(),
-            next_node: self.next_node,
-            next_replica: self.next_replica,
-            next_feature_group: self.next_feature_group,
-            feature_services: self.services.values().map(|service| service.to_wire()).collect(),
-            membership: self.membership.to_wire(),
-            policies: self.policies.by_name.values().cloned().collect(),
-            policies_version: self.policies.version,
-        }
+        self.view().to_wire()
     }
 
     /// Reads the state from a message. The result equals the state that was written.
@@ -111,6 +95,29 @@ impl CatalogState {
 }
 
 impl CatalogView {
+    /// Converts the view to a message, from which the meta group's whole state can be read.
+    pub fn to_wire(&self) -> Catalog {
+        let (slot_shards, slot_epochs) = self.slot_table().map(|table| table.to_vectors()).unwrap_or_default();
+        let mut groups: Vec<_> = self.groups_with_deleted().collect();
+        groups.sort_unstable_by_key(|group| group.id);
+        Catalog {
+            version: self.version,
+            cluster: cluster_to_wire(self.cluster),
+            nodes: self.nodes().iter().map(node_to_wire).collect(),
+            shards: self.shards().iter().map(shard_to_wire).collect(),
+            slot_shards,
+            slot_epochs,
+            feature_groups: groups.into_iter().map(|group| feature_group_to_wire(group)).collect(),
+            next_node: self.next_ids.node,
+            next_replica: self.next_ids.replica,
+            next_feature_group: self.next_ids.feature_group,
+            feature_services: self.services().map(|service| service.to_wire()).collect(),
+            membership: self.membership().to_wire(),
+            policies: self.policies().by_name.values().cloned().collect(),
+            policies_version: self.policies().version,
+        }
+    }
+
     /// Reads a view from its message.
     ///
     /// # Errors

@@ -25,6 +25,23 @@ async fn every_operation_works_without_a_separate_router() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_must_not_write_into_a_new_cluster_at_the_same_addresses() {
+    let (cluster, old) = Cluster::start().await;
+    let session = old.put(user("ada", 7)).await.expect("written").session();
+    let (cluster, new) = cluster.replace().await;
+
+    // The first errors may be those of connections to the nodes that have stopped.
+    let names_the_cause =
+        async { while !old.put(user("bob", 1)).await.expect_err("refused").to_string().contains("another cluster") {} };
+    tokio::time::timeout(Duration::from_secs(60), names_the_cause).await.expect("the client has noticed");
+    assert_eq!(old.get("users", "ada", &[]).await.expect_err("refused").kind, ErrorKind::Unavailable);
+    assert_eq!(new.get("users", "bob", &[]).await, Ok(None));
+    let read = new.with_consistency(Consistency::Session(session)).get("users", "ada", &[]).await;
+    assert_eq!(read.expect_err("the session is of the old cluster").kind, ErrorKind::Invalid);
+    cluster.stop().await;
+}
+
 fn text(record: &OnlineRecord, feature: &str) -> Option<String> {
     record.get(feature).map(|value| value.text())
 }

@@ -16,16 +16,28 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
     nodes: Vec<Node>,
+    addresses: Vec<String>,
     _dirs: Vec<TempDir>,
 }
 
 impl Cluster {
     /// Starts the nodes, and returns them with a client that has created the feature group `users`.
     pub(crate) async fn start() -> (Self, Client) {
+        Self::start_at(&["127.0.0.1:0"; 3].map(String::from)).await
+    }
+
+    /// Stops the nodes, and starts a new cluster at their addresses, as nodes do that have all lost their disks.
+    pub(crate) async fn replace(self) -> (Self, Client) {
+        let addresses = self.addresses.clone();
+        self.stop().await;
+        Self::start_at(&addresses).await
+    }
+
+    async fn start_at(addresses: &[String]) -> (Self, Client) {
         let runtime = Runtime::system();
         let mut listeners = Vec::new();
-        for _ in 0..3 {
-            listeners.push(TcpListener::bind("127.0.0.1:0").await.expect("a free port"));
+        for address in addresses {
+            listeners.push(TcpListener::bind(address).await.expect("a free port"));
         }
         let address = |listener: &TcpListener| listener.local_addr().expect("is bound").to_string();
         let addresses: Vec<String> = listeners.iter().map(address).collect();
@@ -41,7 +53,7 @@ impl Cluster {
         let client = Client::connect_with(addresses[1..2].iter(), settings).await.expect("connected by one node");
         client.create_feature_group(users()).await.expect("created");
         tokio::time::timeout(TIMEOUT, every_shard_answers(&client)).await.expect("every shard has a leader");
-        (Self { nodes, _dirs: dirs }, client)
+        (Self { nodes, addresses, _dirs: dirs }, client)
     }
 
     /// Serves the public API with the router inside `client`, and returns the address.

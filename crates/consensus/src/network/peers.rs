@@ -11,7 +11,7 @@ use std::time::Duration;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::internal::consensus_client::ConsensusClient;
 use granary_runtime::Runtime;
-use granary_transport::{Channel, ChannelPool, Connector, InvalidAddress, Settings, TcpConnector};
+use granary_transport::{Channel, ChannelPool, Connector, InvalidAddress, OwnCluster, Settings, TcpConnector};
 use granary_types::NodeId;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
@@ -46,9 +46,9 @@ impl Default for PeerPool {
 }
 
 impl PeerPool {
-    /// An empty pool.
-    pub fn new(runtime: &Runtime) -> Self {
-        Self::of(ChannelPool::new(runtime, Settings::default()))
+    /// An empty pool for a node of `cluster`.
+    pub fn new(runtime: &Runtime, cluster: OwnCluster) -> Self {
+        Self::of(ChannelPool::new(runtime, Settings::default(), cluster))
     }
 
     /// An empty pool that opens its connections with `connector`.

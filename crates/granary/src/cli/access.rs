@@ -89,7 +89,7 @@ fn list_text(listed: &v1::ListPoliciesResponse) -> String {
     }
 }
 
-fn policy_json(policy: &v1::Policy) -> Value {
+pub(super) fn policy_json(policy: &v1::Policy) -> Value {
     let v1::Policy { name, text, updated_by, updated_at_ms } = policy;
     json!({ "name": name, "text": text, "updated_by": updated_by, "updated_at": time_text(*updated_at_ms) })
 }

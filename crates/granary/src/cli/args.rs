@@ -693,6 +693,23 @@ Example:
         #[arg(long)]
         dry_run: bool,
     },
+    /// Show which cluster owns a warehouse, and the feature groups, services and policies that it has stored there
+    #[command(after_help = "\
+Reads only the object store, so it works after all nodes have lost their disks. With --output json it prints the whole
+definitions, and the texts of the policies.
+
+Example:
+  granary offline catalog --object-store s3://lake/granary --output json")]
+    Catalog {
+        /// Version of the catalog [default: the newest that is stored]
+        #[arg(long, value_name = "NUMBER")]
+        catalog_version: Option<u64>,
+        #[command(flatten)]
+        objects: ObjectArgs,
+        /// Data directory of `granary dev`, if the offline store is in it [default: ./granary-data]
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+    },
     /// Continue to write to a table that lost history. The missing history cannot be restored later
     AcceptDataLoss(AcceptDataLossArgs),
     /// The old name of `accept-data-loss`

@@ -193,7 +193,7 @@ fn granularity_name(group: &FeatureGroup) -> &'static str {
     }
 }
 
-fn to_json(group: &FeatureGroup) -> serde_json::Value {
+pub(super) fn to_json(group: &FeatureGroup) -> serde_json::Value {
     let features = group
         .features
         .iter()

@@ -105,7 +105,7 @@ fn to_text(service: &FeatureService) -> String {
     format!("{about}\n{}", output::table(&["feature group", "keys", "look-back", "features"], &rows))
 }
 
-fn to_json(service: &FeatureService) -> serde_json::Value {
+pub(super) fn to_json(service: &FeatureService) -> serde_json::Value {
     let selection = |selection: &FeatureSelection| {
         json!({
             "feature_group": selection.feature_group,

@@ -170,7 +170,7 @@ impl Tally {
                 self.describe(*position)
             )
         });
-        // The session has 24 digits for each shard that was written to.
+        // The session has 42 digits, and 24 more for each shard that was written to.
         let session = Some(hex::encode(&self.session.to_token())).filter(|session| session.len() <= 256);
         format!(
             "{} written, {} refused (session {}){}",

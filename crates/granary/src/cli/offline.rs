@@ -3,6 +3,7 @@
 
 mod deleted;
 mod maintenance;
+mod stored_catalog;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context;
 use granary_catalog::CatalogView;
 use granary_compactor::{LostEvents, find_data_loss};
-use granary_offline_store::{OfflineTable, Warehouse};
+use granary_offline_store::{Claim, OfflineTable, Warehouse};
 use granary_proto::v1::{
     ImportedFile, OfflineStatusRequest, OfflineStatusResponse, OfflineTableStatus, OutsideFile, SetRetentionRequest,
 };
@@ -51,6 +52,9 @@ pub(super) async fn run(
         }
         OfflineCommand::Vacuum { table, grace, dry_run } => {
             maintenance::vacuum(open_intact(&table, config, runtime, global).await?, grace, dry_run, output).await
+        }
+        OfflineCommand::Catalog { catalog_version, .. } => {
+            stored_catalog::show(&*roles::warehouse(config, runtime).await?, catalog_version, output).await
         }
         OfflineCommand::AcceptDataLoss(args) | OfflineCommand::GiveUp(args) => {
             accept_data_loss(&args, config, runtime, global).await
@@ -172,8 +176,18 @@ async fn find_table(
     let catalog = Arc::new(CatalogView::from_wire(&catalog).context("read the catalog")?);
     let group = catalog.group(&args.group).ok_or_else(|| catalog.unknown_group(&args.group))?;
     let warehouse = roles::warehouse(config, runtime).await?;
+    if warehouse.read_owner().await.map_err(maintenance::typed)?.is_none() {
+        return Err(no_table(&args.group));
+    }
+    let warehouse = Arc::new(warehouse.for_cluster(catalog.cluster, Claim::Never).await.map_err(maintenance::typed)?);
+    warehouse.owner().map_err(maintenance::typed)?;
     let lost = find_data_loss(runtime, &catalog, &warehouse, group, global.timeout).await?;
     Ok((Arc::clone(group), warehouse, lost))
+}
+
+fn no_table(group: &str) -> anyhow::Error {
+    let message = format!("{group:?} has no table here: set --object-store or --data-dir, or put a record");
+    Error::new(ErrorKind::NotFound, message).into()
 }
 
 /// Opens a table that has all acknowledged events. In any other, files that the log does not name may be the only copy
@@ -186,8 +200,7 @@ async fn open_intact(
 ) -> anyhow::Result<OfflineTable> {
     let (group, warehouse, lost) = find_table(args, config, runtime, global).await?;
     let Some(table) = warehouse.existing_table(&group).await.map_err(maintenance::typed)? else {
-        let message = format!("{:?} has no table here: set --object-store or --data-dir, or put a record", args.group);
-        return Err(Error::new(ErrorKind::NotFound, message).into());
+        return Err(no_table(&args.group));
     };
     if !lost.is_empty() {
         let message = "the table has lost acknowledged events: restore it, or see `granary offline accept-data-loss`";

@@ -86,6 +86,10 @@ fn role_flags(command: &Command, sources: &mut Sources) {
             sources.flag("--object-store", "object_store.url", args.objects.object_store.as_ref());
             sources.flag("--metrics", "metrics.listen", args.metrics.metrics.as_ref());
         }
+        Command::Offline(OfflineCommand::Catalog { objects, data_dir, .. }) => {
+            sources.flag("--data-dir", "node.data_dir", data_dir.as_ref().map(|dir| dir.display()));
+            sources.flag("--object-store", "object_store.url", objects.object_store.as_ref());
+        }
         Command::Offline(
             OfflineCommand::AcceptDataLoss(AcceptDataLossArgs { table: args, .. })
             | OfflineCommand::GiveUp(AcceptDataLossArgs { table: args, .. })

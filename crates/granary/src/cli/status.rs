@@ -39,6 +39,11 @@ fn can_stop(node: u64, state: &ClusterState, output: Output) -> anyhow::Result<(
 /// The worst problems, each with what to do about it.
 fn problems_text(state: &ClusterState) -> String {
     let problems = state.problems();
+    if problems.is_empty() && state.warehouses().is_empty() {
+        // Nodes that have all lost their disks look like this too.
+        return "the nodes are healthy, but the warehouse is not checked: no compactor or query service has reported\n\n"
+            .to_owned();
+    }
     if problems.is_empty() {
         return "no problems\n\n".to_owned();
     }
@@ -63,6 +68,7 @@ fn text(state: &ClusterState) -> String {
                     format!("up{draining}, {} replicas", replicas.len())
                 }
                 NodeReport::ReplacedBy(other) => format!("lost, node {other} has its address"),
+                NodeReport::OtherCluster(other) => format!("lost, a node of cluster {other} has its address"),
                 NodeReport::Failed(error) => format!("no answer: {error}"),
             };
             vec![node.id.to_string(), node.address.clone(), state]
@@ -140,6 +146,10 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
         NodeReport::ReplacedBy(other) => {
             json!({ "node": node.id, "address": node.address, "lost": true, "address_taken_by_node": other })
         }
+        NodeReport::OtherCluster(other) => {
+            let other = other.to_string();
+            json!({ "node": node.id, "address": node.address, "lost": true, "address_taken_by_cluster": other })
+        }
         NodeReport::Failed(error) => json!({ "node": node.id, "address": node.address, "error": error.message }),
     };
     let problems = state.problems();
@@ -156,6 +166,9 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
             "nodes": shard.replicas.iter().map(|replica| replica.node).collect::<Vec<_>>(),
         })).collect::<Vec<_>>(),
         "nodes": nodes.iter().map(node).collect::<Vec<_>>(),
+        "warehouses": state.warehouses().into_iter().map(|(location, problem)| {
+            json!({ "location": location, "is_owned": problem.is_empty() })
+        }).collect::<Vec<_>>(),
         "failing_offline_tables": state.failing_tables(),
     })
 }

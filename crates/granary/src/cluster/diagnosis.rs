@@ -1,5 +1,7 @@
 //! Finds out what is wrong with a cluster, what to do about it, and whether a node may be stopped.
 
+use std::collections::BTreeSet;
+
 use granary_proto::internal::ReplicaStatus;
 
 use super::{ClusterState, NodeReport, NodeStatus};
@@ -7,6 +9,8 @@ use super::{ClusterState, NodeReport, NodeStatus};
 /// A replica that is further behind than this would hold up the writes that need it.
 const ENTRIES_BEHIND_MAX: u64 = 1_000;
 const META: u32 = 0;
+const LOST_CLUSTER: &str =
+    "if the nodes have lost their disks, change nothing and follow docs/operations/lost-cluster.md";
 
 /// Something that needs an operator, or time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +45,8 @@ impl ClusterState {
     /// All problems, the worst first.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let groups = self.groups();
-        let mut problems: Vec<_> = groups.iter().filter_map(|group| self.group_problem(group)).collect();
+        let mut problems = self.identity_problems();
+        problems.extend(groups.iter().filter_map(|group| self.group_problem(group)));
         let has_replicas = |node: &&NodeStatus| groups.iter().any(|group| group.members.contains(&node.id));
         let membership = self.membership();
         let needed =
@@ -59,6 +64,16 @@ impl ClusterState {
             self.failing_tables().into_iter().map(|table| Problem::new(format!("offline table: {table}"), action)),
         );
         problems
+    }
+
+    /// The signs that there was another cluster before this one, or next to it (ID-1).
+    fn identity_problems(&self) -> Vec<Problem> {
+        let refused = self.warehouses().into_iter().filter(|(_, problem)| !problem.is_empty());
+        let callers: BTreeSet<_> = self.nodes.iter().flat_map(|node| &node.calling_clusters).collect();
+        let callers =
+            callers.iter().map(|other| format!("processes of another cluster call the nodes: other_cluster={other}"));
+        let all = refused.map(|(_, problem)| problem.to_owned()).chain(callers);
+        all.map(|what| Problem::new(what, LOST_CLUSTER)).collect()
     }
 
     /// Why `node` must not be stopped now. Empty if every group keeps a majority without it.
@@ -162,6 +177,12 @@ fn node_problem(node: &NodeStatus) -> Option<Problem> {
             format!("node {id} is lost, and its replicas are missing: node {other} has its address {address}"),
             "stop no other node until they are replaced; `granary cluster moves` shows the progress",
         )),
+        NodeReport::OtherCluster(other) => Some(Problem::new(
+            format!(
+                "node {id} is missing, and a node of another cluster has its address {address}: other_cluster={other}"
+            ),
+            LOST_CLUSTER,
+        )),
         NodeReport::Failed(_) => Some(Problem::new(
             format!("node {id} does not respond at {address}"),
             "start the node, or check the network; after cluster.node_lost_after its replicas move to nodes without one",
@@ -190,6 +211,8 @@ mod tests {
             address: format!("node-{id}:7461"),
             report: NodeReport::Replicas(vec![replica(META, id), replica(1, id)]),
             memory_bytes: (0, 0),
+            calling_clusters: Vec::new(),
+            warehouses: Vec::new(),
         };
         let replicas = (1..=3).map(|node| ReplicaInfo { replica: node, node }).collect();
         let shards = vec![ShardInfo { id: 1, replicas, ..ShardInfo::default() }];

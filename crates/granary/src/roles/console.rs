@@ -32,6 +32,7 @@ fn report(state: ClusterState) -> ClusterReport {
         failure: match &node.report {
             NodeReport::Replicas(_) => None,
             NodeReport::ReplacedBy(other) => Some(format!("lost; node {other} has its address")),
+            NodeReport::OtherCluster(_) => Some("lost; a node of another cluster has its address".to_owned()),
             NodeReport::Failed(_) => Some("does not respond".to_owned()),
         },
         replicas: node.replicas().to_vec(),

@@ -18,6 +18,7 @@ use granary_auth::{AccessKey, CLUSTER};
 use granary_aws_compat::AwsServices;
 use granary_compactor::Compactor;
 use granary_node::Node;
+use granary_offline_store::Claim;
 use granary_query::QueryService;
 use granary_runtime::{MemoryUse, Runtime, TaskKind};
 use granary_types::ShardId;
@@ -28,11 +29,12 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::{Handle, Runtime as TokioRuntime};
 use tokio::task::JoinHandle;
 
+use super::owner_monitor::OwnerMonitor;
 use super::ports::{serve, wait_for_stop};
 use super::security::{Port, Security};
 use super::service_settings::{ServiceSettings, query_runtime};
 use super::shutdown::StopSignals;
-use super::{console, http};
+use super::{console, follow_catalog, http};
 use crate::config::Config;
 use crate::telemetry;
 
@@ -152,9 +154,15 @@ impl Cluster {
         let with_meta = nodes.iter().find(|node| node.has_meta()).or_else(|| nodes.first()).context("--nodes")?;
         let with_meta = Arc::clone(with_meta);
 
-        let warehouse = parts.warehouse(&data_dir).await?;
-        let catalog = granary_catalog::watch::follow(&runtime, addresses.clone());
-        security.access.follow(catalog.clone());
+        let warehouse = parts.warehouse(&data_dir).await?.for_cluster(with_meta.cluster(), Claim::IfUnused).await?;
+        let warehouse = Arc::new(warehouse);
+        if let Err(error) = warehouse.owner() {
+            // Nobody could use the cluster, whose processes cannot be given another warehouse one by one.
+            futures::future::join_all(nodes.iter().map(|node| node.stop())).await;
+            return Err(error.into());
+        }
+        let catalog = follow_catalog(&runtime, &addresses, &security, &registry)?;
+        OwnerMonitor::start(&runtime, &catalog, &warehouse, &registry)?;
         let background = runtime.background();
         let compactor = Compactor::new(
             background.clone(),
@@ -176,7 +184,11 @@ impl Cluster {
         let router = granary_router::Router::new(runtime.clone(), catalog, settings, &registry);
         let ready: Readiness = {
             let (router, nodes, access) = (router.clone(), nodes.clone(), security.access.clone());
-            Arc::new(move || readiness(&router, &nodes).and(access.ready().map_err(|error| error.to_string())))
+            let query = Arc::clone(&query);
+            Arc::new(move || {
+                readiness(&router, &nodes)?;
+                query.check_cluster().and(access.ready()).map_err(|error| error.to_string())
+            })
         };
         let endpoint =
             format!("{}://{}", if security.credentials.tls.is_some() { "https" } else { "http" }, api.address);

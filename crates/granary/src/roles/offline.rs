@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use granary_offline_store::{Error, Warehouse};
+use granary_catalog::CatalogView;
+use granary_offline_store::{Claim, Error, Warehouse};
 use granary_runtime::{Backoff, Runtime};
 use granary_types::with_causes;
+use tokio::sync::watch;
 
 use super::service_settings::ServiceSettings;
 
@@ -25,7 +27,8 @@ pub(super) struct OfflineStore {
 }
 
 impl OfflineStore {
-    /// Opens the store, and tries again until the object store responds.
+    /// Opens the store for the cluster of `catalog`, and tries again until the object store and the nodes respond. The
+    /// cluster may not be the owner.
     ///
     /// # Errors
     /// When waiting cannot help: the location or the credentials are wrong, the bucket does not exist, or the object
@@ -35,11 +38,17 @@ impl OfflineStore {
         parts: &ServiceSettings<'_>,
         data_dir: &Path,
         runtime: &Runtime,
+        catalog: &watch::Receiver<Arc<CatalogView>>,
     ) -> anyhow::Result<Arc<Warehouse>> {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut next_log = runtime.instant();
         loop {
-            let error = match parts.warehouse(data_dir).await {
+            let opened = async {
+                let warehouse = parts.warehouse(data_dir).await?;
+                let cluster = catalog.clone().wait_for(|view| view.version > 0).await?.cluster;
+                anyhow::Ok(Arc::new(warehouse.for_cluster(cluster, Claim::IfUnused).await?))
+            };
+            let error = match opened.await {
                 Ok(warehouse) => return Ok(Arc::clone(self.warehouse.get_or_init(|| warehouse))),
                 Err(error) => error,
             };
@@ -55,14 +64,14 @@ impl OfflineStore {
         }
     }
 
-    /// Whether the store is open.
+    /// Whether the store is open, and belongs to the cluster.
     ///
     /// # Errors
     /// The reason why it is not.
     pub(super) fn ready(&self) -> Result<(), String> {
         match (self.warehouse.get(), self.failures.load(Ordering::Relaxed)) {
-            (Some(_), _) => Ok(()),
-            (None, 0) => Err("the object store is being opened".to_owned()),
+            (Some(warehouse), _) => warehouse.owner().map(drop).map_err(|error| error.to_string()),
+            (None, 0) => Err("the object store is being opened, or the catalog has not been received yet".to_owned()),
             (None, failures) => Err(format!("waiting for the object store: failures={failures}")),
         }
     }

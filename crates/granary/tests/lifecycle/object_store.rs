@@ -1,10 +1,11 @@
 //! Starts a compactor and a query service while their object store is away.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::Request;
+use axum::body::Bytes;
 use axum::http::header::{ETAG, IF_NONE_MATCH};
+use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use granary_chaos::{TIMEOUT, eventually};
@@ -13,26 +14,37 @@ use tokio::net::TcpListener;
 
 use crate::processes::{Process, free_address, get, wait_until_ready};
 
-/// Serves as much of S3 as the start of a process needs: conditional puts. No object can be read.
+/// Serves as much of S3 as the start of a process needs: conditional puts, gets and listings in the bucket `lake`.
 async fn serve_s3(address: &str) {
-    let keys: Arc<Mutex<BTreeSet<String>>> = Arc::default();
-    let handle = move |request: Request| {
-        let keys = Arc::clone(&keys);
-        async move { respond(&mut keys.lock(), &request) }
+    let objects: Arc<Mutex<BTreeMap<String, Bytes>>> = Arc::default();
+    let handle = move |request: Parts, body: Bytes| {
+        let objects = Arc::clone(&objects);
+        async move { respond(&mut objects.lock(), &request, body) }
     };
     let listener = TcpListener::bind(address).await.expect("the address is free");
     tokio::spawn(async move { axum::serve(listener, axum::Router::new().fallback(handle)).await });
 }
 
-fn respond(keys: &mut BTreeSet<String>, request: &Request) -> Response {
-    if request.method() != Method::PUT {
-        return StatusCode::NOT_FOUND.into_response();
+fn respond(objects: &mut BTreeMap<String, Bytes>, request: &Parts, body: Bytes) -> Response {
+    let prefix = request.uri.query().and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("prefix=")));
+    if let Some(prefix) = prefix.map(|prefix| prefix.replace("%2F", "/")) {
+        let rest = "<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>";
+        let keys = objects.keys().filter(|key| key.starts_with(&prefix));
+        let entries: Vec<_> = keys.map(|key| format!("<Contents><Key>{key}</Key>{rest}</Contents>")).collect();
+        return format!("<ListBucketResult>{}</ListBucketResult>", entries.concat()).into_response();
     }
-    let is_new = keys.insert(request.uri().path().to_owned());
-    if !is_new && request.headers().contains_key(IF_NONE_MATCH) {
-        return StatusCode::PRECONDITION_FAILED.into_response();
+    let (key, tag) = (request.uri.path().trim_start_matches("/lake/"), [(ETAG, "\"1\"")]);
+    match (&request.method, objects.get(key)) {
+        (&Method::GET, Some(object)) => (tag, object.clone()).into_response(),
+        (&Method::PUT, Some(_)) if request.headers.contains_key(IF_NONE_MATCH) => {
+            StatusCode::PRECONDITION_FAILED.into_response()
+        }
+        (&Method::PUT, _) => {
+            objects.insert(key.to_owned(), body);
+            tag.into_response()
+        }
+        _ => StatusCode::NOT_FOUND.into_response(),
     }
-    [(ETAG, "\"1\"")].into_response()
 }
 
 #[tokio::test]

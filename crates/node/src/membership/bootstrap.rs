@@ -186,8 +186,9 @@ impl Bootstrap {
             meta_replica: member.node,
             meta_members: meta.members.iter().map(member_to_wire).collect(),
         };
-        let mut client = self.client(&member.address).map_err(tonic::Status::unavailable)?;
-        client.assign(with_timeout(request)).await.map(|_| ())
+        let channel = self.peers.channel(&member.address);
+        let channel = channel.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
+        MetaClient::new(channel.without_cluster_id()).assign(with_timeout(request)).await.map(|_| ())
     }
 
     fn client(&self, address: &str) -> Result<MetaClient<Channel>, String> {

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use granary_consensus::PeerPool;
-use granary_proto::convert::{cluster_to_wire, u128_to_wire};
+use granary_proto::convert::u128_to_wire;
 use granary_proto::internal::{self, meta_client::MetaClient, meta_command::Command, meta_reply};
 use granary_runtime::Runtime;
+use granary_transport::other_cluster_of;
 use granary_types::{ClusterId, NodeId};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -27,7 +28,6 @@ pub(crate) struct Registration {
     pub(crate) runtime: Runtime,
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) catalog: Arc<LocalCatalog>,
-    pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) uuid: u128,
     /// The version of the catalog that results from the registration; 0 before it.
@@ -77,7 +77,7 @@ impl Registration {
 
     async fn propose(&self, address: &str) -> Option<internal::MetaReply> {
         // A wrong seed must not register this node in another cluster.
-        self.hello(address).await?;
+        self.hello(address).await.ok()?;
         let command = Command::RegisterNode(internal::RegisterNode {
             node: self.node.0,
             uuid: u128_to_wire(self.uuid),
@@ -88,11 +88,15 @@ impl Registration {
     }
 
     /// Asks the seeds for new addresses while the meta group has no leader. If its members have moved, they must find
-    /// each other before they can commit their addresses.
+    /// each other before they can commit their addresses. If most seeds belong to another cluster instead, this node is
+    /// what is left of a cluster whose seeds have lost their disks.
     async fn find_moved_nodes(&self) {
         loop {
             let seeds = self.settings.seeds.iter().filter(|_| self.catalog.meta_leader().is_none());
-            for seed in join_all(seeds.map(|seed| self.hello(seed)).collect::<Vec<_>>()).await.into_iter().flatten() {
+            let responses = join_all(seeds.map(|seed| self.hello(seed)).collect::<Vec<_>>()).await;
+            let others: Vec<ClusterId> = responses.iter().filter_map(|response| *response.as_ref().err()?).collect();
+            self.catalog.set_replaced_by(others.first().copied().filter(|_| 2 * others.len() > responses.len()));
+            for seed in responses.into_iter().flatten() {
                 self.catalog.announce(NodeId(seed.node), seed.address, true);
                 seed.new_addresses
                     .into_iter()
@@ -102,10 +106,11 @@ impl Registration {
         }
     }
 
-    /// The identity of the node at `address`, if it belongs to this cluster.
-    async fn hello(&self, address: &str) -> Option<internal::HelloResponse> {
-        let mut client = MetaClient::new(self.peers.channel(address).ok()?);
-        let hello = timeout(CALL_TIMEOUT, client.hello(internal::HelloRequest {})).await.ok()?.ok()?.into_inner();
-        (hello.cluster == cluster_to_wire(self.cluster)).then_some(hello)
+    /// The identity of the node at `address`, if it belongs to this cluster. The error is its cluster, if that is
+    /// known.
+    async fn hello(&self, address: &str) -> Result<internal::HelloResponse, Option<ClusterId>> {
+        let mut client = MetaClient::new(self.peers.channel(address).map_err(|_| None)?);
+        let response = timeout(CALL_TIMEOUT, client.hello(internal::HelloRequest {})).await.map_err(|_| None)?;
+        response.map(tonic::Response::into_inner).map_err(|status| other_cluster_of(&status))
     }
 }

@@ -26,6 +26,7 @@ impl Node {
     /// The first reason why it is not ready.
     pub fn readiness(&self) -> Result<(), String> {
         let catalog = Arc::clone(&self.catalog.borrow());
+        self.meta_service.catalog.check_cluster(self.cluster).map_err(|status| status.message().to_owned())?;
         if catalog.shards().is_empty() {
             return Err("the catalog has not been received or has no shards yet".to_owned());
         }

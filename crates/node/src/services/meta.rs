@@ -13,7 +13,7 @@ use granary_proto::convert::{
 };
 use granary_proto::internal::{self, meta_client::MetaClient, meta_command::Command, meta_server::Meta};
 use granary_runtime::Runtime;
-use granary_transport::Channel;
+use granary_transport::{Channel, ClusterCheck};
 use granary_types::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use prost::Message;
@@ -24,6 +24,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::authorization::is_from_user;
+use super::warehouse_reports::WarehouseReports;
 use crate::Settings;
 use crate::local_catalog::LocalCatalog;
 use crate::membership::bootstrap::{member_from_wire, member_to_wire};
@@ -87,6 +88,8 @@ pub struct MetaService {
     pub(crate) runtime: Runtime,
     pub(crate) catalog: Arc<LocalCatalog>,
     pub(crate) context: Arc<OnceLock<ClusterContext>>,
+    pub(crate) cluster_check: ClusterCheck,
+    pub(crate) warehouses: Arc<WarehouseReports>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) peers: Arc<PeerPool>,
 }
@@ -207,7 +210,13 @@ impl Meta for MetaService {
         if self.replicas.meta().is_none() && self.catalog.view().version == 0 {
             return Err(Status::unavailable("the node has not received the catalog yet"));
         }
-        let minimum_version = if at_once { 0 } else { context.minimum_version.get().await? };
+        let mut minimum_version = 0;
+        if !at_once {
+            // A process that starts must not join what is left of a cluster.
+            self.catalog.check_cluster(context.cluster)?;
+            minimum_version = context.minimum_version.get().await?;
+            self.catalog.check_cluster(context.cluster)?;
+        }
         let catalogs = WatchStream::new(self.catalog.watch_wire())
             .filter(move |catalog| catalog.version > after && catalog.version >= minimum_version)
             .take(count)
@@ -319,6 +328,9 @@ impl Meta for MetaService {
             replicas,
             memory_used_bytes: self.settings.memory.used_bytes(),
             memory_limit_bytes: self.settings.memory.limit_bytes(),
+            cluster: cluster_to_wire(context.cluster),
+            calling_clusters: self.cluster_check.calling_clusters().into_iter().map(cluster_to_wire).collect(),
+            warehouses: self.warehouses.recent(self.runtime.instant()),
         }))
     }
 }

@@ -1,11 +1,15 @@
-//! The service that answers the heartbeats of the meta group's leader with the state of this node's replicas.
+//! The service that answers the heartbeats of the meta group's leader with the state of this node's replicas, and
+//! takes the reports on warehouses.
 
 use std::sync::Arc;
 
 use granary_catalog::CLUSTER_VERSION;
 use granary_consensus::{Group, Role};
 use granary_proto::convert::cluster_to_wire;
-use granary_proto::internal::{HeartbeatRequest, HeartbeatResponse, ReplicaReport, node_health_server::NodeHealth};
+use granary_proto::internal::{
+    HeartbeatRequest, HeartbeatResponse, ReplicaReport, ReportWarehouseResponse, WarehouseReport,
+    node_health_server::NodeHealth,
+};
 use granary_types::NodeId;
 use granary_types::mutants::{Mutant, is_planted};
 use tonic::{Request, Response, Status};
@@ -42,6 +46,14 @@ impl NodeHealth for MetaService {
             zone: self.settings.zone.clone(),
             replicas,
         }))
+    }
+
+    async fn report_warehouse(
+        &self,
+        request: Request<WarehouseReport>,
+    ) -> Result<Response<ReportWarehouseResponse>, Status> {
+        self.warehouses.record(request.into_inner(), self.runtime.instant());
+        Ok(Response::new(ReportWarehouseResponse {}))
     }
 }
 

@@ -26,7 +26,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use granary_offline_store::RewriteScope;
 use granary_runtime::Runtime;
-use granary_transport::ChannelPool;
+use granary_transport::{ChannelPool, OwnCluster};
 use prometheus::IntCounterVec;
 use tonic::Status;
 use tower::ServiceExt;
@@ -58,8 +58,8 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    pub(crate) fn new(runtime: &Runtime, addresses: Vec<String>, scans: IntCounterVec) -> Self {
-        let channels = Channels(Arc::new(ChannelPool::new(runtime, granary_transport::Settings::default())));
+    pub(crate) fn new(runtime: &Runtime, cluster: OwnCluster, addresses: Vec<String>, scans: IntCounterVec) -> Self {
+        let channels = Channels(Arc::new(ChannelPool::new(runtime, granary_transport::Settings::default(), cluster)));
         // Shown from the beginning on, so that the first failure is seen as an increase.
         for outcome in ["ok", "failed"] {
             scans.with_label_values(&[outcome]).inc_by(0);

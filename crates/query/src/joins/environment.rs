@@ -22,9 +22,14 @@ pub(crate) struct JoinEnvironment {
 }
 
 impl JoinEnvironment {
-    pub(crate) fn new(runtime: Runtime, settings: &Settings, metrics: Metrics) -> Self {
+    pub(crate) fn new(
+        runtime: Runtime,
+        cluster: granary_transport::OwnCluster,
+        settings: &Settings,
+        metrics: Metrics,
+    ) -> Self {
         Self {
-            workers: Workers::new(&runtime, settings.workers.clone(), metrics.distributed_scans.clone()),
+            workers: Workers::new(&runtime, cluster, settings.workers.clone(), metrics.distributed_scans.clone()),
             budget_bytes: settings.memory_bytes_max / 2,
             spill_budget_bytes: usize::try_from(settings.spill_bytes_max / 2).unwrap_or(usize::MAX),
             groups_max: settings.joins_max,

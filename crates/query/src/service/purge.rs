@@ -281,8 +281,12 @@ impl Inner {
     async fn remove_traces_from(&self, node: &NodeEntry, request: RemoveTracesRequest) -> Result<(), Refusal> {
         let failed =
             |why: &str| Refusal::new(ErrorKind::Unavailable, format!("node {} at {}: {why}", node.id, node.address));
-        let channel =
-            ChannelPool::new(&self.runtime, granary_transport::Settings::default()).new_channel(&node.address);
+        let channel = ChannelPool::new(
+            &self.runtime,
+            granary_transport::Settings::default(),
+            granary_catalog::watch::own_cluster(&self.catalog),
+        )
+        .new_channel(&node.address);
         let mut client = ErasureClient::new(channel.map_err(|error| failed(&error.to_string()))?);
         let removed = client.remove_traces(request).await;
         removed.map(drop).map_err(|status| failed(status.message()))

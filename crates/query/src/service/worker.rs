@@ -6,8 +6,10 @@ use arrow::array::RecordBatch;
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use granary_auth::{AccessControl, Caller};
+use granary_catalog::watch::own_cluster;
 use granary_proto::convert::status_of;
 use granary_proto::internal::PartialJoin;
+use granary_transport::ClusterCheck;
 use granary_types::{Error as Refusal, ErrorKind};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,8 +25,8 @@ use crate::sql::Cancellation;
 const METHOD: &str = "partial_join";
 
 impl QueryService {
-    /// Adds the gRPC service of a worker to `routes`, if the settings name workers. Only Granary's own processes may call
-    /// it, because it checks no permission.
+    /// Adds the gRPC service of a worker to `routes`, if the settings name workers. Only the processes of this cluster
+    /// may call it, because it checks no permission.
     ///
     /// # Errors
     /// [`Error::Query`], which is a bug.
@@ -36,8 +38,9 @@ impl QueryService {
             let authorized = Caller::of(request.extensions()).and_then(|caller| access.authorize_peer(&caller));
             authorized.map(|()| request).map_err(|error| status_of(&error))
         };
-        Ok(routes
-            .add_service(InterceptedService::new(worker(Arc::new(self.clone()))?.into_worker_server(), only_peers)))
+        let check = ClusterCheck::new(&self.inner.runtime, own_cluster(&self.inner.catalog));
+        let service = check.guard(worker(Arc::new(self.clone()))?.into_worker_server());
+        Ok(routes.add_service(InterceptedService::new(service, only_peers)))
     }
 }
 

@@ -40,8 +40,8 @@ impl Router {
     /// finds it.
     ///
     /// # Errors
-    /// `Invalid` for a group that breaks a rule; `InUse` if its name or its table's is taken, in any case; `LimitExceeded` if there are too many
-    /// groups; `Unavailable` or `Unknown` if the meta group did not respond.
+    /// `Invalid` for a group that breaks a rule; `InUse` if its name or its table's is taken, in any case;
+    /// `LimitExceeded` if there are too many groups; `Unavailable` or `Unknown` if the meta group did not respond.
     pub async fn create_feature_group(&self, request: CreateFeatureGroupRequest) -> Result<Arc<FeatureGroup>, Error> {
         let began = self.context.runtime.instant();
         let tags = request.tags.clone().into_iter().collect();
@@ -186,6 +186,7 @@ impl Router {
     /// `Unavailable` before there is a catalog.
     pub fn list_feature_groups(&self) -> Result<Vec<Arc<FeatureGroup>>, Error> {
         let view = self.context.view();
+        view.check_cluster()?;
         if view.version == 0 {
             return Err(catalog_missing());
         }

@@ -160,6 +160,7 @@ impl Router {
             self.caller.authorize_features(&projection.group, &hidden, ordinals.iter().copied())?;
         }
         let mut tensor = tensor.map(|number_type| new_tensor(number_type, keys, selected)).transpose()?;
+        consistency.check_cluster(self)?;
         let mut batch = BatchRead::new(self, consistency);
         let mut converted: Vec<((usize, FeatureType), Vec<_>)> = Vec::new();
         let mut builders = Vec::with_capacity(selected.len());

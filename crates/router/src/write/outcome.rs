@@ -4,7 +4,7 @@ use granary_proto::internal;
 use granary_proto::internal::write_outcome::Status;
 use granary_shard_client::ShardCallError;
 use granary_types::record::RECORD_LEN_MAX;
-use granary_types::{Error, ErrorKind, ShardId};
+use granary_types::{ClusterId, Error, ErrorKind, ShardId};
 
 use crate::WriteAck;
 use crate::batching::write_batcher::AppliedWrites;
@@ -43,15 +43,24 @@ impl From<ShardCallError> for AttemptError {
 }
 
 /// Converts the outcomes of writes that were applied together.
-pub(super) fn write_results(shard: ShardId, applied: &AppliedWrites) -> Vec<Result<WriteAck, AttemptError>> {
+pub(super) fn write_results(
+    cluster: ClusterId,
+    shard: ShardId,
+    applied: &AppliedWrites,
+) -> Vec<Result<WriteAck, AttemptError>> {
     let may_have_run = applied.may_have_run_before;
     let result = |outcome: &internal::WriteOutcome| {
-        write_result(shard, applied.index, outcome).map_err(|failed| AttemptError { may_have_run, ..failed })
+        write_result(cluster, shard, applied.index, outcome).map_err(|failed| AttemptError { may_have_run, ..failed })
     };
     applied.outcomes.iter().map(result).collect()
 }
 
-fn write_result(shard: ShardId, raft_index: u64, outcome: &internal::WriteOutcome) -> Result<WriteAck, AttemptError> {
+fn write_result(
+    cluster: ClusterId,
+    shard: ShardId,
+    raft_index: u64,
+    outcome: &internal::WriteOutcome,
+) -> Result<WriteAck, AttemptError> {
     let newer_event_time = outcome.newer_event_time();
     // What a refusal says about the record's event time, if the replica returned it.
     let named = || newer_event_time.map(|time| format!(", which is {time}")).unwrap_or_default();
@@ -103,7 +112,7 @@ fn write_result(shard: ShardId, raft_index: u64, outcome: &internal::WriteOutcom
             return Err(AttemptError::permanent("row_unreadable", Error::new(ErrorKind::Internal, message)));
         }
     };
-    Ok(WriteAck { shard, raft_index, became_online, newer_event_time })
+    Ok(WriteAck { cluster, shard, raft_index, became_online, newer_event_time })
 }
 
 /// The error of a write that ends. If a response was lost, a later refusal does not mean that nothing was changed.
@@ -124,7 +133,12 @@ mod tests {
     #[test]
     fn each_status_has_its_error_kind_and_says_whether_to_retry() {
         let result = |status: Status| {
-            write_result(ShardId(1), 5, &internal::WriteOutcome { status: status.into(), ..Default::default() })
+            write_result(
+                ClusterId(1),
+                ShardId(1),
+                5,
+                &internal::WriteOutcome { status: status.into(), ..Default::default() },
+            )
         };
         let became_online = |status| result(status).map(|written| written.became_online);
         assert_eq!(became_online(Status::Applied).ok(), Some(true));
@@ -158,7 +172,7 @@ mod tests {
         let outcome = |status: Status| {
             internal::WriteOutcome { status: status.into(), ..Default::default() }.with_newer(Some(newer))
         };
-        let result = |status| write_result(ShardId(1), 5, &outcome(status));
+        let result = |status| write_result(ClusterId(1), ShardId(1), 5, &outcome(status));
         for status in [Status::Superseded, Status::Duplicate] {
             let written = result(status).expect("written");
             assert_eq!((written.became_online, written.newer_event_time), (false, Some(newer)));

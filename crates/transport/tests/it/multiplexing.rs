@@ -11,7 +11,11 @@ use axum::body::Bytes;
 use axum::routing::post;
 use futures::future::BoxFuture;
 use granary_proto::convert::never_connected;
-use granary_transport::{CallError, Channel, Connector, Services, Settings, TcpConnector};
+use granary_transport::{
+    CallError, Channel, ChannelPool, ClusterCheck, Connector, OwnCluster, Services, Settings, TcpConnector,
+    other_cluster_of,
+};
+use granary_types::ClusterId;
 use http_body_util::{BodyExt, Full};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::Runtime;
@@ -245,4 +249,30 @@ async fn an_unsent_call_is_distinguished_from_a_lost_one_and_the_channel_reconne
     ended.await.expect("no panic");
     let _again = Server::on(bound(address).listen(16).expect("it is bound"), true);
     assert_echo(&channel, b"reconnected").await;
+}
+
+#[tokio::test]
+async fn a_call_of_another_cluster_is_refused_alone_and_on_a_stream() {
+    let (runtime, member_of) = (granary_runtime::Runtime::system(), |id| OwnCluster::new(move || Some(ClusterId(id))));
+    let check = ClusterCheck::new(&runtime, member_of(1));
+    let signals = Signals { release: Arc::default(), events: mpsc::unbounded_channel().0 };
+    let routes = Services::default().with(check.guard(Test(router(&signals)))).into_routes(CancellationToken::new());
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    let server = tonic::transport::Server::builder().add_routes(routes);
+    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+
+    for (caller, is_refused) in [(member_of(1), false), (OwnCluster::none(), false), (member_of(2), true)] {
+        let channel = ChannelPool::new(&runtime, Settings::default(), caller).get(&address).expect("an address");
+        for channel in [channel.multiplexed(), channel] {
+            let request = http::Request::post("/test/echo").body(Body::new(Full::new(Bytes::from("hello"))));
+            let response = channel.oneshot(request.expect("a request")).await.expect("a response");
+            let (head, body) = response.into_parts();
+            let body = body.collect().await.expect("a body");
+            let status = Status::from_header_map(body.trailers().unwrap_or(&head.headers));
+            assert_eq!(status.as_ref().and_then(other_cluster_of), is_refused.then_some(ClusterId(1)), "{status:?}");
+            assert_eq!(body.to_bytes().is_empty(), is_refused);
+        }
+    }
+    assert_eq!(check.calling_clusters(), [ClusterId(2)]);
 }

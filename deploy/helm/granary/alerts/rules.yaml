@@ -47,6 +47,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has detected a violation of {{ $labels.invariant }}."
           runbook_url: docs/operations/runbooks/GranaryInvariantViolated.md
+      - alert: GranaryOtherCluster
+        expr: |
+          max by (job) (granary_cluster_mismatch{job="granary"}) > 0
+          or max by (job) (granary_warehouse_refused{job="granary"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Processes refuse to work, because the nodes or the warehouse belong to another cluster."
+          runbook_url: docs/operations/runbooks/GranaryOtherCluster.md
 
   - name: granary-online
     rules:
@@ -177,6 +186,13 @@ groups:
         annotations:
           summary: "{{ $value }} offline tables have lost acknowledged events."
           runbook_url: docs/operations/runbooks/GranaryTableLostData.md
+      - alert: GranaryCatalogCopyFailing
+        expr: max by (job) (granary_compactor_catalog_copy_failing{job="granary"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The newest version of the catalog cannot be stored in the warehouse."
+          runbook_url: docs/operations/runbooks/GranaryCatalogCopyFailing.md
 
   - name: granary-freshness
     rules:

@@ -1,0 +1,70 @@
+//! `granary offline catalog`: shows the owner of a warehouse, and a copy of its catalog.
+
+use anyhow::Context;
+use granary_catalog::CatalogView;
+use granary_offline_store::Warehouse;
+use granary_proto::convert::feature_group_to_wire;
+use granary_proto::internal::Catalog;
+use granary_types::{Error, ErrorKind, FeatureGroup};
+use prost::Message;
+use serde_json::{Value, json};
+
+use super::maintenance::typed;
+use crate::cli::{access, feature_group, feature_service, time_text};
+use crate::output::{self, Output};
+
+pub(super) async fn show(warehouse: &Warehouse, version: Option<u64>, output: Output) -> anyhow::Result<()> {
+    let missing = |what: &str| Error::new(ErrorKind::NotFound, format!("{what}: location={}", warehouse.root()));
+    let owner = warehouse.read_owner().await.map_err(typed)?;
+    let owner = owner.ok_or_else(|| missing("no cluster owns this warehouse, set --object-store or --data-dir"))?;
+    let stored = warehouse.stored_catalogs(owner).await.map_err(typed)?;
+    let found = stored.iter().rfind(|(number, _)| version.is_none_or(|version| version == *number));
+    let (version, stored_at_ms) = *found.ok_or_else(|| missing("the warehouse has no such version of the catalog"))?;
+    let encoded = warehouse.read_catalog(owner, version).await.map_err(typed)?;
+    let catalog = CatalogView::from_wire(&Catalog::decode(encoded).context("decode the catalog")?)?;
+    let heading = format!(
+        "owner: cluster {}, generation {}\ncatalog: version {version}, stored {}; {} versions are kept",
+        owner.cluster,
+        owner.generation,
+        time_text(stored_at_ms.cast_unsigned()),
+        stored.len()
+    );
+    let services = catalog.services().map(|service| catalog.describe_service(service, 0));
+    let services = services.collect::<Result<Vec<_>, _>>()?;
+    output.write_result(
+        || format!("{heading}\n{}", text(warehouse, &catalog)),
+        || {
+            json!({
+                "cluster": owner.cluster.to_string(),
+                "generation": owner.generation,
+                "catalog_version": version,
+                "stored_versions": stored.iter().map(|(version, _)| version).collect::<Vec<_>>(),
+                "feature_groups": catalog.groups().map(|group| group_json(warehouse, group)).collect::<Vec<_>>(),
+                "feature_services": services.iter().map(feature_service::to_json).collect::<Vec<_>>(),
+                "policies": catalog.policies().by_name.values().map(access::policy_json).collect::<Vec<_>>(),
+            })
+        },
+    )
+}
+
+fn text(warehouse: &Warehouse, catalog: &CatalogView) -> String {
+    let row = |group: &FeatureGroup| vec![group.name.clone(), table_url(warehouse, group).unwrap_or_default()];
+    let groups: Vec<_> = catalog.groups().map(|group| row(group)).collect();
+    let list = |names: Vec<&str>| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    format!(
+        "feature services: {}\npolicies: {}\n\n{}",
+        list(catalog.services().map(|service| service.name.as_str()).collect()),
+        list(catalog.policies().by_name.keys().map(String::as_str).collect()),
+        output::table(&["feature group", "table"], &groups)
+    )
+}
+
+fn group_json(warehouse: &Warehouse, group: &FeatureGroup) -> Value {
+    let mut described = feature_group::to_json(&feature_group_to_wire(group));
+    described["table_url"] = table_url(warehouse, group).into();
+    described
+}
+
+fn table_url(warehouse: &Warehouse, group: &FeatureGroup) -> Option<String> {
+    warehouse.table_url(group).ok().map(String::from)
+}

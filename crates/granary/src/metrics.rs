@@ -1,0 +1,30 @@
+//! The gauges that say whether a process has met another cluster (ID-1).
+
+use std::sync::Arc;
+
+use granary_offline_store::Warehouse;
+use prometheus::{PullingGauge, Registry, Result};
+
+/// Adds the gauge whose value `is_replaced` gives. Fails only if its name is taken.
+pub(crate) fn register_cluster_mismatch(
+    registry: &Registry,
+    is_replaced: impl Fn() -> bool + Send + Sync + 'static,
+) -> Result<()> {
+    let help = "1 while the nodes or seeds belong to another cluster than this process, which then refuses requests";
+    register_flag(registry, "granary_cluster_mismatch", help, is_replaced)
+}
+
+/// Adds the gauge that follows the owner of `warehouse`. Fails only if its name is taken.
+pub(crate) fn register_warehouse_refused(registry: &Registry, warehouse: Arc<Warehouse>) -> Result<()> {
+    let help = "1 while this process does not use its warehouse, because its cluster is not the owner or is gone";
+    register_flag(registry, "granary_warehouse_refused", help, move || warehouse.owner().is_err())
+}
+
+fn register_flag(
+    registry: &Registry,
+    name: &str,
+    help: &str,
+    is_set: impl Fn() -> bool + Send + Sync + 'static,
+) -> Result<()> {
+    registry.register(Box::new(PullingGauge::new(name, help, Box::new(move || u8::from(is_set()).into()))?))
+}

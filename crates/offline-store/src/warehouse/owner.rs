@@ -1,0 +1,158 @@
+//! The owner of a warehouse: the one cluster that may read and write it (ID-1).
+//!
+//! Only the catalog says which group a file belongs to and who may read it. Another cluster, such as the one that nodes
+//! create after they have all lost their disks, would serve the files without their policies.
+//!
+//! `_granary/owner/<generation>` names a cluster, and is only created if it does not exist. The highest generation
+//! counts, so a later one fences the cluster before it.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt};
+use granary_types::ClusterId;
+use object_store::path::Path;
+use object_store::{ObjectStoreExt, PutMode};
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, Warehouse};
+
+const DIRECTORY: &str = "owner";
+
+/// The owner of a warehouse, and of each of its tables.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner {
+    /// 1 for the first owner.
+    pub generation: u64,
+    /// The cluster.
+    pub cluster: ClusterId,
+}
+
+/// The content of an owner's object.
+#[derive(Serialize, Deserialize)]
+struct OwnerDocument {
+    cluster: String,
+}
+
+/// Whether a cluster becomes the owner of a warehouse that was never used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Claim {
+    /// For the processes of the cluster.
+    IfUnused,
+    /// For commands, which are easily given a wrong location.
+    Never,
+}
+
+/// What a process of a cluster knows about the owner of its warehouse. All clones of the warehouse share it.
+#[derive(Debug)]
+pub(super) struct Ownership {
+    cluster: ClusterId,
+    claim: Claim,
+    /// The generation in which the cluster owns the warehouse, or why the warehouse must not be used.
+    generation: RwLock<Result<u64, String>>,
+}
+
+impl Ownership {
+    pub(super) fn check(&self) -> Result<Owner, Error> {
+        match &*self.generation.read() {
+            Ok(generation) => Ok(Owner { generation: *generation, cluster: self.cluster }),
+            Err(reason) => Err(Error::NotOwner { reason: reason.clone() }),
+        }
+    }
+}
+
+impl Warehouse {
+    /// The warehouse for a process of `cluster`. Unless that cluster is the owner, every use of the returned warehouse
+    /// fails with [`Error::NotOwner`], and no request reaches its objects. Its tables must name the owner too.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`], [`Error::Location`]. Another owner is no error here: see [`Self::owner`].
+    pub async fn for_cluster(&self, cluster: ClusterId, claim: Claim) -> Result<Self, Error> {
+        let generation = RwLock::new(Err("its owner has not been checked yet".to_owned()));
+        let warehouse = Self { ownership: Some(Arc::new(Ownership { cluster, claim, generation })), ..self.clone() };
+        warehouse.verify_owner().await?;
+        Ok(warehouse)
+    }
+
+    /// The owner, as [`Self::verify_owner`] has last found it. Makes no request. `None` for a warehouse that is not
+    /// [for a cluster](Self::for_cluster).
+    ///
+    /// # Errors
+    /// [`Error::NotOwner`].
+    pub fn owner(&self) -> Result<Option<Owner>, Error> {
+        self.ownership.as_ref().map(|ownership| ownership.check()).transpose()
+    }
+
+    /// Reads who owns the warehouse now, and allows or refuses its use accordingly. Makes two requests.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`], [`Error::Location`]. The last result stays in force then.
+    pub async fn verify_owner(&self) -> Result<(), Error> {
+        let Some(ownership) = &self.ownership else { return Ok(()) };
+        let owner = match self.read_owner().await? {
+            None if ownership.claim == Claim::IfUnused => self.claim(ownership.cluster).await?,
+            owner => owner,
+        };
+        let (location, cluster) = (&self.root, ownership.cluster);
+        *ownership.generation.write() = match owner {
+            Some(owner) if owner.cluster == cluster => Ok(owner.generation),
+            Some(Owner { generation, cluster: owner }) => Err(format!(
+                "it belongs to another cluster, see docs/operations/lost-cluster.md location={location} \
+                 cluster={cluster} owner={owner} generation={generation}"
+            )),
+            None if ownership.claim == Claim::Never => Err(format!("no cluster uses this location={location}")),
+            None => Err(format!(
+                "it has objects below _granary/ but no owner: an earlier build wrote it, or its owner was deleted; use \
+                 another warehouse location={location}"
+            )),
+        };
+        Ok(())
+    }
+
+    /// Refuses every use of the warehouse until the next [`Self::verify_owner`].
+    pub fn suspend(&self, reason: String) {
+        if let Some(ownership) = &self.ownership {
+            *ownership.generation.write() = Err(reason);
+        }
+    }
+
+    /// Reads the owner from the object store, whichever cluster it is.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`], also for a damaged object; [`Error::Location`].
+    pub async fn read_owner(&self) -> Result<Option<Owner>, Error> {
+        let objects: Vec<_> = self.store.list(Some(&self.private_directory()?.join(DIRECTORY))).try_collect().await?;
+        let generations = objects.iter().filter_map(|object| object.location.filename()?.parse::<u64>().ok());
+        let Some(generation) = generations.max() else { return Ok(None) };
+        let path = self.owner_path(generation)?;
+        let document = serde_json::from_slice::<OwnerDocument>(&self.store.get(&path).await?.bytes().await?);
+        let damaged = || Error::Location { location: path.to_string(), reason: "does not name a cluster".to_owned() };
+        let cluster = document.ok().and_then(|document| document.cluster.parse().ok()).ok_or_else(damaged)?;
+        Ok(Some(Owner { generation, cluster }))
+    }
+
+    /// Makes `cluster` the owner if the warehouse was never used, and returns the owner. If only the owner's object is
+    /// gone, the stored catalogs still say whose warehouse this is.
+    async fn claim(&self, cluster: ClusterId) -> Result<Option<Owner>, Error> {
+        let owner = match self.owner_of_stored_catalogs().await? {
+            Some(owner) if owner.cluster != cluster => return Ok(Some(owner)),
+            Some(owner) => owner,
+            // Another process may just have claimed it.
+            None if self.store.list(Some(&self.private_directory()?)).next().await.transpose()?.is_some() => {
+                return self.read_owner().await;
+            }
+            None => Owner { generation: 1, cluster },
+        };
+        let document = serde_json::to_vec(&OwnerDocument { cluster: cluster.to_string() }).expect("it is JSON");
+        match self.store.put_opts(&self.owner_path(owner.generation)?, document.into(), PutMode::Create.into()).await {
+            Ok(_) | Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
+                self.read_owner().await
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn owner_path(&self, generation: u64) -> Result<Path, Error> {
+        Ok(self.private_directory()?.join(DIRECTORY).join(generation.to_string()))
+    }
+}
