@@ -1,21 +1,24 @@
 """A cluster whose data was written by an earlier build: everything is there, online and offline, and it takes writes.
 
-`upgrade/51e4964.tar.xz` is the data directory of `granary dev` of that commit, killed with -9
-after `write` below. To add the directory of another build, run this file with the old binary:
+Each archive in `upgrade/` is the data directory of `granary dev`, killed with -9 after `write` below. To add the
+directory of another build, run this file with that build's binary:
 
-    GRANARY_BIN=OLD/granary python tests/sagemaker/test_upgrade.py tests/sagemaker/upgrade/COMMIT.tar.xz
+    GRANARY_BIN=OLD/granary python tests/sagemaker/test_upgrade.py tests/sagemaker/upgrade/NAME.tar.xz
+
+When a format changes without a migration, move the archives to `upgrade/refused/`.
 """
 
 import pathlib
+import subprocess
 import sys
 import tarfile
 import tempfile
 
 import pytest
 
-from conftest import Server, create_users, record, wait_until
+from conftest import Server, binary, create_users, free_ports, record, wait_until
 
-FORMER = sorted((pathlib.Path(__file__).parent / "upgrade").glob("*.tar.xz"))
+ARCHIVES = pathlib.Path(__file__).parent / "upgrade"
 USERS = 60
 
 
@@ -57,14 +60,38 @@ def trips(runtime, group, user):
     return next(value["ValueAsString"] for value in found if value["FeatureName"] == "trips") if found else None
 
 
-@pytest.mark.parametrize("former", FORMER, ids=lambda path: path.name.split(".")[0])
-def test_data_of_an_earlier_build_is_complete(former, tmp_path):
+def for_each_archive(directory):
+    archives = sorted(directory.glob("*.tar.xz"))
+    assert archives, f"no archive in {directory}"
+    return pytest.mark.parametrize("former", archives, ids=lambda path: path.name.split(".")[0])
+
+
+def unpack(former, directory):
     with tarfile.open(former) as archive:
-        archive.extractall(tmp_path, filter="data")
-    for node in (tmp_path / "data").glob("node-*"):
+        archive.extractall(directory, filter="data")
+    for node in (directory / "data").glob("node-*"):
         (node / "allow-moved-data").touch()  # a copied directory is refused without it
+    return directory / "data"
+
+
+def contents(directory):
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.name != "lock"}
+
+
+@for_each_archive(ARCHIVES / "refused")
+def test_data_in_an_older_format_is_refused_and_not_changed(former, tmp_path):
+    data = unpack(former, tmp_path)
+    before = contents(data)
+    command = [binary(), "dev", "--data-dir", data, "--listen", f"127.0.0.1:{free_ports(4)}"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 1 and "another version of Granary wrote this data directory" in done.stderr, done.stderr
+    assert contents(data) == before
+
+
+@for_each_archive(ARCHIVES)
+def test_data_of_an_earlier_build_is_complete(former, tmp_path):
     with open(tmp_path / "server.log", "wb") as log:
-        server = Server(tmp_path / "data", log).start()
+        server = Server(unpack(former, tmp_path), log).start()
         try:
             check(server)
         finally:
