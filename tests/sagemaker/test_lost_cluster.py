@@ -2,21 +2,24 @@
 
 import io
 import json
+import pathlib
+import re
 import shutil
+import textwrap
 import types
 
-import deltalake
-import pyarrow.parquet as pq
+import polars
 import pytest
 from botocore.exceptions import ClientError
 from conftest import wait_until
-from secured import SALARY, Cluster, create_people, definition, granary, person
+from secured import SALARY, Cluster, definition, granary, person
 from test_athena import failure, start
 
 POLICY = """
 permit (principal, action, resource);
 forbid (principal == User::"bob", action, resource is Feature) when { resource.name == "salary" };
 """
+PAGE = pathlib.Path(__file__).parents[2] / "docs" / "operations" / "lost-cluster.md"
 KEY = {"feature_group": "people", "record_identifier": "1"}
 
 
@@ -59,7 +62,9 @@ def lost(tmp_path_factory):
         cluster.start(cluster.authentication | {"object_store.url": lake.as_uri()})
         admin = cluster.router.client(cluster.admin)
         admin.granary("access", "put", "salaries", "-", text=POLICY)
-        create_people(admin, "people")
+        admin.call("CreateFeatureGroup", **definition("people"))
+        admin.call("PutRecord", **person("people", id=3))
+        cluster.query.client(cluster.admin).granary("feature-group", "revert", "people", "--written-between", "1h", "now", "--apply")
         session = admin.call("PutRecord", **person("people"))["session"]
         assert cluster.query.client(cluster.admin).call("WaitForOffline")["caught_up"]
         catalog = lambda: json.loads(granary("offline", "catalog", "--object-store", lake.as_uri(), "--output=json"))
@@ -141,12 +146,13 @@ def test_another_warehouse_takes_the_history_and_does_not_expose_the_old_files(l
 
     ((policy,), (group,)) = stored["policies"], stored["feature_groups"]
     admin.granary("access", "put", policy["name"], "-", text=policy["text"])
-    rows, file = deltalake.DeltaTable(group["table_url"]).to_pyarrow_table(), io.BytesIO()
-    pq.write_table(rows.select([name for name in rows.column_names if not name.startswith("granary_")]), file)
+    (copy,), file = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL), io.BytesIO()
+    exec(textwrap.dedent(copy), {"polars": polars, "old_table_url": group["table_url"], "identifier": "id", "new_file": file})
     location = admin.call("DescribeFeatureGroup", name=group["name"])["offline"]["resolved_uri"]
     bucket, directory = location.removeprefix("s3://").split("/", 1)
     query.aws("s3").put_object(Bucket=bucket, Key=f"{directory}/old-history.parquet", Body=file.getvalue())
     wait_until(lambda: SALARY in query.granary("sql", "--wait", "SELECT salary FROM people"), 30, "the old rows")
+    assert '"n":0' in query.granary("sql", "SELECT count(*) AS n FROM people WHERE id = 3", "--output=json"), "the reverted put is back"
     assert bob.status("Sql", sql="SELECT salary FROM people") == "PERMISSION_DENIED"
 
 
