@@ -99,6 +99,29 @@ def test_a_value_that_is_itself_reverted_does_not_stay(cluster, name):
     assert (online(cluster, name, [1]), trained(cluster, name, [1], [1, 2, 3])) == ([10], [[10, 10, 10]])
 
 
+def test_an_update_that_has_copied_a_bad_value_is_reported_and_taken_back_on_request(cluster, name):
+    good, records = cluster.good, (1, 2)
+    good.call("CreateFeatureGroup", **definition(name))
+    for record in records:
+        put(good, name, record, 1, 10)
+    since = now()
+    for record in records:
+        put(cluster.bad, name, record, 2, 666)
+    later = now()
+    put(cluster.bad, name, 1, 3, 777)
+    revert(cluster, name, later, "--apply")  # so that the first update is merged into a restored version
+    for time in (3, 4):
+        good.call("UpdateRecord", feature_group=name, record_identifier="1",
+                  features=[{"name": "at", "value": {"text": day(time)}}])
+
+    partial = revert(cluster, name, since, "--by=job", "--apply", code=8)
+    assert (partial["dependent_updates"], partial["unrestored_examples"]) == (2, ["1"])
+    assert (online(cluster, name, records), trained(cluster, name, records, [2, 4])) == ([666, 10], [[666, 666], [10, 10]])
+    assert revert(cluster, name, since, "--by=job", "--apply", "--with-updates")["unrestored_records"] == 0
+    assert (online(cluster, name, records), trained(cluster, name, records, [2, 4])) == ([10, 10], [[10, 10], [10, 10]])
+    assert revert(cluster, name, since, "--by=job", "--apply")["dependent_updates"] == 0
+
+
 def test_a_bad_load_is_taken_back_only_in_the_history(cluster, name, tmp_path):
     cluster.good.call("CreateFeatureGroup", **definition(name))
     for trips, time in [(10, 1), (666, 2)]:

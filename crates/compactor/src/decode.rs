@@ -8,7 +8,7 @@ use granary_offline_store::{OfflineRow, Operation};
 use granary_proto::convert::write_from_wire;
 use granary_proto::internal::{ChangeEvent, Segment};
 use granary_row::RowView;
-use granary_types::{FeatureGroup, FeatureGroupId, StreamId, Write, WriteStamp};
+use granary_types::{FeatureGroup, FeatureGroupId, StreamId, WriteStamp};
 
 use crate::Error;
 
@@ -68,7 +68,7 @@ impl DecodedEvents {
     /// Adds an event to the rows of its group, or sets `blocked` if it has to wait.
     fn add(&mut self, event: ChangeEvent, catalog: &CatalogView) -> Result<(), String> {
         let write = event.write.ok_or("it holds no write")?;
-        let reverted_stamp = write.reverted_stamp.map(WriteStamp);
+        let (reverted_stamp, merged_stamp) = (write.reverted_stamp.map(WriteStamp), write.merged_stamp.map(WriteStamp));
         let write = write_from_wire(write).map_err(|error| error.message)?;
         let blocked = BlockedEvent { sequence: event.sequence, group: write.group };
         if catalog.is_dropped(write.group) {
@@ -86,29 +86,20 @@ impl DecodedEvents {
             self.blocked = Some(blocked);
             return Ok(());
         }
-        let row = offline_row(self.stream, event.sequence, event.stamp, write, reverted_stamp);
+        let row = OfflineRow {
+            stream: self.stream,
+            sequence: event.sequence,
+            stamp: WriteStamp(event.stamp),
+            invoked_at_us: write.invoked_at_us,
+            event_time: write.event_time,
+            operation: Operation::of(write.kind, reverted_stamp),
+            merged_stamp,
+            write_id: write.id,
+            row: write.row,
+            principal: write.principal,
+        };
         let rows = self.groups.entry(group.id);
         rows.or_insert_with(|| GroupRows { group: group.clone(), rows: Vec::new() }).rows.push(row);
         Ok(())
-    }
-}
-
-fn offline_row(
-    stream: StreamId,
-    sequence: u64,
-    stamp: u64,
-    write: Write,
-    reverted_stamp: Option<WriteStamp>,
-) -> OfflineRow {
-    OfflineRow {
-        stream,
-        sequence,
-        stamp: WriteStamp(stamp),
-        invoked_at_us: write.invoked_at_us,
-        event_time: write.event_time,
-        operation: Operation::of(write.kind, reverted_stamp),
-        write_id: write.id,
-        row: write.row,
-        principal: write.principal,
     }
 }

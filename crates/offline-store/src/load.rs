@@ -23,7 +23,9 @@ use crate::file_writer::FileWriter;
 use crate::parquet_file::BATCH_ROWS;
 use crate::rewrite::replacement::UNCOMMITTED_AGE_MAX;
 use crate::sorted_file::Constants;
-use crate::table::schema::{IS_DELETED, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID};
+use crate::table::schema::{
+    IS_DELETED, MERGED_STAMP, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
+};
 use crate::table_file::{event_time_columns, expiry_column};
 use crate::{Error, OfflineTable};
 
@@ -244,5 +246,6 @@ fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Er
         (SEQUENCE, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (PRINCIPAL, text(principal)),
         (REVERTED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
+        (MERGED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
     ])?)
 }

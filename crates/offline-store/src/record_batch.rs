@@ -92,6 +92,8 @@ pub struct OfflineRow {
     pub event_time: EventTime,
     /// The effect on the record.
     pub operation: Operation,
+    /// For an update, the stamp of the version from which it has its other values.
+    pub merged_stamp: Option<WriteStamp>,
     /// The id of the write.
     pub write_id: WriteId,
     /// Who made the write, if that is known.
@@ -321,6 +323,7 @@ struct Provenance {
     principal: StringBuilder,
     expires_at: TimestampMicrosecondBuilder,
     reverted_stamp: Int64Builder,
+    merged_stamp: Int64Builder,
     /// The streams as text. There are few of them.
     streams: HashMap<StreamId, String>,
 }
@@ -342,9 +345,10 @@ impl Provenance {
         self.principal.append_option(row.principal.as_deref());
         self.expires_at.append_option(ttl_seconds.map(|seconds| expires_at(row.event_time, seconds).micros()));
         self.reverted_stamp.append_option(row.operation.reverted_stamp().map(|stamp| stamp.0.cast_signed()));
+        self.merged_stamp.append_option(row.merged_stamp.map(|stamp| stamp.0.cast_signed()));
     }
 
-    fn finish(mut self) -> [ArrayRef; 13] {
+    fn finish(mut self) -> [ArrayRef; 14] {
         let timestamps = |column: TimestampMicrosecondBuilder| column.with_timezone("UTC").finish();
         let write_time: ArrayRef = Arc::new(timestamps(self.write_time));
         [
@@ -361,6 +365,7 @@ impl Provenance {
             Arc::new(self.principal.finish()),
             Arc::new(timestamps(self.expires_at)),
             Arc::new(self.reverted_stamp.finish()),
+            Arc::new(self.merged_stamp.finish()),
         ]
     }
 }

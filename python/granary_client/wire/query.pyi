@@ -567,21 +567,23 @@ class ExpectationResult(_message.Message):
     def __init__(self, expectation: _Optional[str] = ..., state: _Optional[_Union[ExpectationState, str]] = ..., observed: _Optional[str] = ...) -> None: ...
 
 class RevertRequest(_message.Message):
-    __slots__ = ("feature_group", "written_from_us", "written_until_us", "principal", "apply")
+    __slots__ = ("feature_group", "written_from_us", "written_until_us", "principal", "apply", "with_updates")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     WRITTEN_FROM_US_FIELD_NUMBER: _ClassVar[int]
     WRITTEN_UNTIL_US_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     APPLY_FIELD_NUMBER: _ClassVar[int]
+    WITH_UPDATES_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     written_from_us: int
     written_until_us: int
     principal: str
     apply: bool
-    def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: bool = ...) -> None: ...
+    with_updates: bool
+    def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: bool = ..., with_updates: bool = ...) -> None: ...
 
 class RevertResponse(_message.Message):
-    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "unrestored_records", "examples", "unrestored_examples")
+    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "examples", "unrestored_examples")
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     PUTS_FIELD_NUMBER: _ClassVar[int]
@@ -589,6 +591,7 @@ class RevertResponse(_message.Message):
     CORRECTED_EVENTS_FIELD_NUMBER: _ClassVar[int]
     REVERTED_EVENTS_FIELD_NUMBER: _ClassVar[int]
     ONLINE_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    DEPENDENT_UPDATES_FIELD_NUMBER: _ClassVar[int]
     UNRESTORED_RECORDS_FIELD_NUMBER: _ClassVar[int]
     EXAMPLES_FIELD_NUMBER: _ClassVar[int]
     UNRESTORED_EXAMPLES_FIELD_NUMBER: _ClassVar[int]
@@ -599,10 +602,11 @@ class RevertResponse(_message.Message):
     corrected_events: int
     reverted_events: int
     online_records: int
+    dependent_updates: int
     unrestored_records: int
     examples: _containers.RepeatedCompositeFieldContainer[RevertChange]
     unrestored_examples: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RevertChange(_message.Message):
     __slots__ = ("record", "event_time", "values", "deletes")

@@ -12,9 +12,8 @@ use crate::output;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-For each selected event it writes one with the same event time and the values that stood before, or a delete if none did.
-So models and later training sets no longer get the bad values. Events that were corrected since are left alone. It can be
-repeated. The exit code is 8 if some records could not be restored.
+Afterwards models and new training sets get what they would if the selected events had never been written. The command
+can be repeated. The exit code is 8 if some records could not be restored.
 
 Example:
   granary feature-group revert users --written-between 2026-01-31T08:00:00Z 2026-01-31T09:00:00Z --by nightly-job --apply")]
@@ -27,6 +26,9 @@ pub(crate) struct RevertArgs {
     /// Only the events that this principal has written
     #[arg(long, value_name = "PRINCIPAL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     by: Option<String>,
+    /// Also take back the updates that have copied values of these events. Without this, their records are not restored
+    #[arg(long)]
+    with_updates: bool,
     /// Write the changes. Without this, they are only shown
     #[arg(long)]
     apply: bool,
@@ -39,10 +41,13 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
         written_until_us: args.written_between[1].micros(runtime),
         principal: args.by.unwrap_or_default(),
         apply: args.apply,
+        with_updates: args.with_updates,
     };
     let response = context.client.query.clone().revert(request).await;
     let response = response.map_err(|status| context.client.error(&status))?.into_inner();
-    context.output.write_result(|| to_text(&response, args.apply), || to_json(&response, args.apply))?;
+    context
+        .output
+        .write_result(|| to_text(&response, args.apply, args.with_updates), || to_json(&response, args.apply))?;
     if args.apply && response.unrestored_records > 0 {
         let message = format!("some records were not restored: records={}", response.unrestored_records);
         return Err(Error::new(ErrorKind::Conflict, message).into());
@@ -50,7 +55,7 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
     Ok(())
 }
 
-fn to_text(response: &RevertResponse, is_applied: bool) -> String {
+fn to_text(response: &RevertResponse, is_applied: bool, with_updates: bool) -> String {
     let RevertResponse { events, records, puts, deletes, corrected_events, reverted_events, online_records, .. } =
         response;
     let verb = if is_applied { "written" } else { "to write" };
@@ -77,15 +82,27 @@ fn to_text(response: &RevertResponse, is_applied: bool) -> String {
         let more = puts + deletes - response.examples.len() as u64;
         text += &if more > 0 { format!("and {more} more\n") } else { String::new() };
     }
-    if response.unrestored_records > 0 {
-        text += &format!(
-            "\nnot restored, because they are being written to: {}, such as {}\n",
-            response.unrestored_records,
-            response.unrestored_examples.join(", ")
-        );
-    }
+    text += &unrestored_text(response, with_updates);
     if !is_applied && puts + deletes + online_records > 0 {
         text += "\nNothing was written. Add --apply to write these changes.\n";
+    }
+    text
+}
+
+fn unrestored_text(response: &RevertResponse, with_updates: bool) -> String {
+    let RevertResponse { dependent_updates, unrestored_records, unrestored_examples, .. } = response;
+    let mut text = String::new();
+    if *dependent_updates > 0 {
+        let outcome =
+            if with_updates { "They are taken back too." } else { "Add --with-updates to take them back too." };
+        text += &format!("\nlater updates that have copied values of these events: {dependent_updates}. {outcome}\n");
+    }
+    if *unrestored_records > 0 {
+        let reason = if *dependent_updates > 0 && !with_updates { "have such updates" } else { "are being written to" };
+        let examples = unrestored_examples.join(", ");
+        text += &format!(
+            "\nrecords that are not restored, because they {reason}: {unrestored_records}, such as {examples}\n"
+        );
     }
     text
 }
@@ -105,6 +122,7 @@ fn to_json(response: &RevertResponse, is_applied: bool) -> serde_json::Value {
         "corrected_events": response.corrected_events,
         "reverted_events": response.reverted_events,
         "online_records": response.online_records,
+        "dependent_updates": response.dependent_updates,
         "unrestored_records": response.unrestored_records,
         "unrestored_examples": response.unrestored_examples,
         "examples": response.examples.iter().map(change).collect::<Vec<_>>(),

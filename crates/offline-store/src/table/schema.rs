@@ -35,6 +35,8 @@ pub const PRINCIPAL: &str = "granary_principal";
 pub const EXPIRES_AT: &str = "granary_expires_at";
 /// In the marker of a revert: the write stamp of the record's events that it takes back.
 pub const REVERTED_STAMP: &str = "granary_reverted_stamp";
+/// In the row of an update: the write stamp of the version from which it has its other values.
+pub const MERGED_STAMP: &str = "granary_merged_stamp";
 
 /// The type of a timestamp column.
 pub(crate) fn timestamp() -> DataType {
@@ -74,6 +76,7 @@ pub fn arrow_schema(group: &FeatureGroup) -> SchemaRef {
         (PRINCIPAL, DataType::Utf8),
         (EXPIRES_AT, timestamp()),
         (REVERTED_STAMP, DataType::Int64),
+        (MERGED_STAMP, DataType::Int64),
     ];
     let fields = features.chain(added).map(|(name, kind)| Field::new(name, kind, true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))

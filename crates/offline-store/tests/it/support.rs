@@ -85,6 +85,7 @@ pub(crate) fn put(group: &FeatureGroup, stream: StreamId, sequence: u64, texts: 
         invoked_at_us: 1_700_000_000_000_123,
         event_time: record.event_time,
         operation: Operation::Put,
+        merged_stamp: None,
         write_id: WriteId(u128::from(sequence)),
         principal: None,
         row: granary_row::encode(&record, group.schema.version),

@@ -24,6 +24,7 @@ use crate::{Error, ShardStore};
 
 /// The result of merging an update.
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "most results are writes, and none is stored")]
 pub enum MergeResult {
     /// The merged write, which must be proposed.
     Write(wire::Write),
@@ -101,15 +102,18 @@ impl Inner {
             keeps_event_time: false,
             now_nanos: 0,
             based_on: based_on.0,
+            merged_stamp: Some(version.stamp.0),
             ..update.clone()
         }))
     }
 
-    /// The version and row of a record that exists, whether or not it has expired.
+    /// The version and row of a record that exists, whether or not it has expired. The version has the stamp of the
+    /// event in the history, also if a revert has restored the version later.
     pub(crate) fn live(&self, key: &Bytes) -> Result<Option<(Version, Bytes)>, Error> {
         let Some(stored) = self.rows.get(key)? else { return Ok(None) };
-        let latest = StoredCell::decode(key, &stored)?.cell.latest;
-        Ok(latest.and_then(|latest| Some((latest.version, latest.value?))))
+        let StoredCell { cell, origin, .. } = StoredCell::decode(key, &stored)?;
+        let of_event = |version: Version| Version { stamp: origin.unwrap_or(version.stamp), ..version };
+        Ok(cell.latest.and_then(|latest| Some((of_event(latest.version), latest.value?))))
     }
 }
 

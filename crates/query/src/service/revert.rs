@@ -23,8 +23,8 @@ use granary_auth::{Action, Caller, Resource};
 use granary_catalog::DATA_QUALITY_VERSION;
 use granary_ingest::LocalZone;
 use granary_offline_store::{
-    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, Operation, PRINCIPAL, REVERTED_STAMP, SEQUENCE,
-    WRITE_STAMP, WRITE_TIME, ttl_of,
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, Operation, PRINCIPAL, REVERTED_STAMP,
+    SEQUENCE, WRITE_STAMP, WRITE_TIME, ttl_of,
 };
 use granary_proto::v1::{RevertRequest, RevertResponse};
 use granary_router::Router;
@@ -70,8 +70,7 @@ impl Inner {
             // What is written from now on is no part of it, however long it takes.
             let request =
                 RevertRequest { written_until_us: request.written_until_us.min(self.runtime.now_micros()), ..request };
-            let details =
-                json!({ "revert": [request.written_from_us, request.written_until_us], "by": request.principal });
+            let details = json!({ "revert": [request.written_from_us, request.written_until_us], "by": request.principal, "with_updates": request.with_updates });
             let audit = caller.authorize_change(Action::WriteHistory, Resource::Group(&group), details)?;
             let reverted = self.apply_revert(&router, &group, &request).await.map_err(|error| {
                 let error = Refusal::from(error);
@@ -103,6 +102,7 @@ impl Inner {
             self.rebuild_after_revert(group).await?;
         }
         Ok(RevertResponse {
+            dependent_updates: first.dependent_updates.max(last.dependent_updates),
             unrestored_records: last.unrestored_records,
             unrestored_examples: last.unrestored_examples,
             ..first
@@ -118,7 +118,7 @@ impl Inner {
     ) -> Result<RevertResponse, Error> {
         self.wait_until_flushed().await?;
         let mut batches = self.affected_histories(group, request).await?;
-        let mut round = Round::new(group, router, writes, request.apply && !writes);
+        let mut round = Round::new(group, router, request, writes);
         let mut record: Option<(String, Vec<(Event, RawValue)>)> = None;
         while let Some(batch) = batches.try_next().await? {
             for (identifier, event, time) in events_of(group, &batch)? {
@@ -165,8 +165,17 @@ impl Inner {
         let affected =
             history.clone().filter(is_selected.clone())?.select([key.clone().alias("granary_affected")])?.distinct()?;
         let features = group.schema.features().iter().map(|feature| feature.name.as_str());
-        let provenance =
-            [EVENT_TIME, EVENT_NANOS, WRITE_STAMP, OPERATION, IS_DELETED, SEQUENCE, EXPIRES_AT, REVERTED_STAMP];
+        let provenance = [
+            EVENT_TIME,
+            EVENT_NANOS,
+            WRITE_STAMP,
+            OPERATION,
+            IS_DELETED,
+            SEQUENCE,
+            EXPIRES_AT,
+            REVERTED_STAMP,
+            MERGED_STAMP,
+        ];
         let columns = features.chain(provenance).map(ident).chain([is_selected.alias(SELECTED)]);
         let history = history.select(columns.collect::<Vec<Expr>>())?;
         let rows = affected.join_on(history, JoinType::RightSemi, [ident("granary_affected").eq(key)])?;
@@ -216,6 +225,7 @@ fn event_of(batch: &RecordBatch, row: usize, operation: &str, values: Vec<Option
         is_logged: valid(SEQUENCE).is_some(),
         is_selected: is_true(SELECTED),
         ttl_seconds: micros(EXPIRES_AT).map(|end| ttl_of(event_us, end)),
+        merged_stamp: stamp(MERGED_STAMP),
         values,
     })
 }

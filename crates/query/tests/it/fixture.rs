@@ -181,6 +181,7 @@ impl Fixture {
                 invoked_at_us: i64::try_from(event.stamp / 1_000).expect("in range"),
                 event_time: record.event_time,
                 operation: event.operation,
+                merged_stamp: None,
                 write_id: WriteId(u128::from(self.sequence)),
                 principal: None,
                 row: granary_row::encode(&record, SchemaVersion(1)),

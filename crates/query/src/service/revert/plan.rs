@@ -21,6 +21,8 @@ pub(super) struct Event {
     /// Whether the request selects it.
     pub(super) is_selected: bool,
     pub(super) ttl_seconds: Option<u64>,
+    /// For an update, the stamp of the event from which it has its other values.
+    pub(super) merged_stamp: Option<WriteStamp>,
     /// By ordinal, without the identifier and the event time.
     pub(super) values: Vec<Option<RawValue>>,
 }
@@ -48,7 +50,9 @@ pub(super) struct Plan {
 /// The events of a record, sorted by version, and which of them do not stay.
 pub(super) struct History {
     pub(super) events: Vec<Event>,
-    /// The stamps of the events that are selected, or were reverted before.
+    /// The number of updates that are taken back only because they have copied values of another such event.
+    pub(super) dependent_updates: u64,
+    /// The stamps of the events that are selected or were reverted before, and of these updates.
     taken_back: HashSet<WriteStamp>,
     /// The versions of the events that have a marker.
     marked: HashSet<Version>,
@@ -67,8 +71,15 @@ impl History {
         let marked: HashSet<Version> = events.iter().filter_map(marked).collect();
         let selected =
             events.iter().filter(|event| event.is_selected && !event.is_marker()).map(|event| &event.version);
-        let taken_back = selected.chain(&marked).map(|version| version.stamp).collect();
-        Self { events, taken_back, marked }
+        let mut taken_back: HashSet<WriteStamp> = selected.chain(&marked).map(|version| version.stamp).collect();
+        let mut dependent_updates = 0;
+        // An update has a higher version than the event into which it was merged, so one pass finds whole chains.
+        for event in &events {
+            if event.merged_stamp.is_some_and(|stamp| taken_back.contains(&stamp)) {
+                dependent_updates += u64::from(taken_back.insert(event.version.stamp));
+            }
+        }
+        Self { events, dependent_updates, taken_back, marked }
     }
 
     fn is_taken_back(&self, event: &Event) -> bool {
@@ -164,7 +175,7 @@ mod tests {
         let version =
             Version { event_time: EventTime::from_parts(time, 0).expect("valid"), stamp: WriteStamp(stamp as u64) };
         let values = vec![(operation == Operation::Put).then_some(RawValue::Integral(stamp as i64))];
-        Event { version, operation, is_logged: true, is_selected: false, ttl_seconds: None, values }
+        Event { version, operation, is_logged: true, is_selected: false, ttl_seconds: None, merged_stamp: None, values }
     }
 
     /// Events in the order of their stamps, which count from 1.
@@ -235,6 +246,19 @@ mod tests {
         assert_eq!((plan.selected_events, plan.corrected_events, plan.markers.len()), (1, 1, 1));
         assert!(!select(&events, &[2]).must_replace(online(&events[2])));
         assert_eq!(select(&events, &[3]).online_version(), Some(0));
+    }
+
+    #[test]
+    fn updates_that_have_copied_values_of_a_selected_event_do_not_stay() {
+        let mut events = written(&[1, 2, 2, 3, 4, 5].map(|time| (time, Operation::Put)));
+        for update in [2, 3, 5] {
+            events[update].merged_stamp = Some(events[update - 1].version.stamp);
+        }
+        let history = select(&events, &[2]);
+        let markers: Vec<_> = history.plan().markers.iter().map(|it| (it.reverted, it.source)).collect();
+        assert_eq!((history.dependent_updates, markers), (2, vec![(1, Some(0)), (2, Some(0)), (3, Some(0))]));
+        revert(&mut events, &[2]);
+        assert_eq!(select(&events, &[2]).dependent_updates, 0);
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_offline_store::Operation;
-use granary_proto::v1::{RevertChange, RevertResponse, ValueChange};
+use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse, ValueChange};
 use granary_router::{OnlineState, RevertTarget, RevertWrite, Router};
 use granary_runtime::{Backoff, Runtime};
 use granary_types::record::RawValue;
@@ -32,6 +32,7 @@ pub(super) struct Round<'a> {
     writes: bool,
     /// Whether a record that still needs a write counts as unrestored.
     is_last: bool,
+    with_updates: bool,
     pending: Vec<Record>,
     pending_values: usize,
     response: RevertResponse,
@@ -46,12 +47,13 @@ struct Record {
 }
 
 impl<'a> Round<'a> {
-    pub(super) fn new(group: &'a Arc<FeatureGroup>, router: &'a Router, writes: bool, is_last: bool) -> Self {
+    pub(super) fn new(group: &'a Arc<FeatureGroup>, router: &'a Router, request: &RevertRequest, writes: bool) -> Self {
         Self {
             group,
             router,
             writes,
-            is_last,
+            is_last: request.apply && !writes,
+            with_updates: request.with_updates,
             pending: Vec::new(),
             pending_values: 0,
             response: RevertResponse::default(),
@@ -97,12 +99,17 @@ impl<'a> Round<'a> {
         response.records += u64::from(plan.selected_events > 0);
         response.corrected_events += plan.corrected_events;
         response.reverted_events += plan.reverted_events;
-        response.online_records += u64::from(replaces_online);
-        if self.is_last && (replaces_online || !plan.markers.is_empty()) {
+        response.dependent_updates += record.history.dependent_updates;
+        let is_blocked = record.history.dependent_updates > 0 && !self.with_updates;
+        if is_blocked || self.is_last && (replaces_online || !plan.markers.is_empty()) {
             response.unrestored_records += 1;
             let has_room = response.unrestored_examples.len() < EXAMPLES_MAX;
             response.unrestored_examples.extend(has_room.then(|| record.identifier.clone()));
         }
+        if is_blocked {
+            return Vec::new();
+        }
+        response.online_records += u64::from(replaces_online);
         for marker in &plan.markers {
             *if marker.source.is_some() { &mut response.puts } else { &mut response.deletes } += 1;
             response
