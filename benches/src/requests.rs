@@ -92,12 +92,10 @@ fn check_written(response: &v1::BatchWriteRecordResponse) -> anyhow::Result<()> 
 pub(crate) fn check(response: &v1::GetFeaturesResponse, records: u64, few: bool) -> anyhow::Result<()> {
     let read = response.selections.first().context("the response has no selection")?;
     let found = read.statuses().filter(|status| *status == v1::EntityStatus::Found).count();
-    let wanted = if few { data::FIVE_FEATURES.len() } else { data::FEATURES };
-    ensure!(
-        (found as u64, read.columns.len()) == (records, wanted),
-        "{found} entities, {} columns",
-        read.columns.len()
-    );
+    // Earlier builds, which `--beside` measures, also return the identifier for a whole group.
+    let columns = read.columns.iter().filter(|column| column.name != data::IDENTIFIER).count();
+    let wanted = if few { data::FIVE_FEATURES.len() } else { data::FEATURES - 1 };
+    ensure!((found as u64, columns) == (records, wanted), "{found} entities, {columns} columns");
     Ok(())
 }
 

@@ -47,10 +47,11 @@ impl Store {
         parts.map(of_part).collect()
     }
 
-    /// The number of features that each record of a part must have.
+    /// The number of features that each record of a part must have. By column, a whole group lacks the identifier.
     fn features_expected(&self, part: usize) -> usize {
+        let own_features = OWN_FEATURES - usize::from(matches!(self.settings.read_api, ReadApi::Columns));
         match self.projections[part].len() {
-            0 => self.workload.groups[self.workload.read_parts[part].group].feature_count() as usize + OWN_FEATURES,
+            0 => self.workload.groups[self.workload.read_parts[part].group].feature_count() as usize + own_features,
             named => named,
         }
     }
