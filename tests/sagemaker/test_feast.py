@@ -70,7 +70,6 @@ WRONG = [
     get("driver_ratings:trips", "driver_stats:trips", driver_id=[1]),
     get("driver_stats:trips", "driver_stats:trips", driver_id=[1]),
     get("driver_stats:trips", driver_id=["x"]),
-    get("driver_stats:trips", driver_id=[None]),
     get("driver_stats:trips", driver_id=[]),
     get("driver_stats:trips"),
     get("driver_stats:trips", customer_id=["c1"]),
@@ -222,6 +221,13 @@ def test_answers_are_feasts(stores, requests):
             # Feast's own fault, says Feast; the caller's, says Granary.
             assert status in {500: (400, 422), 422: (404,)}.get(expected, (expected,)), about
             assert issubclass(exception(ours) or Exception, exception(theirs) or Exception), about
+
+
+def test_a_null_key_has_no_record_although_feast_refuses_it(stores):
+    granary, _, http, _ = stores
+    request = get("driver_stats:trips", driver_id=[None, 1])
+    (status, ours), (expected, _) = over_http(granary, *request), over_http(http, *request)
+    assert (status, expected, ours["results"][-1]["statuses"]) == (200, 500, ["NOT_FOUND", "PRESENT"])
 
 
 def test_feasts_grpc_client_is_answered_as_by_feast(stores):

@@ -169,8 +169,8 @@ def test_a_data_frame_is_put_as_arrow(call, group):
     (read,) = call("GetFeatures", keys=[{"record_identifiers": list(frame["id"])}], format="FEATURES_FORMAT_ARROW",
                    selections=[{"feature_group": group}])["selections"]
     rows = arrow(read).to_pylist()
-    assert [(row["id"], row["n"], row["s"]) for row in rows] == [
-        (f"u{user}", user, None if user % 3 else f"é {user}") for user in range(1_000)]
+    assert [(row["n"], row["s"]) for row in rows] == [
+        (user, None if user % 3 else f"é {user}") for user in range(1_000)]
     assert [row["granary_event_time"].replace(tzinfo=None) for row in rows] == list(frame["at"])
     assert refused(call, "PutRecords", feature_group=group, arrow=base64.b64encode(b"a,b").decode()) == INVALID
 
@@ -221,11 +221,11 @@ def test_a_feature_service_gives_a_model_what_it_was_trained_with(call, server, 
     service = group  # groups and services do not share names
     made = server.granary("feature-service", "create", service, "--with", f"{group}:s,n")
     assert (made["version"], made["selections"]) == (
-        1, [{"feature_group": group, "keys": "id", "feature_names": ["s", "n"]}])
+        1, [{"feature_group": group, "keys": "id", "look_back_seconds": None, "feature_names": ["s", "n"]}])
     call("UpdateFeatureGroup", name=group, additions={"features": [{"name": "new", "type": "FEATURE_TYPE_STRING"}]})
     assert server.granary("feature-service", "update", service, "--with", group)["versions"] == [1, 2]
     keys = [{"name": "id", "record_identifiers": ["u1", "u2"]}]
-    for version, names in ((1, ["s", "n"]), (2, ["id", "at", "n", "s", "new"])):
+    for version, names in ((1, ["s", "n"]), (2, ["at", "n", "s", "new"])):
         answer = call("GetFeatures", keys=keys, feature_service=service, feature_service_version=version)
         assert answer["featureServiceVersion"] == version
         assert [column["name"] for column in answer["selections"][0]["columns"]] == names

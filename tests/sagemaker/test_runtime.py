@@ -573,9 +573,10 @@ def test_puts_after_deletes(control, runtime, name):
     put(runtime, name, id="1", at=T1)
     assert get(runtime, name, "1")["at"] == T1
     delete(T2)
-    delete(T1, DeletionMode="HardDelete")
+    assert refused(delete, T1, DeletionMode="HardDelete") == ("ValidationError", 400), "it would hide the later delete"
+    delete(T2, DeletionMode="HardDelete")
     put(runtime, name, id="1", at=T1, s="x")
-    assert get(runtime, name, "1")["s"] == "x", "what is deleted already can be forgotten at any event time"
+    assert get(runtime, name, "1")["s"] == "x", "a soft delete can be forgotten, too"
 
 
 WRONG_DELETES = {

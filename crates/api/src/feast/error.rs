@@ -54,7 +54,9 @@ impl FeastError {
     }
 
     pub(super) fn name_collision(name: &str) -> Self {
-        let message = format!("two columns of the answer are called {name:?}: ask for full_feature_names");
+        let message = format!(
+            "two columns of the answer are called {name:?}: ask for full_feature_names, and read a view only once"
+        );
         Self::exception("FeatureNameCollisionError", ErrorKind::Invalid, message)
     }
 
