@@ -102,6 +102,14 @@ def test_glue_and_s3_refuse_names_in_another_case(admin):
     assert refusal(s3.create_bucket, Bucket="Files") == "InvalidBucketName"
 
 
+def test_a_group_does_not_capture_a_name_in_with(admin):
+    for defined, used in [("Risk", '"Risk"'), ('"Risk"', "Risk")]:
+        code, message = admin.outcome("Sql", sql=f"WITH {defined} AS (SELECT 0 AS id) SELECT id FROM (SELECT id FROM {used})")
+        assert code == "INVALID_ARGUMENT" and "differs only in case" in message
+    shadowing = 'WITH risk AS (SELECT id + 1 AS id FROM "Risk") SELECT id FROM RISK'
+    assert '{"id":2}' in admin.granary("sql", shadowing, "--output=json")
+
+
 def test_a_group_does_not_capture_the_table_of_a_user(admin):
     athena, s3 = admin.aws("athena"), admin.aws("s3")
     run(athena, s3, "CREATE EXTERNAL TABLE default.cities (city string) STORED AS PARQUET LOCATION 's3://files/cities/'")

@@ -5,6 +5,7 @@
 //! * [`describe`] supports `DESCRIBE` and `SHOW CREATE TABLE` with SQL names of types.
 //! * [`time_travel`] supports `FOR VERSION AS OF` and `FOR TIMESTAMP AS OF`.
 //! * [`ignored_clauses`] supports `TABLESAMPLE`, and refuses other clauses that DataFusion ignores.
+//! * [`with_names`] refuses a table name that differs only in case from a name in `WITH`.
 //! * [`column_case`] finds columns without regard to case.
 //! * [`duplicate_columns`] allows several columns with the same name.
 //! * [`wide_selects`] avoids slow planning of SELECTs with hundreds of columns.
@@ -40,6 +41,7 @@ pub(crate) mod time_travel;
 pub(crate) mod visitor;
 pub(crate) mod volatile_calls;
 mod wide_selects;
+pub(crate) mod with_names;
 
 use interval_literals::IntervalRewriter;
 use visitor::rewrite_statement;

@@ -21,10 +21,12 @@ use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use futures::future::BoxFuture;
 use granary_auth::{Action, Resource};
 use granary_offline_store::{AsOf, OfflineTable};
-use granary_types::{FeatureGroup, suggest};
+use granary_types::{FeatureGroup, FeatureGroupId, suggest};
 
 use super::limits::check_size;
-use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, ignored_clauses, time_travel};
+use super::rewrite::{
+    self, column_case, constant_rows, describe, duplicate_columns, ignored_clauses, time_travel, with_names,
+};
 use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
 use super::{CATALOG, SCHEMA};
@@ -92,6 +94,7 @@ impl Session {
         let mut statement = parse(sql)?;
         time_travel::resolve(&state, &mut statement)?;
         ignored_clauses::resolve(&mut statement)?;
+        with_names::check(&mut statement)?;
         let added_columns = self.extension.prepare(self, &mut state, &mut statement).await?;
         let create_table = describe::to_describe(&mut statement);
         let tables = duplicate_columns::columns_of_tables(&state, &statement).await?;
@@ -127,6 +130,11 @@ impl Session {
     /// Opens a feature group's table, for queries without SQL.
     pub(crate) async fn table(&self, group: &Arc<FeatureGroup>, as_of: Option<AsOf>) -> Result<Scannable, Error> {
         self.tables.open_scannable(group, as_of).await
+    }
+
+    /// The groups whose rows this session has opened so far, each with a version of its table.
+    pub(crate) async fn opened_versions(&self) -> Vec<(FeatureGroupId, u64)> {
+        self.tables.opened_versions().await
     }
 
     /// Opens some files of a table that [`Self::table`] has returned, with all their columns.

@@ -254,6 +254,12 @@ impl QueryTables {
         })
     }
 
+    /// The groups whose rows the query has opened so far, each with a version of its table.
+    pub(crate) async fn opened_versions(&self) -> Vec<(FeatureGroupId, u64)> {
+        let opened = self.opened.lock().await;
+        opened.iter().filter_map(|(key, opened)| Some((key.group, opened.table.as_ref()?.version()))).collect()
+    }
+
     /// A provider for some files of a table. It checks no permission.
     pub(crate) async fn open_files(
         &self,
