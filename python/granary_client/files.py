@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import hashlib
+import json
 import os
 import re
 from collections.abc import Iterator
@@ -32,6 +33,7 @@ _TABLE_LOGS = {
     "Delta": ("_delta_log", r".*"),
     "Iceberg": ("metadata", r"v*\d.*\.metadata\.json.*|(snap-|.*-m).*\.avro"),
     "Hudi": (".hoodie", r".*"),
+    "SparkStreaming": ("_spark_metadata", r".*"),
 }
 
 #: The old calendar agrees with today's on dates from 1582-10-15 on, and on timestamps from 1900 on. Both count from 1970.
@@ -173,6 +175,7 @@ def _read_typed(file: Any, head: bytes) -> Iterator[pyarrow.Table]:
         batches = (reader.get_batch(index) for index in range(reader.num_record_batches))
     else:
         batches = reader = arrow.ipc.open_stream(file)
+    _check_pandas_index(reader.schema)
     # A slice of views, which Polars writes, would keep the texts of all rows.
     plain = arrow.schema(it.with_type(arrow.large_string()) if it.type == "string_view" else it for it in reader.schema)
     yield plain.empty_table()
@@ -188,6 +191,7 @@ def _read_parquet(file: Any) -> Iterator[pyarrow.Table]:
     # Spark has only microseconds.
     unit = _int96_unit(file, int96) if int96 and version is None else "us"
     reader = parquet.ParquetFile(file, metadata=footer, coerce_int96_timestamp_unit=unit)
+    _check_pandas_index(reader.schema_arrow)
     schema = _with_int96_zones(reader.schema_arrow, int96, keys.get(b"ARROW:schema"))
     is_old = version.startswith((b"2.", b"3.0.")) if version else footer.created_by.startswith("parquet-mr") and int96
     is_old = is_old or b"org.apache.spark.legacyDateTime" in keys or b"org.apache.spark.legacyINT96" in keys
@@ -197,6 +201,13 @@ def _read_parquet(file: Any) -> Iterator[pyarrow.Table]:
         if is_old:
             _check_calendar(table)
         yield table
+
+
+def _check_pandas_index(schema: pyarrow.Schema) -> None:
+    """pandas writes no column for an index of evenly spaced integers, but describes the index in the metadata."""
+    for index in json.loads((schema.metadata or {}).get(b"pandas", "{}")).get("index_columns", []):
+        if isinstance(index, dict) and (name := index.get("name")) and name not in schema.names:
+            raise ValueError(f'has the index "{name}" only in pandas\' metadata: call reset_index() before writing')
 
 
 def _int96_unit(file: Any, columns: list[str]) -> str:

@@ -92,6 +92,7 @@ TABLE = pa.table({
     "text": [record.get("text") for record in TEXTS.values()],
     "x": [float("nan"), 1e20, *[None] * 5],
 })  # fmt: skip
+INDEXED = pandas.DataFrame({"id": ["a"], "at": [AT]}, index=pandas.RangeIndex(3, 4, name="month"))
 POLARS = polars.DataFrame(TABLE)
 AMBIGUOUS = files({"rows.csv": 'id,at,text\na,2026-06-01T10:00:00Z,"x\\\\y,"\n'})
 LOCAL = files({"rows.csv": "id,at\na,2026-06-01 12:00:00\n"})
@@ -152,6 +153,9 @@ CASES = {
     "a stray file": Case(files({"a.csv": ONE, "notes.txt": "exported by hand\n"}), "notes.txt"),
     "a directory above a Delta table": Case(files({"t/_delta_log/0.json": "{}", "t/rows.csv": ONE}), "table of Delta"),
     "a partition of a Delta table": Case(files({"_delta_log/0.json": "{}", "month=3/rows.csv": ONE}, "month=3"), "table of Delta"),
+    "a stream of Spark": Case(files({"_spark_metadata/0": "v1", "rows.csv": ONE}), "table of SparkStreaming"),
+    "pandas' index in Parquet": Case(by(INDEXED.to_parquet, "rows.parquet"), "reset_index"),
+    "pandas' index in Feather": Case(by(INDEXED.to_feather, "rows.feather"), "reset_index"),
     "a link into a Delta table": Case(link_into_table, "table of Delta"),
     "a file of an Iceberg table": Case(files({"metadata/v1.metadata.json": "{}", "data/rows.csv": ONE}, "data/rows.csv"), "table of Iceberg"),
     "a partition of a Hudi table": Case(files({".hoodie/hoodie.properties": "", "3/rows.csv": ONE}, "3"), "table of Hudi"),

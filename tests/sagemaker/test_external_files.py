@@ -243,6 +243,7 @@ def test_files_that_the_table_would_show_wrongly_are_refused_until_they_fit(serv
         "score.parquet": ({"score": [2.7]}, 'no feature for column "score"'),
         "rating.parquet": ({"rating": [2.7]}, 'no feature for column "rating"'),
         "trips=3/part.parquet": ({}, 'only the path has the values of "trips"'),
+        "country=DE/part.parquet": ({}, 'only the path has the values of "country"'),
         "far.parquet": ({"write_time": [last]}, "INT96 time outside"),
         "000000_0": ({}, "end in .parquet"),
         "copy/month=1/part.parquet": ({}, "table of Delta"),

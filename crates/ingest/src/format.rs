@@ -6,7 +6,9 @@ pub(crate) mod parquet;
 pub(crate) mod text;
 
 use arrow::array::RecordBatch;
+use arrow::datatypes::Schema;
 use granary_types::Error;
+use serde_json::Value;
 
 /// The longest line or CSV record. A record may have 350 KB, which are 2 MB if every character is escaped.
 pub const RECORD_BYTES_MAX: usize = 4 << 20;
@@ -92,6 +94,22 @@ impl Format {
             "arrow" | "feather" | "ipc" => Some(Self::Arrow),
             _ => None,
         }
+    }
+}
+
+/// Refuses a file from which a named index of pandas would get lost. pandas writes no column for an index of evenly
+/// spaced integers, but describes the index in the metadata.
+///
+/// # Errors
+/// `Invalid`.
+pub fn check_pandas_index(schema: &Schema) -> Result<(), Error> {
+    let pandas = schema.metadata().get("pandas").and_then(|text| serde_json::from_str::<Value>(text).ok());
+    let indexes = pandas.iter().filter_map(|pandas| pandas["index_columns"].as_array()).flatten();
+    match indexes.filter_map(|index| index["name"].as_str()).find(|name| schema.index_of(name).is_err()) {
+        Some(name) => Err(Error::invalid(format!(
+            "has the index {name:?} only in pandas' metadata: call reset_index() before writing"
+        ))),
+        None => Ok(()),
     }
 }
 

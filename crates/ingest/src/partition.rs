@@ -10,7 +10,7 @@ use percent_encoding::percent_decode_str;
 /// The value in the name of a directory that stands for null.
 const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 /// Directories with these names only repeat the event time, so a group need not have such features.
-const TIME_DIRECTORIES: [&str; 6] = ["year", "month", "day", "hour", "date", "dt"];
+pub const TIME_DIRECTORIES: [&str; 6] = ["year", "month", "day", "hour", "date", "dt"];
 
 /// The columns that the path of a file gives to its rows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

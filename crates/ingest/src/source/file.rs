@@ -238,6 +238,7 @@ fn arrow_rows(reader: impl RecordBatchReader + Send + 'static) -> RowReader {
 
 /// Converts views of texts, which Polars writes, to plain texts. A slice of views would keep the texts of all rows.
 fn plain_rows(batch: &RecordBatch) -> Result<Rows, Error> {
+    crate::check_pandas_index(batch.schema_ref())?;
     let (mut fields, mut columns) = (batch.schema_ref().fields().to_vec(), batch.columns().to_vec());
     for (field, column) in fields.iter_mut().zip(&mut columns) {
         if *field.data_type() == DataType::Utf8View {

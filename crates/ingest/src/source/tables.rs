@@ -1,5 +1,5 @@
-//! Recognises the directories of Delta, Iceberg and Hudi tables. Only a table's log says which of its files count, so
-//! reading the files themselves would bring deleted rows back.
+//! Recognises the directories of Delta, Iceberg and Hudi tables, and of Spark's streams. Only the log says which
+//! files count, so reading the files themselves would bring deleted rows back.
 
 use std::fs;
 use std::path::Path;
@@ -20,10 +20,12 @@ pub enum TableFormat {
     Iceberg,
     /// Apache Hudi.
     Hudi,
+    /// The output of Spark's Structured Streaming, whose log leaves out the files of failed attempts.
+    SparkStreaming,
 }
 
 impl TableFormat {
-    const ALL: [Self; 3] = [Self::Delta, Self::Iceberg, Self::Hudi];
+    const ALL: [Self; 4] = [Self::Delta, Self::Iceberg, Self::Hudi, Self::SparkStreaming];
 
     /// The directory of the log, directly below the table.
     fn log_directory(self) -> &'static str {
@@ -31,6 +33,7 @@ impl TableFormat {
             Self::Delta => "_delta_log",
             Self::Iceberg => "metadata",
             Self::Hudi => ".hoodie",
+            Self::SparkStreaming => "_spark_metadata",
         }
     }
 
@@ -59,7 +62,7 @@ pub(super) fn table_on_disk(directory: &Path) -> Option<TableFormat> {
     })
 }
 
-/// The format of the table that has this prefix as its root. Costs three listings.
+/// The format of the table that has this prefix as its root. Costs four listings.
 ///
 /// # Errors
 /// Those of the object store.

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Schema};
 use chrono::{DateTime, Utc};
 use deltalake_core::logstore::ObjectStoreRef;
-use granary_ingest::{is_int96, partition_columns, table_in_store, with_exact_int96};
+use granary_ingest::{
+    TIME_DIRECTORIES, check_pandas_index, is_int96, partition_columns, table_in_store, with_exact_int96,
+};
 use granary_types::feature_group::check_feature_name;
 use granary_types::{FeatureGroup, WriteStamp};
 use object_store::ObjectMeta;
@@ -154,8 +156,10 @@ fn check_other_columns(path: &str, file: &Schema, group: &FeatureGroup) -> Resul
     if let Some(name) = file.fields().iter().map(|field| field.name()).find(may_become_feature) {
         return Err(format!("the group has no feature for column {name:?}: add the feature, or leave the column out"));
     }
-    let is_only_in_path = |name: &String| {
-        table.fields().iter().any(|it| it.name().eq_ignore_ascii_case(name) && file.field_with_name(it.name()).is_err())
+    check_pandas_index(file).map_err(|error| error.message)?;
+    let is_only_in_path = |name: &String| match table.fields().iter().find(|it| it.name().eq_ignore_ascii_case(name)) {
+        Some(column) => file.field_with_name(column.name()).is_err(),
+        None => may_become_feature(&name) && !TIME_DIRECTORIES.contains(&name.as_str()) && !name.ends_with("_trunc"),
     };
     match partition_columns(path).find(is_only_in_path) {
         Some(name) => Err(format!(
