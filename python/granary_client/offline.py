@@ -139,9 +139,12 @@ def prepare_labels(labels: Any, cut_off: str, time_zone: str | None) -> pyarrow.
     if cut_off not in table.column_names:
         raise errors.FrameError(f"there is no such column; those that exist: {', '.join(table.column_names)}", cut_off)
     column = table.column(cut_off)
-    if require("pyarrow").types.is_timestamp(column.type):
-        table = table.set_column(table.column_names.index(cut_off), cut_off, with_zone(cut_off, column, time_zone))
-    return table
+    types = require("pyarrow").types
+    if types.is_date(column.type):
+        column = with_zone(cut_off, column.cast("timestamp[ms]"), time_zone or "UTC")
+    elif types.is_timestamp(column.type):
+        column = with_zone(cut_off, column, time_zone)
+    return table.set_column(table.column_names.index(cut_off), cut_off, column)
 
 
 def warn_of_renamed(labels: pyarrow.Table, joined: pyarrow.Table, cut_off: str) -> None:
@@ -170,7 +173,14 @@ def parse_numbers(table: pyarrow.Table, types: Sequence[str | None]) -> pyarrow.
         if kind is None or not arrow.types.is_list(column.type) or kind.endswith("[String]"):
             continue
         element = arrow.int64() if kind.endswith("[Integral]") else arrow.float64()
-        table = table.set_column(index, column.name, table.column(index).cast(arrow.list_(element)))
+        texts = table.column(index)
+        try:
+            numbers = texts.cast(arrow.list_(element))
+        except arrow.ArrowInvalid:
+            # Arrow does not parse every text that a put accepts, such as "+1".
+            parse = int if element == arrow.int64() else float
+            numbers = arrow.array([row and list(map(parse, row)) for row in texts.to_pylist()], arrow.list_(element))
+        table = table.set_column(index, column.name, numbers)
     return table
 
 

@@ -163,7 +163,10 @@ def identifiers(values: Any, name: str = "record identifiers") -> list[str]:
 
 def _exact_max(values: Any) -> int:
     """The number from which on the floats of a column or a NumPy scalar stand for several integers."""
-    kind = str(getattr(values, "dtype", getattr(values, "type", ""))).lower()
+    dtype = getattr(values, "dtype", getattr(values, "type", ""))
+    # The values of pandas' categories and of Arrow's dictionaries have a type of their own.
+    dtype = getattr(getattr(dtype, "categories", None), "dtype", getattr(dtype, "value_type", dtype))
+    kind = str(dtype).lower()
     if kind in ("float16", "halffloat", "halffloat[pyarrow]"):
         return 2**11
     return MAX_EXACT_FLOAT32 if kind in ("float32", "float", "float[pyarrow]") else MAX_EXACT

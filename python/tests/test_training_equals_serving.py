@@ -115,6 +115,21 @@ def test_a_float_that_may_be_a_neighbour_is_refused(store: granary.DevStore, key
         store.training_set(labels, ["buyers:age"], cut_off="now")
 
 
+def test_a_float_among_categories_is_refused_too(store: granary.DevStore) -> None:
+    keys = np.float32([2**24 + 1])
+    for encoded in (pd.Series(keys).astype("category"), pa.array(keys).dictionary_encode()):
+        with pytest.raises(granary.InvalidRequest, match="lost digits"):
+            store.features(["buyers:age"], {"user_id": encoded}).numpy()
+
+
+def test_a_date_is_a_cut_off_and_a_signed_element_is_a_number(store: granary.DevStore, new_name: Callable[[str], str]) -> None:
+    types = {"id": "String", "at": "String", "counts": "List[Integral]"}
+    group = store.create_feature_group(new_name("signed"), types, record_identifier="id", event_time="at")
+    group.put({"id": "a", "at": "2026-01-01T12:00:00Z", "counts": ["+1", "2"]})
+    labels = pa.table({"id": ["a", "a"], "day": [dt.date(2026, 1, 1), dt.date(2026, 1, 2)]})
+    assert store.training_set(labels, [f"{group.name}:counts"], cut_off="day")["counts"].to_pylist() == [None, [1, 2]]
+
+
 def test_a_decimal_without_a_fraction_is_an_integer(store: granary.DevStore, new_name: Callable[[str], str]) -> None:
     large = pa.array([decimal.Decimal(LARGE)], pa.decimal128(38, 0))
     table = pa.table({"id": large, "at": [ago(HOUR)], "n": large})

@@ -14,6 +14,7 @@ use arrow::datatypes::{
     TimestampNanosecondType, TimestampSecondType, UInt64Type,
 };
 use granary_types::EventTime;
+use granary_types::identifier::FLOAT32_INEXACT_FROM;
 
 use super::Error;
 
@@ -79,7 +80,15 @@ pub(super) fn parse(column: &str, array: &ArrayRef, now: EventTime) -> Result<Ve
         }
         Some(Format::FractionalSeconds) => {
             let seconds = cast(array, &DataType::Float64)?;
-            let parse = |value: f64| numbers.fractional(value).map_err(value_error);
+            let is_narrow = *array.data_type() != DataType::Float64;
+            let parse = |value: f64| match numbers.fractional(value).map_err(value_error)? {
+                Some(_) if is_narrow && value.is_finite() && value.abs() >= FLOAT32_INEXACT_FROM => {
+                    Err(value_error(format!(
+                        "a float of 32 bits may have lost digits, which are up to two minutes today: use 64 bits: value={value}"
+                    )))
+                }
+                time => Ok(time),
+            };
             let values = seconds.as_primitive::<Float64Type>().iter();
             values.map(|value| value.map(parse).transpose().map(Option::flatten)).collect()
         }
@@ -226,6 +235,12 @@ mod tests {
             Err(Error::CutOffValue { reason, .. }) => reason,
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn a_float_that_cannot_hold_the_second_must_be_refused() {
+        assert!(refusal(Float32Array::from(vec![1.767_225_7e9])).contains("lost digits"));
+        assert_eq!(parse_all(Float32Array::from(vec![60.0])), [at("1970-01-01T00:01:00Z")]);
     }
 
     #[test]
