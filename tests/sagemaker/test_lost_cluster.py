@@ -62,20 +62,22 @@ def lost(tmp_path_factory):
         cluster.start(cluster.authentication | {"object_store.url": lake.as_uri()})
         admin = cluster.router.client(cluster.admin)
         admin.granary("access", "put", "salaries", "-", text=POLICY)
+        admin.call("CreateFeatureGroup", **definition("former"))
+        admin.call("DeleteFeatureGroup", name="former")
         admin.call("CreateFeatureGroup", **definition("people"))
         admin.call("PutRecord", **person("people", id=3))
         cluster.query.client(cluster.admin).granary("feature-group", "revert", "people", "--written-between", "1h", "now", "--apply")
         session = admin.call("PutRecord", **person("people"))["session"]
         assert cluster.query.client(cluster.admin).call("WaitForOffline")["caught_up"]
         catalog = lambda: json.loads(granary("offline", "catalog", "--object-store", lake.as_uri(), "--output=json"))
-        wait_until(lambda: catalog()["feature_groups"], 30, "the catalog in the warehouse")
+        wait_until(lambda: [group["name"] for group in catalog()["feature_groups"]] == ["people"], 30, "the catalog in the warehouse")
         wait_until(lambda: "no problems" in status(cluster), 30, "a healthy cluster")
         for node in cluster.nodes:
             node.stop()
             (node.directory / "data").rename(node.directory / "old-data")
         for node in [node.start() for node in cluster.nodes]:
             node.wait()
-        (file, *_) = [path.relative_to(lake).as_posix() for path in lake.rglob("*.parquet")]
+        (file, *_) = [path.relative_to(lake).as_posix() for path in lake.glob("**/people-*/**/*.parquet")]
         yield types.SimpleNamespace(cluster=cluster, lake=lake, bob=bob, session=session, catalog=catalog, file=file)
 
 
@@ -145,6 +147,7 @@ def test_another_warehouse_takes_the_history_and_does_not_expose_the_old_files(l
     assert "PERMISSION_DENIED" in failure(bob.aws("athena"), "SELECT salary FROM default.stolen")
 
     ((policy,), (group,)) = stored["policies"], stored["feature_groups"]
+    assert [deleted["name"] for deleted in stored["deleted_feature_groups"]] == ["former"]
     admin.granary("access", "put", policy["name"], "-", text=policy["text"])
     (copy,), file = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL), io.BytesIO()
     exec(textwrap.dedent(copy), {"polars": polars, "old_table_url": group["table_url"], "identifier": "id", "new_file": file})

@@ -40,6 +40,7 @@ pub(super) async fn show(warehouse: &Warehouse, version: Option<u64>, output: Ou
                 "catalog_version": version,
                 "stored_versions": stored.iter().map(|(version, _)| version).collect::<Vec<_>>(),
                 "feature_groups": catalog.groups().map(|group| group_json(warehouse, group)).collect::<Vec<_>>(),
+                "deleted_feature_groups": catalog.deleted_groups().into_iter().map(|group| group_json(warehouse, group)).collect::<Vec<_>>(),
                 "feature_services": services.iter().map(feature_service::to_json).collect::<Vec<_>>(),
                 "policies": catalog.policies().by_name.values().map(access::policy_json).collect::<Vec<_>>(),
             })
@@ -48,8 +49,11 @@ pub(super) async fn show(warehouse: &Warehouse, version: Option<u64>, output: Ou
 }
 
 fn text(warehouse: &Warehouse, catalog: &CatalogView) -> String {
-    let row = |group: &FeatureGroup| vec![group.name.clone(), table_url(warehouse, group).unwrap_or_default()];
-    let groups: Vec<_> = catalog.groups().map(|group| row(group)).collect();
+    let row = |group: &FeatureGroup, note: &str| {
+        vec![format!("{}{note}", group.name), table_url(warehouse, group).unwrap_or_default()]
+    };
+    let deleted = catalog.deleted_groups().into_iter().map(|group| row(group, " (deleted)"));
+    let groups: Vec<_> = catalog.groups().map(|group| row(group, "")).chain(deleted).collect();
     let list = |names: Vec<&str>| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     format!(
         "feature services: {}\npolicies: {}\n\n{}",
