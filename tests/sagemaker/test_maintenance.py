@@ -1,6 +1,7 @@
 """Saved training sets, pins, retention, and the maintenance that the compactor does by itself."""
 
 import datetime as dt
+import json
 
 import polars
 import pyarrow as pa
@@ -121,6 +122,11 @@ def test_retention_removes_whole_periods_also_from_imported_files(server, name, 
     refused = server.run(*join, labels("a", "c"))
     assert refused.returncode == 2 and "set a look-back" in refused.stdout + refused.stderr
     assert [row.get("n") for row in server.rows(*join, labels("a", "c"), "--look-back=11d")] == [1, None]
+    since = dt.datetime.now(dt.UTC).isoformat().replace("+00:00", "Z")
+    for id in "ac":
+        server.granary("put", name, f"id={id}", f"at={ago(0)}", "n=666")
+    reverted = server.run("feature-group", "revert", name, "--written-between", since, "now", "--apply")
+    assert (reverted.returncode, json.loads(reverted.stdout)["examples_beyond_retention"]) == (8, ["c"])
     server.granary("offline", "retention", name, "forever")
     assert status(server, name)["retention_seconds"] is None
 

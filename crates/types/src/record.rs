@@ -23,7 +23,7 @@ pub struct Record {
 }
 
 /// A value of a put that was not checked yet. Its text has type `T`.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, PartialOrd)]
 pub enum RawValue<T = String> {
     /// A scalar's text.
     Text(T),

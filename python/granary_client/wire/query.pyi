@@ -121,7 +121,14 @@ class TrainingSetOptions(_message.Message):
     def __init__(self, cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
 
 class SavedTrainingSet(_message.Message):
-    __slots__ = ("name", "labels", "cut_off_column", "joins", "feature_group_ids", "only_written_by_cut_off", "feature_service", "feature_service_version", "rows", "created_by", "created_at_ms", "pinned", "lost_because", "id")
+    __slots__ = ("name", "labels", "cut_off_column", "joins", "feature_group_ids", "only_written_by_cut_off", "feature_service", "feature_service_version", "rows", "created_by", "created_at_ms", "pinned", "lost_because", "id", "label_versions")
+    class LabelVersionsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
     LABELS_FIELD_NUMBER: _ClassVar[int]
     CUT_OFF_COLUMN_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +143,7 @@ class SavedTrainingSet(_message.Message):
     PINNED_FIELD_NUMBER: _ClassVar[int]
     LOST_BECAUSE_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
+    LABEL_VERSIONS_FIELD_NUMBER: _ClassVar[int]
     name: str
     labels: str
     cut_off_column: str
@@ -150,7 +158,8 @@ class SavedTrainingSet(_message.Message):
     pinned: bool
     lost_because: str
     id: str
-    def __init__(self, name: _Optional[str] = ..., labels: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., feature_group_ids: _Optional[_Iterable[int]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., rows: _Optional[int] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., pinned: bool = ..., lost_because: _Optional[str] = ..., id: _Optional[str] = ...) -> None: ...
+    label_versions: _containers.ScalarMap[int, int]
+    def __init__(self, name: _Optional[str] = ..., labels: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., feature_group_ids: _Optional[_Iterable[int]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., rows: _Optional[int] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., pinned: bool = ..., lost_because: _Optional[str] = ..., id: _Optional[str] = ..., label_versions: _Optional[_Mapping[int, int]] = ...) -> None: ...
 
 class TrainingSetName(_message.Message):
     __slots__ = ("name",)
@@ -583,7 +592,7 @@ class RevertRequest(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: bool = ..., with_updates: bool = ...) -> None: ...
 
 class RevertResponse(_message.Message):
-    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "examples", "unrestored_examples")
+    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "examples", "unrestored_examples", "records_beyond_retention", "examples_beyond_retention")
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     PUTS_FIELD_NUMBER: _ClassVar[int]
@@ -595,6 +604,8 @@ class RevertResponse(_message.Message):
     UNRESTORED_RECORDS_FIELD_NUMBER: _ClassVar[int]
     EXAMPLES_FIELD_NUMBER: _ClassVar[int]
     UNRESTORED_EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_BEYOND_RETENTION_FIELD_NUMBER: _ClassVar[int]
+    EXAMPLES_BEYOND_RETENTION_FIELD_NUMBER: _ClassVar[int]
     events: int
     records: int
     puts: int
@@ -606,7 +617,9 @@ class RevertResponse(_message.Message):
     unrestored_records: int
     examples: _containers.RepeatedCompositeFieldContainer[RevertChange]
     unrestored_examples: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ...) -> None: ...
+    records_beyond_retention: int
+    examples_beyond_retention: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RevertChange(_message.Message):
     __slots__ = ("record", "event_time", "values", "deletes")

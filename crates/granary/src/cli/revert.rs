@@ -48,8 +48,9 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
     context
         .output
         .write_result(|| to_text(&response, args.apply, args.with_updates), || to_json(&response, args.apply))?;
-    if args.apply && response.unrestored_records > 0 {
-        let message = format!("some records were not restored: records={}", response.unrestored_records);
+    let unrestored = response.unrestored_records + response.records_beyond_retention;
+    if args.apply && unrestored > 0 {
+        let message = format!("some records were not restored: records={unrestored}");
         return Err(Error::new(ErrorKind::Conflict, message).into());
     }
     Ok(())
@@ -104,6 +105,13 @@ fn unrestored_text(response: &RevertResponse, with_updates: bool) -> String {
             "\nrecords that are not restored, because they {reason}: {unrestored_records}, such as {examples}\n"
         );
     }
+    if response.records_beyond_retention > 0 {
+        text += &format!(
+            "\nrecords whose earlier value the retention may have removed, so that it must be put again: {}, such as {}\n",
+            response.records_beyond_retention,
+            response.examples_beyond_retention.join(", ")
+        );
+    }
     text
 }
 
@@ -125,6 +133,8 @@ fn to_json(response: &RevertResponse, is_applied: bool) -> serde_json::Value {
         "dependent_updates": response.dependent_updates,
         "unrestored_records": response.unrestored_records,
         "unrestored_examples": response.unrestored_examples,
+        "records_beyond_retention": response.records_beyond_retention,
+        "examples_beyond_retention": response.examples_beyond_retention,
         "examples": response.examples.iter().map(change).collect::<Vec<_>>(),
     })
 }

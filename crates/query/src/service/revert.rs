@@ -15,7 +15,7 @@ use arrow::datatypes::{DataType, Int32Type, Int64Type, TimestampMicrosecondType}
 use datafusion::common::{JoinType, ScalarValue};
 use datafusion::logical_expr::Expr;
 use datafusion::physical_plan::SendableRecordBatchStream;
-use datafusion::prelude::{ident, lit};
+use datafusion::prelude::{DataFrame, ident, lit};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_api::file_columns::values_of;
@@ -38,6 +38,7 @@ use self::plan::Event;
 use self::round::Round;
 use super::Inner;
 use crate::sql::Cancellation;
+use crate::sql::tables::open_tables::Scannable;
 use crate::{Error, authorize_files};
 
 /// The most rounds that write. Records that are written to all the time may be left after them.
@@ -117,8 +118,11 @@ impl Inner {
         writes: bool,
     ) -> Result<RevertResponse, Error> {
         self.wait_until_flushed().await?;
-        let mut batches = self.affected_histories(group, request).await?;
-        let mut round = Round::new(group, router, request, writes);
+        let session = self.session(&Caller::trusted(), Cancellation::default())?;
+        let Scannable { provider, table } = session.table(group, None).await?;
+        let removed = table.map(|table| table.removed_history()).transpose()?.flatten();
+        let mut batches = Self::affected_histories(session.read(provider)?, group, request).await?;
+        let mut round = Round::new(group, router, request, removed, writes);
         let mut record: Option<(String, Vec<(Event, RawValue)>)> = None;
         while let Some(batch) = batches.try_next().await? {
             for (identifier, event, time) in events_of(group, &batch)? {
@@ -141,12 +145,10 @@ impl Inner {
 
     /// All events of the records that have a selected one, sorted by record. Markers of expiries are left out.
     async fn affected_histories(
-        &self,
+        history: DataFrame,
         group: &Arc<FeatureGroup>,
         request: &RevertRequest,
     ) -> Result<SendableRecordBatchStream, Error> {
-        let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        let history = session.read(session.table(group, None).await?.provider)?;
         let history = history.filter(ident(OPERATION).not_eq(lit(Operation::Expire.as_str())))?;
         let time = |micros| lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())));
         let mut is_selected = ident(WRITE_TIME)

@@ -4,9 +4,10 @@
 //! has the values that stand at its event time without the reverted events, and is written again when these change. The
 //! online store gets the newest version that stays. A plan that is carried out leaves nothing to do for the next.
 
+use std::cmp::Ordering;
 use std::collections::HashSet;
 
-use granary_offline_store::Operation;
+use granary_offline_store::{Operation, RemovedHistory};
 use granary_router::OnlineState;
 use granary_types::record::RawValue;
 use granary_types::{Version, WriteStamp};
@@ -61,6 +62,14 @@ pub(super) struct History {
 impl Event {
     fn is_marker(&self) -> bool {
         self.operation.reverted_stamp().is_some()
+    }
+
+    /// Orders by version. Of imported rows with equal versions, the row that a join picks is the greatest: a delete, or
+    /// else the row with the smallest values.
+    pub(super) fn compare(&self, other: &Self) -> Ordering {
+        let rank = |event: &Self| (event.version, event.is_logged, event.operation != Operation::Put);
+        let by_values = || other.values.partial_cmp(&self.values).unwrap_or(Ordering::Equal);
+        rank(self).cmp(&rank(other)).then_with(by_values)
     }
 }
 
@@ -146,6 +155,12 @@ impl History {
             }
         }
         None
+    }
+
+    /// Whether an event that retention has removed could be newer than [`Self::online_version`].
+    pub(super) fn may_lack_online_version(&self, removed: RemovedHistory) -> bool {
+        self.online_version()
+            .is_none_or(|index| self.events[index].version.event_time.micros() <= removed.last_event_us)
     }
 
     /// Whether the online record must get [`Self::online_version`]. A record whose last change is not in the history is
@@ -259,6 +274,15 @@ mod tests {
         assert_eq!((history.dependent_updates, markers), (2, vec![(1, Some(0)), (2, Some(0)), (3, Some(0))]));
         revert(&mut events, &[2]);
         assert_eq!(select(&events, &[2]).dependent_updates, 0);
+    }
+
+    #[test]
+    fn of_imported_rows_with_equal_versions_the_one_that_joins_pick_is_restored() {
+        let imported = |value| Event { is_logged: false, values: vec![value], ..event(1, 1, Operation::Put) };
+        let mut events = [21, 9, 20].map(|value| imported(Some(RawValue::Integral(value)))).to_vec();
+        events.sort_by(Event::compare);
+        assert_eq!(events[2].values, [Some(RawValue::Integral(9))]);
+        assert_eq!(imported(None).compare(&events[2]), Ordering::Greater);
     }
 
     #[test]

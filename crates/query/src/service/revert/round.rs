@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use granary_offline_store::Operation;
+use granary_offline_store::{Operation, RemovedHistory};
 use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse, ValueChange};
 use granary_router::{OnlineState, RevertTarget, RevertWrite, Router};
 use granary_runtime::{Backoff, Runtime};
@@ -33,6 +33,8 @@ pub(super) struct Round<'a> {
     /// Whether a record that still needs a write counts as unrestored.
     is_last: bool,
     with_updates: bool,
+    /// What retention has removed from the table, if some of it could still be served.
+    removed: Option<RemovedHistory>,
     pending: Vec<Record>,
     pending_values: usize,
     response: RevertResponse,
@@ -47,13 +49,20 @@ struct Record {
 }
 
 impl<'a> Round<'a> {
-    pub(super) fn new(group: &'a Arc<FeatureGroup>, router: &'a Router, request: &RevertRequest, writes: bool) -> Self {
+    pub(super) fn new(
+        group: &'a Arc<FeatureGroup>,
+        router: &'a Router,
+        request: &RevertRequest,
+        removed: Option<RemovedHistory>,
+        writes: bool,
+    ) -> Self {
         Self {
             group,
             router,
             writes,
             is_last: request.apply && !writes,
             with_updates: request.with_updates,
+            removed: removed.filter(|removed| removed.last_expiry_us >= router.runtime().now_micros()),
             pending: Vec::new(),
             pending_values: 0,
             response: RevertResponse::default(),
@@ -62,7 +71,7 @@ impl<'a> Round<'a> {
 
     /// Adds all events of a record, in any order, each with the value of its event time feature.
     pub(super) async fn add(&mut self, identifier: String, mut events: Vec<(Event, RawValue)>) -> Result<(), Refusal> {
-        events.sort_by_key(|(event, _)| event.version);
+        events.sort_by(|(one, _), (other, _)| one.compare(other));
         self.pending_values += events.len() * self.group.schema.features().len();
         let (events, times) = events.into_iter().unzip();
         self.pending.push(Record { identifier, history: History::of(events), times });
@@ -110,6 +119,11 @@ impl<'a> Round<'a> {
             return Vec::new();
         }
         response.online_records += u64::from(replaces_online);
+        if replaces_online && self.removed.is_some_and(|removed| record.history.may_lack_online_version(removed)) {
+            response.records_beyond_retention += 1;
+            let has_room = response.examples_beyond_retention.len() < EXAMPLES_MAX;
+            response.examples_beyond_retention.extend(has_room.then(|| record.identifier.clone()));
+        }
         for marker in &plan.markers {
             *if marker.source.is_some() { &mut response.puts } else { &mut response.deletes } += 1;
             response
