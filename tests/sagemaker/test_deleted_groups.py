@@ -67,6 +67,18 @@ def test_a_purge_reaches_every_group_that_had_the_name(lake):
     assert command(admin, "purge", "users", "--record", "1")["erased_rows"] == 1, "no group has the name"
 
 
+def test_a_purge_is_not_blocked_by_an_imported_file_that_was_removed_from_a_kept_table(lake):
+    admin, directory = lake.admin, create_group(lake.admin, "imported").directory
+    file = lake.server.data_dir / "offline" / "features" / directory / "data" / "rows.parquet"
+    assert admin.grpc("WaitForOffline", {})[0].caught_up
+    pq.write_table(pa.table({"id": ["from-a-file"], "event_time": [TIME]}), file.with_name(".writing"))
+    file.with_name(".writing").rename(file)
+    wait_until(lambda: {"id": "from-a-file"} in admin.sql("SELECT id FROM imported"), 60, "the import")
+    admin.granary("feature-group", "delete", "imported")
+    file.unlink()
+    assert command(admin, "purge", "imported", "--record", "1")["erased_rows"] == 1
+
+
 def test_a_kept_table_whose_files_were_removed_is_no_obstacle(lake):
     admin, directory = lake.admin, create_group(lake.admin, "cleared").directory
     assert admin.grpc("WaitForOffline", {})[0].caught_up

@@ -96,7 +96,7 @@ def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, 
         def upload(path, body):
             s3.put_object(Bucket="features", Key=f"{table}/{path}", Body=body, Metadata={"from": "a job"})
 
-        upload(f"user={PERSON}/imported.parquet", rows_of(tmp_path / "rows", 1, 2).read_bytes())
+        upload(f"user_id={PERSON}/imported.parquet", rows_of(tmp_path / "rows", 1, 2).read_bytes())
         upload(f"withdrawn-{PERSON}.parquet", rows_of(tmp_path / "rows", 3, 4).read_bytes())
         wait_until(lambda: trips(server, name) == [0, 1, 2, 3, 4] and Books(server, name).caught_up(), 60, "the imports")
         (Books(server, name).directory / "data" / f"withdrawn-{PERSON}.parquet").unlink()
@@ -107,6 +107,12 @@ def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, 
         queries = [start(athena, f"{found}'{PERSON}'"), start(athena, f"{found}?", ExecutionParameters=[f"'{PERSON}'"]),
                    start(athena, f"SELECT cast('{PERSON}' AS bigint)"), start(athena, f"{found}'{OTHER}'")]
         results = [ended(athena, query)["ResultConfiguration"]["OutputLocation"] for query in queries]
+        unload = ended(athena, start(athena, f"UNLOAD ({found}'{PERSON}') TO 's3://features/unloaded/' WITH (format = 'PARQUET')"))
+        results.insert(0, unload["Statistics"]["DataManifestLocation"])
+        create(server.client("sagemaker"), "joined")
+        put(server, "joined", OTHER, 0)
+        spine = f'SELECT user_id, event_time AS cut FROM "{name}"'
+        server.rows("training-set", "--spine", spine, "--cut-off=cut", "--with=joined", "--name=selected")
         spine = f"SELECT '{PERSON}' AS user_id, '2024-01-01T08:00:30Z' AS cut"
         server.rows("training-set", "--spine", spine, "--cut-off=cut", f"--with={name}", "--name=saved")
         server.granary("feature-group", "check", name)
@@ -116,9 +122,10 @@ def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, 
 
         receipt = server.granary("purge", name, "--record", PERSON)
         texts = [ended(athena, query)["Query"] for query in queries]
-        assert (texts, receipt["erased_queries"]) == (["-- erased by a purge"] * 3 + [f"{found}'{OTHER}'"], 4)
+        assert (texts, receipt["erased_queries"]) == (["-- erased by a purge"] * 3 + [f"{found}'{OTHER}'"], 5)
+        assert "from which a record was erased" in server.run("training-set", "rebuild", "selected").stderr
         named = [line.split()[0].rstrip(",") for line in receipt["not_reached"]]
-        assert {f"about-{PERSON}.txt", "export.csv", *results[:2]} <= set(named) and results[3] not in named
+        assert {f"about-{PERSON}.txt", "export.csv", *results[:3]} <= set(named) and results[4] not in named
         left = {pathlib.Path(path).name for path in files_with(server.data_dir, PERSON)}
         assert left == {f"about-{PERSON}.txt", f"about-{PERSON}.txt~note", "export.csv"}
         for path in (f"about-{PERSON}.txt", "export.csv"):

@@ -115,6 +115,17 @@ impl OfflineTable {
         })
     }
 
+    /// Removes the imported files that were deleted or overwritten from the table, and imports nothing.
+    ///
+    /// # Errors
+    /// As [`Self::import_external_files`].
+    pub fn remove_outdated_imports(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let scan = self.scan_directory(&RejectedFiles::default()).await?;
+            self.commit_removals(&scan.outdated).await
+        })
+    }
+
     /// Reads the candidates of a scan. Returns those that can be imported, and paths and reasons of those that are
     /// refused.
     async fn check_candidates(

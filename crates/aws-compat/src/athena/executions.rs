@@ -333,12 +333,15 @@ impl Executions {
         if !is_named && submission.query != ERASED {
             return Ok(ErasedDocuments::default());
         }
-        let not_reached = match ended.as_ref().map(|end| end.state) {
+        let not_reached = match ended.as_ref().map(|end| (end.state, &end.manifest)) {
             None => Some(format!("Athena's query {id}, which still runs, and whose text a purge has erased")),
-            Some(FinalState::Succeeded) => {
+            Some((FinalState::Succeeded, None)) => {
                 Some(format!("{}, the result of a query whose text a purge has erased", submission.output))
             }
-            Some(FinalState::Failed | FinalState::Cancelled) => None,
+            Some((FinalState::Succeeded, Some(manifest))) => Some(format!(
+                "{manifest} and the files that it lists, the result of a query whose text a purge has erased"
+            )),
+            Some((FinalState::Failed | FinalState::Cancelled, _)) => None,
         };
         if let Some(mut end) = ended {
             end.reason = end.reason.map(|_| ERASED.to_owned());

@@ -38,12 +38,13 @@ const SHARD_TIMEOUT: Duration = Duration::from_secs(15);
 const NAMED_OBJECTS_MAX: usize = 1_000;
 
 /// The places that Granary does not manage, or in which it cannot tell what belongs to a record.
-const NOT_REACHED: [&str; 10] = [
+const NOT_REACHED: [&str; 11] = [
     "results of queries, including Athena's in the object store",
     "the texts of queries that have values of the records, but no identifier",
-    "training sets that were written, and the labels of saved ones that do not read this feature group",
+    "training sets that were written, and the labels of saved ones that came from a file, a frame or other groups",
     "other feature groups, and the values of other records",
     "files and objects outside of the tables, such as the sources of loads",
+    "uploads in parts over S3 that are not completed, which are deleted seven days after their last part",
     "the ids of loads, and hashes: of loaded files, of recent writes on the nodes, and in the audit log",
     "names, descriptions, tags, expectations and policies that people wrote",
     "backups, snapshots of volumes, and older versions of objects in a bucket with versioning",
@@ -206,7 +207,12 @@ impl Inner {
         {
             return Ok(None);
         }
-        self.intact_table(group).await.map(Some)
+        let mut table = self.intact_table(group).await?;
+        if group.status != FeatureGroupStatus::Created {
+            // The compactor no longer scans the directory of a deleted group.
+            table.remove_outdated_imports().await?;
+        }
+        Ok(Some(table))
     }
 
     /// The statistics of the table are computed again at the end of the purge.

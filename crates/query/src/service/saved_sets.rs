@@ -59,14 +59,17 @@ impl Inner {
         Ok(())
     }
 
-    /// The set that a join is to be saved as, if it is.
+    /// The set that a join is to be saved as, if it is. `label_tables` are the versions that the labels were read from.
     pub(super) fn new_set(
         &self,
         caller: &Caller,
         options: &TrainingSetOptions,
         join: &JoinPlan,
+        mut label_tables: Vec<(FeatureGroupId, u64)>,
     ) -> Result<Option<SavedTrainingSet>, Error> {
         let Some(save) = &options.save else { return Ok(None) };
+        // Of several versions of a table, the last one stays in the map.
+        label_tables.sort_unstable_by_key(|(_, version)| std::cmp::Reverse(*version));
         let no_table = || Refusal::invalid("a training set can only be saved if all its feature groups have history");
         let sources = join.sources().collect::<Option<Vec<_>>>().ok_or_else(no_table)?;
         let set = SavedTrainingSet {
@@ -82,6 +85,7 @@ impl Inner {
             created_by: principal_of(caller).to_owned(),
             created_at_ms: self.runtime.now_millis(),
             pinned: save.pin,
+            label_versions: label_tables.into_iter().map(|(group, version)| (group.0, version)).collect(),
             ..SavedTrainingSet::default()
         };
         if set.encoded_len() > SET_BYTES_MAX {
@@ -150,6 +154,7 @@ impl Inner {
                     continue;
                 }
                 set.labels.clear();
+                set.label_versions.clear();
             }
             sets.push(set);
         }
@@ -161,7 +166,10 @@ impl Inner {
     /// identifiers.
     pub(super) async fn delete_labels_of_lost_sets(&self, group: &FeatureGroup) -> Result<(), Error> {
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        for set in self.all_sets().await?.iter().filter(|set| set.feature_group_ids.contains(&group.id.0)) {
+        let reads_group = |set: &&SavedTrainingSet| {
+            set.feature_group_ids.contains(&group.id.0) || set.label_versions.contains_key(&group.id.0)
+        };
+        for set in self.all_sets().await?.iter().filter(reads_group) {
             if self.why_lost(&session, set).await?.is_some() {
                 self.delete_object(&self.labels_path(set)?).await?;
             }
@@ -318,6 +326,22 @@ impl Inner {
                 return Ok(Some(format!(
                     "a record was erased from {name:?}, which deletes earlier versions, pinned or not"
                 )));
+            }
+        }
+        self.why_labels_are_lost(set).await
+    }
+
+    /// The labels outlive the deletion of a group that they were read from, but not its drop or a purge.
+    async fn why_labels_are_lost(&self, set: &SavedTrainingSet) -> Result<Option<String>, Error> {
+        let catalog = Arc::clone(&self.catalog.borrow());
+        for (id, version) in set.label_versions.iter().map(|(id, version)| (FeatureGroupId(*id), *version)) {
+            if catalog.is_dropped(id) {
+                return Ok(Some(format!("its labels are from a feature group that was dropped: id={id}")));
+            }
+            let Some(group) = catalog.group_by_id(id) else { continue };
+            let Some(table) = self.warehouse.existing_table(group).await? else { continue };
+            if Some(version) < table.last_erasure().await? {
+                return Ok(Some(format!("its labels are from {:?}, from which a record was erased", group.name)));
             }
         }
         Ok(None)

@@ -142,11 +142,12 @@ impl Inner {
     ) -> BoxFuture<'a, Result<Outcome, Error>> {
         Box::pin(async move {
             let (environment, cut_off_column) = (Arc::clone(&self.joins), options.cut_off_column.clone());
+            let label_tables = session.opened_versions().await;
             let mut plan = JoinPlan::open(environment, session.clone(), method, groups, cut_off_column).await?;
             plan.name_features(&spine.schema());
             let plan = Arc::new(plan);
             let join = Arc::new(PointInTimeJoinExec::new(Arc::clone(&spine), Arc::clone(&plan))?);
-            let new_set = self.new_set(session.access().caller(), &options, &plan)?;
+            let new_set = self.new_set(session.access().caller(), &options, &plan, label_tables)?;
             let mut baselines = new_set.as_ref().map(|_| Baselines::new(plan, &spine.schema())).transpose()?;
             let mut rows = session.execute(join)?;
             while let Some(batch) = rows.try_next().await? {
