@@ -224,11 +224,16 @@ class Client:
             response = connection.getresponse()
             return response.status, response.read().decode(errors="replace")
 
-    def metric(self, start):
-        """The sum of the samples that begin like this."""
+    def samples(self, start):
+        """The values of the samples that begin like this."""
         status, text = self.http("GET", "/metrics")
-        values = [float(line.rsplit(" ", 1)[1]) for line in text.splitlines() if line.startswith(start)]
-        assert status == 200 and values, (start, status)
+        assert status == 200, (start, status)
+        return [float(line.rsplit(" ", 1)[1]) for line in text.splitlines() if line.startswith(start)]
+
+    def metric(self, start):
+        """The sum of the samples that begin like this. There must be some."""
+        values = self.samples(start)
+        assert values, start
         return sum(values)
 
     def aws(self, service, **config):
@@ -323,6 +328,9 @@ class Process:
 
     def client(self, identity, port=None):
         return self.cluster.client(port or self.port, identity, self.roots)
+
+    def samples(self, start):
+        return self.client(self.cluster.admin, self.probes).samples(start)
 
     def metric(self, start):
         return self.client(self.cluster.admin, self.probes).metric(start)

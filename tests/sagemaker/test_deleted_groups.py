@@ -113,6 +113,12 @@ def test_permissions_and_audit(lake):
     assert (entry["details"], entry["outcome"]) == ({"feature_group_id": dropped.id}, "ok")
 
 
+def cells_of(node):
+    """None until the node has exported the gauges of all three shards, which it does only after it is ready."""
+    samples = node.samples("granary_node_cells")
+    return sum(samples) if len(samples) == 3 else None
+
+
 def test_all_replicas_free_the_rows_and_acknowledged_events_reach_the_kept_table(tmp_path):
     rows, kept_rows = 4_000, 30
     with Cluster(tmp_path) as cluster:
@@ -126,17 +132,18 @@ def test_all_replicas_free_the_rows_and_acknowledged_events_reach_the_kept_table
             pq.write_table(pa.table({"id": identifiers, "at": [TIME] * count}), tmp_path / "rows.parquet")
             router.granary("ingest", "--group", group, tmp_path / "rows.parquet")
         (tmp_path / "rows.parquet").unlink()
-        wait_until(lambda: down.metric("granary_node_cells") == rows + kept_rows, 60, "the rows on every node")
+        wait_until(lambda: cells_of(down) == rows + kept_rows, 60, "the rows on every node")
         down.stop()
         router.granary("feature-group", "delete", "users")
         cluster.nodes[0].stop()
         cluster.nodes[0].start().wait()
-        wait_until(lambda: cluster.nodes[0].metric("granary_node_cells") == kept_rows, 60, "the rows are freed")
+        wait_until(lambda: cells_of(cluster.nodes[0]) == kept_rows, 60, "the rows are freed")
         down.start().wait()
         compactor.start().wait()
         assert query.call("WaitForOffline", timeout_ms=50_000)["caught_up"]
         [deleted] = query.call("OfflineStatus")["deleted"]
-        assert int(deleted["table"]["rows"]) == rows and compactor.metric("granary_compactor_deleted_groups") == 1
+        assert int(deleted["table"]["rows"]) == rows
+        wait_until(lambda: compactor.metric("granary_compactor_deleted_groups") == 1, 30, "the metric")
         for node in cluster.nodes:
             wait_until(lambda: not files_with(node.directory, PERSON), 60, f"{node.directory} has reclaimed the space")
 
@@ -151,7 +158,8 @@ def test_all_replicas_free_the_rows_and_acknowledged_events_reach_the_kept_table
             return has_moved and is_equal and sum(cells for *_, cells in states) == 3 * kept_rows
 
         wait_until(have_equal_states, 120, "equal replicas, also on the new node")
-        assert all(node.metric("granary_node_deleted_groups_pending") == 0 for node in nodes)
+        for node in nodes:
+            wait_until(lambda: set(node.samples("granary_node_deleted_groups_pending")) == {0}, 30, "no group is pending")
 
         down.stop()
         assert "the drop is not complete" in query.outcome("DropFeatureGroup", feature_group="users")[1]
