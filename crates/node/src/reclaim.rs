@@ -16,7 +16,7 @@ use granary_catalog::CatalogView;
 use granary_consensus::LogBackend;
 use granary_runtime::Runtime;
 use granary_store::Engine;
-use granary_types::{Error, ErrorKind, NodeId, ShardId};
+use granary_types::{Error, ErrorKind, NodeId, ShardId, with_causes};
 use tokio::sync::{Mutex, watch};
 
 use crate::Metrics;
@@ -59,12 +59,19 @@ struct Reclaimed {
 }
 
 impl Reclaimer {
-    /// Removes all that is not in a replica's state from its snapshots, its log and its tree.
+    /// Removes all that is not in a replica's state from its snapshots, its log and its tree. Waits for a snapshot that
+    /// is being written, so callers must limit the time.
     pub(crate) async fn compact(&self, replica: &Replica) -> Result<(), Error> {
-        let (doing, store) = (format!("compact shard {}", replica.shard()), Arc::clone(replica.store()));
-        replica.group().compact_log().await.map_err(|error| unavailable(&doing, error))?;
-        let written = self.runtime.blocking(move || store.checkpoint().and_then(|()| store.remove_spilled_cells()));
-        written.await.map_err(|error| unavailable(&doing, error))?.map_err(|error| unavailable(&doing, error))
+        let doing = format!("compact shard {}", replica.shard());
+        replica.group().compact_log().await.map_err(|error| unavailable(&doing, with_causes(&error)))?;
+        loop {
+            let store = Arc::clone(replica.store());
+            let written = self.runtime.blocking(move || store.checkpoint().and_then(|()| store.remove_spilled_cells()));
+            match written.await.map_err(|error| unavailable(&doing, error))? {
+                Err(granary_online_store::Error::SnapshotPinned) => self.runtime.sleep(PAUSE_MIN).await,
+                written => return written.map_err(|error| unavailable(&doing, with_causes(&error))),
+            }
+        }
     }
 
     /// Rewrites the files that all replicas share. They may also have records of replicas that have moved away.

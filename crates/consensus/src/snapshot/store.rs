@@ -394,9 +394,7 @@ impl SnapshotStore {
     /// Removes every file but the newest snapshot and those that are being written. Blocks.
     pub(crate) fn keep_only_newest(&self) -> Result<(), SnapshotError> {
         self.prune(1)?;
-        for path in self.files(SUFFIX_DAMAGED)? {
-            fs::remove_file(&path).map_err(io_error(&path))?;
-        }
+        remove_files(&self.files(SUFFIX_DAMAGED)?)?;
         File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(io_error(&self.dir))
     }
 
@@ -416,10 +414,7 @@ impl SnapshotStore {
         }
         // The replica has a snapshot now, so it does not need the rest of an interrupted transfer.
         files.extend(self.files(SUFFIX_PARTIAL)?);
-        for path in files {
-            fs::remove_file(&path).map_err(io_error(&path))?;
-        }
-        Ok(())
+        remove_files(&files)
     }
 
     /// The files with this suffix, oldest first.
@@ -498,6 +493,15 @@ impl SnapshotStore {
     }
 }
 
+/// A file may be gone already: a purge, the reclaiming of a deleted group and a new snapshot can all remove old files at
+/// the same time.
+fn remove_files(paths: &[PathBuf]) -> Result<(), SnapshotError> {
+    paths.iter().try_for_each(|path| match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(io_error(path)),
+    })
+}
+
 fn meta_from_header(header: wire::SnapshotHeader) -> Result<SnapshotMeta, Malformed> {
     Ok(SnapshotMeta {
         last_log_id: header.last.map(log_id_from_wire),
@@ -567,5 +571,31 @@ impl<W: Write> Write for HashingWriter<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.inner.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+
+    #[test]
+    fn two_callers_can_remove_old_files_at_the_same_time() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let store = SnapshotStore::open(dir.path(), ClusterId(1), ShardId(1)).expect("an empty store");
+        for index in 0..1_000 {
+            fs::write(dir.path().join(format!("{index:020}-1-1{SUFFIX}")), b"").expect("a file");
+        }
+        let start = Barrier::new(2);
+        std::thread::scope(|scope| {
+            for _ in 0..2 {
+                scope.spawn(|| {
+                    start.wait();
+                    store.keep_only_newest().expect("no error for a file that the other caller has removed");
+                });
+            }
+        });
+        assert_eq!(store.oldest_index().expect("a listing"), Some(999));
     }
 }
