@@ -52,18 +52,8 @@ use wide_selects::remove_pipe_traces;
 /// # Errors
 /// When the planner refuses the statement, or when it compares texts with numbers.
 pub(crate) async fn plan(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
-    rewrite_intervals(&mut statement);
+    let _ = rewrite_statement(&mut statement, &mut IntervalRewriter);
     let plan = remove_pipe_traces(state.statement_to_plan(statement).await?)?;
     comparison_check::check(&plan)?;
     Ok(plan)
-}
-
-fn rewrite_intervals(statement: &mut Statement) {
-    match statement {
-        Statement::Statement(sql) => {
-            let _ = rewrite_statement(sql, &mut IntervalRewriter);
-        }
-        Statement::Explain(explain) => rewrite_intervals(&mut explain.statement),
-        _ => {}
-    }
 }

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
-use datafusion::sql::sqlparser::ast::{DataType, Expr, Statement as SqlStatement};
+use datafusion::sql::sqlparser::ast::{DataType, Expr};
 use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
 
 use super::functions::dates::TIMESTAMP_LITERAL;
@@ -54,9 +54,7 @@ pub(crate) fn rewrite(sql: &str) -> Result<Translation> {
     let tokens = time_travel::to_arguments(tokens, &TrinoDialect)?;
     let labels = ColumnLabels::of(&parse(tokens.clone())?);
     let mut statement = parse(tokens.into_iter().map(tokens::to_lower_case).collect())?;
-    if let Some(sql) = sql_of(&mut statement)
-        && rewrite_statement(sql, &mut TrinoRewriter::default()).is_break()
-    {
+    if rewrite_statement(&mut statement, &mut TrinoRewriter::default()).is_break() {
         return Err(DataFusionError::Plan(format!("a statement names at most {TABLES_MAX} tables")));
     }
     Ok(Translation { statement, labels })
@@ -68,14 +66,6 @@ fn parse(tokens: Vec<TokenWithSpan>) -> Result<Statement> {
         (Some(statement), true) => Ok(statement),
         (Some(_), false) => Err(DataFusionError::Plan("Only one sql statement is allowed".to_owned())),
         (None, _) => Err(DataFusionError::Plan("the statement is empty".to_owned())),
-    }
-}
-
-fn sql_of(statement: &mut Statement) -> Option<&mut SqlStatement> {
-    match statement {
-        Statement::Statement(sql) => Some(sql),
-        Statement::Explain(explain) => sql_of(&mut explain.statement),
-        _ => None,
     }
 }
 

@@ -23,15 +23,9 @@ const SERVICE: &str = "feature_service";
 /// # Errors
 /// For arguments that are missing, unknown, repeated or of another type.
 pub(super) fn extract(state: &SessionState, statement: &mut Statement) -> Result<Vec<TrainingSetOptions>> {
-    match statement {
-        Statement::Statement(sql) => {
-            let mut calls = Calls { state, found: Vec::new() };
-            let _ = rewrite_statement(sql, &mut calls);
-            calls.found.into_iter().collect()
-        }
-        Statement::Explain(explain) => extract(state, &mut explain.statement),
-        _ => Ok(Vec::new()),
-    }
+    let mut calls = Calls { state, found: Vec::new() };
+    let _ = rewrite_statement(statement, &mut calls);
+    calls.found.into_iter().collect()
 }
 
 /// The spine and the index of a call that [`extract`] has changed; `None` for any other table.

@@ -46,14 +46,7 @@ impl Columns {
 
 /// Replaces the names of columns in a statement by their exact names.
 pub(crate) fn restore(statement: &mut Statement, columns: &Columns) {
-    match statement {
-        Statement::Statement(statement) => {
-            let _ = rewrite_statement(statement, &mut CaseRewriter { columns });
-        }
-        Statement::Explain(explain) => restore(&mut explain.statement, columns),
-        // These statements are refused after planning.
-        Statement::CreateExternalTable(_) | Statement::CopyTo(_) | Statement::Reset(_) => {}
-    }
+    let _ = rewrite_statement(statement, &mut CaseRewriter { columns });
 }
 
 struct CaseRewriter<'a> {

@@ -67,7 +67,9 @@ pub(crate) fn make_unique(
     tables: &TableColumns,
     default_name: DefaultName,
 ) -> Result<Option<ColumnNames>> {
-    let Statement::Statement(sql) = statement else { return Ok(None) };
+    if !matches!(statement, Statement::Statement(_)) {
+        return Ok(None);
+    }
     let mut names = UniqueNames {
         tables,
         default_name,
@@ -79,9 +81,9 @@ pub(crate) fn make_unique(
         calls: HashMap::new(),
         has_equal_names_by_casts: false,
     };
-    let _ = rewrite_statement(sql, &mut names);
+    let _ = rewrite_statement(statement, &mut names);
     if names.has_equal_names_by_casts {
-        let _ = rewrite_statement(sql, &mut NameCasts);
+        let _ = rewrite_statement(statement, &mut NameCasts);
     }
     if names.has_distinct_star {
         let message = "count(DISTINCT *) is not supported: count the rows of (SELECT DISTINCT * FROM ...)";
@@ -90,6 +92,7 @@ pub(crate) fn make_unique(
     if let Some(name) = names.ambiguous {
         return Err(DataFusionError::Plan(format!("column '{name}' is ambiguous: several columns have this name")));
     }
+    let Statement::Statement(sql) = statement else { return Ok(None) };
     let datafusion::sql::sqlparser::ast::Statement::Query(query) = sql.as_ref() else { return Ok(None) };
     let outputs = names.outputs.get(&address(query.as_ref())).cloned().flatten();
     Ok(outputs.map(|outputs| outputs.iter().map(|output| output.name.clone()).collect()))

@@ -15,15 +15,9 @@ use super::visitor::{Rewriter, rewrite_statement};
 /// # Errors
 /// For a clause that is not supported.
 pub(crate) fn resolve(statement: &mut Statement) -> Result<()> {
-    match statement {
-        Statement::Statement(sql) => {
-            let mut clauses = Clauses { error: None };
-            let _ = rewrite_statement(sql, &mut clauses);
-            clauses.error.map_or(Ok(()), Err)
-        }
-        Statement::Explain(explain) => resolve(&mut explain.statement),
-        _ => Ok(()),
-    }
+    let mut clauses = Clauses { error: None };
+    let _ = rewrite_statement(statement, &mut clauses);
+    clauses.error.map_or(Ok(()), Err)
 }
 
 struct Clauses {

@@ -101,15 +101,9 @@ fn is_blank(token: &TokenWithSpan) -> bool {
 /// # Errors
 /// When a value is no constant of the right type, or a clause follows a name that `WITH` defines.
 pub(crate) fn resolve(state: &SessionState, statement: &mut Statement) -> Result<()> {
-    match statement {
-        Statement::Statement(sql) => {
-            let mut names = VersionNames { state, with_tables: Vec::new(), error: None };
-            let _ = rewrite_statement(sql, &mut names);
-            names.error.map_or(Ok(()), Err)
-        }
-        Statement::Explain(explain) => resolve(state, &mut explain.statement),
-        _ => Ok(()),
-    }
+    let mut names = VersionNames { state, with_tables: Vec::new(), error: None };
+    let _ = rewrite_statement(statement, &mut names);
+    names.error.map_or(Ok(()), Err)
 }
 
 /// The rewriter that gives tables the names of their versions.

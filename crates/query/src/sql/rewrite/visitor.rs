@@ -5,7 +5,8 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{Expr, Query, Select, Statement, TableFactor, VisitMut, VisitorMut};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{Expr, Query, Select, TableFactor, VisitMut, VisitorMut};
 
 /// Changes parts of a statement. The `enter` methods are called before the children of a part, the `leave` methods
 /// after.
@@ -30,9 +31,14 @@ pub(crate) trait Rewriter {
     fn leave_table(&mut self, _table: &mut TableFactor) {}
 }
 
-/// Rewrites a statement. Returns `Break` if the rewriter did.
+/// Rewrites a statement, also behind `EXPLAIN`. Returns `Break` if the rewriter did.
 pub(crate) fn rewrite_statement(statement: &mut Statement, rewriter: &mut dyn Rewriter) -> ControlFlow<()> {
-    statement.visit(&mut Visitor(rewriter))
+    match statement {
+        Statement::Statement(sql) => sql.visit(&mut Visitor(rewriter)),
+        Statement::Explain(explain) => rewrite_statement(&mut explain.statement, rewriter),
+        // These statements are refused after planning.
+        Statement::CreateExternalTable(_) | Statement::CopyTo(_) | Statement::Reset(_) => ControlFlow::Continue(()),
+    }
 }
 
 /// Rewrites an expression.

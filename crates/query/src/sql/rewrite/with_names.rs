@@ -13,15 +13,9 @@ use super::visitor::{Rewriter, rewrite_statement};
 /// # Errors
 /// For such a name.
 pub(crate) fn check(statement: &mut Statement) -> Result<()> {
-    match statement {
-        Statement::Statement(sql) => {
-            let mut names = WithNames::default();
-            let _ = rewrite_statement(sql, &mut names);
-            names.error.map_or(Ok(()), Err)
-        }
-        Statement::Explain(explain) => check(&mut explain.statement),
-        _ => Ok(()),
-    }
+    let mut names = WithNames::default();
+    let _ = rewrite_statement(statement, &mut names);
+    names.error.map_or(Ok(()), Err)
 }
 
 #[derive(Default)]
