@@ -33,6 +33,7 @@ pub(crate) fn read(file: File) -> Result<impl Iterator<Item = Result<RecordBatch
     let footer = ArrowReaderMetadata::load(&file, ArrowReaderOptions::new())
         .map_err(|error| Error::invalid(format!("is not a complete Parquet file: {error}")))?;
     let footer = with_int96_unit(&footer, int96_unit(&file, &footer)?).map_err(damaged)?;
+    super::check_pandas_index(footer.schema())?;
     let (columns, is_old) = (RecordBatch::new_empty(Arc::clone(footer.schema())), has_old_calendar(&footer));
     let batches = batches(file, footer, ProjectionMask::all())?.map(move |batch| {
         let batch = batch.map_err(damaged)?;

@@ -223,7 +223,8 @@ impl fmt::Debug for OpenFile {
 
 /// The rows of Arrow's batches, which may have any size.
 fn arrow_rows(reader: impl RecordBatchReader + Send + 'static) -> RowReader {
-    let columns = plain_rows(&RecordBatch::new_empty(reader.schema()));
+    let schema = reader.schema();
+    let columns = crate::check_pandas_index(&schema).and_then(|()| plain_rows(&RecordBatch::new_empty(schema)));
     let slices = reader.flat_map(|batch| -> RowReader {
         let batch = match batch {
             Ok(batch) => batch,
@@ -238,7 +239,6 @@ fn arrow_rows(reader: impl RecordBatchReader + Send + 'static) -> RowReader {
 
 /// Converts views of texts, which Polars writes, to plain texts. A slice of views would keep the texts of all rows.
 fn plain_rows(batch: &RecordBatch) -> Result<Rows, Error> {
-    crate::check_pandas_index(batch.schema_ref())?;
     let (mut fields, mut columns) = (batch.schema_ref().fields().to_vec(), batch.columns().to_vec());
     for (field, column) in fields.iter_mut().zip(&mut columns) {
         if *field.data_type() == DataType::Utf8View {
