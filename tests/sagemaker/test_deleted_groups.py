@@ -7,6 +7,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from conftest import free_ports, record, wait_until
+from deltalake import DeltaTable
 from file_search import files_with
 from secured import TIME, Cluster, Identity
 from test_access_offline import create_group, denied, serving
@@ -67,7 +68,7 @@ def test_a_purge_reaches_every_group_that_had_the_name(lake):
     assert command(admin, "purge", "users", "--record", "1")["erased_rows"] == 1, "no group has the name"
 
 
-def test_a_purge_is_not_blocked_by_an_imported_file_that_was_removed_from_a_kept_table(lake):
+def test_a_purge_of_a_kept_table_refuses_an_overwritten_file_and_passes_over_a_removed_one(lake):
     admin, directory = lake.admin, create_group(lake.admin, "imported").directory
     file = lake.server.data_dir / "offline" / "features" / directory / "data" / "rows.parquet"
     assert admin.grpc("WaitForOffline", {})[0].caught_up
@@ -75,6 +76,11 @@ def test_a_purge_is_not_blocked_by_an_imported_file_that_was_removed_from_a_kept
     file.with_name(".writing").rename(file)
     wait_until(lambda: {"id": "from-a-file"} in admin.sql("SELECT id FROM imported"), 60, "the import")
     admin.granary("feature-group", "delete", "imported")
+    location = command(admin, "offline", "status", "imported")["deleted"][0]["location"]
+    pq.write_table(pa.table({"id": ["from-a-file", "another"], "event_time": [TIME] * 2}), file)
+    with pytest.raises(AssertionError, match="an imported file was overwritten.*rows.parquet"):
+        admin.granary("purge", "imported", "--record", "1")
+    assert any(uri.endswith("/rows.parquet") for uri in DeltaTable(location).file_uris())
     file.unlink()
     assert command(admin, "purge", "imported", "--record", "1")["erased_rows"] == 1
 

@@ -75,7 +75,7 @@ impl OfflineTable {
     /// these events must be in the table. Deletes all earlier versions. Can be repeated after any failure.
     ///
     /// # Errors
-    /// Those of [`Self::rewrite`].
+    /// Those of [`Self::rewrite`]; [`Error::ImportOverwritten`], since the log may have identifiers of the earlier file.
     pub fn erase<'a>(
         &'a mut self,
         records: &'a [(String, WriteStamp)],
@@ -85,6 +85,8 @@ impl OfflineTable {
             let (records, mut summary) =
                 (Arc::new(ErasedRecords::new(&self.group, records)), ErasureSummary::default());
             let began = UNIX_EPOCH + Duration::from_nanos(self.warehouse.runtime().now_nanos());
+            // The compactor does this too, but later, and not for a deleted group.
+            self.remove_deleted_imports().await?;
             let clean = self.rewrite_without(&records, &mut summary).await?;
             let replaced = self.replaced_imports().await?;
             let unnamed = self.find_outside_files(&records, &clean, &replaced, &mut summary).await?;

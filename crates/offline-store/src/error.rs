@@ -212,6 +212,15 @@ pub enum Error {
         /// Its path below the table.
         path: String,
     },
+    /// The log describes a file of another program that has been overwritten since its import.
+    #[error(
+        "an imported file was overwritten: wait until it is imported again, or, if the group is deleted, move the file \
+         out of the table's directory path={path}"
+    )]
+    ImportOverwritten {
+        /// Its path below the table.
+        path: String,
+    },
     /// A blocking task panicked or was cancelled.
     #[error("blocking task ended early")]
     TaskDied,
@@ -248,7 +257,7 @@ impl Error {
                 ErrorKind::NotFound
             }
             Self::IcebergProposal { .. } | Self::TimeInFuture { .. } | Self::GraceTooLong { .. } => ErrorKind::Invalid,
-            Self::IcebergOutdated { .. } => ErrorKind::Conflict,
+            Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } => ErrorKind::Conflict,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,
             Self::TableMismatch { .. } | Self::Arrow(_) | Self::Parquet(_) | Self::TaskDied => ErrorKind::Internal,
         }

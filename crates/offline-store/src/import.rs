@@ -115,15 +115,14 @@ impl OfflineTable {
         })
     }
 
-    /// Removes the imported files that were deleted or overwritten from the table, and imports nothing.
+    /// Removes the imported files that were deleted from the table, and imports nothing.
     ///
     /// # Errors
-    /// As [`Self::import_external_files`].
-    pub fn remove_outdated_imports(&mut self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            let scan = self.scan_directory(&RejectedFiles::default()).await?;
-            self.commit_removals(&scan.outdated).await
-        })
+    /// [`Error::ImportOverwritten`], without a change, and those of [`Self::import_external_files`].
+    pub(crate) async fn remove_deleted_imports(&mut self) -> Result<(), Error> {
+        self.refresh().await?;
+        let deleted = self.find_deleted_imports().await?;
+        self.commit_removals(&deleted).await
     }
 
     /// Reads the candidates of a scan. Returns those that can be imported, and paths and reasons of those that are

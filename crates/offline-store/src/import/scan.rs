@@ -89,7 +89,6 @@ impl OfflineTable {
         let oldest = i64::try_from(u128::from(self.now_ms()).saturating_sub(age_max.as_millis())).unwrap_or(i64::MAX);
         let (mut committed, mut removed) = (self.committed_files()?, None);
         let mut scan = ScanResult { suspended, ..ScanResult::default() };
-        let store = self.delta.object_store();
         let mut listing = self.list_outside_log().await?;
         while let Some(meta) = listing.try_next().await? {
             scan.listed += 1;
@@ -127,14 +126,38 @@ impl OfflineTable {
                 return Ok(scan);
             }
         }
-        committed.retain(|_, file| file.is_imported);
-        for (path, file) in committed.into_iter().take(FILES_MAX) {
-            // A listing may be incomplete. A file that it left out must not be removed from the table.
-            if let Err(object_store::Error::NotFound { .. }) = store.head(&path.as_str().into()).await {
-                scan.outdated.insert(path, file);
+        let unlisted = committed.into_iter().filter(|(_, file)| file.is_imported).take(FILES_MAX).collect();
+        scan.outdated.append(&mut self.confirm_deleted(unlisted).await);
+        Ok(scan)
+    }
+
+    /// All imported files of the loaded version that no longer exist.
+    ///
+    /// # Errors
+    /// [`Error::ImportOverwritten`] if another file has taken the place of an imported file.
+    pub(super) async fn find_deleted_imports(&self) -> Result<BTreeMap<String, CommittedFile>, Error> {
+        let mut unlisted = self.committed_files()?;
+        unlisted.retain(|_, file| file.is_imported);
+        let mut listing = self.list_outside_log().await?;
+        while !unlisted.is_empty()
+            && let Some(meta) = listing.try_next().await?
+        {
+            if unlisted.remove(meta.location.as_ref()).is_some_and(|file| file.is_replaced_by(&meta)) {
+                return Err(Error::ImportOverwritten { path: meta.location.into() });
             }
         }
-        Ok(scan)
+        Ok(self.confirm_deleted(unlisted).await)
+    }
+
+    /// Looks up files that a listing has left out, and returns those that do not exist. A listing may be incomplete.
+    async fn confirm_deleted(&self, unlisted: BTreeMap<String, CommittedFile>) -> BTreeMap<String, CommittedFile> {
+        let (store, mut deleted) = (self.delta.object_store(), BTreeMap::new());
+        for (path, file) in unlisted {
+            if let Err(object_store::Error::NotFound { .. }) = store.head(&path.as_str().into()).await {
+                deleted.insert(path, file);
+            }
+        }
+        deleted
     }
 
     /// The files of the loaded version, by path.

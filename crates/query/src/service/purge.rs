@@ -207,12 +207,7 @@ impl Inner {
         {
             return Ok(None);
         }
-        let mut table = self.intact_table(group).await?;
-        if group.status != FeatureGroupStatus::Created {
-            // The compactor no longer scans the directory of a deleted group.
-            table.remove_outdated_imports().await?;
-        }
-        Ok(Some(table))
+        Ok(Some(self.intact_table(group).await?))
     }
 
     /// The statistics of the table are computed again at the end of the purge.
