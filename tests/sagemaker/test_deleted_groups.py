@@ -44,6 +44,8 @@ def test_a_purge_reaches_every_group_that_had_the_name(lake):
         put(lake, "users", PERSON, SECRET)
         put(lake, "users", OTHER, "Graz")
         admin.granary("feature-group", "check", "users")
+        spine = f"SELECT '{OTHER}' AS id, now() AS cut"
+        admin.granary("training-set", "--spine", spine, "--cut-off=cut", "--with=users", f"--name=of-{table_format.lower()}")
         admin.sagemaker.delete_feature_group(FeatureGroupName="users")
     admin.granary("feature-group", "create", "users", "--record-identifier=id", "--event-time=at", "--feature=id:Integral")
     admin.granary("put", "users", "id=1", f"at={TIME}")

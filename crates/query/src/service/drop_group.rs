@@ -16,6 +16,7 @@ use serde_json::json;
 use super::Inner;
 use super::offline_status::describe_deleted;
 use super::purge::{audited, unfinished};
+use super::saved_sets::reads_group;
 use crate::Error;
 
 impl Inner {
@@ -70,6 +71,7 @@ impl Inner {
         for group in groups {
             StatisticsStore::new(&self.warehouse, group)?.delete_all().await?;
             self.delete_labels_of_lost_sets(group).await?;
+            self.erase_queries_of_sets(|set| reads_group(set, group)).await?;
             if group.offline.is_some() {
                 deleted += self.warehouse.drop_table(group, &all).await?;
                 if let Some(documents) = self.documents.get() {

@@ -135,7 +135,7 @@ impl Inner {
             self.erase_in_statistics(group, records).await?;
             self.delete_labels_of_lost_sets(group).await?;
         }
-        receipt.erased_queries = self.erase_queries_of_sets(&mentions).await?;
+        receipt.erased_queries = self.erase_queries_of_sets(|set| mentions.are_in(&set.labels)).await?;
         if let Some(documents) = self.documents.get() {
             let ErasedDocuments { queries, not_reached } = documents.erase_queries(&mentions).await?;
             receipt.erased_queries += queries;

@@ -11,7 +11,7 @@ use arrow::error::ArrowError;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
-use granary_offline_store::{Mentions, OfflineTable};
+use granary_offline_store::OfflineTable;
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::{
     ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet, TrainingSetOptions,
@@ -40,9 +40,14 @@ const LABELS_LEN_MAX: usize = 8 << 10;
 /// The number of sets that are read at the same time.
 const READS_IN_FLIGHT: usize = 16;
 /// Takes the place of a description of labels that named an erased record.
-const ERASED_LABELS: &str = "(erased by a purge)";
+const ERASED_LABELS: &str = "(erased by a purge or a drop)";
 /// Labels are uploaded in parts of this size.
 const PART_BYTES: usize = 8 << 20;
+
+/// Whether a set has features or labels from a group.
+pub(super) fn reads_group(set: &SavedTrainingSet, group: &FeatureGroup) -> bool {
+    set.feature_group_ids.contains(&group.id.0) || set.label_versions.contains_key(&group.id.0)
+}
 
 impl Inner {
     /// Refuses a set that cannot be saved, before it is computed.
@@ -166,10 +171,7 @@ impl Inner {
     /// identifiers.
     pub(super) async fn delete_labels_of_lost_sets(&self, group: &FeatureGroup) -> Result<(), Error> {
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        let reads_group = |set: &&SavedTrainingSet| {
-            set.feature_group_ids.contains(&group.id.0) || set.label_versions.contains_key(&group.id.0)
-        };
-        for set in self.all_sets().await?.iter().filter(reads_group) {
+        for set in self.all_sets().await?.iter().filter(|set| reads_group(set, group)) {
             if self.why_lost(&session, set).await?.is_some() {
                 self.delete_object(&self.labels_path(set)?).await?;
             }
@@ -177,10 +179,13 @@ impl Inner {
         Ok(())
     }
 
-    /// Erases the descriptions of labels, usually their SQL, that name a record. Returns their number.
-    pub(super) async fn erase_queries_of_sets(&self, mentions: &Mentions) -> Result<u64, Error> {
+    /// Erases the descriptions of the labels of some sets, which are usually SQL. Returns their number.
+    pub(super) async fn erase_queries_of_sets(
+        &self,
+        is_affected: impl Fn(&SavedTrainingSet) -> bool + Send,
+    ) -> Result<u64, Error> {
         let mut sets = self.all_sets().await?;
-        sets.retain(|set| set.labels != ERASED_LABELS && mentions.are_in(&set.labels));
+        sets.retain(|set| set.labels != ERASED_LABELS && is_affected(set));
         for set in &mut sets {
             ERASED_LABELS.clone_into(&mut set.labels);
             self.warehouse
