@@ -125,8 +125,15 @@ def test_retention_removes_whole_periods_also_from_imported_files(server, name, 
     since = dt.datetime.now(dt.UTC).isoformat().replace("+00:00", "Z")
     for id in "ac":
         server.granary("put", name, f"id={id}", f"at={ago(0)}", "n=666")
-    reverted = server.run("feature-group", "revert", name, "--written-between", since, "now", "--apply")
-    assert (reverted.returncode, json.loads(reverted.stdout)["examples_beyond_retention"]) == (8, ["c"])
+    until = dt.datetime.now(dt.UTC).isoformat().replace("+00:00", "Z")
+    revert = ["feature-group", "revert", name, "--written-between", since, until, "--apply"]
+    for _ in range(2):
+        reverted = server.run(*revert)
+        assert (reverted.returncode, json.loads(reverted.stdout)["examples_beyond_retention"]) == (8, ["c"])
+    server.granary("put", name, "id=c", f"at={ago(1)}", "n=3")
+    assert server.granary(*revert)["examples_beyond_retention"] == []
+    all_time = server.run("feature-group", "revert", name, "--written-between", "1h", since, "--apply")
+    assert (all_time.returncode, json.loads(all_time.stdout)["may_miss_removed_events"]) == (8, True)
     server.granary("offline", "retention", name, "forever")
     assert status(server, name)["retention_seconds"] is None
 

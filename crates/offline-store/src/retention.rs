@@ -21,13 +21,13 @@ use crate::parquet_reader::{open_committed, read_columns};
 use crate::rewrite::replacement::Replacement;
 use crate::table::file_tags::import_stamp;
 use crate::table::layout::{is_granary_file_path, time_directory_of};
-use crate::table::schema::{EVENT_TIME, EXPIRES_AT, IS_DELETED};
+use crate::table::schema::{EVENT_TIME, EXPIRES_AT, IS_DELETED, WRITE_TIME};
 use crate::table_file::{TableFile, complete};
 use crate::{Error, OfflineTable, RewriteScope};
 
 /// The table property with the retention in seconds. Without it, or with 0, rows stay forever.
 const PROPERTY: &str = "granary.retentionSeconds";
-/// The table property with the two numbers of a [`RemovedHistory`], separated by a space.
+/// The table property with the three numbers of a [`RemovedHistory`], separated by spaces.
 const REMOVED_PROPERTY: &str = "granary.removedHistory";
 
 /// The rows that retention has removed from a table. Times are microseconds since the Unix epoch, rounded down.
@@ -37,20 +37,31 @@ pub struct RemovedHistory {
     pub last_event_us: i64,
     /// The latest expiry of the puts among them; `i64::MAX` if one had no time to live.
     pub last_expiry_us: i64,
+    /// Their latest write time.
+    pub last_write_us: i64,
 }
 
 impl RemovedHistory {
-    const NONE: Self = Self { last_event_us: i64::MIN, last_expiry_us: i64::MIN };
+    const NONE: Self = Self { last_event_us: i64::MIN, last_expiry_us: i64::MIN, last_write_us: i64::MIN };
 
     /// Adds rows of a file of Granary.
     fn add(&mut self, rows: &RecordBatch) {
         let column = |name| rows.column_by_name(name).expect("Granary's files have all columns");
-        let [events, expiries] =
-            [EVENT_TIME, EXPIRES_AT].map(|name| column(name).as_primitive::<TimestampMicrosecondType>());
+        let [events, expiries, writes] =
+            [EVENT_TIME, EXPIRES_AT, WRITE_TIME].map(|name| column(name).as_primitive::<TimestampMicrosecondType>());
         self.last_event_us = max(events).unwrap_or(i64::MIN).max(self.last_event_us);
+        self.last_write_us = max(writes).unwrap_or(i64::MIN).max(self.last_write_us);
         let puts =
             expiries.iter().zip(column(IS_DELETED).as_boolean()).filter(|(_, is_deleted)| *is_deleted != Some(true));
         self.last_expiry_us = puts.map(|(expiry, _)| expiry.unwrap_or(i64::MAX)).fold(self.last_expiry_us, i64::max);
+    }
+
+    fn merge(self, other: Self) -> Self {
+        Self {
+            last_event_us: self.last_event_us.max(other.last_event_us),
+            last_expiry_us: self.last_expiry_us.max(other.last_expiry_us),
+            last_write_us: self.last_write_us.max(other.last_write_us),
+        }
     }
 }
 
@@ -61,8 +72,9 @@ impl OfflineTable {
     /// [`Error::Table`].
     pub fn removed_history(&self) -> Result<Option<RemovedHistory>, Error> {
         let parse = |text: &String| {
-            let (event, expiry) = text.split_once(' ')?;
-            Some(RemovedHistory { last_event_us: event.parse().ok()?, last_expiry_us: expiry.parse().ok()? })
+            let mut numbers = text.split(' ').map(|number| number.parse().ok());
+            let mut next = || numbers.next().flatten();
+            Some(RemovedHistory { last_event_us: next()?, last_expiry_us: next()?, last_write_us: next()? })
         };
         Ok(self.delta.snapshot()?.metadata().configuration().get(REMOVED_PROPERTY).and_then(parse))
     }
@@ -123,8 +135,9 @@ impl OfflineTable {
         for file in files {
             let opened = open_committed(&store, &file.location).await?;
             let (meta, footer) = opened.ok_or_else(|| Error::FileMissing { path: file.path.clone() })?;
-            let mut batches =
-                read_columns(&store, &meta, footer, |name| [EVENT_TIME, EXPIRES_AT, IS_DELETED].contains(&name))?;
+            let mut batches = read_columns(&store, &meta, footer, |name| {
+                [EVENT_TIME, EXPIRES_AT, WRITE_TIME, IS_DELETED].contains(&name)
+            })?;
             while let Some(rows) = batches.try_next().await? {
                 removed.add(&complete(&self.group, &rows, None, None, |_| false)?);
             }
@@ -132,12 +145,12 @@ impl OfflineTable {
         let attempts = self.warehouse.settings().commit_attempts_max;
         for _ in 0..attempts {
             let known = self.removed_history()?.unwrap_or(RemovedHistory::NONE);
-            let (event, expiry) =
-                (known.last_event_us.max(removed.last_event_us), known.last_expiry_us.max(removed.last_expiry_us));
-            if (event, expiry) == (known.last_event_us, known.last_expiry_us) {
+            let all = known.merge(removed);
+            if all == known {
                 return Ok(());
             }
-            self.try_set_property(REMOVED_PROPERTY, format!("{event} {expiry}")).await?;
+            let text = format!("{} {} {}", all.last_event_us, all.last_expiry_us, all.last_write_us);
+            self.try_set_property(REMOVED_PROPERTY, text).await?;
         }
         Err(Error::Busy { attempts })
     }

@@ -53,6 +53,9 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
         let message = format!("some records were not restored: records={unrestored}");
         return Err(Error::new(ErrorKind::Conflict, message).into());
     }
+    if args.apply && response.may_miss_removed_events {
+        return Err(Error::new(ErrorKind::Conflict, "the retention may have removed events of the period").into());
+    }
     Ok(())
 }
 
@@ -112,6 +115,10 @@ fn unrestored_text(response: &RevertResponse, with_updates: bool) -> String {
             response.examples_beyond_retention.join(", ")
         );
     }
+    if response.may_miss_removed_events {
+        text += "\nThe retention has removed rows that may be of this period. Such rows are not taken back, although they \
+                 may still be served: put or delete their records.\n";
+    }
     text
 }
 
@@ -135,6 +142,7 @@ fn to_json(response: &RevertResponse, is_applied: bool) -> serde_json::Value {
         "unrestored_examples": response.unrestored_examples,
         "records_beyond_retention": response.records_beyond_retention,
         "examples_beyond_retention": response.examples_beyond_retention,
+        "may_miss_removed_events": response.may_miss_removed_events,
         "examples": response.examples.iter().map(change).collect::<Vec<_>>(),
     })
 }

@@ -65,7 +65,11 @@ impl<'a> Round<'a> {
             removed: removed.filter(|removed| removed.last_expiry_us >= router.runtime().now_micros()),
             pending: Vec::new(),
             pending_values: 0,
-            response: RevertResponse::default(),
+            response: RevertResponse {
+                may_miss_removed_events: removed
+                    .is_some_and(|removed| removed.last_write_us >= request.written_from_us),
+                ..RevertResponse::default()
+            },
         }
     }
 
@@ -119,7 +123,9 @@ impl<'a> Round<'a> {
             return Vec::new();
         }
         response.online_records += u64::from(replaces_online);
-        if replaces_online && self.removed.is_some_and(|removed| record.history.may_lack_online_version(removed)) {
+        // Also after the online write, because the call that made it may have been killed before its report.
+        let is_reverted = replaces_online || online.is_reverted;
+        if is_reverted && self.removed.is_some_and(|removed| record.history.may_lack_online_version(removed)) {
             response.records_beyond_retention += 1;
             let has_room = response.examples_beyond_retention.len() < EXAMPLES_MAX;
             response.examples_beyond_retention.extend(has_room.then(|| record.identifier.clone()));
