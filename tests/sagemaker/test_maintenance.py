@@ -156,3 +156,22 @@ def test_imported_rows_keep_the_time_to_live_of_their_import(server, name, tmp_p
         assert joined("2024-01-01T23:59:59.999999999Z") == joined("2024-01-02T00:00:00Z", "--ignore-ttl") == [1, 2, 3, 4]
         assert joined("2024-01-02T00:00:00Z") == [None, None, 3, 4]
         offline(server, "rewrite", name)
+
+
+def test_a_reverted_file_stays_reverted_if_it_is_compacted_or_written_again(server, name):
+    now = lambda: dt.datetime.now(dt.UTC).isoformat().replace("+00:00", "Z")
+    labels = "SELECT 'a' AS id, now() AS cut"
+    joined = lambda: server.rows("training-set", "--cut-off=cut", f"--with={name}:n", "--spine", labels)[0]["n"]
+    create_group(server, name)
+    server.granary("put", name, "id=a", "at=2024-01-01T00:00:00Z", "n=1")
+    server.rows("sql", "SELECT 1", "--wait")
+    since, bad = now(), dict(id=["a"], at=["2024-01-02T00:00:00Z"], n=[666])
+    import_file(server, name, "bad.parquet", **bad)
+    wait_until(lambda: joined() == 666, 60, "the import")
+    server.granary("feature-group", "revert", name, "--written-between", since, "now", "--apply")
+    import_file(server, name, "bad.parquet", **bad)
+    import_file(server, name, "other.parquet", id=["b"], at=["2024-01-02T00:00:00Z"], n=[2])
+    wait_until(lambda: 2 in numbers(server, name) and status(server, name)["refused_files"] == 1, 60, "the scan")
+    assert "use another name" in status(server, name)["refused"][0]["reason"] and joined() == 1
+    Books(server, name).delta().optimize.compact()
+    assert joined() == 1

@@ -13,6 +13,7 @@ use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
 use deltalake_core::table::config::TablePropertiesExt;
 use futures::{StreamExt, TryStreamExt, stream};
+use object_store::ObjectMeta;
 
 use crate::{Error, OfflineTable};
 
@@ -24,19 +25,32 @@ const RETENTION_MIN: Duration = Duration::from_secs(3_600);
 const COMMITS_MAX: u64 = 1_000;
 const COMMITS_IN_FLIGHT: usize = 16;
 
-/// The removed files by path, with their sizes, as far as the log says them.
+/// The removed files by path.
 #[derive(Debug, Default)]
-pub(super) struct RemovedFiles(BTreeMap<String, Vec<Option<i64>>>);
+pub(super) struct RemovedFiles(BTreeMap<String, Vec<RemovedFile>>);
+
+/// A removed file, as far as the log describes it.
+#[derive(Debug)]
+struct RemovedFile {
+    size: Option<i64>,
+    removed_at_ms: Option<i64>,
+}
 
 impl RemovedFiles {
     /// Whether it contains a file of this path and size. A file of another size is another file, written later.
     pub(super) fn contains(&self, path: &str, size: u64) -> bool {
-        let is_same = |removed: &Option<i64>| removed.is_none() || *removed == i64::try_from(size).ok();
-        self.0.get(path).is_some_and(|sizes| sizes.iter().any(is_same))
+        let is_same = |file: &RemovedFile| file.size.is_none() || file.size == i64::try_from(size).ok();
+        self.0.get(path).is_some_and(|files| files.iter().any(is_same))
     }
 
-    fn add(&mut self, path: String, size: Option<i64>) {
-        self.0.entry(path).or_default().push(size);
+    /// Whether a file was modified after the last removal of its path. It may have other rows, or be a mere copy.
+    pub(super) fn is_written_again(&self, file: &ObjectMeta) -> bool {
+        let removals = self.0.get(file.location.as_ref()).into_iter().flatten().filter_map(|file| file.removed_at_ms);
+        removals.max().is_some_and(|removed_at_ms| file.last_modified.timestamp_millis() > removed_at_ms)
+    }
+
+    fn add(&mut self, path: String, size: Option<i64>, removed_at_ms: Option<i64>) {
+        self.0.entry(path).or_default().push(RemovedFile { size, removed_at_ms });
     }
 }
 
@@ -72,7 +86,7 @@ impl OfflineTable {
         let mut tombstones = self.delta.snapshot()?.all_tombstones(log_store.as_ref());
         while let Some(file) = tombstones.try_next().await? {
             // delta-rs returns 0 if the log does not say the size.
-            removed.add(file.path().into_owned(), file.size().filter(|size| *size > 0));
+            removed.add(file.path().into_owned(), file.size().filter(|size| *size > 0), file.deletion_timestamp());
         }
         let first = since.map_or(0, |version| version + 1).max((newest + 1).saturating_sub(COMMITS_MAX));
         let reads = (first..=newest).map(|version| {
@@ -87,8 +101,8 @@ impl OfflineTable {
                 match action {
                     // The caller asks only about files that are not in the table. If one was added, it has been removed
                     // since.
-                    Action::Add(add) => removed.add(add.path, Some(add.size)),
-                    Action::Remove(remove) => removed.add(remove.path, remove.size),
+                    Action::Add(add) => removed.add(add.path, Some(add.size), None),
+                    Action::Remove(remove) => removed.add(remove.path, remove.size, remove.deletion_timestamp),
                     _ => {}
                 }
             }
@@ -149,8 +163,8 @@ mod tests {
     #[test]
     fn a_file_of_another_size_does_not_count_as_removed() {
         let mut removed = RemovedFiles::default();
-        removed.add("a".into(), Some(1));
-        removed.add("b".into(), None);
+        removed.add("a".into(), Some(1), None);
+        removed.add("b".into(), None, None);
         assert!(
             removed.contains("a", 1)
                 && !removed.contains("a", 2)

@@ -21,6 +21,9 @@ const FILES_MAX: usize = 1_000;
 /// The number of files that are looked up in the object store at the same time.
 const LOOKUPS_IN_FLIGHT: usize = 16;
 
+/// Why a file is refused that cannot be told from a removed one.
+const WRITTEN_AGAIN: &str = "a file of this name and size has left the table: if these rows are new, use another name";
+
 /// A file as it was listed: its path, size and modification time.
 pub(super) type FileVersion = (String, u64, DateTime<Utc>);
 
@@ -111,7 +114,9 @@ impl OfflineTable {
                 }
                 // Checked before the candidates are counted, because removed files could otherwise fill every scan.
                 None if self.is_removed(path, meta.size, rejected.scanned_version, &mut removed).await? => {
-                    scan.rejected.insert(file_version(&meta), None);
+                    let is_written_again = !is_granary_file_name(name_of(path))
+                        && removed.as_ref().is_some_and(|removed| removed.is_written_again(&meta));
+                    scan.rejected.insert(file_version(&meta), is_written_again.then(|| WRITTEN_AGAIN.to_owned()));
                     continue;
                 }
                 None if scan.suspended.is_some() => {

@@ -1,6 +1,8 @@
 //! Chooses the files that a rewrite replaces, from the table's log alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+
+use granary_types::WriteStamp;
 
 use crate::table::file_tags::import_stamp;
 use crate::table::layout::{is_granary_file_name, name_of, time_directory_of};
@@ -84,6 +86,28 @@ impl OfflineTable {
             let groups = choose(scope, files, rows_max).into_iter();
             plan.groups.extend(groups.map(|files| FileGroup { directory: directory.clone(), files }));
         }
+        Ok(plan)
+    }
+
+    /// The import stamps of the loaded version's files. A row without a write time of its own has the stamp of its file.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn stamps_of_imports(&self) -> Result<HashSet<WriteStamp>, Error> {
+        Ok(self.delta.snapshot()?.log_data().iter().filter_map(|view| import_stamp(&view)).collect())
+    }
+
+    /// Plans a rewrite of the imported files that have these import stamps, which stores the stamps in their rows.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn plan_rewrite_of_imports(&self, stamps: &HashSet<WriteStamp>) -> Result<RewritePlan, Error> {
+        let views = self.delta.snapshot()?.log_data();
+        let chosen = views.iter().filter(|view| import_stamp(view).is_some_and(|stamp| stamps.contains(&stamp)));
+        let paths: HashSet<String> = chosen.map(|view| view.path().into_owned()).collect();
+        let mut plan = self.plan_rewrite(RewriteScope::ImportedFiles)?;
+        plan.groups.iter_mut().for_each(|group| group.files.retain(|file| paths.contains(&file.path)));
+        plan.groups.retain(|group| !group.files.is_empty());
         Ok(plan)
     }
 }

@@ -7,6 +7,7 @@
 mod plan;
 mod round;
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{Array, AsArray, RecordBatch};
@@ -23,8 +24,8 @@ use granary_auth::{Action, Caller, Resource};
 use granary_catalog::DATA_QUALITY_VERSION;
 use granary_ingest::LocalZone;
 use granary_offline_store::{
-    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, Operation, PRINCIPAL, REVERTED_STAMP,
-    SEQUENCE, WRITE_STAMP, WRITE_TIME, ttl_of,
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, PRINCIPAL,
+    REVERTED_STAMP, SEQUENCE, WRITE_STAMP, WRITE_TIME, ttl_of,
 };
 use granary_proto::v1::{RevertRequest, RevertResponse};
 use granary_router::Router;
@@ -120,7 +121,9 @@ impl Inner {
         self.wait_until_flushed().await?;
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
         let Scannable { provider, table } = session.table(group, None).await?;
-        let removed = table.map(|table| table.removed_history()).transpose()?.flatten();
+        let removed = table.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
+        let imports = table.as_ref().map(OfflineTable::stamps_of_imports).transpose()?.unwrap_or_default();
+        let mut selected_imports = HashSet::new();
         let mut batches = Self::affected_histories(session.read(provider)?, group, request).await?;
         let mut round = Round::new(group, router, request, removed, writes);
         let mut record: Option<(String, Vec<(Event, RawValue)>)> = None;
@@ -134,13 +137,28 @@ impl Inner {
                     let message = format!("the history of record {identifier:?} is too long for a revert");
                     return Err(Refusal::new(ErrorKind::LimitExceeded, message).into());
                 }
+                let stamp = imports.get(&event.version.stamp).filter(|_| event.is_selected && !event.is_logged);
+                selected_imports.extend(stamp.copied());
                 events.push((event, time));
             }
         }
         if let Some((identifier, events)) = record {
             round.add(identifier, events).await?;
         }
-        Ok(round.finish().await?)
+        let response = round.finish().await?;
+        if writes && !selected_imports.is_empty() {
+            self.store_import_stamps(group, &selected_imports).await?;
+        }
+        Ok(response)
+    }
+
+    /// Markers name imported rows by the stamp of their file, which changes if the file is written again or another
+    /// program compacts it. A rewrite stores the stamp in the rows.
+    async fn store_import_stamps(&self, group: &FeatureGroup, stamps: &HashSet<WriteStamp>) -> Result<(), Error> {
+        let mut table = self.intact_table(group).await?;
+        let plan = table.plan_rewrite_of_imports(stamps)?;
+        table.rewrite(&plan, &|_| ()).await?;
+        Ok(())
     }
 
     /// All events of the records that have a selected one, sorted by record. Markers of expiries are left out.
