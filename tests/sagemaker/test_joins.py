@@ -101,6 +101,18 @@ def test_labels_come_from_a_file_and_go_to_one_in_their_order(server, group, tmp
     assert result.stat().st_mode == spine.stat().st_mode
 
 
+def test_keys_in_csv_that_look_like_floats_stay_texts_or_are_refused(server, group, runtime, tmp_path):
+    for user_id, trips in (("7.0", "5"), ("NaN", "6")):
+        values = record(user_id=user_id, trips=trips, event_time="2024-01-02T09:00:00Z")
+        runtime.put_record(FeatureGroupName=group, Record=values)
+    (tmp_path / "labels.csv").write_text(f"user_id,cut,label\n7,{SECONDS},1.0\n7.0,{SECONDS},0\nNaN,{SECONDS},1\n")
+    join = ["--spine-file", tmp_path / "labels.csv", f"--with={group}:trips"]
+    refused = training_set(server, *join)
+    assert refused.returncode == 2 and "name the column with --key" in refused.stderr, refused
+    rows = server.rows("training-set", "--cut-off=cut", *join, f"--key={group}=user_id")
+    assert [(row["user_id"], row["label"], row["trips"]) for row in rows] == [("7", 1, 4), ("7.0", 0, 5), ("NaN", 1, 6)]
+
+
 def test_features_come_from_a_version_of_a_feature_service(server, group, tmp_path):
     server.output("feature-service", "create", "joined", "--with", f"user_id={group}:trips")
     server.output("feature-service", "update", "joined", "--with", f"user_id={group}:event_time")

@@ -3,7 +3,7 @@
 
 mod text_types;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray, new_empty_array, new_null_array};
@@ -19,11 +19,15 @@ use crate::partition::PartitionValues;
 use crate::source::file::{BytesRead, InputFile};
 use crate::time::LocalZone;
 
+/// The key in the metadata of a column whose floats were texts in a file. `5.0` and `5` are then no longer told apart.
+pub const FLOATS_FROM_TEXTS: &str = "granary.floats_from_texts";
+
 /// Label files whose columns are known.
 #[derive(Debug)]
 pub struct LabelFiles {
     files: Vec<InputFile>,
     cut_off: String,
+    keys: Vec<String>,
     csv: CsvOptions,
     zone: LocalZone,
     /// In the order in which they appeared.
@@ -40,12 +44,19 @@ struct Column {
 }
 
 impl LabelFiles {
-    /// Finds the columns of the files. `cut_off` is the name of a column, in any case.
+    /// Finds the columns of the files. `cut_off` and `keys` are names of columns, in any case. The texts of `keys` do
+    /// not become floats.
     ///
     /// # Errors
     /// `Invalid`, with the file's name, if a file cannot be read or has other columns or types than the others.
-    pub fn open(mut files: Vec<InputFile>, cut_off: &str, csv: CsvOptions, zone: LocalZone) -> Result<Self, Error> {
-        let mut labels = Self { files: Vec::new(), cut_off: cut_off.to_owned(), csv, zone, columns: Vec::new() };
+    pub fn open(
+        mut files: Vec<InputFile>,
+        cut_off: &str,
+        keys: Vec<String>,
+        csv: CsvOptions,
+        zone: LocalZone,
+    ) -> Result<Self, Error> {
+        let mut labels = Self { files: Vec::new(), cut_off: cut_off.to_owned(), keys, csv, zone, columns: Vec::new() };
         let mut first_names = None;
         for file in &mut files {
             let names =
@@ -112,7 +123,8 @@ impl LabelFiles {
 
     fn column(&mut self, name: &str) -> &mut Column {
         let index = self.columns.iter().position(|column| column.name == name).unwrap_or_else(|| {
-            let texts = TextTypes::new(self.is_cut_off(name));
+            let is_key = self.keys.iter().any(|key| key.eq_ignore_ascii_case(name));
+            let texts = TextTypes::new(self.is_cut_off(name), is_key);
             self.columns.push(Column { name: name.to_owned(), typed: None, texts });
             self.columns.len() - 1
         });
@@ -133,6 +145,10 @@ impl LabelFiles {
                 true,
             )),
             (Some(field), None) => Ok(Field::clone(field).with_nullable(true)),
+            (None, Some(DataType::Float64)) => {
+                let metadata = HashMap::from([(FLOATS_FROM_TEXTS.to_owned(), String::new())]);
+                Ok(Field::new(name, DataType::Float64, true).with_metadata(metadata))
+            }
             (None, kind) => Ok(Field::new(name, kind.unwrap_or(DataType::Utf8), true)),
         }
     }

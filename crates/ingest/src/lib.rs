@@ -19,7 +19,7 @@ pub use format::json::{parse_json_list, parse_json_record};
 pub use format::parquet::{is_int96, with_exact_int96};
 pub use format::text::TextDecoder;
 pub use format::{Format, RECORD_BYTES_MAX, Rows, check_pandas_index};
-pub use labels::LabelFiles;
+pub use labels::{FLOATS_FROM_TEXTS, LabelFiles};
 pub use partition::{PartitionValues, TIME_DIRECTORIES, partition_columns};
 pub use source::bucket::{BucketOpener, BucketPath};
 pub use source::file::{BytesRead, InputFile, OpenFile, RowReader};

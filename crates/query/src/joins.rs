@@ -147,6 +147,15 @@ pub enum Error {
         /// The key.
         number: f64,
     },
+    /// The spine's key was read from texts as floats, but the identifiers are texts.
+    #[error(
+        "spine column {column:?} has texts such as 5.0 or NaN, which were read as floats, but the record identifiers are \
+         texts: name the column with --key to keep its texts, or give the labels as Parquet"
+    )]
+    KeyTextsLost {
+        /// Its name.
+        column: String,
+    },
     /// Two output columns would have the same name.
     #[error("the join would give two columns called {column:?}: rename it in the spine, or join the feature only once")]
     DuplicateOutput {

@@ -28,9 +28,9 @@ pub(super) struct TextTypes {
 }
 
 impl TextTypes {
-    /// Only the cut-off can be a timestamp.
-    pub(super) fn new(is_cut_off: bool) -> Self {
-        Self { has_values: false, integer: true, double: true, nanos: is_cut_off, micros: is_cut_off }
+    /// Only the cut-off can be a timestamp, and a key is no float.
+    pub(super) fn new(is_cut_off: bool, is_key: bool) -> Self {
+        Self { has_values: false, integer: true, double: is_cut_off || !is_key, nanos: is_cut_off, micros: is_cut_off }
     }
 
     pub(super) fn add(&mut self, column: &str, text: &str, zone: LocalZone) -> Result<(), Error> {
@@ -107,6 +107,8 @@ mod tests {
             ("id", ["7", "0.5", "1e-05"], DataType::Float64),
             ("id", ["0.0", "-12.50", "0.1"], DataType::Float64),
             ("id", ["1.0E20", "NaN", "100000000000000000000"], DataType::Float64),
+            ("key", ["7", "", "-8"], DataType::Int64),
+            ("key", ["7", "5.0", "NaN"], DataType::Utf8),
             ("id", ["7", "0.5", "01.5"], DataType::Utf8),
             ("id", ["7", "0.5", "1e+999"], DataType::Utf8),
             ("at", ["7", "0.5", "1767225599.999999999"], DataType::Utf8),
@@ -124,7 +126,7 @@ mod tests {
             ),
             ("at", ["2024-01-31T08:30:00Z", "9999-12-31T00:00:00.000Z", ""], timestamp(TimeUnit::Microsecond)),
         ] {
-            let mut types = TextTypes::new(name == "at");
+            let mut types = TextTypes::new(name == "at", name == "key");
             values.iter().try_for_each(|text| types.add(name, text, LocalZone::default())).expect("values");
             assert_eq!(types.data_type().unwrap_or(DataType::Utf8), kind, "{values:?}");
         }

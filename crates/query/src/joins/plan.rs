@@ -5,14 +5,15 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{FieldRef, Schema, SchemaRef};
+use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
+use granary_ingest::FLOATS_FROM_TEXTS;
 use granary_offline_store::OfflineTable;
 use granary_proto::v1::{JoinedFeatureGroup, joined_feature_group};
 use granary_types::EventTime;
 
 use super::environment::JoinEnvironment;
 use super::history::History;
-use super::spine::{Spine, column_indexes};
+use super::spine::{Spine, column_index, column_indexes};
 use super::{JoinedGroup, output_names};
 use crate::Error;
 use crate::sql::Session;
@@ -71,6 +72,7 @@ impl JoinPlan {
         // A wrong column is reported even if the spine has no rows.
         self.spine(Arc::clone(spine), Vec::new())?;
         self.needed_columns(spine)?;
+        self.histories.iter().try_for_each(|history| check_key_keeps_texts(spine, history))?;
         let mut fields: Vec<FieldRef> = spine.fields().to_vec();
         let mut names: HashSet<String> = spine.fields().iter().map(|field| field.name().clone()).collect();
         for history in &self.histories {
@@ -114,6 +116,15 @@ impl JoinPlan {
             };
             Some((join, table))
         })
+    }
+}
+
+/// Refuses texts of a file that have become floats as keys for String identifiers: `5.0` would find the record `5`.
+fn check_key_keeps_texts(spine: &Schema, history: &History) -> Result<(), super::Error> {
+    let key = spine.field(column_index("the spine", spine, &history.spec.key_column)?);
+    match history.identifier == DataType::Utf8 && key.metadata().contains_key(FLOATS_FROM_TEXTS) {
+        true => Err(super::Error::KeyTextsLost { column: key.name().clone() }),
+        false => Ok(()),
     }
 }
 
