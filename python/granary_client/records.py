@@ -92,6 +92,8 @@ def _feature_values(schema: Schema, record: Mapping[str, Any], time_zone: str | 
 def _feature_value(schema: Schema, name: str, value: Any, time_zone: str | None) -> wire.Value | None:
     if name == schema.event_time and time_zone is not None and type(value) is dt.date:
         value = dt.datetime.combine(value, dt.time())
+    if name == schema.event_time and isinstance(value, np.float32) and abs(value) >= MAX_EXACT_FLOAT32:
+        raise errors.InvalidRequest(f"feature {name!r} takes a time, and the float32 {value} may have lost digits")
     return _to_value(name, value, schema.types.get(name, "String"), time_zone)
 
 

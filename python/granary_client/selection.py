@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime as dt
 import decimal
-import math
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -187,7 +186,9 @@ def identifier(value: Any, name: str = "record identifier", exact_max: int = MAX
         raise InvalidRequest(f"{name}: there is no value")
     if isinstance(value, float) and value.is_integer() and abs(value) >= exact_max:
         raise InvalidRequest(f"{name}: the float {value!r} may have lost digits: give identifiers as integers or texts")
-    is_whole = isinstance(value, (float, decimal.Decimal)) and math.isfinite(value) and value == int(value)
-    if is_whole or (isinstance(value, int) and not isinstance(value, bool)):
+    if isinstance(value, decimal.Decimal) and value.is_finite():
+        # Digit by digit, as in a put: 5.00 and 5 are two records if the identifiers are texts.
+        return format(value, "f")
+    if (isinstance(value, float) and value.is_integer()) or (isinstance(value, int) and not isinstance(value, bool)):
         return str(int(value))
     raise InvalidRequest(f"{name}: an identifier is a text or a whole number, got {value!r}")

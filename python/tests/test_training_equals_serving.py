@@ -154,3 +154,23 @@ def test_floats_that_may_have_lost_digits_are_no_integers(store: granary.DevStor
             with pytest.raises(granary.GranaryError, match="lost digits|exactly"):
                 write(frame)
     assert list(group.identifiers()) == []
+
+
+def test_what_is_written_as_a_string_identifier_is_found_by_the_same_value_or_refused(
+    store: granary.DevStore, new_name: Callable[[str], str]
+) -> None:
+    rows = pd.DataFrame({"id": ["5"], "at": [1_780_272_000.0], "n": [1]})
+    group = store.create_feature_group(new_name("texts"), rows, record_identifier="id", event_time="at")
+    group.put(rows)
+    decimals = rows.assign(id=[decimal.Decimal("5.00")], n=[2])
+    group.put(decimals)
+    assert [row["n"] for row in store.features([group.name], {"id": decimals["id"]}).arrow().to_pylist()] == [2]
+    for wrong, reason in [
+        (rows.assign(id=[5.0]), "is given as a float"),
+        ({"id": 5.0, "at": 1_780_272_000}, "is given as a float"),
+        (rows.assign(at=[202606]), "looks like the month"),
+        (rows.astype({"at": "float32"}), "may have lost digits"),
+        ({"id": "5", "at": np.float32(1_780_272_000)}, "may have lost digits"),
+    ]:
+        with pytest.raises(granary.InvalidRequest, match=reason):
+            group.put(wrong)  # type: ignore[call-overload]

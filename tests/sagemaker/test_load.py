@@ -221,8 +221,45 @@ def test_a_date_in_digits_is_no_event_time(server, name, tmp_path):
     typed = write(tmp_path / "rows.parquet", id=["a"], at=[20260601.0])
     for command in [
         ["put", name, "id=a", "at=20260601"], ["delete", name, "a", "--event-time=20260601"],
+        ["delete", name, "a", "--hard", "--event-time=202606011200"],
         ["load", name, tmp_path / "rows.csv"], ["load", name, typed], ["ingest", typed, "--group", name],
         ["training-set", "--spine-file", tmp_path / "rows.csv", "--cut-off=at", f"--with={name}:n"],
     ]:
         done = server.run(*command)
         assert done.returncode == 2 and "looks like the date 2026-06-01" in done.stdout + done.stderr, done
+
+
+def test_a_column_of_months_in_digits_has_no_event_times(server, name, tmp_path):
+    create_group(server, name, "Fractional")
+    months = write(tmp_path / "months.parquet", id=["a", "b"], at=[202605, 202606])
+    counter = write(tmp_path / "counter.parquet", id=["a", "b"], at=[202612, 202613])
+    for command in [
+        ["load", name], ["ingest", "--group", name], ["training-set", "--cut-off=at", f"--with={name}:n", "--spine-file"],
+    ]:
+        done = server.run(*command, months)
+        assert done.returncode == 2 and "looks like the month 2026-05" in done.stdout + done.stderr, done
+        assert server.run(*command, counter).returncode == 0
+
+
+def test_a_float_is_no_identifier_of_type_string(server, name, tmp_path):
+    """It would be stored as "5.0", and the same float as a key finds the record "5"."""
+    create_group(server, name)
+    floats = write(tmp_path / "rows.parquet", id=[5.0], at=[TIME])
+    for command in [["load", name], ["ingest", "--group", name]]:
+        done = server.run(*command, floats)
+        assert done.returncode == 2 and "is given as a float" in done.stdout + done.stderr, done
+
+
+def test_true_is_no_numeric_identifier(server, name, tmp_path):
+    """As a key it would not find the record 1."""
+    server.granary("feature-group", "create", name, "--record-identifier=id", "--event-time=at", "--feature=id:Integral")
+    done = server.run("load", name, write(tmp_path / "rows.parquet", id=["True"], at=[TIME]))
+    assert done.returncode == 2 and "True" in done.stdout + done.stderr, done
+
+
+def test_event_times_in_floats_of_32_bits_are_refused(server, name, tmp_path):
+    create_group(server, name, "Fractional")
+    narrow = write(tmp_path / "rows.parquet", id=["a"], at=pa.array([1_780_272_050.0], pa.float32()))
+    for command in [["load", name], ["ingest", "--group", name]]:
+        done = server.run(*command, narrow)
+        assert done.returncode == 2 and "may have lost digits" in done.stdout + done.stderr, done

@@ -7,7 +7,7 @@ use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema};
 use granary_ingest::{LocalZone, parse_json_list};
 use granary_router::{PutColumn, Values};
-use granary_types::record::RawValue;
+use granary_types::record::{RawValue, check_identifier_type};
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType};
 
 use crate::grpc::put_columns;
@@ -67,8 +67,9 @@ fn value_of(group: &FeatureGroup, feature: &Feature, text: String, zone: LocalZo
         _ if is_event_time => {
             zone.parse_time(&feature.name, &text)?.map_or(text, |time| time.text(feature.kind)).into()
         }
-        "true" | "True" | "TRUE" => "1".into(),
-        "false" | "False" | "FALSE" => "0".into(),
+        // As the key of a read, such a word finds no number.
+        "true" | "True" | "TRUE" if feature.ordinal != group.record_identifier => "1".into(),
+        "false" | "False" | "FALSE" if feature.ordinal != group.record_identifier => "0".into(),
         _ if feature.kind == FeatureType::Integral => without_zero_fraction(&text).into(),
         _ => text.into(),
     }))
@@ -101,11 +102,11 @@ pub fn values_of<'a>(
             _ if !present.get(row) => Ok(None),
             RawValue::Fractional(number) if number.is_nan() => Ok(None),
             RawValue::Text(text) => value_of(group, feature, text, zone),
-            value => Ok(Some(value)),
+            value => check_identifier_type(group, feature, &value).map(|()| Some(value)),
         });
         Ok((feature, values.collect::<Result<_, Error>>()?))
     };
-    let columns = put_columns(&with_instants(group, batch, zone)?, |name| Ok(feature_of(name)?.kind))?;
+    let columns = put_columns(&with_instants(group, batch, zone)?, group)?;
     columns.into_iter().map(convert).collect()
 }
 

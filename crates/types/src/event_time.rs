@@ -181,21 +181,23 @@ impl EventTime {
     }
 
     /// Checks that a time that was given as a number of Unix seconds is no date in digits. `20260601` would be a time in
-    /// August 1970. `2026060112`, a date with an hour, would be one in 2034; it is refused only while that is more than
-    /// a year ahead of `now_micros`, so that no clock's time is ever refused.
+    /// August 1970. `2026060112`, a date with an hour, would be one in 2034. Dates with hours or minutes are refused only
+    /// while they are more than a year ahead of `now_micros`, so that no clock's time is ever refused.
     ///
     /// # Errors
     /// `Invalid`, with the Unix seconds of that date.
     pub fn check_not_a_date(self, now_micros: i64) -> Result<(), Error> {
-        let (digits, hour) = match self.seconds {
+        let (digits, hour, minute) = match self.seconds {
             _ if self.nanos != 0 => return Ok(()),
-            digits @ 19_000_101..=21_991_231 => (digits, 0),
-            digits if digits > now_micros / 1_000_000 + YEAR_SECONDS => (digits / 100, digits % 100),
+            digits @ 19_000_101..=21_991_231 => (digits, 0, 0),
+            digits @ 190_001_010_000.. => (digits / 10_000, digits / 100 % 100, digits % 100),
+            digits if digits > now_micros / 1_000_000 + YEAR_SECONDS => (digits / 100, digits % 100, 0),
             _ => return Ok(()),
         };
         let date =
             NaiveDate::from_ymd_opt((digits / 10_000) as i32, (digits / 100 % 100) as u32, (digits % 100) as u32);
-        let Some(meant) = date.filter(|date| date.year() < 2_200).and_then(|date| date.and_hms_opt(hour as u32, 0, 0))
+        let Some(meant) =
+            date.filter(|date| date.year() < 2_200).and_then(|date| date.and_hms_opt(hour as u32, minute as u32, 0))
         else {
             return Ok(());
         };
@@ -203,6 +205,25 @@ impl EventTime {
             "{} looks like the date {meant}, but as Unix seconds it is {self}: write that date as {}, or as a timestamp",
             self.seconds,
             meant.and_utc().timestamp()
+        )))
+    }
+
+    /// Checks that a column of times that were given as Unix seconds does not consist of months in digits, such as
+    /// `202606`. A single such number among others may be the value of a counter.
+    ///
+    /// # Errors
+    /// `Invalid` if there are times, and all are months from 1990 to 2099.
+    pub fn check_not_months(times: impl IntoIterator<Item = Self>) -> Result<(), Error> {
+        let is_month = |time: &Self| {
+            time.nanos == 0 && (199_001..=209_912).contains(&time.seconds) && (1..=12).contains(&(time.seconds % 100))
+        };
+        let mut times = times.into_iter();
+        let Some(first) = times.next().filter(|first| is_month(first) && times.all(|time| is_month(&time))) else {
+            return Ok(());
+        };
+        let (seconds, year, month) = (first.seconds, first.seconds / 100, first.seconds % 100);
+        Err(Error::invalid(format!(
+            "{seconds} looks like the month {year}-{month:02}, but as Unix seconds it is {first}: write dates or timestamps"
         )))
     }
 
@@ -386,7 +407,12 @@ mod tests {
             EventTime::parse_seconds(number).expect("a number").check_not_a_date(now)
         };
         let today = "2026-06-01T00:00:00Z";
-        for (number, meant) in [("20260601", "1780272000"), ("19991231.0", "946598400"), ("2026060112", "1780315200")] {
+        for (number, meant) in [
+            ("20260601", "1780272000"),
+            ("19991231.0", "946598400"),
+            ("2026060112", "1780315200"),
+            ("202606011230", "1780317000"),
+        ] {
             let refused = check(number, today).expect_err(number);
             assert!(refused.message.contains(meant), "{refused}");
         }
@@ -396,6 +422,18 @@ mod tests {
             assert_eq!(check(number, today), Ok(()), "{number}");
         }
         assert_eq!(check("2026060112", "2034-01-01T00:00:00Z"), Ok(()), "by then it is a clock's time");
+    }
+
+    #[test]
+    fn months_in_digits_must_be_refused_but_not_a_counter() {
+        let check = |numbers: &[&str]| {
+            EventTime::check_not_months(numbers.iter().map(|it| EventTime::parse_seconds(it).expect("a number")))
+        };
+        let refused = check(&["202606", "199912"]).expect_err("months");
+        assert!(refused.message.contains("2026-06,"), "{refused}");
+        for numbers in [&[][..], &["202612", "202613"], &["202600", "202601"], &["202606.5"], &["100001"]] {
+            assert_eq!(check(numbers), Ok(()), "{numbers:?}");
+        }
     }
 
     #[test]

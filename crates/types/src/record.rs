@@ -296,10 +296,31 @@ pub fn check_values<T, V>(
     for (name, raw) in named {
         let (last, name) = (values.last().map(|(last, _)| *last), name.as_ref());
         let feature = group.schema.by_name_after(last, name).ok_or_else(|| group.unknown_feature(name))?;
+        check_identifier_type(group, feature, &raw)?;
         values.push((feature.ordinal, check(feature, raw)?));
     }
     sort_by_ordinal(group, &mut values)?;
     Ok(values)
+}
+
+/// Checks that a value is no float for a record identifier of type String. The float 5 would be stored as `5.0`, but as
+/// the key of a read it finds the record `5`.
+///
+/// # Errors
+/// `Invalid`.
+#[inline]
+pub fn check_identifier_type<T>(group: &FeatureGroup, feature: &Feature, raw: &RawValue<T>) -> Result<(), Error> {
+    match raw {
+        RawValue::Fractional(number)
+            if feature.ordinal == group.record_identifier && feature.kind == FeatureType::String =>
+        {
+            Err(Error::invalid(format!(
+                "the String record identifier {:?} is given as a float: give texts or integers: value={number:?}",
+                feature.name
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Sorts values by ordinal.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_router::{PutColumn, Texts, Values};
 use granary_types::identifier::{FLOAT32_INEXACT_FROM, FLOAT64_INEXACT_FROM};
-use granary_types::{Error, EventTime, FeatureType};
+use granary_types::{Error, EventTime, FeatureGroup, FeatureType};
 
 /// The marker before the length of each message, except in old streams.
 const CONTINUATION: [u8; 4] = [0xff; 4];
@@ -71,32 +71,50 @@ fn next_message<'a>(rest: &mut &'a [u8]) -> Result<Option<(Message<'a>, usize)>,
     Ok(Some((message, body)))
 }
 
-/// Decodes the columns of a stream, whose number of [`count_rows`] is checked. `kind_of` returns the type of a feature.
+/// Decodes the columns of a stream, whose number of [`count_rows`] is checked.
 ///
 /// # Errors
-/// `Invalid` for a column that no feature can hold, or that occurs twice; and the errors of `kind_of` for unknown
-/// features.
-pub(super) fn parse_columns(
-    stream: Bytes,
-    kind_of: impl Fn(&str) -> Result<FeatureType, Error>,
-) -> Result<Vec<PutColumn>, Error> {
-    let (schema, batches) = catch_panics(UNREADABLE, || decode(stream))?;
-    let kinds = feature_types(&schema, kind_of)?;
-    let table = catch_panics(UNREADABLE, || concat_batches(&schema, &batches))?;
+/// Those of [`put_columns`].
+pub(super) fn parse_columns(stream: Bytes, group: &FeatureGroup) -> Result<Vec<PutColumn>, Error> {
+    let (table, kinds) = read_table(stream, |name| kind_of(group, name))?;
+    check_event_times(&table, group)?;
     convert_columns(&table, kinds)
 }
 
-/// Converts a batch of records to put. `kind_of` returns the type of a feature.
+/// Converts a batch of records to put.
 ///
 /// # Errors
-/// `Invalid` for a column that no feature can hold, or that occurs twice, and for values that need more bytes than a
-/// message may have; and the errors of `kind_of` for unknown features.
-pub fn put_columns(
-    batch: &RecordBatch,
-    kind_of: impl Fn(&str) -> Result<FeatureType, Error>,
-) -> Result<Vec<PutColumn>, Error> {
-    let kinds = feature_types(&batch.schema(), kind_of)?;
+/// `Invalid` for a column that is no feature, that no feature can hold, or that occurs twice; for event times in floats
+/// that may have lost digits; and for values that need more bytes than a message may have.
+pub fn put_columns(batch: &RecordBatch, group: &FeatureGroup) -> Result<Vec<PutColumn>, Error> {
+    let kinds = feature_types(batch.schema_ref(), |name| kind_of(group, name))?;
+    check_event_times(batch, group)?;
     convert_columns(batch, kinds)
+}
+
+fn kind_of(group: &FeatureGroup, name: &str) -> Result<FeatureType, Error> {
+    Ok(group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name))?.kind)
+}
+
+/// The rows of a stream, and the type of each column's feature.
+fn read_table(
+    stream: Bytes,
+    kind_of: impl Fn(&str) -> Result<FeatureType, Error>,
+) -> Result<(RecordBatch, Vec<FeatureType>), Error> {
+    let (schema, batches) = catch_panics(UNREADABLE, || decode(stream))?;
+    let kinds = feature_types(&schema, kind_of)?;
+    Ok((catch_panics(UNREADABLE, || concat_batches(&schema, &batches))?, kinds))
+}
+
+/// Refuses event times in narrow floats. With 32 bits, today's times are off by up to a minute.
+fn check_event_times(table: &RecordBatch, group: &FeatureGroup) -> Result<(), Error> {
+    let name = &group.event_time_feature().name;
+    let Some(times) = table.column_by_name(name) else { return Ok(()) };
+    let given = if let DataType::Dictionary(_, values) = times.data_type() { values } else { times.data_type() };
+    if !matches!(given, DataType::Float16 | DataType::Float32) {
+        return Ok(());
+    }
+    catch_panics(&format!("column {name:?}"), || check_exact(cast(times, &DataType::Float64)?.as_primitive(), given))
 }
 
 /// The type of each column's feature.
@@ -306,10 +324,13 @@ mod tests {
         writer.into_inner().expect("a stream").into()
     }
 
+    fn parse(stream: Bytes, kind_of: impl Fn(&str) -> Result<FeatureType, Error>) -> Result<Vec<PutColumn>, Error> {
+        read_table(stream, kind_of).and_then(|(table, kinds)| convert_columns(&table, kinds))
+    }
+
     /// The column, converted for a Fractional feature.
     fn convert(array: ArrayRef) -> Result<PutColumn, Error> {
-        parse_columns(stream(vec![("x", array)], 1), |_| Ok(FeatureType::Fractional))
-            .map(|mut columns| columns.remove(0))
+        parse(stream(vec![("x", array)], 1), |_| Ok(FeatureType::Fractional)).map(|mut columns| columns.remove(0))
     }
 
     #[test]
@@ -358,9 +379,8 @@ mod tests {
 
     #[test]
     fn booleans_become_numbers_or_words() {
-        let column = |array: ArrayRef, kind| {
-            parse_columns(stream(vec![("x", array)], 1), |_| Ok(kind)).expect("taken").remove(0)
-        };
+        let column =
+            |array: ArrayRef, kind| parse(stream(vec![("x", array)], 1), |_| Ok(kind)).expect("taken").remove(0);
         let flags = || -> ArrayRef { Arc::new(BooleanArray::from(vec![Some(true), None, Some(false)])) };
         let present = [true, false, true];
         for kind in [FeatureType::Integral, FeatureType::Fractional] {
@@ -398,8 +418,7 @@ mod tests {
     fn batches_are_concatenated_and_damage_does_not_panic() {
         let ids: ArrayRef = Arc::new(StringArray::from(vec!["a", "b"]));
         let whole = stream(vec![("id", ids), ("n", Arc::new(Int64Array::from(vec![1, 2])))], 2);
-        let columns_of =
-            |stream: Bytes| count_rows(&stream).and_then(|_| parse_columns(stream, |_| Ok(FeatureType::Integral)));
+        let columns_of = |stream: Bytes| count_rows(&stream).and_then(|_| parse(stream, |_| Ok(FeatureType::Integral)));
         assert_eq!(count_rows(&whole), Ok(4));
         assert_eq!(columns_of(whole.clone()).expect("columns")[1], PutColumn::new("n", vec![1, 2, 1, 2]));
         assert!(columns_of(Bytes::from_static(b"no stream at all")).is_err());
@@ -427,7 +446,7 @@ mod tests {
     fn stated_sizes_are_checked_before_decoding() {
         assert_eq!(count_rows(&stream(vec![("x", Arc::new(NullArray::new(1 << 40)))], 2)), Ok(2 << 40));
         let twice: Vec<(&str, ArrayRef)> = vec![("x", Arc::new(NullArray::new(1))), ("x", Arc::new(NullArray::new(1)))];
-        let refused = parse_columns(stream(twice, 1), |_| Ok(FeatureType::String)).expect_err("twice");
+        let refused = parse(stream(twice, 1), |_| Ok(FeatureType::String)).expect_err("twice");
         assert!(refused.message.contains("twice"), "{refused}");
         // Each column says that it has more bytes than there are.
         let numbers = || -> ArrayRef { Arc::new(Int64Array::from(vec![7_777])) };

@@ -48,8 +48,7 @@ pub(super) async fn put_records(
         (true, false) => {
             let group = router.authorized_group(Action::PutRecord, &request.feature_group).await?;
             router.check_batch(from_arrow::count_rows(&request.arrow)?)?;
-            let feature_of = |name: &str| group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name));
-            from_arrow::parse_columns(request.arrow, |name| feature_of(name).map(|feature| feature.kind))?
+            from_arrow::parse_columns(request.arrow, &group)?
         }
         (false, false) => return Err(Error::invalid("records come as columns or as Arrow, not both")),
     };

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
 use arrow::compute::{cast, max};
-use arrow::datatypes::{DataType, Int64Type, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType};
+use arrow::datatypes::{DataType, Float32Type, Int64Type, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType};
 use arrow::error::ArrowError;
 use chrono::{DateTime, SecondsFormat};
 use deltalake_core::logstore::ObjectStoreRef;
 use futures::StreamExt;
 use granary_types::feature_group::RESERVED_FEATURE_PREFIX;
+use granary_types::identifier::FLOAT32_INEXACT_FROM;
 use granary_types::{EventTime, FeatureGroup, FeatureType, RecordIdentifier, WriteStamp};
 use object_store::ObjectMeta;
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
@@ -115,6 +116,7 @@ impl RowChecker {
         let (identifier, event_time) = (group.record_identifier_feature(), group.event_time_feature());
         let identifiers = column(&identifier.name, &feature_type(identifier)).map_err(refused)?;
         let event_times = column(&event_time.name, &feature_type(event_time)).map_err(refused)?;
+        check_exact_times(batch, &event_time.name)?;
         let rows = identifiers.as_string::<i32>().iter().zip(event_times.as_string::<i32>());
         for (row, (id, time)) in (self.rows + 1..).zip(rows) {
             let id = id.ok_or_else(|| Rejection::Refused(format!("row {row} has no record identifier")))?;
@@ -125,6 +127,9 @@ impl RowChecker {
                 .and_then(|time| self.times.check(event_time.kind, time))
                 .map_err(|error| wrong(&error.message))?;
         }
+        // Texts in ISO-8601 are no numbers, so the first of them ends the check.
+        let numbers = event_times.as_string::<i32>().iter().map_while(|time| EventTime::parse_seconds(time?).ok());
+        EventTime::check_not_months(numbers).map_err(|error| Rejection::Refused(error.message))?;
         for name in TIMESTAMP_COLUMNS {
             self.check_timestamps(batch, name, identifiers.as_string::<i32>())?;
         }
@@ -178,6 +183,15 @@ impl RowChecker {
 
 fn wrong_row(row: usize, identifier: &str, why: &str) -> Rejection {
     Rejection::Refused(format!("row {row}, of record {identifier:?}: {why}"))
+}
+
+/// Refuses event times in floats of 32 bits, in which today's times are off by up to a minute.
+fn check_exact_times(batch: &RecordBatch, name: &str) -> Result<(), Rejection> {
+    let times = batch.column_by_name(name).and_then(|column| column.as_primitive_opt::<Float32Type>());
+    match times.into_iter().flatten().flatten().find(|time| f64::from(time.abs()) >= FLOAT32_INEXACT_FROM) {
+        Some(time) => Err(Rejection::Refused(format!("column {name:?}: the Float32 {time} may have lost digits"))),
+        None => Ok(()),
+    }
 }
 
 /// Refuses rows with values in columns that are reserved for Granary.

@@ -59,6 +59,15 @@ pub(super) fn check_type(column: &str, data_type: &DataType) -> Result<(), Error
 /// time. Numbers must be at most ten years after `now`.
 pub(super) fn parse(column: &str, array: &ArrayRef, now: EventTime) -> Result<Vec<Option<EventTime>>, Error> {
     check_type(column, array.data_type())?;
+    let cut_offs = parse_values(column, array, now)?;
+    if !matches!(format_of(array.data_type()), Some(Format::Timestamp(_) | Format::Text)) {
+        EventTime::check_not_months(cut_offs.iter().flatten().copied())
+            .map_err(|error| Error::CutOffValue { column: column.to_owned(), reason: error.message })?;
+    }
+    Ok(cut_offs)
+}
+
+fn parse_values(column: &str, array: &ArrayRef, now: EventTime) -> Result<Vec<Option<EventTime>>, Error> {
     let value_error = |reason: String| Error::CutOffValue { column: column.to_owned(), reason };
     let numbers = NumberParser { now, latest_seconds: now.seconds().saturating_add(AHEAD_MAX_SECONDS) };
     let array = &match array.data_type() {

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use granary_types::record::{self, RawValue};
-use granary_types::{Error, Feature, FeatureGroup, FeatureOrdinal, Targets, Ttl, WriteId};
+use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, Targets, Ttl, WriteId};
 
 use crate::read::columns::{Texts, Validity, Values};
 use crate::write::encoded_record::{EncodedRecord, TypedValue};
@@ -117,6 +117,14 @@ impl<'a> Table<'a> {
                 }
             }
             let cells = Cells::of(feature, values)?;
+            let mut given = (0..records).filter(|index| present.get(*index)).map(|index| cells.raw(index));
+            if feature.ordinal == group.record_identifier {
+                given.next().map_or(Ok(()), |raw| record::check_identifier_type(group, feature, &raw))?;
+            } else if feature.ordinal == group.event_time {
+                EventTime::check_not_months(
+                    given.map_while(|raw| EventTime::parse_seconds(&raw.into_texts().concat()).ok()),
+                )?;
+            }
             checked.push((feature.ordinal, Column { feature, present, cells }));
         }
         record::sort_by_ordinal(group, &mut checked)?;

@@ -49,7 +49,7 @@ impl Router {
     ///
     /// # Errors
     /// `Invalid` for a violated expectation, and for an event time too far ahead of this router's clock or that is a
-    /// date in digits. A hard delete may have any event time: it prevents no later write, and it repairs a record that
+    /// date in digits. A hard delete may be any time ahead: it prevents no later write, and it repairs a record that
     /// already has such an event time.
     pub(crate) fn complete(
         &self,
@@ -61,9 +61,9 @@ impl Router {
         let write = self.complete_unchecked(group, record, targets, id);
         if write.kind != WriteKind::HardDelete {
             write.event_time.check_ahead(write.invoked_at_us, self.context.settings.event_time_ahead_max)?;
-            if group.event_time_feature().kind == FeatureType::Fractional {
-                write.event_time.check_not_a_date(write.invoked_at_us)?;
-            }
+        }
+        if group.event_time_feature().kind == FeatureType::Fractional {
+            write.event_time.check_not_a_date(write.invoked_at_us)?;
         }
         if !group.expectations.list.is_empty() && matches!(write.kind, WriteKind::Put | WriteKind::Update { .. }) {
             // An update leaves the features that it does not name as they are.

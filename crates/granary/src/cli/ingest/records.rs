@@ -7,7 +7,8 @@ use arrow::array::RecordBatch;
 use granary_api::file_columns::{features_of, values_of};
 use granary_client::{Put, Write};
 use granary_ingest::{CsvOptions, Format, InputFile, LocalZone, OpenFile, PartitionValues, RowReader};
-use granary_types::{Error, FeatureGroup};
+use granary_types::record::RawValue;
+use granary_types::{Error, EventTime, FeatureGroup};
 
 use super::reader::{Position, Rows};
 
@@ -44,6 +45,9 @@ impl RecordReader {
 
     fn to_puts(&self, batch: &RecordBatch) -> Result<Vec<Write>, Error> {
         let mut columns = values_of(&self.group, batch, self.zone)?;
+        let event_times = columns.iter().filter(|(feature, _)| feature.ordinal == self.group.event_time);
+        let seconds = |time: &RawValue| EventTime::parse_seconds(&time.clone().into_texts().concat()).ok();
+        EventTime::check_not_months(event_times.flat_map(|(_, times)| times).flatten().map_while(seconds))?;
         let puts = (0..batch.num_rows()).map(|row| {
             let values = columns.iter_mut().filter_map(|(feature, values)| Some((&feature.name, values[row].take()?)));
             values.fold(Put::new(self.group.name.as_str()), |put, (name, value)| put.value(name.as_str(), value)).into()

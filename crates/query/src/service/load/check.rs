@@ -63,7 +63,8 @@ impl RowChecker {
                 continue;
             };
             self.zone.check_known(&feature.name, batch.column(index))?;
-            let whole = as_a_whole(batch.column(index), kind)?;
+            let is_narrow = matches!(batch.column(index).data_type(), DataType::Float16 | DataType::Float32);
+            let whole = as_a_whole(batch.column(index), kind)?.filter(|_| !(is_event_time && is_narrow));
             let times = whole.as_ref().filter(|_| is_event_time).and_then(parse_event_times);
             if let Some(column) = whole.filter(|_| !is_event_time || times.is_some()) {
                 event_times.extend(times.into_iter().flatten());
@@ -126,6 +127,7 @@ impl RowChecker {
         let (texts, fractions) = (identifiers.as_string_opt::<i32>(), identifiers.as_primitive_opt::<Float64Type>());
         let latest = event_times.iter().max().map_or(Ok(()), |time| time.check_ahead(self.now_us, self.ahead_max));
         let is_number = self.group.event_time_feature().kind == FeatureType::Fractional;
+        let months = EventTime::check_not_months(event_times.iter().copied());
         let may_be_long = features.iter().map(|column| text_len_max(column)).sum::<usize>() > RECORD_LEN_MAX;
         for (row, time) in event_times.iter().enumerate() {
             let check = || {
@@ -138,7 +140,7 @@ impl RowChecker {
                     time.check_ahead(self.now_us, self.ahead_max)?;
                 }
                 if is_number {
-                    time.check_not_a_date(self.now_us)?;
+                    time.check_not_a_date(self.now_us).and_then(|()| months.clone())?;
                 }
                 self.group.expectations.enforce(|feature| Some(observed(&features[usize::from(feature.0)], row)))?;
                 if may_be_long { check_len(features.iter().map(|column| text_len(column, row)).sum()) } else { Ok(()) }

@@ -240,8 +240,7 @@ impl Inner {
         rows: &RecordBatch,
         first_id: WriteId,
     ) -> Result<(), Refusal> {
-        let columns =
-            put_columns(rows, |name| Ok(group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name))?.kind))?;
+        let columns = put_columns(rows, group)?;
         let command =
             PutRecordsCommand { group: group.name.clone(), columns, write_id: Some(first_id), ..Default::default() };
         let (mut backoff, mut attempts) =
