@@ -35,6 +35,7 @@ pub(crate) fn open(dir: &Path, settings: &Settings) -> Result<(RaftLog<LogTypes>
     recovery::truncate_torn_tail(&config.wal, saved)?;
     let log = RaftLog::open(Arc::new(config)).map_err(|error| unreadable(dir, error))?;
     check_continuity(dir, &log)?;
+    sync_open_file(&log)?;
     let recovery_point = match recovery_point {
         Some(recovery_point) => recovery_point,
         // Early logs had no recovery point, but neither had they an incarnation history.
@@ -43,6 +44,12 @@ pub(crate) fn open(dir: &Path, settings: &Settings) -> Result<(RaftLog<LogTypes>
     };
     recovery_point.save(RecoveryPoint { end: end_position(&log), clean: false })?;
     Ok((log, recovery_point))
+}
+
+/// `raft-log` does not sync the first record of a file that it creates, but the recovery point will cover that record.
+fn sync_open_file(log: &RaftLog<LogTypes>) -> Result<(), Error> {
+    let path = PathBuf::from(log.config().wal.chunk_path(log.stat().open_chunk.chunk_id));
+    File::open(&path).and_then(|file| file.sync_all()).map_err(Error::io("sync raft log", &path))
 }
 
 /// Whether the directory contains any file of a log.

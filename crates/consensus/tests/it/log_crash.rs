@@ -172,6 +172,15 @@ async fn a_power_failure_loses_no_acknowledged_write() {
 }
 
 #[tokio::test]
+async fn a_power_failure_while_a_log_is_created_leaves_a_usable_log() {
+    let base = TempDir::new().unwrap();
+    let (journal, done) = record(base.path(), 0, &[]);
+    assert!(done);
+    let cuts = (0..100).map(|seed| (Order::Any, seed));
+    assert_eq!(check_power_failures(base.path(), &journal, cuts).await, 0);
+}
+
+#[tokio::test]
 async fn a_log_accepts_nothing_after_a_failed_sync_and_is_recovered() {
     let syncs = [(9, "/log/"), (40, "/log/"), (111, "/log/"), (1, "log.recovery-point"), (3, "log.recovery-point")];
     for (nth, part) in syncs {
