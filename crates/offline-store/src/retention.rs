@@ -69,14 +69,17 @@ impl OfflineTable {
     /// The rows that retention has removed up to the loaded version; `None` if there are none.
     ///
     /// # Errors
-    /// [`Error::Table`].
+    /// [`Error::Table`]; [`Error::TableMismatch`] if the table's property has an older format or is damaged.
     pub fn removed_history(&self) -> Result<Option<RemovedHistory>, Error> {
-        let parse = |text: &String| {
-            let mut numbers = text.split(' ').map(|number| number.parse().ok());
-            let mut next = || numbers.next().flatten();
-            Some(RemovedHistory { last_event_us: next()?, last_expiry_us: next()?, last_write_us: next()? })
+        let Some(text) = self.delta.snapshot()?.metadata().configuration().get(REMOVED_PROPERTY) else {
+            return Ok(None);
         };
-        Ok(self.delta.snapshot()?.metadata().configuration().get(REMOVED_PROPERTY).and_then(parse))
+        let numbers: Result<Vec<i64>, _> = text.split(' ').map(str::parse).collect();
+        let Ok(&[last_event_us, last_expiry_us, last_write_us]) = numbers.as_deref() else {
+            let reason = format!("its property {REMOVED_PROPERTY} has an older format or is damaged: value={text:?}");
+            return Err(Error::TableMismatch { group: self.group.id, reason });
+        };
+        Ok(Some(RemovedHistory { last_event_us, last_expiry_us, last_write_us }))
     }
 
     /// For how long after their event time rows stay; `None` for forever.

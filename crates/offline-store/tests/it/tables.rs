@@ -8,7 +8,9 @@ use arrow::datatypes::Int64Type;
 use granary_offline_store::{CommitOutcome, Error, Options, Settings, Warehouse};
 use granary_types::{FeatureGroupId, FeatureType, Granularity};
 
-use crate::support::{append, at, group, group_of, memory_warehouse, put, query, sequences, simple, stream};
+use crate::support::{
+    append, at, group, group_of, memory_warehouse, put, query, sequences, set_property, simple, stream,
+};
 
 fn files_below(directory: &Path) -> Vec<String> {
     let mut found = Vec::new();
@@ -182,5 +184,20 @@ async fn a_url_with_credentials_is_refused_and_not_printed() {
         let refused = Warehouse::open(url, Options::default()).await.expect_err("refused");
         assert!(matches!(&refused, Error::Location { reason, .. } if reason.contains("credentials")), "{refused}");
         assert!(!format!("{refused} {refused:?}").contains("hidden"), "{refused:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_unreadable_record_of_removed_history_is_an_error() {
+    let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
+    assert!(table.removed_history().expect("no property").is_none());
+    for (text, last_write_us) in [("1 2 3", Some(3)), ("1 2", None), ("1 2 x", None)] {
+        set_property(&mut table, "granary.removedHistory", Some(text)).await;
+        table.refresh().await.expect("the new version");
+        match table.removed_history() {
+            Ok(Some(removed)) => assert_eq!(Some(removed.last_write_us), last_write_us),
+            Err(Error::TableMismatch { .. }) => assert_eq!(last_write_us, None),
+            other => panic!("{text}: {other:?}"),
+        }
     }
 }
