@@ -10,10 +10,11 @@
 //! ones ([`removed_files`]).
 //!
 //! An imported file that no longer exists would make every reader of the table fail, so it is removed from the table. A
-//! file that was overwritten is checked again, and then imported again or removed.
+//! file that was overwritten ([`fingerprint`]) is checked again, and then imported again or removed.
 
 mod check_file;
 mod check_rows;
+mod fingerprint;
 mod rejection;
 mod removed_files;
 mod report;
@@ -22,19 +23,22 @@ mod scan;
 
 use std::collections::{BTreeMap, HashMap};
 
-use deltalake_core::kernel::{Action, Add};
+use deltalake_core::kernel::{Action, Add, LogicalFileView, Remove};
 use deltalake_core::protocol::DeltaOperation;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use granary_types::WriteStamp;
+use object_store::ObjectMeta;
 
 use self::check_file::{ExternalFile, check_file};
 use self::check_rows::TimeLimits;
+use self::fingerprint::{CommittedFile, e_tag_crc32};
 use self::rejection::Rejection;
 pub use self::report::{ImportReport, ImportedFile, OutsideFile};
 pub use self::scan::is_data_file;
 pub(crate) use self::scan::only_counts;
-use self::scan::{CommittedFile, FileVersion, ScanResult, file_version};
+use self::scan::{FileVersion, ScanResult, file_version};
+use crate::parquet_reader::ReadError;
 use crate::table::append_operation;
 use crate::table::file_tags::FileTags;
 use crate::{Error, OfflineTable};
@@ -60,6 +64,9 @@ pub struct RejectedFiles {
     listed: usize,
 }
 
+/// Imported files by path, as the log describes them and as they were listed.
+type UnchangedFiles = BTreeMap<String, (CommittedFile, ObjectMeta)>;
+
 /// The result of one scan of a table's directory.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct ImportSummary {
@@ -77,7 +84,7 @@ pub struct ImportSummary {
 
 impl OfflineTable {
     /// Scans the table's directory, and commits the Parquet files of other programs. Imports at most 1,000 files in one
-    /// call. Reads the identifiers and event times of each.
+    /// call. Reads each of them once, and its identifiers and times a second time.
     ///
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Table`], [`Error::Busy`]. The next call finds the files that were not
@@ -93,6 +100,8 @@ impl OfflineTable {
                 rejected.files.retain(|_, reason| reason.is_none());
             }
             let mut scan = self.scan_directory(rejected).await?;
+            let unchanged = self.take_unchanged(&mut scan).await?;
+            self.commit_unchanged(&unchanged).await?;
             let (files, refused) = self.check_candidates(&mut scan).await?;
             self.commit_imports(&files, rejected.scanned_version).await?;
             self.commit_removals(&scan.outdated).await?;
@@ -105,7 +114,7 @@ impl OfflineTable {
             }
             let summary = ImportSummary {
                 rows: files.iter().map(|file| file.rows).sum(),
-                files: files.into_iter().map(|file| file.path).collect(),
+                files: files.into_iter().map(|file| file.meta.location.into()).collect(),
                 refused,
                 removed: scan.outdated.keys().cloned().collect(),
                 suspended: scan.suspended.clone(),
@@ -123,6 +132,43 @@ impl OfflineTable {
         self.refresh().await?;
         let deleted = self.find_deleted_imports().await?;
         self.commit_removals(&deleted).await
+    }
+
+    /// Takes the imported files out of a scan whose content is the same, although they are listed differently.
+    async fn take_unchanged(&self, scan: &mut ScanResult) -> Result<UnchangedFiles, Error> {
+        let (store, mut unchanged) = (self.delta.object_store(), UnchangedFiles::new());
+        for meta in std::mem::take(&mut scan.candidates) {
+            let Some(&committed) = scan.outdated.get(meta.location.as_ref()) else {
+                scan.candidates.push(meta);
+                continue;
+            };
+            match committed.is_overwritten_by(&store, &meta).await {
+                Ok(false) => {
+                    scan.outdated.remove(meta.location.as_ref());
+                    unchanged.insert(meta.location.to_string(), (committed, meta));
+                }
+                Err(ReadError::Store(error)) => return Err(error),
+                Ok(true) | Err(ReadError::Changed | ReadError::Invalid(_)) => scan.candidates.push(meta),
+            }
+        }
+        Ok(unchanged)
+    }
+
+    /// Names files again with their new modification times and ETags, so that later scans need not read them.
+    async fn commit_unchanged(&mut self, unchanged: &UnchangedFiles) -> Result<(), Error> {
+        if unchanged.is_empty() {
+            return Ok(());
+        }
+        self.commit_for_files(append_operation, |view, committed| {
+            let (_, meta) = unchanged.get(&*view.path()).filter(|(scanned, _)| scanned == committed)?;
+            #[expect(deprecated, reason = "the Arrow arrays it points to are private")]
+            let mut add = view.add_action();
+            add.tags
+                .get_or_insert_default()
+                .extend(FileTags { e_tag_crc32: e_tag_crc32(meta), ..committed.tags }.to_map());
+            Some(Action::Add(Add { data_change: false, modification_time: committed.next_modified_ms(meta), ..add }))
+        })
+        .await
     }
 
     /// Reads the candidates of a scan. Returns those that can be imported, and paths and reasons of those that are
@@ -145,7 +191,7 @@ impl OfflineTable {
         while let Some((checked, meta)) = checks.next().await {
             match checked {
                 Ok(file) => {
-                    scan.outdated.remove(&file.path);
+                    scan.outdated.remove(file.path());
                     files.push(file);
                 }
                 Err(Rejection::Unreadable(error)) => return Err(error),
@@ -173,9 +219,10 @@ impl OfflineTable {
         for _ in 0..attempts {
             let (committed, mut removed) = (self.committed_files()?, None);
             let mut missing = Vec::new();
-            for file in files.iter().filter(|file| committed.get(&file.path).is_none_or(|other| !file.is_same(other))) {
+            for file in files.iter().filter(|file| committed.get(file.path()).is_none_or(|other| !file.is_same(other)))
+            {
                 if self.version() == checked_at
-                    || !self.is_removed(&file.path, file.size, scanned_version, &mut removed).await?
+                    || !self.is_removed(file.path(), file.meta.size, scanned_version, &mut removed).await?
                 {
                     missing.push(file);
                 }
@@ -186,8 +233,11 @@ impl OfflineTable {
             let latest = self.latest_stamp().await?;
             let stamps = assign_import_stamps(self.now_ms(), latest, &mut missing);
             let ttl_seconds = self.group.ttl_seconds();
-            let actions =
-                missing.iter().zip(stamps).map(|(file, stamp)| Action::Add(file.to_add(stamp, ttl_seconds))).collect();
+            let adds = missing
+                .iter()
+                .zip(stamps)
+                .map(|(file, stamp)| file.to_add(stamp, ttl_seconds, committed.get(file.path())));
+            let actions = adds.map(Action::Add).collect();
             self.try_commit(actions, append_operation()).await?;
         }
         Err(Error::Busy { attempts })
@@ -198,22 +248,30 @@ impl OfflineTable {
         if outdated.is_empty() {
             return Ok(());
         }
-        let attempts = self.warehouse.settings().commit_attempts_max;
         let now = i64::try_from(self.now_ms()).unwrap_or(i64::MAX);
+        let operation = || DeltaOperation::Delete { predicate: None };
+        self.commit_for_files(operation, |view, committed| {
+            let removal = || Action::Remove(Remove { deletion_timestamp: Some(now), ..view.remove_action(true) });
+            (outdated.get(&*view.path()) == Some(committed)).then(removal)
+        })
+        .await
+    }
+
+    /// Commits the actions that `action_for` returns for the table's files, until it returns none.
+    async fn commit_for_files(
+        &mut self,
+        operation: impl Fn() -> DeltaOperation,
+        action_for: impl Fn(&LogicalFileView, &CommittedFile) -> Option<Action>,
+    ) -> Result<(), Error> {
+        let attempts = self.warehouse.settings().commit_attempts_max;
         for _ in 0..attempts {
-            let committed = self.committed_files()?;
-            let views = self.delta.snapshot()?.log_data();
-            let is_unchanged = |path: &str| outdated.get(path).is_some_and(|file| committed.get(path) == Some(file));
-            let removals = views.iter().filter(|view| is_unchanged(&view.path())).map(|view| {
-                let mut removal = view.remove_action(true);
-                removal.deletion_timestamp = Some(now);
-                Action::Remove(removal)
-            });
-            let actions: Vec<Action> = removals.collect();
+            let (committed, views) = (self.committed_files()?, self.delta.snapshot()?.log_data());
+            let actions: Vec<Action> =
+                views.iter().filter_map(|view| action_for(&view, committed.get(&*view.path())?)).collect();
             if actions.is_empty() {
                 return Ok(());
             }
-            self.try_commit(actions, DeltaOperation::Delete { predicate: None }).await?;
+            self.try_commit(actions, operation()).await?;
         }
         Err(Error::Busy { attempts })
     }
@@ -231,31 +289,41 @@ fn assign_import_stamps(
     latest: WriteStamp,
     files: &mut [&ExternalFile],
 ) -> impl Iterator<Item = WriteStamp> + use<> {
-    files.sort_by(|a, b| (a.modified, &a.path).cmp(&(b.modified, &b.path)));
+    files.sort_by(|a, b| (a.meta.last_modified, a.path()).cmp(&(b.meta.last_modified, b.path())));
     let latest = files.iter().map(|file| file.latest_write).fold(latest, WriteStamp::max);
     let first = (latest.0 / 1_000 + 1).max(now_ms.saturating_mul(1_000));
     (first..).map(|micros| WriteStamp(micros.saturating_mul(1_000)))
 }
 
 impl ExternalFile {
-    /// Whether the log names this very file.
-    fn is_same(&self, committed: &CommittedFile) -> bool {
-        u64::try_from(committed.size) == Ok(self.size) && committed.modified_ms == self.modified.timestamp_millis()
+    fn path(&self) -> &str {
+        self.meta.location.as_ref()
     }
 
-    fn to_add(&self, imported_at: WriteStamp, ttl_seconds: Option<u64>) -> Add {
+    /// Whether the log names this very file.
+    fn is_same(&self, committed: &CommittedFile) -> bool {
+        match committed.tags.content_crc32 {
+            Some(imported) => u64::try_from(committed.size) == Ok(self.meta.size) && imported == self.content_crc32,
+            None => !committed.may_differ_from(&self.meta),
+        }
+    }
+
+    fn to_add(&self, imported_at: WriteStamp, ttl_seconds: Option<u64>, overwritten: Option<&CommittedFile>) -> Add {
         let latest_stamp = Some(imported_at.max(self.latest_write));
         let tags = FileTags {
             imported_at: Some(imported_at),
             latest_stamp,
             latest_import: None,
             ttl_seconds: ttl_seconds.or(Some(0)),
+            content_crc32: Some(self.content_crc32),
+            e_tag_crc32: e_tag_crc32(&self.meta),
         };
         Add {
-            path: self.path.clone(),
+            path: self.path().to_owned(),
             partition_values: HashMap::new(),
-            size: i64::try_from(self.size).unwrap_or(i64::MAX),
-            modification_time: self.modified.timestamp_millis(),
+            size: i64::try_from(self.meta.size).unwrap_or(i64::MAX),
+            modification_time: overwritten
+                .map_or(self.meta.last_modified.timestamp_millis(), |file| file.next_modified_ms(&self.meta)),
             data_change: true,
             stats: Some(self.stats.clone()),
             tags: Some(tags.to_map()),

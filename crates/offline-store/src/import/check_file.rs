@@ -4,7 +4,6 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Schema};
-use chrono::{DateTime, Utc};
 use deltalake_core::logstore::ObjectStoreRef;
 use granary_ingest::{
     TIME_DIRECTORIES, check_pandas_index, is_int96, partition_columns, table_in_store, with_exact_int96,
@@ -16,6 +15,7 @@ use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::file::metadata::ParquetMetaData;
 
 use super::check_rows::{TimeLimits, check_int96_years, check_rows, example_event_time};
+use super::fingerprint::content_crc32;
 use super::rejection::Rejection;
 use super::scan::is_data_file;
 use crate::parquet_file::is_written_by_granary;
@@ -28,17 +28,17 @@ const UTC_NAMES: [&str; 3] = ["UTC", "Etc/UTC", "+00:00"];
 /// A file that can be imported.
 #[derive(Debug)]
 pub(super) struct ExternalFile {
-    pub(super) path: String,
-    pub(super) size: u64,
+    /// The file as it was listed.
+    pub(super) meta: ObjectMeta,
+    pub(super) content_crc32: u32,
     pub(super) rows: u64,
-    pub(super) modified: DateTime<Utc>,
     /// The latest `write_time` of its rows.
     pub(super) latest_write: WriteStamp,
     /// The statistics for the `add` action.
     pub(super) stats: String,
 }
 
-/// Reads a file's footer, then the identifiers and times of its rows.
+/// Reads a file's footer, then all bytes for the checksum, and then the identifiers and times of its rows.
 ///
 /// # Errors
 /// The reason why it is not imported.
@@ -77,6 +77,7 @@ pub(super) async fn check_file(
     check_other_columns(path, metadata.schema(), group).map_err(Rejection::Refused)?;
     check_not_in_another_table(store, meta).await?;
     let rows = u64::try_from(metadata.metadata().file_metadata().num_rows()).unwrap_or(0);
+    let content_crc32 = content_crc32(store, meta).await?;
     // Read as nanoseconds, INT96 shows digits below the microsecond. Only read as microseconds is it right in every year.
     let has_int96 = |name| metadata.schema().index_of(name).is_ok_and(|column| is_int96(&metadata, column));
     if has_int96(WRITE_TIME) || has_int96(API_INVOCATION_TIME) {
@@ -84,10 +85,9 @@ pub(super) async fn check_file(
     }
     let checked = check_rows(store, meta, metadata, group, times).await?;
     Ok(ExternalFile {
-        path: path.to_owned(),
-        size: meta.size,
+        meta: meta.clone(),
+        content_crc32,
         rows,
-        modified: meta.last_modified,
         latest_write: checked.latest_write,
         stats: checked.statistics.to_json(),
     })

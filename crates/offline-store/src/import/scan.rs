@@ -10,7 +10,9 @@ use object_store::{ObjectMeta, ObjectStoreExt};
 use serde_json::Value;
 
 use super::RejectedFiles;
+use super::fingerprint::CommittedFile;
 use super::removed_files::RemovedFiles;
+use crate::parquet_reader::ReadError;
 use crate::table::file_tags::FileTags;
 use crate::table::layout::{is_granary_file_name, name_of};
 use crate::{Error, OfflineTable, Warehouse};
@@ -36,7 +38,7 @@ pub(super) fn file_version(meta: &ObjectMeta) -> FileVersion {
 pub(super) struct ScanResult {
     /// Files that may be imported.
     pub(super) candidates: Vec<ObjectMeta>,
-    /// Imported files in the log that were deleted or overwritten. Those that were overwritten are also candidates.
+    /// Imported files in the log that were deleted or may be overwritten. The latter are also candidates.
     pub(super) outdated: BTreeMap<String, CommittedFile>,
     /// Files that are not imported, with the reason if one was refused.
     pub(super) rejected: BTreeMap<FileVersion, Option<String>>,
@@ -50,27 +52,6 @@ pub(super) struct ScanResult {
     pub(super) listed: usize,
     /// Whether there may be more files.
     pub(super) is_partial: bool,
-}
-
-/// A file as the log describes it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct CommittedFile {
-    pub(super) size: i64,
-    pub(super) modified_ms: i64,
-    /// Whether [`OfflineTable::import_external_files`] added it. `false` for files that Granary wrote, and for files
-    /// that another program committed.
-    is_imported: bool,
-}
-
-impl CommittedFile {
-    /// Whether the listed file of the same path is not the one that was imported. The modification times of files that
-    /// Granary wrote come from other clocks, so they are not compared. A file that was moved into place can be older. Some
-    /// stores list milliseconds, but give whole seconds for a single object.
-    fn is_replaced_by(&self, meta: &ObjectMeta) -> bool {
-        let same_size = u64::try_from(self.size) == Ok(meta.size);
-        let same_time = (0..1_000).contains(&self.modified_ms.saturating_sub(meta.last_modified.timestamp_millis()));
-        self.is_imported && !(same_size && same_time)
-    }
 }
 
 impl OfflineTable {
@@ -102,7 +83,7 @@ impl OfflineTable {
                 continue;
             }
             match known {
-                Some(known) if known.is_replaced_by(&meta) => {
+                Some(known) if known.may_differ_from(&meta) => {
                     scan.outdated.insert(path.to_owned(), known);
                 }
                 Some(_) => continue,
@@ -147,7 +128,9 @@ impl OfflineTable {
         while !unlisted.is_empty()
             && let Some(meta) = listing.try_next().await?
         {
-            if unlisted.remove(meta.location.as_ref()).is_some_and(|file| file.is_replaced_by(&meta)) {
+            if let Some(file) = unlisted.remove(meta.location.as_ref())
+                && self.is_lost(&file, &meta).await?
+            {
                 return Err(Error::ImportOverwritten { path: meta.location.into() });
             }
         }
@@ -170,12 +153,13 @@ impl OfflineTable {
         let views = self.delta.snapshot()?.log_data();
         let files = views.iter().map(|view| {
             let (path, stats) = (view.path().into_owned(), view.stats());
-            let is_imported = match FileTags::of(&view) {
+            let tags = FileTags::of(&view);
+            let is_imported = match tags {
                 FileTags { imported_at: Some(_), .. } => true,
                 FileTags { latest_stamp: Some(_), .. } => false,
                 FileTags { .. } => is_untagged_import(&path, stats.as_deref()),
             };
-            (path, CommittedFile { size: view.size(), modified_ms: view.modification_time(), is_imported })
+            (path, CommittedFile { size: view.size(), modified_ms: view.modification_time(), tags, is_imported })
         });
         Ok(files.collect())
     }
@@ -183,7 +167,11 @@ impl OfflineTable {
     /// A file of the loaded version that was deleted or overwritten. Files that `newer` still has are not looked up.
     pub(crate) async fn find_lost_file(&self, newer: &Self) -> Result<Option<String>, Error> {
         let (mut left, kept) = (self.committed_files()?, newer.committed_files()?);
-        left.retain(|path, file| kept.get(path) != Some(file));
+        let is_same = |file: &CommittedFile, kept: &CommittedFile| match file.tags.content_crc32 {
+            Some(_) => (file.size, file.tags.content_crc32) == (kept.size, kept.tags.content_crc32),
+            None => (file.size, file.modified_ms) == (kept.size, kept.modified_ms),
+        };
+        left.retain(|path, file| !kept.get(path).is_some_and(|kept| is_same(file, kept)));
         let views = self.delta.snapshot()?.log_data();
         let files = views.iter().filter_map(|view| Some((view.object_store_path(), *left.get(&*view.path())?)));
         let (files, store) = (files.collect::<Vec<_>>(), self.delta.object_store());
@@ -193,13 +181,26 @@ impl OfflineTable {
         });
         let mut looks = stream::iter(looks).buffer_unordered(LOOKUPS_IN_FLIGHT);
         while let Some((found, path, file)) = looks.next().await {
-            match found {
-                Ok(meta) if !file.is_replaced_by(&meta) => {}
-                Ok(_) | Err(object_store::Error::NotFound { .. }) => return Ok(Some(path.to_string())),
+            let is_lost = match found {
+                // A store with a prefix returns the whole path, but expects the path below the prefix.
+                Ok(meta) => self.is_lost(&file, &ObjectMeta { location: path.clone(), ..meta }).await?,
+                Err(object_store::Error::NotFound { .. }) => true,
                 Err(error) => return Err(error.into()),
+            };
+            if is_lost {
+                return Ok(Some(path.to_string()));
             }
         }
         Ok(None)
+    }
+
+    /// Whether the content of a committed file is no longer at its path.
+    async fn is_lost(&self, file: &CommittedFile, found: &ObjectMeta) -> Result<bool, Error> {
+        match file.is_overwritten_by(&self.delta.object_store(), found).await {
+            Ok(is_overwritten) => Ok(is_overwritten),
+            Err(ReadError::Changed | ReadError::Invalid(_)) => Ok(true),
+            Err(ReadError::Store(error)) => Err(error),
+        }
     }
 
     /// Whether a commit removed the file of this path and size. `removed` caches what the log says about removals.
@@ -271,16 +272,6 @@ mod tests {
         for path in ["_delta_log/1.checkpoint.parquet", "_temporary/0/x.parquet", "a/.x.parquet", "x.csv", "_x.parquet"]
         {
             assert!(!is_data_file(path), "{path}");
-        }
-    }
-
-    #[test]
-    fn a_file_of_the_same_size_is_another_if_it_is_newer_or_older() {
-        let committed = CommittedFile { size: 7, modified_ms: 60_500, is_imported: true };
-        for (modified_ms, is_another) in [(60_501, true), (60_500, false), (60_000, false), (59_000, true)] {
-            let last_modified = DateTime::from_timestamp_millis(modified_ms).expect("a time");
-            let meta = ObjectMeta { location: "a.parquet".into(), last_modified, size: 7, e_tag: None, version: None };
-            assert_eq!(committed.is_replaced_by(&meta), is_another, "{modified_ms}");
         }
     }
 

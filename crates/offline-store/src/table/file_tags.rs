@@ -33,6 +33,9 @@ const LATEST_WRITE_STAMP: &str = "granary.latestWriteStamp";
 const LATEST_IMPORT: &str = "granary.latestImport";
 /// The time to live of the group when a file of another program became part of the table, in seconds; 0 for none.
 const TTL_SECONDS: &str = "granary.ttlSeconds";
+/// The checksums of an imported file's content, and of the ETag that the file had when it was last read.
+const CONTENT_CRC32: &str = "granary.contentCrc32";
+const E_TAG_CRC32: &str = "granary.eTagCrc32";
 /// The number of footers that are read at the same time.
 const FOOTERS_IN_FLIGHT: usize = 16;
 
@@ -46,6 +49,9 @@ pub(crate) struct FileTags {
     pub(crate) latest_import: Option<WriteStamp>,
     /// For files of other programs: the time to live of their rows, where 0 is none.
     pub(crate) ttl_seconds: Option<u64>,
+    /// For imported files: the checksums that tell whether the file was overwritten.
+    pub(crate) content_crc32: Option<u32>,
+    pub(crate) e_tag_crc32: Option<u32>,
 }
 
 impl FileTags {
@@ -56,17 +62,22 @@ impl FileTags {
             (LATEST_IMPORT, self.latest_import),
         ];
         let tags = stamps.map(|(name, stamp)| (name, stamp.map(|stamp| stamp.0)));
-        let tags = tags.into_iter().chain([(TTL_SECONDS, self.ttl_seconds)]);
+        let checksums = [(CONTENT_CRC32, self.content_crc32), (E_TAG_CRC32, self.e_tag_crc32)];
+        let checksums = checksums.map(|(name, checksum)| (name, checksum.map(u64::from)));
+        let tags = tags.into_iter().chain([(TTL_SECONDS, self.ttl_seconds)]).chain(checksums);
         tags.filter_map(|(name, number)| Some((name.to_owned(), Some(number?.to_string())))).collect()
     }
 
     pub(crate) fn from_map(tags: &HashMap<String, Option<String>>) -> Self {
-        let number = |name: &str| tags.get(name)?.as_deref()?.parse().ok();
+        let number = |name: &str| tags.get(name)?.as_deref()?.parse::<u64>().ok();
+        let checksum = |name: &str| number(name)?.try_into().ok();
         Self {
             imported_at: number(IMPORTED_AT).map(WriteStamp),
             latest_stamp: number(LATEST_WRITE_STAMP).map(WriteStamp),
             latest_import: number(LATEST_IMPORT).map(WriteStamp),
             ttl_seconds: number(TTL_SECONDS),
+            content_crc32: checksum(CONTENT_CRC32),
+            e_tag_crc32: checksum(E_TAG_CRC32),
         }
     }
 
@@ -235,6 +246,8 @@ mod tests {
                 latest_stamp: Some(WriteStamp(u64::MAX)),
                 latest_import: None,
                 ttl_seconds: Some(0),
+                content_crc32: Some(u32::MAX),
+                e_tag_crc32: Some(0),
             },
         ] {
             assert_eq!(FileTags::from_map(&tags.to_map()), tags);

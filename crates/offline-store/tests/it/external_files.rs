@@ -12,7 +12,7 @@ use bytes::Bytes;
 use deltalake_core::datafusion::prelude::{col, lit};
 use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
-use granary_offline_store::{ImportSummary, OfflineTable, RejectedFiles, TableState};
+use granary_offline_store::{ImportSummary, OfflineTable, Options, RejectedFiles, TableState, Warehouse};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
@@ -417,6 +417,55 @@ async fn imported_files_that_are_deleted_or_overwritten_leave_the_table() {
     put(&table, "damaged.parquet", from_spark(&["a", "b"])).await;
     assert_eq!(import_files(&mut table, &mut rejected).await.files, ["damaged.parquet"]);
     assert_eq!(table.offsets(&[stream(1)]).await.expect("offsets")[&stream(1)], 1);
+}
+
+/// A file whose size does not depend on the age.
+fn with_age(age: i64) -> Bytes {
+    parquet(vec![
+        ("id", text(&["a"])),
+        ("at", text(&["2024-01-31T08:00:00Z"])),
+        ("age", Arc::new(Int64Array::from(vec![age]))),
+    ])
+}
+
+#[tokio::test]
+async fn a_copy_of_an_imported_file_keeps_its_import_stamp() {
+    let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
+    put(&table, "a.parquet", with_age(1)).await;
+    import_files(&mut table, &mut RejectedFiles::default()).await;
+    let (before, stamps) = (table.state().await.expect("a commit"), table.import_stamps().await.expect("stamps"));
+
+    put(&table, "a.parquet", with_age(1)).await;
+    for _ in 0..2 {
+        assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await, ImportSummary::default());
+        assert_eq!(table.version(), before.version + 1, "the new ETag is noted once");
+    }
+    assert_eq!(table.import_stamps().await.expect("stamps"), stamps);
+    assert_eq!(table.files_added_since(before).await.expect("a log"), Some(Vec::new()));
+    assert_eq!(ages(&mut table).await, [1]);
+}
+
+#[tokio::test]
+async fn a_file_that_is_replaced_with_the_same_size_and_time_is_imported_again() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let url = format!("file://{}", directory.path().display());
+    let warehouse = Warehouse::open(&url, Options::default()).await.expect("a warehouse");
+    let mut table = warehouse.table(&group()).await.expect("a table");
+    put(&table, "a.parquet", with_age(1)).await;
+    import_files(&mut table, &mut RejectedFiles::default()).await;
+    assert_eq!(ages(&mut table).await, [1]);
+
+    let path = table.url().to_file_path().expect("a directory").join("a.parquet");
+    let first = std::fs::metadata(&path).expect("a file");
+    put(&table, "_new", with_age(2)).await;
+    let new = std::fs::File::open(path.with_file_name("_new")).expect("a file");
+    new.set_modified(first.modified().expect("a time")).expect("set");
+    assert_eq!(new.metadata().expect("a file").len(), first.len());
+    std::fs::rename(path.with_file_name("_new"), &path).expect("replaced");
+
+    assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await.files, ["a.parquet"]);
+    assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await, ImportSummary::default());
+    assert_eq!(ages(&mut table).await, [2]);
 }
 
 #[tokio::test]
