@@ -175,3 +175,21 @@ def test_a_reverted_file_stays_reverted_if_it_is_compacted_or_written_again(serv
     assert "use another name" in status(server, name)["refused"][0]["reason"] and joined() == 1
     Books(server, name).delta().optimize.compact()
     assert joined() == 1
+
+
+def test_a_correction_with_the_write_time_of_reverted_rows_is_refused(server, name):
+    """It would count as reverted too, and no training set would have it."""
+    labels = "SELECT 'a' AS id, now() AS cut"
+    joined = lambda: server.rows("training-set", "--cut-off=cut", f"--with={name}:n", "--spine", labels)[0]["n"]
+    row = lambda n, day: dict(id=["a"], at=["2024-01-02T00:00:00Z"], n=[n], write_time=[dt.datetime(2024, 2, day, tzinfo=dt.UTC)])
+    create_group(server, name)
+    server.granary("put", name, "id=a", "at=2024-01-01T00:00:00Z", "n=1")
+    server.rows("sql", "SELECT 1", "--wait")
+    import_file(server, name, "bad.parquet", **row(666, day=1))
+    wait_until(lambda: joined() == 666, 60, "the import")
+    server.granary("feature-group", "revert", name, "--written-between", "2024-02-01T00:00:00Z", "2024-02-02T00:00:00Z", "--apply")
+    import_file(server, name, "same_time.parquet", **row(2, day=1))
+    wait_until(lambda: status(server, name)["refused_files"] == 1, 60, "the refusal")
+    assert "write_time 2024-02-01T00:00:00Z" in status(server, name)["refused"][0]["reason"] and joined() == 1
+    import_file(server, name, "new_time.parquet", **row(2, day=3))
+    wait_until(lambda: joined() == 2, 60, "the correction")

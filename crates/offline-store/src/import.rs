@@ -18,6 +18,7 @@ mod fingerprint;
 mod rejection;
 mod removed_files;
 mod report;
+mod reverted_rows;
 mod rewritten_files;
 mod scan;
 
@@ -187,26 +188,30 @@ impl OfflineTable {
             async move { (check_file(&store, &meta, &group, times).await, meta) }
         });
         let mut checks = stream::iter(checks).buffered(FILES_IN_FLIGHT);
-        let (mut files, mut refused) = (Vec::new(), Vec::new());
+        let (mut checked_files, mut refused) = (Vec::new(), Vec::new());
         while let Some((checked, meta)) = checks.next().await {
             match checked {
-                Ok(file) => {
-                    scan.outdated.remove(file.path());
-                    files.push(file);
-                }
+                Ok(file) => checked_files.push(file),
                 Err(Rejection::Unreadable(error)) => return Err(error),
                 Err(Rejection::Changed) => {
                     scan.outdated.remove(meta.location.as_ref());
                     scan.is_partial = true;
                 }
                 Err(Rejection::OwnFile) => drop(scan.rejected.insert(file_version(&meta), None)),
-                Err(Rejection::Refused(reason)) => {
-                    refused.push((meta.location.to_string(), reason.clone()));
-                    scan.rejected.insert(file_version(&meta), Some(reason));
-                }
+                Err(Rejection::Refused(reason)) => refused.push((meta, reason)),
             }
         }
-        Ok((files, refused))
+        let (reverted, mut files) = (self.reverted_stamps(&checked_files).await?, Vec::new());
+        for file in checked_files {
+            if let Some(reason) = self.find_reverted_row(&file, &reverted).await? {
+                refused.push((file.meta, reason));
+            } else {
+                scan.outdated.remove(file.path());
+                files.push(file);
+            }
+        }
+        scan.rejected.extend(refused.iter().map(|(meta, reason)| (file_version(meta), Some(reason.clone()))));
+        Ok((files, refused.into_iter().map(|(meta, reason)| (meta.location.into(), reason)).collect()))
     }
 
     /// Commits all files at once. After a commit of another process the log is read again, because that commit may have
@@ -290,7 +295,7 @@ fn assign_import_stamps(
     files: &mut [&ExternalFile],
 ) -> impl Iterator<Item = WriteStamp> + use<> {
     files.sort_by(|a, b| (a.meta.last_modified, a.path()).cmp(&(b.meta.last_modified, b.path())));
-    let latest = files.iter().map(|file| file.latest_write).fold(latest, WriteStamp::max);
+    let latest = files.iter().map(|file| file.latest_write()).fold(latest, WriteStamp::max);
     let first = (latest.0 / 1_000 + 1).max(now_ms.saturating_mul(1_000));
     (first..).map(|micros| WriteStamp(micros.saturating_mul(1_000)))
 }
@@ -298,6 +303,10 @@ fn assign_import_stamps(
 impl ExternalFile {
     fn path(&self) -> &str {
         self.meta.location.as_ref()
+    }
+
+    fn latest_write(&self) -> WriteStamp {
+        self.write_times.as_ref().map(|period| *period.end()).unwrap_or_default()
     }
 
     /// Whether the log names this very file.
@@ -309,7 +318,7 @@ impl ExternalFile {
     }
 
     fn to_add(&self, imported_at: WriteStamp, ttl_seconds: Option<u64>, overwritten: Option<&CommittedFile>) -> Add {
-        let latest_stamp = Some(imported_at.max(self.latest_write));
+        let latest_stamp = Some(imported_at.max(self.latest_write()));
         let tags = FileTags {
             imported_at: Some(imported_at),
             latest_stamp,

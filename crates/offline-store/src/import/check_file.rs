@@ -1,6 +1,7 @@
 //! Checks whether a file of another program can be read as rows of the table.
 
 use std::collections::HashSet;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Schema};
@@ -32,8 +33,8 @@ pub(super) struct ExternalFile {
     pub(super) meta: ObjectMeta,
     pub(super) content_crc32: u32,
     pub(super) rows: u64,
-    /// The latest `write_time` of its rows.
-    pub(super) latest_write: WriteStamp,
+    /// From the earliest to the latest `write_time` of its rows, if some row has one.
+    pub(super) write_times: Option<RangeInclusive<WriteStamp>>,
     /// The statistics for the `add` action.
     pub(super) stats: String,
 }
@@ -88,7 +89,7 @@ pub(super) async fn check_file(
         meta: meta.clone(),
         content_crc32,
         rows,
-        latest_write: checked.latest_write,
+        write_times: checked.write_times,
         stats: checked.statistics.to_json(),
     })
 }

@@ -1,11 +1,12 @@
 //! Checks the rows of a file of another program before it is imported. A point-in-time join needs the identifier and
 //! event time of each row. A single row without them would make every join of its record fail.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
-use arrow::compute::{cast, max};
+use arrow::compute::{cast, max, min};
 use arrow::datatypes::{DataType, Float32Type, Int64Type, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType};
 use arrow::error::ArrowError;
 use chrono::{DateTime, SecondsFormat};
@@ -47,14 +48,22 @@ impl TimeLimits {
     }
 }
 
+/// The shortest period that contains both.
+pub(super) fn covering(
+    one: RangeInclusive<WriteStamp>,
+    other: RangeInclusive<WriteStamp>,
+) -> RangeInclusive<WriteStamp> {
+    *one.start().min(other.start())..=*one.end().max(other.end())
+}
+
 /// Checks the rows of a file batch by batch, and collects their statistics.
 #[derive(Debug)]
 pub(super) struct RowChecker {
     group: Arc<FeatureGroup>,
     times: TimeLimits,
     rows: usize,
-    /// The latest `write_time`.
-    pub(super) latest_write: WriteStamp,
+    /// From the earliest to the latest `write_time`, if some row has one.
+    pub(super) write_times: Option<RangeInclusive<WriteStamp>>,
     pub(super) statistics: Statistics,
 }
 
@@ -73,8 +82,8 @@ pub(super) async fn check_rows(
     let needed = [group.record_identifier_feature().name.as_str(), group.event_time_feature().name.as_str()];
     let is_wanted = |name: &str| needed.contains(&name) || TIMESTAMP_COLUMNS.contains(&name) || is_reserved(name);
     let mut batches = read_columns(store, meta, metadata, is_wanted)?;
-    let (latest_write, statistics) = (WriteStamp::default(), Statistics::new(group));
-    let mut checker = RowChecker { group: group.clone(), times, rows: 0, latest_write, statistics };
+    let statistics = Statistics::new(group);
+    let mut checker = RowChecker { group: group.clone(), times, rows: 0, write_times: None, statistics };
     while let Some(batch) = batches.next().await {
         let batch = batch?;
         let check = move || Ok(checker.add(&batch).map(|()| checker));
@@ -175,8 +184,8 @@ impl RowChecker {
                  local time",
             ));
         }
-        let latest = max(micros).map(stamp_of_micros).unwrap_or_default();
-        self.latest_write = self.latest_write.max(latest);
+        let period = min(micros).zip(max(micros)).map(|(first, last)| stamp_of_micros(first)..=stamp_of_micros(last));
+        self.write_times = self.write_times.take().into_iter().chain(period).reduce(covering);
         Ok(())
     }
 }
