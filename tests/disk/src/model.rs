@@ -25,6 +25,8 @@ pub(crate) enum Pending {
 struct Inode {
     dir: bool,
     durable: Vec<u8>,
+    /// The contents as the process sees them; only kept for [`Model::writing_whole_pages`].
+    cached: Vec<u8>,
     /// Changes with the index of their operation in the journal.
     pending: Vec<(usize, Pending)>,
 }
@@ -50,6 +52,7 @@ pub(crate) struct Model {
     /// How many of them are durable.
     name_changes_durable: usize,
     root: usize,
+    writes_whole_pages: bool,
 }
 
 impl Model {
@@ -62,7 +65,7 @@ impl Model {
                 Node::File(bytes) => (false, bytes.clone()),
             };
             names.insert(path.clone(), inodes.len());
-            inodes.push(Inode { dir, durable, pending: Vec::new() });
+            inodes.push(Inode { dir, durable, ..Inode::default() });
         }
         let names_before = names.clone();
         Self {
@@ -73,7 +76,14 @@ impl Model {
             name_changes: Vec::new(),
             name_changes_durable: 0,
             root: 0,
+            writes_whole_pages: false,
         }
+    }
+
+    /// The same disk behind a page cache: a write that reaches the disk brings along the earlier writes to its page.
+    pub(crate) fn writing_whole_pages(mut self) -> Self {
+        self.inodes.iter_mut().for_each(|inode| inode.cached.clone_from(&inode.durable));
+        Self { writes_whole_pages: true, ..self }
     }
 
     /// Applies the operation at `index` of the journal. After a failed sync, `survives` decides for each change that it
@@ -125,9 +135,17 @@ impl Model {
         }
     }
 
-    fn pending(&mut self, index: usize, handle: u64, change: Pending) {
-        let inode = self.handles[&handle];
-        self.inodes[inode].pending.push((index, change));
+    fn pending(&mut self, index: usize, handle: u64, mut change: Pending) {
+        let inode = &mut self.inodes[self.handles[&handle]];
+        if self.writes_whole_pages {
+            change.apply(&mut inode.cached);
+            if let Pending::Page(offset, _) = change {
+                let start = offset - offset % crate::PAGE_BYTES;
+                let page = inode.cached.iter().skip(size(start)).take(size(crate::PAGE_BYTES));
+                change = Pending::Page(start, page.copied().collect());
+            }
+        }
+        inode.pending.push((index, change));
     }
 
     fn sync(&mut self, handle: u64, begin: u64, done: bool, survives: &mut dyn FnMut(usize) -> bool) {
@@ -200,7 +218,6 @@ impl Model {
 
 impl Pending {
     fn apply(&self, bytes: &mut Vec<u8>) {
-        let size = |len: u64| usize::try_from(len).expect("files of a test fit in memory");
         match self {
             Self::Len(len) => bytes.resize(size(*len), 0),
             Self::Page(offset, data) => {
@@ -212,6 +229,10 @@ impl Pending {
             }
         }
     }
+}
+
+fn size(len: u64) -> usize {
+    usize::try_from(len).expect("files of a test fit in memory")
 }
 
 impl NameChange {

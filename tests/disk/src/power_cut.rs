@@ -18,7 +18,9 @@ pub const PAGE_BYTES: u64 = 4_096;
 pub enum Order {
     /// A prefix of all changes, in the order in which they were made, over all files.
     Done,
-    /// Any set of pages. Changes to directories are still a prefix.
+    /// Any set of pages, each as it was in the page cache at some time. Changes to directories are still a prefix.
+    Pages,
+    /// Also a write without the earlier writes to its page, which is more than a page cache allows.
     Any,
 }
 
@@ -49,6 +51,9 @@ impl PowerCut {
         // Some power cuts keep nearly everything, others next to nothing.
         let kept: f64 = [0.02, 0.5, 0.5, 0.9, 0.99][rng.random_range(0..5)];
         let mut model = Model::new(&journal.before);
+        if self.order == Order::Pages {
+            model = model.writing_whole_pages();
+        }
         for (index, record) in journal.records[..self.at].iter().enumerate() {
             model.apply(index, record, &mut |_| rng.random_bool(kept));
         }
@@ -57,7 +62,7 @@ impl PowerCut {
                 let until = self.at - (self.at as f64 * (1.0 - kept) * rng.random::<f64>()) as usize;
                 model.files_with(model.name_changes_before(until), &mut |index, _| index < until)
             }
-            Order::Any => {
+            Order::Pages | Order::Any => {
                 let (all, durable) = model.name_changes();
                 let name_changes = rng.random_range(durable..=all);
                 model.files_with(name_changes, &mut |_, _| rng.random_bool(kept))

@@ -194,7 +194,9 @@ async fn a_log_accepts_nothing_after_a_failed_sync_and_is_recovered() {
         let failures = journal.notes(journal.len()).filter(|report| report.starts_with("failed")).count();
         assert_eq!(failures, 1, "sync {nth} of {part}");
         let cuts = (0..80).map(|seed| (if seed % 2 == 0 { Order::Any } else { Order::Done }, seed));
-        let refused = check_power_failures(base.path(), &journal, cuts).await;
+        // A failed sync may leave a hole within a page here. That is damage, so the log may be refused, but must lose nothing.
+        check_power_failures(base.path(), &journal, cuts).await;
+        let refused = check_power_failures(base.path(), &journal, (0..80).map(|seed| (Order::Pages, seed))).await;
         assert!(refused <= 2, "{refused} refused");
     }
 }
