@@ -241,6 +241,17 @@ def test_a_column_of_months_in_digits_has_no_event_times(server, name, tmp_path)
         assert server.run(*command, counter).returncode == 0
 
 
+@pytest.mark.parametrize("times, shape", [([202605, 202606], "months"), ([250531, 250601], "dates")])
+def test_calendar_numbers_of_single_puts_give_no_training_set(server, name, tmp_path, times, shape):
+    """As Unix seconds they are in 1970, so the label of May 2025 would get the value of June."""
+    create_group(server, name, "Fractional")
+    for n, time in enumerate(times):
+        assert server.run("put", name, "id=a", f"at={time}", f"n={n}").returncode == 0
+    labels = write(tmp_path / "labels.parquet", id=["a"], at=["2025-05-31T12:00:00Z"])
+    done = server.run("training-set", "--cut-off=at", f"--with={name}:n", "--spine-file", labels)
+    assert done.returncode == 2 and f"look like {shape} in digits" in done.stderr, done
+
+
 def test_a_float_is_no_identifier_of_type_string(server, name, tmp_path):
     """It would be stored as "5.0", and the same float as a key finds the record "5"."""
     create_group(server, name)

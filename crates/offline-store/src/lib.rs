@@ -29,6 +29,7 @@
 mod blocking;
 mod erasure;
 mod error;
+mod event_time_bounds;
 mod file_writer;
 mod iceberg;
 mod import;

@@ -194,8 +194,7 @@ impl EventTime {
             digits if digits > now_micros / 1_000_000 + YEAR_SECONDS => (digits / 100, digits % 100, 0),
             _ => return Ok(()),
         };
-        let date =
-            NaiveDate::from_ymd_opt((digits / 10_000) as i32, (digits / 100 % 100) as u32, (digits % 100) as u32);
+        let date = date_of(digits);
         let Some(meant) =
             date.filter(|date| date.year() < 2_200).and_then(|date| date.and_hms_opt(hour as u32, minute as u32, 0))
         else {
@@ -214,17 +213,48 @@ impl EventTime {
     /// # Errors
     /// `Invalid` if there are times, and all are months from 1990 to 2099.
     pub fn check_not_months(times: impl IntoIterator<Item = Self>) -> Result<(), Error> {
-        let is_month = |time: &Self| {
-            time.nanos == 0 && (199_001..=209_912).contains(&time.seconds) && (1..=12).contains(&(time.seconds % 100))
-        };
         let mut times = times.into_iter();
-        let Some(first) = times.next().filter(|first| is_month(first) && times.all(|time| is_month(&time))) else {
+        let Some(first) = times.next().filter(|first| first.is_month() && times.all(Self::is_month)) else {
             return Ok(());
         };
         let (seconds, year, month) = (first.seconds, first.seconds / 100, first.seconds % 100);
         Err(Error::invalid(format!(
             "{seconds} looks like the month {year}-{month:02}, but as Unix seconds it is {first}: write dates or timestamps"
         )))
+    }
+
+    /// Checks that the whole history of a feature group, given by the least and the greatest Unix seconds of each file, does
+    /// not consist of months (`202606`), of dates with a short year (`260601`), or of years (`2026`). A single put of such a
+    /// number cannot be refused, because a counter passes through all of them. Years count if the last one is recent.
+    ///
+    /// # Errors
+    /// `Invalid`, with an example.
+    pub fn check_not_calendar_numbers(bounds: impl IntoIterator<Item = Self>, now: Self) -> Result<(), Error> {
+        let year = i64::from(now.to_utc().year());
+        let (mut shapes, mut last) = (vec!["months", "dates", "years"], None);
+        for time in bounds {
+            let digits = if time.nanos == 0 { time.seconds } else { 0 };
+            shapes.retain(|shape| match *shape {
+                "months" => time.is_month(),
+                "dates" => (100_101..=(year % 100 + 1) * 10_000 + 1_231).contains(&digits) && date_of(digits).is_some(),
+                _ => (1_900..=year + 1).contains(&digits),
+            });
+            if shapes.is_empty() {
+                return Ok(());
+            }
+            last = last.max(Some(time));
+        }
+        let Some(last) = last.filter(|last| last.seconds >= year - 10) else { return Ok(()) };
+        Err(Error::invalid(format!(
+            "all event times look like {} in digits, but they are Unix seconds, so that {} is {last}: write the records \
+             into a new group with Unix seconds or timestamps",
+            shapes[0], last.seconds
+        )))
+    }
+
+    /// Whether the Unix seconds are the digits of a month from 1990 to 2099.
+    fn is_month(self) -> bool {
+        self.nanos == 0 && (199_001..=209_912).contains(&self.seconds) && (1..=12).contains(&(self.seconds % 100))
     }
 
     fn whole_seconds(self) -> Self {
@@ -314,6 +344,11 @@ impl fmt::Display for WholeSeconds {
         write!(f, "{:04}-{:02}-{:02}T", utc.year(), utc.month(), utc.day())?;
         write!(f, "{:02}:{:02}:{:02}", utc.hour(), utc.minute(), utc.second())
     }
+}
+
+/// The date whose year, month and day are these digits.
+fn date_of(digits: i64) -> Option<NaiveDate> {
+    NaiveDate::from_ymd_opt((digits / 10_000) as i32, (digits / 100 % 100) as u32, (digits % 100) as u32)
 }
 
 fn fraction_nanos(digits: &[u8]) -> Option<u32> {
@@ -432,6 +467,24 @@ mod tests {
         let refused = check(&["202606", "199912"]).expect_err("months");
         assert!(refused.message.contains("2026-06,"), "{refused}");
         for numbers in [&[][..], &["202612", "202613"], &["202600", "202601"], &["202606.5"], &["100001"]] {
+            assert_eq!(check(numbers), Ok(()), "{numbers:?}");
+        }
+    }
+
+    #[test]
+    fn a_history_of_calendar_numbers_must_be_refused_but_not_a_counter() {
+        let now = EventTime::parse_iso("2026-06-01T00:00:00Z").expect("a time");
+        let check = |numbers: &[&str]| {
+            let bounds = numbers.iter().map(|number| EventTime::parse_seconds(number).expect("a number"));
+            EventTime::check_not_calendar_numbers(bounds, now)
+        };
+        for (numbers, shape) in
+            [(["199912", "202606"], "months"), (["240229", "260601"], "dates"), (["1995", "2025"], "years")]
+        {
+            let refused = check(&numbers).expect_err(shape);
+            assert!(refused.message.contains(shape) && refused.message.contains(numbers[1]), "{refused}");
+        }
+        for numbers in [&[][..], &["1", "202606"], &["2000", "2001"], &["2026", "202606"], &["260631"], &["2026.5"]] {
             assert_eq!(check(numbers), Ok(()), "{numbers:?}");
         }
     }

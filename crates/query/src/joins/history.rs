@@ -48,6 +48,14 @@ impl History {
         Ok(Self { group, table, version, spec, identifier })
     }
 
+    /// Refuses a history of numbers such as `202606`. They are times in 1970, so every cut-off would see the latest event.
+    pub(super) fn check_event_times(&self, now: EventTime) -> Result<(), Error> {
+        let Some(version) = &self.version else { return Ok(()) };
+        EventTime::check_not_calendar_numbers(version.bounds_of_event_seconds()?, now).map_err(|error| {
+            granary_types::Error::invalid(format!("feature group {}: {}", self.group.name, error.message)).into()
+        })
+    }
+
     /// The columns that the history adds to the spine.
     pub(super) fn output_schema(&self) -> Result<SchemaRef, Error> {
         Ok(output_schema(&self.spec, &self.table.schema())?)

@@ -37,7 +37,7 @@ impl JoinPlan {
     /// Opens the tables of `groups`.
     ///
     /// # Errors
-    /// Those of opening a table.
+    /// Those of opening a table, and `Invalid` if its event times are months, dates or years in digits.
     pub(crate) async fn open(
         environment: Arc<JoinEnvironment>,
         session: Session,
@@ -45,11 +45,12 @@ impl JoinPlan {
         groups: Vec<JoinedGroup>,
         cut_off_column: String,
     ) -> Result<Self, Error> {
-        let mut histories = Vec::with_capacity(groups.len());
+        let (mut histories, now) = (Vec::with_capacity(groups.len()), environment.now()?);
         for group in groups {
-            histories.push(History::open(&session, group).await?);
+            let history = History::open(&session, group).await?;
+            history.check_event_times(now)?;
+            histories.push(history);
         }
-        let now = environment.now()?;
         Ok(Self { environment, session, method, histories, cut_off_column, now, joins_in_query: 1 })
     }
 
