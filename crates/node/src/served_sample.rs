@@ -9,6 +9,8 @@ use bytes::Bytes;
 use granary_proto::internal::row_result::Status as RowStatus;
 use granary_proto::internal::served_sample_server::ServedSample;
 use granary_proto::internal::{ReadServedSampleRequest, ReadServedSampleResponse, RecordKey, RowResult, ServedRecord};
+use granary_types::EventTime;
+use granary_types::ttl::is_fresh;
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
@@ -55,8 +57,12 @@ impl ServedRecords {
         if !matches!(found.status(), RowStatus::Found | RowStatus::NotFound) {
             return;
         }
+        let look_back = Some(key.look_back_seconds).filter(|seconds| *seconds > 0);
+        let is_recent = EventTime::from_parts(found.event_seconds, found.event_nanos)
+            .is_ok_and(|time| is_fresh(time, None, look_back, i128::from(read_at_us) * 1_000));
+        let row: &[u8] = if is_recent { &found.row } else { &[] };
         // Copies, because both are parts of larger buffers.
-        let (record, row) = (Bytes::copy_from_slice(&key.record), Bytes::copy_from_slice(&found.row));
+        let (record, row) = (Bytes::copy_from_slice(&key.record), Bytes::copy_from_slice(row));
         let served = ServedRecord { record, row, event_seconds: found.event_seconds, read_at_us };
         let mut groups = self.groups.lock();
         groups.bytes += bytes_of(&served);
@@ -132,6 +138,14 @@ mod tests {
         (0..10_000).flat_map(|_| sample.choose(&keys)).for_each(|key| chosen[key.slot as usize] += 1);
         assert!(chosen.iter().all(|count| (90..=110).contains(count)), "{chosen:?}");
         assert_eq!([0, 100].map(|percent| ServedRecords::new(percent).choose(&keys).len()), [0, 100]);
+    }
+
+    #[test]
+    fn a_record_beyond_the_look_back_counts_as_not_found() {
+        let (sample, key) = (ServedRecords::new(1), RecordKey { look_back_seconds: 60, ..RecordKey::default() });
+        let found = RowResult { row: vec![1].into(), event_seconds: 100, ..RowResult::default() };
+        [160_000_000, 160_000_001].into_iter().for_each(|read_at_us| sample.add(&key, &found, read_at_us));
+        assert_eq!(sample.of_group(0).iter().map(|served| served.row.len()).collect::<Vec<_>>(), [1, 0]);
     }
 
     #[test]

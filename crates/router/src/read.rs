@@ -237,6 +237,8 @@ pub(crate) struct BatchRead {
     consistency: Consistency,
     /// `None` for an invalid entry, whose keys are not read.
     entries: Vec<Option<GroupProjection>>,
+    /// The look-backs of the entries, if the caller applies some.
+    pub(crate) look_backs_seconds: Vec<Option<u64>>,
     keys: Vec<KeyState>,
     /// The indexes of the keys that have no result yet.
     pending: Vec<usize>,
@@ -276,6 +278,7 @@ impl BatchRead {
         Self {
             consistency,
             entries: Vec::new(),
+            look_backs_seconds: Vec::new(),
             keys: Vec::new(),
             pending: Vec::new(),
             request_keys_max: router.context.settings.read_request_keys_max.max(1),
@@ -435,6 +438,7 @@ impl BatchRead {
                 epoch: epoch.0,
                 feature_group: entry.group.id.0,
                 record: key.record.clone(),
+                look_back_seconds: self.look_backs_seconds.get(key.entry).copied().flatten().unwrap_or(0),
             });
         }
         if request.projections.iter().all(|projection| projection.ordinals.is_empty()) {

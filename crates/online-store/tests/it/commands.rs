@@ -209,7 +209,13 @@ pub(crate) fn statuses(outcomes: &[WriteOutcome]) -> Vec<Status> {
 }
 
 pub(crate) fn key(record: &str) -> RecordKey {
-    RecordKey { slot: SLOT, epoch: EPOCH, feature_group: 1, record: Bytes::copy_from_slice(record.as_bytes()) }
+    RecordKey {
+        slot: SLOT,
+        epoch: EPOCH,
+        feature_group: 1,
+        record: Bytes::copy_from_slice(record.as_bytes()),
+        look_back_seconds: 0,
+    }
 }
 
 pub(crate) fn read(store: &ShardStore, record: &str) -> RowResult {

@@ -231,7 +231,7 @@ impl Inner {
             slot: slot_of(record.as_bytes()).0.into(),
             feature_group: group.id.0,
             record: record.as_bytes().to_vec().into(),
-            epoch: 0,
+            ..RecordKey::default()
         };
         let request = &EraseRequest { shard: shard.0, keys: records.iter().map(key).collect() };
         let erase = |channel: Channel| async move {

@@ -129,7 +129,7 @@ fn merge_requests(batch: &[PendingRead]) -> MergedRequest {
         for (index, key) in keys.iter().enumerate() {
             let projection = key_projection.get(index).map(|index| projections[*index as usize].ordinals.as_slice());
             let projection = projection.unwrap_or_default();
-            let merged_key = (key.feature_group, &key.record, key.epoch, projection);
+            let merged_key = (key.feature_group, &key.record, key.epoch, key.look_back_seconds, projection);
             let merged_index = *index_by_key.entry(merged_key).or_insert_with(|| {
                 request.keys.push(key.clone());
                 if !are_whole {

@@ -179,6 +179,7 @@ impl Router {
             let group = Arc::clone(&projection.group);
             builders.push(FeatureColumnsBuilder::new(index, group, columns, list.len(), *look_back_seconds));
             batch.add_entry(Some(projection.clone()));
+            batch.look_backs_seconds.push(*look_back_seconds);
             batch.reserve(list.len());
             for (entity, (key, text)) in list.iter().zip(texts).enumerate() {
                 if text.is_empty() { batch.add_null(index, entity) } else { batch.add(index, entity, key.clone()) }
