@@ -78,11 +78,6 @@ impl ServedRecords {
         }
     }
 
-    /// Forgets all records, some of which were erased.
-    pub(crate) fn clear(&self) {
-        *self.groups.lock() = Groups::default();
-    }
-
     /// Forgets the records of a feature group.
     pub(crate) fn forget(&self, id: u32) {
         let mut groups = self.groups.lock();

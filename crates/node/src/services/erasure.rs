@@ -68,7 +68,8 @@ impl Erasure for ErasureService {
             }
         };
         compacted.map_err(|error| status_of(&error))?;
-        self.reclaimer.served.clear();
+        let RemoveTracesRequest { purged_groups, deleted_groups, .. } = request.get_ref();
+        purged_groups.iter().chain(deleted_groups).for_each(|group| self.reclaimer.served.forget(*group));
         self.reclaimer.rewrite_files().await.map_err(|error| status_of(&error))?;
         Ok(Response::new(RemoveTracesResponse {}))
     }

@@ -57,7 +57,11 @@ impl Inner {
         let erasures =
             catalog.shards().iter().map(|shard| ErasurePoint { shard: shard.id.0, ..ErasurePoint::default() });
         let deleted_groups = groups.iter().map(|group| group.id.0).collect();
-        self.remove_traces(&catalog, RemoveTracesRequest { erasures: erasures.collect(), deleted_groups }).await?;
+        self.remove_traces(
+            &catalog,
+            RemoveTracesRequest { erasures: erasures.collect(), deleted_groups, purged_groups: Vec::new() },
+        )
+        .await?;
         // A process with an older catalog may have written some meanwhile.
         deleted_files += self.delete_files(groups).await?;
         for group in groups {

@@ -141,7 +141,12 @@ impl Inner {
             receipt.erased_queries += queries;
             receipt.not_reached.extend(not_reached);
         }
-        let request = RemoveTracesRequest { erasures: erasures.into_values().collect(), deleted_groups: Vec::new() };
+        let purged_groups = targets.iter().map(|target| target.group.id.0).collect();
+        let request = RemoveTracesRequest {
+            erasures: erasures.into_values().collect(),
+            purged_groups,
+            deleted_groups: Vec::new(),
+        };
         self.remove_traces(&before, request).await?;
         for Target { group, .. } in targets {
             match group.status {
