@@ -139,7 +139,8 @@ def test_a_write_that_the_history_does_not_show_is_not_overwritten(cluster, name
     values = [{"FeatureName": key, "ValueAsString": value} for key, value in {"id": "1", "at": day(2), "trips": "20"}.items()]
     runtime = cluster.good.aws("sagemaker-featurestore-runtime")
     runtime.put_record(FeatureGroupName=name, Record=values, TargetStores=["OnlineStore"])
-    assert revert(cluster, name, since, "--apply")["online_records"] == 0
+    reverted = revert(cluster, name, since, "--apply", code=8)
+    assert (reverted["online_records"], reverted["online_only_records"], reverted["unrestored_examples"]) == (0, 1, ["1"])
     assert (online(cluster, name, [1]), trained(cluster, name, [1], [2])) == ([20], [[None]])
 
 

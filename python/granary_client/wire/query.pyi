@@ -592,7 +592,7 @@ class RevertRequest(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: bool = ..., with_updates: bool = ...) -> None: ...
 
 class RevertResponse(_message.Message):
-    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "examples", "unrestored_examples", "records_beyond_retention", "examples_beyond_retention", "may_miss_removed_events")
+    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "online_only_records", "examples", "unrestored_examples", "records_beyond_retention", "examples_beyond_retention", "may_miss_removed_events")
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     PUTS_FIELD_NUMBER: _ClassVar[int]
@@ -602,6 +602,7 @@ class RevertResponse(_message.Message):
     ONLINE_RECORDS_FIELD_NUMBER: _ClassVar[int]
     DEPENDENT_UPDATES_FIELD_NUMBER: _ClassVar[int]
     UNRESTORED_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    ONLINE_ONLY_RECORDS_FIELD_NUMBER: _ClassVar[int]
     EXAMPLES_FIELD_NUMBER: _ClassVar[int]
     UNRESTORED_EXAMPLES_FIELD_NUMBER: _ClassVar[int]
     RECORDS_BEYOND_RETENTION_FIELD_NUMBER: _ClassVar[int]
@@ -616,12 +617,13 @@ class RevertResponse(_message.Message):
     online_records: int
     dependent_updates: int
     unrestored_records: int
+    online_only_records: int
     examples: _containers.RepeatedCompositeFieldContainer[RevertChange]
     unrestored_examples: _containers.RepeatedScalarFieldContainer[str]
     records_beyond_retention: int
     examples_beyond_retention: _containers.RepeatedScalarFieldContainer[str]
     may_miss_removed_events: bool
-    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ..., may_miss_removed_events: bool = ...) -> None: ...
+    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., online_only_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ..., may_miss_removed_events: bool = ...) -> None: ...
 
 class RevertChange(_message.Message):
     __slots__ = ("record", "event_time", "values", "deletes")

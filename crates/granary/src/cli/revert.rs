@@ -102,7 +102,13 @@ fn unrestored_text(response: &RevertResponse, with_updates: bool) -> String {
         text += &format!("\nlater updates that have copied values of these events: {dependent_updates}. {outcome}\n");
     }
     if *unrestored_records > 0 {
-        let reason = if *dependent_updates > 0 && !with_updates { "have such updates" } else { "are being written to" };
+        let reason = if *dependent_updates > 0 && !with_updates {
+            "have such updates"
+        } else if response.online_only_records > 0 {
+            "have a later write to the online store alone, which may have copied the bad values"
+        } else {
+            "are being written to"
+        };
         let examples = unrestored_examples.join(", ");
         text += &format!(
             "\nrecords that are not restored, because they {reason}: {unrestored_records}, such as {examples}\n"
@@ -139,6 +145,7 @@ fn to_json(response: &RevertResponse, is_applied: bool) -> serde_json::Value {
         "online_records": response.online_records,
         "dependent_updates": response.dependent_updates,
         "unrestored_records": response.unrestored_records,
+        "online_only_records": response.online_only_records,
         "unrestored_examples": response.unrestored_examples,
         "records_beyond_retention": response.records_beyond_retention,
         "examples_beyond_retention": response.examples_beyond_retention,

@@ -106,6 +106,7 @@ impl Inner {
         Ok(RevertResponse {
             dependent_updates: first.dependent_updates.max(last.dependent_updates),
             unrestored_records: last.unrestored_records,
+            online_only_records: last.online_only_records,
             unrestored_examples: last.unrestored_examples,
             ..first
         })

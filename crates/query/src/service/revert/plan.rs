@@ -73,6 +73,15 @@ impl Event {
     }
 }
 
+/// The stamp of the put that was served before a write to the online store alone. That write may have been an update, which
+/// has copied the values of the put.
+fn served_before(events: &[Event], stamp: WriteStamp) -> Option<WriteStamp> {
+    let earlier = || events.iter().filter(|event| event.is_logged && event.version.stamp < stamp);
+    let reverted: HashSet<WriteStamp> = earlier().filter_map(|event| event.operation.reverted_stamp()).collect();
+    let served = earlier().rfind(|event| !event.is_marker() && !reverted.contains(&event.version.stamp));
+    served.filter(|event| event.operation == Operation::Put).map(|event| event.version.stamp)
+}
+
 impl History {
     /// `events` are all events of a record, sorted by version.
     pub(super) fn of(events: Vec<Event>) -> Self {
@@ -82,9 +91,11 @@ impl History {
             events.iter().filter(|event| event.is_selected && !event.is_marker()).map(|event| &event.version);
         let mut taken_back: HashSet<WriteStamp> = selected.chain(&marked).map(|version| version.stamp).collect();
         let mut dependent_updates = 0;
+        let stamps: HashSet<WriteStamp> = events.iter().map(|event| event.version.stamp).collect();
+        let source = |stamp| if stamps.contains(&stamp) { Some(stamp) } else { served_before(&events, stamp) };
         // An update has a higher version than the event into which it was merged, so one pass finds whole chains.
         for event in &events {
-            if event.merged_stamp.is_some_and(|stamp| taken_back.contains(&stamp)) {
+            if event.merged_stamp.and_then(source).is_some_and(|stamp| taken_back.contains(&stamp)) {
                 dependent_updates += u64::from(taken_back.insert(event.version.stamp));
             }
         }
@@ -161,6 +172,13 @@ impl History {
     pub(super) fn may_lack_online_version(&self, removed: RemovedHistory) -> bool {
         self.online_version()
             .is_none_or(|index| self.events[index].version.event_time.micros() <= removed.last_event_us)
+    }
+
+    /// Whether the online record is from a write to the online store alone, which may have values that are taken back.
+    pub(super) fn may_serve_copy(&self, online: OnlineState) -> bool {
+        let unknown = online.version.filter(|version| self.events.iter().all(|event| event.version != *version));
+        let copied = unknown.and_then(|version| served_before(&self.events, version.stamp));
+        copied.is_some_and(|stamp| self.taken_back.contains(&stamp))
     }
 
     /// Whether the online record must get [`Self::online_version`]. A record whose last change is not in the history is
@@ -274,6 +292,20 @@ mod tests {
         assert_eq!((history.dependent_updates, markers), (2, vec![(1, Some(0)), (2, Some(0)), (3, Some(0))]));
         revert(&mut events, &[2]);
         assert_eq!(select(&events, &[2]).dependent_updates, 0);
+    }
+
+    #[test]
+    fn a_write_to_the_online_store_alone_may_pass_on_the_values_of_a_selected_event() {
+        let mut events = written(&[(1, Operation::Put), (2, Operation::Put)]);
+        let online_only = event(3, 10, Operation::Put);
+        assert!(select(&events, &[2]).may_serve_copy(online(&online_only)));
+        assert!(!select(&events, &[1]).may_serve_copy(online(&online_only)));
+        let update = Event { merged_stamp: Some(online_only.version.stamp), ..event(4, 11, Operation::Put) };
+        assert_eq!(select(&[&events[..], std::slice::from_ref(&update)].concat(), &[2]).dependent_updates, 1);
+
+        revert(&mut events, &[2]);
+        assert!(!select(&events, &[2]).may_serve_copy(online(&online_only)), "it came after the revert");
+        assert_eq!(select(&[events, vec![update]].concat(), &[2]).dependent_updates, 0);
     }
 
     #[test]

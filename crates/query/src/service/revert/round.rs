@@ -114,7 +114,9 @@ impl<'a> Round<'a> {
         response.reverted_events += plan.reverted_events;
         response.dependent_updates += record.history.dependent_updates;
         let is_blocked = record.history.dependent_updates > 0 && !self.with_updates;
-        if is_blocked || self.is_last && (replaces_online || !plan.markers.is_empty()) {
+        let may_serve_copy = record.history.may_serve_copy(online);
+        response.online_only_records += u64::from(may_serve_copy);
+        if is_blocked || may_serve_copy || self.is_last && (replaces_online || !plan.markers.is_empty()) {
             response.unrestored_records += 1;
             let has_room = response.unrestored_examples.len() < EXAMPLES_MAX;
             response.unrestored_examples.extend(has_room.then(|| record.identifier.clone()));
