@@ -193,3 +193,16 @@ def test_a_correction_with_the_write_time_of_reverted_rows_is_refused(server, na
     assert "write_time 2024-02-01T00:00:00Z" in status(server, name)["refused"][0]["reason"] and joined() == 1
     import_file(server, name, "new_time.parquet", **row(2, day=3))
     wait_until(lambda: joined() == 2, 60, "the correction")
+
+
+def test_the_statistics_follow_a_restore_of_the_table(server, name, tmp_path):
+    greatest = lambda: server.rows("sql", f"SELECT max(\"max\") AS n FROM \"{name}$statistics\" WHERE feature = 'n'")[0]["n"]
+    create_group(server, name)
+    load(server, name, tmp_path, 9)
+    delta = Books(server, name).delta
+    before = delta().version()
+    delta().update({"n": "500"})
+    wait_until(lambda: delta().version() > before + 1, 60, "the tags")
+    assert greatest() == 500
+    delta().restore(before)
+    assert greatest() == 9

@@ -154,6 +154,8 @@ fn new_files(actions: Vec<Action>) -> Option<(Vec<DataFile>, i64)> {
         match action {
             Action::Add(add) => adds.push(add),
             Action::Remove(remove) => removes.push(remove),
+            // It names earlier files again, with Granary's tags.
+            Action::CommitInfo(info) if info.operation.as_deref() == Some("RESTORE") => return None,
             _ => {}
         }
     }
