@@ -195,6 +195,23 @@ def test_a_correction_with_the_write_time_of_reverted_rows_is_refused(server, na
     wait_until(lambda: joined() == 2, 60, "the correction")
 
 
+
+
+def test_a_purge_leaves_the_files_of_a_table_below_its_own(server, name):
+    create_group(server, name)
+    control, nested = server.client("sagemaker"), f"below{name[-10:]}"
+    location = control.describe_feature_group(FeatureGroupName=name)["OfflineStoreConfig"]["S3StorageConfig"]
+    control.create_feature_group(
+        FeatureGroupName=nested, RecordIdentifierFeatureName="id", EventTimeFeatureName="at",
+        RoleArn="arn:aws:iam::000000000000:role/any",
+        FeatureDefinitions=[{"FeatureName": it, "FeatureType": "String"} for it in ("id", "at", "n")],
+        OfflineStoreConfig={"S3StorageConfig": {"S3Uri": location["ResolvedOutputS3Uri"] + "/derived"}})
+    for group in (name, nested):
+        server.granary("put", group, "id=a", "at=2024-01-01T00:00:00Z", "n=1")
+    assert any("derived/" in it for it in server.granary("purge", name, "--record", "a")["not_reached"])
+    assert (numbers(server, name), numbers(server, nested)) == ([], ["1"])
+
+
 def test_the_statistics_follow_a_restore_of_the_table(server, name, tmp_path):
     greatest = lambda: server.rows("sql", f"SELECT max(\"max\") AS n FROM \"{name}$statistics\" WHERE feature = 'n'")[0]["n"]
     create_group(server, name)

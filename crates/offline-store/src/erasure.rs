@@ -28,6 +28,7 @@ use crate::blocking::run_blocking;
 use crate::notes::ReplacedImports;
 use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{open_committed, read_columns};
+use crate::table::layout::is_granary_file_path;
 use crate::table::log::list_log;
 use crate::table::schema::{SEQUENCE, WRITE_STAMP, feature_type};
 use crate::table_file::TableFile;
@@ -187,7 +188,12 @@ impl OfflineTable {
         for (file, matches) in files.into_iter().zip(found) {
             match matches {
                 Ok(None | Some(Matches { rows: 0, .. })) => {}
-                Ok(Some(Matches { is_written_by_granary: true, .. })) => deletable.push(file.location),
+                // A file at another path may belong to a table whose location is below this one.
+                Ok(Some(Matches { is_written_by_granary: true, .. }))
+                    if is_granary_file_path(&self.group, file.location.as_ref()) =>
+                {
+                    deletable.push(file.location)
+                }
                 Err(error @ (Error::ObjectStore(_) | Error::Parquet(ParquetError::External(_)))) => return Err(error),
                 Ok(Some(_)) => summary.remaining_files.push((file.location.into(), RemainingFile::HasRows)),
                 Err(_) => summary.remaining_files.push((file.location.into(), RemainingFile::NotSearched)),
