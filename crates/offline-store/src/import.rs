@@ -193,7 +193,7 @@ impl OfflineTable {
             match checked {
                 Ok(file) => checked_files.push(file),
                 Err(Rejection::Unreadable(error)) => return Err(error),
-                Err(Rejection::Changed) => {
+                Err(Rejection::NotYet) => {
                     scan.outdated.remove(meta.location.as_ref());
                     scan.is_partial = true;
                 }

@@ -29,8 +29,8 @@ use crate::table::schema::{
 use crate::table_file::{event_time_columns, expiry_column};
 use crate::{Error, OfflineTable};
 
-/// The longest wait for the clock to pass the write times of a load. Imported files may be a minute ahead. If the table
-/// is further ahead, a clock is wrong, and waiting does not help.
+/// The longest wait for the clock to pass the write times of a load. If the table is further ahead,
+/// a clock is wrong, and waiting does not help.
 const CLOCK_WAIT_MAX: Duration = Duration::from_mins(2);
 
 /// A load that is being written.

@@ -85,6 +85,9 @@ pub(super) async fn check_file(
         check_int96_years(store, meta, with_exact_int96(&metadata)?).await?;
     }
     let checked = check_rows(store, meta, metadata, group, times).await?;
+    if checked.write_times.as_ref().is_some_and(|period| period.end().micros() > times.now_us) {
+        return Err(Rejection::NotYet);
+    }
     Ok(ExternalFile {
         meta: meta.clone(),
         content_crc32,

@@ -27,8 +27,7 @@ use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, feature_ty
 
 /// Columns for which other programs may write timestamps.
 const TIMESTAMP_COLUMNS: [&str; 2] = [WRITE_TIME, API_INVOCATION_TIME];
-/// How far ahead of the clock a `write_time` may be, because clocks differ. Later import stamps are higher than it, so
-/// until that time imported files win over puts.
+/// How far ahead of the clock a `write_time` may be, because clocks differ. The file then waits.
 const WRITE_TIME_AHEAD_US: i64 = 60 * 1_000_000;
 
 /// The latest times that a file may hold.

@@ -12,8 +12,9 @@ pub(super) enum Rejection {
     OwnFile,
     /// It cannot be read as rows of this table, for this reason.
     Refused(String),
-    /// It has changed since it was listed. The next scan checks it again.
-    Changed,
+    /// It has changed since it was listed, or has a `write_time` that the clock has not reached, with which it would win
+    /// over later puts. The next scan checks it again.
+    NotYet,
     /// It could not be read.
     Unreadable(Error),
 }
@@ -22,7 +23,7 @@ impl From<ReadError> for Rejection {
     fn from(error: ReadError) -> Self {
         match error {
             ReadError::Invalid(reason) => Self::Refused(reason),
-            ReadError::Changed => Self::Changed,
+            ReadError::Changed => Self::NotYet,
             ReadError::Store(error) => Self::Unreadable(error),
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use deltalake_core::kernel::{Action, Add};
-use granary_offline_store::{OfflineTable, RejectedFiles};
+use granary_offline_store::{Error, ImportSummary, OfflineTable, RejectedFiles};
 use granary_types::WriteStamp;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
@@ -94,7 +94,7 @@ async fn stamps_without_tags_are_read_from_the_files() {
 }
 
 #[tokio::test]
-async fn write_times_in_files_count_as_write_stamps() {
+async fn a_file_waits_until_the_clock_has_reached_its_write_times() {
     let warehouse = memory_warehouse().await;
     let mut table = warehouse.table(&group()).await.expect("a table");
     let (latest, mut rejected) = (ahead(), RejectedFiles::default());
@@ -105,10 +105,9 @@ async fn write_times_in_files_count_as_write_stamps() {
         ("write_time", Arc::new(written) as ArrayRef),
     ]);
     put(&table, "a.parquet", bytes).await;
-    import_files(&mut table, &mut rejected).await;
-    put(&table, "b.parquet", from_spark(&["a"])).await;
-    import_files(&mut table, &mut rejected).await;
-    assert!(table.import_stamps().await.expect("stamps")["b.parquet"] > latest);
+    assert_eq!(import_files(&mut table, &mut rejected).await, ImportSummary::default(), "neither imported nor refused");
+    put(&table, "a.parquet", from_spark(&["a"])).await;
+    assert_eq!(import_files(&mut table, &mut rejected).await.files, ["a.parquet"]);
 }
 
 /// Replaces files, as `DELETE` and `OPTIMIZE` of other programs do.
