@@ -2,6 +2,8 @@
 
 import datetime as dt
 import json
+import os
+import shutil
 
 import polars
 import pyarrow as pa
@@ -195,6 +197,21 @@ def test_a_correction_with_the_write_time_of_reverted_rows_is_refused(server, na
     wait_until(lambda: joined() == 2, 60, "the correction")
 
 
+
+
+def test_a_file_with_a_name_of_sagemaker_is_not_taken_for_granarys_own(server, name):
+    file = "20240101T000000Z_AbCdEfGh1234567{}.parquet".format
+    found = lambda record: server.run("sql", f"SELECT n FROM \"{name}\" WHERE id = '{record}'").stdout
+    create_group(server, name)
+    server.granary("put", name, "id=first", "at=2024-01-01T00:00:00Z", "n=0")
+    numbers(server, name)
+    for record in "ax":
+        path = import_file(server, name, file(1), id=[record], at=["2024-01-01T00:00:00Z"], n=[7])
+        wait_until(lambda: "7" in found(record), 60, f"the row of {record}")
+    shutil.copy(path, path.with_name(".old"))
+    os.utime(path.with_name(".old"), (0, 0))
+    path.with_name(".old").rename(path.with_name(file(2)))
+    wait_until(lambda: status(server, name)["refused_files"] == 1, 60, "the report of the old file")
 
 
 def test_a_purge_leaves_the_files_of_a_table_below_its_own(server, name):

@@ -38,7 +38,7 @@ use self::rejection::Rejection;
 pub use self::report::{ImportReport, ImportedFile, OutsideFile};
 pub use self::scan::is_data_file;
 pub(crate) use self::scan::only_counts;
-use self::scan::{FileVersion, ScanResult, file_version};
+use self::scan::{FileVersion, ScanResult, TOO_OLD, file_version};
 use crate::parquet_reader::ReadError;
 use crate::table::append_operation;
 use crate::table::file_tags::FileTags;
@@ -191,6 +191,12 @@ impl OfflineTable {
         let (mut checked_files, mut refused) = (Vec::new(), Vec::new());
         while let Some((checked, meta)) = checks.next().await {
             match checked {
+                Ok(file)
+                    if meta.last_modified.timestamp_millis() < scan.oldest_ms
+                        && !scan.outdated.contains_key(file.path()) =>
+                {
+                    refused.push((meta, TOO_OLD.to_owned()));
+                }
                 Ok(file) => checked_files.push(file),
                 Err(Rejection::Unreadable(error)) => return Err(error),
                 Err(Rejection::NotYet) => {

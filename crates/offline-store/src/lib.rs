@@ -58,7 +58,7 @@ pub use import::{ImportReport, ImportSummary, ImportedFile, OutsideFile, Rejecte
 pub use load::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
 pub use load::{Load, LoadOutcome, LoadRecord};
 pub use mentions::Mentions;
-pub use parquet_file::WrittenFile;
+pub use parquet_file::{WrittenFile, is_written_by_granary};
 pub use profiling::{DataFile, TableState};
 pub use record_batch::{OfflineRow, Operation, record_batch};
 pub use retention::RemovedHistory;

@@ -76,7 +76,7 @@ impl WrittenFile {
 }
 
 /// Whether Granary wrote the file with this footer.
-pub(crate) fn is_written_by_granary(footer: &ParquetMetaData) -> bool {
+pub fn is_written_by_granary(footer: &ParquetMetaData) -> bool {
     footer.file_metadata().created_by().is_some_and(|creator| creator.starts_with(CREATOR))
 }
 

@@ -26,6 +26,9 @@ const LOOKUPS_IN_FLIGHT: usize = 16;
 /// Why a file is refused that cannot be told from a removed one.
 const WRITTEN_AGAIN: &str = "a file of this name and size has left the table: if these rows are new, use another name";
 
+pub(super) const TOO_OLD: &str = "the file is so old that it may have been removed from the table before: to import it, copy \
+                                  it to a new name, unless a rewrite has replaced it";
+
 /// A file as it was listed: its path, size and modification time.
 pub(super) type FileVersion = (String, u64, DateTime<Utc>);
 
@@ -44,6 +47,8 @@ pub(super) struct ScanResult {
     pub(super) rejected: BTreeMap<FileVersion, Option<String>>,
     /// The number of files that are new or were removed long ago. Which of the two is not known.
     pub(super) old: u64,
+    /// A file with an earlier modification time is such a file.
+    pub(super) oldest_ms: i64,
     /// The reason if no new file can be imported.
     pub(super) suspended: Option<String>,
     /// The number of files that wait for that to change.
@@ -72,7 +77,7 @@ impl OfflineTable {
         };
         let oldest = i64::try_from(u128::from(self.now_ms()).saturating_sub(age_max.as_millis())).unwrap_or(i64::MAX);
         let (mut committed, mut removed) = (self.committed_files()?, None);
-        let mut scan = ScanResult { suspended, ..ScanResult::default() };
+        let mut scan = ScanResult { suspended, oldest_ms: oldest, ..ScanResult::default() };
         let mut listing = self.list_outside_log().await?;
         while let Some(meta) = listing.try_next().await? {
             scan.listed += 1;
@@ -89,8 +94,9 @@ impl OfflineTable {
                 Some(_) => continue,
                 // An empty object may stand for a directory.
                 None if is_hidden(path) || (meta.size == 0 && !is_data_file(path)) => continue,
-                None if meta.last_modified.timestamp_millis() < oldest => {
-                    scan.old += u64::from(!is_granary_file_name(name_of(path)));
+                // Only its footer tells a file of SageMaker from an orphan, so it is a candidate.
+                None if meta.last_modified.timestamp_millis() < oldest && !is_granary_file_name(name_of(path)) => {
+                    scan.old += 1;
                     continue;
                 }
                 // Checked before the candidates are counted, because removed files could otherwise fill every scan.

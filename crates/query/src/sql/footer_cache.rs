@@ -7,14 +7,15 @@
 use std::time::Duration;
 
 use datafusion::common::{HashMap, TableReference};
+use datafusion::datasource::physical_plan::parquet::metadata::CachedParquetMetaData;
 use datafusion::error::Result;
 use datafusion::execution::cache::cache_manager::CachedFileMetadataEntry as Footer;
 use datafusion::execution::cache::default_cache::DefaultCache;
 use datafusion::execution::cache::{Cache, CacheEntryInfo};
-use granary_offline_store::is_granary_file_name;
+use granary_offline_store::{is_granary_file_name, is_written_by_granary};
 use object_store::path::Path;
 
-/// DataFusion's cache, for files with the unique names that Granary gives.
+/// DataFusion's cache, for the files that Granary has written and given unique names.
 pub(super) struct FooterCache(DefaultCache<Path, Footer>);
 
 impl FooterCache {
@@ -26,7 +27,11 @@ impl FooterCache {
 
 impl Cache<Path, Footer> for FooterCache {
     fn put(&self, path: &Path, footer: Footer) -> Option<Footer> {
-        if path.filename().is_some_and(is_granary_file_name) { self.0.put(path, footer) } else { None }
+        // SageMaker gives its files names of the same form.
+        let parquet = footer.file_metadata.as_any().downcast_ref::<CachedParquetMetaData>();
+        let is_own = path.filename().is_some_and(is_granary_file_name)
+            && parquet.is_some_and(|it| is_written_by_granary(it.parquet_metadata()));
+        if is_own { self.0.put(path, footer) } else { None }
     }
 
     fn get(&self, path: &Path) -> Option<Footer> {
