@@ -4,6 +4,7 @@ import concurrent.futures
 import datetime as dt
 import json
 import pathlib
+import shutil
 import subprocess
 
 import polars
@@ -126,6 +127,18 @@ def test_a_load_that_is_killed_among_its_puts_is_completed_by_the_next(server, n
     assert server.granary("load", name, tmp_path, "--online")["online_records"] == 12_001
     assert counts(server, name) == (24_002, 24_002, 12_002)
     assert server.granary("load", name, file, "--online", "--id=one")["already_loaded"]
+
+
+def test_a_table_that_has_lost_a_load_is_refused_until_the_loss_is_accepted(server, name, tmp_path):
+    create_group(server, name)
+    file = write(tmp_path / "rows.parquet", id=["a"], at=[TIME], n=[1])
+    server.granary("load", name, file)
+    assert value(server, name) == 1
+    shutil.rmtree(Books(server, name).directory)
+    for command in [["sql", f'SELECT * FROM "{name}"'], ["load", name, file]]:
+        assert "has lost acknowledged loads" in server.run(*command).stderr
+    assert server.granary("offline", "accept-data-loss", name, "--yes", "--data-dir", server.data_dir)["has_lost_loads"]
+    assert server.granary("load", name, file)["rows"] == value(server, name) == 1
 
 
 def value(server, name, record="a"):

@@ -221,6 +221,21 @@ pub enum Error {
         /// Its path below the table.
         path: String,
     },
+    /// Another Delta writer has rewritten imported rows, whose times of import are not known until the next scan.
+    #[error(
+        "another program has rewritten imported files, and this version of the table does not say when their rows were \
+         imported: wait for the next scan, which writes a version that does path={path}"
+    )]
+    ImportsMixed {
+        /// The path of the rewritten file below the table.
+        path: String,
+    },
+    /// The table was deleted or replaced by an older copy, and lacks loads that were acknowledged.
+    #[error("the table of {group} has lost acknowledged loads: restore it, or see `granary offline accept-data-loss`")]
+    LoadsLost {
+        /// The name of the feature group.
+        group: String,
+    },
     /// A blocking task panicked or was cancelled.
     #[error("blocking task ended early")]
     TaskDied,
@@ -257,7 +272,10 @@ impl Error {
                 ErrorKind::NotFound
             }
             Self::IcebergProposal { .. } | Self::TimeInFuture { .. } | Self::GraceTooLong { .. } => ErrorKind::Invalid,
-            Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } => ErrorKind::Conflict,
+            Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
+                ErrorKind::Conflict
+            }
+            Self::LoadsLost { .. } => ErrorKind::Corrupt,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,
             Self::TableMismatch { .. } | Self::Arrow(_) | Self::Parquet(_) | Self::TaskDied => ErrorKind::Internal,
         }

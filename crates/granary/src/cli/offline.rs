@@ -216,24 +216,40 @@ async fn accept_data_loss(
     global: &Global,
 ) -> anyhow::Result<()> {
     let (group, warehouse, lost) = find_table(&args.table, config, runtime, global).await?;
-    let accepted = args.yes && !lost.is_empty();
-    if accepted {
+    let has_lost_loads = match warehouse.check_loads(&group, None).await {
+        Err(granary_offline_store::Error::LoadsLost { .. }) => true,
+        checked => checked.map(|()| false).map_err(maintenance::typed)?,
+    };
+    let accepted = args.yes && (has_lost_loads || !lost.is_empty());
+    if accepted && !lost.is_empty() {
         granary_compactor::accept_data_loss(&warehouse, &group, &lost).await?;
     }
+    if accepted && has_lost_loads {
+        warehouse.forget_loads(&group).await.map_err(maintenance::typed)?;
+    }
     Output::new(global.output).write_result(
-        || text(&args.table.group, &lost, accepted),
+        || text(&args.table.group, &lost, has_lost_loads, accepted),
         || {
             let range =
                 |lost: &LostEvents| json!({"stream": lost.stream.to_string(), "after": lost.after, "until": lost.until});
             let lost: Vec<_> = lost.iter().map(range).collect();
-            json!({"feature_group": args.table.group, "accepted": accepted, "lost": lost})
+            json!({"feature_group": args.table.group, "accepted": accepted, "lost": lost, "has_lost_loads": has_lost_loads})
         },
     )
 }
 
-fn text(group: &str, lost: &[LostEvents], accepted: bool) -> String {
+fn text(group: &str, lost: &[LostEvents], has_lost_loads: bool, accepted: bool) -> String {
+    let loads = match (has_lost_loads, accepted) {
+        (false, _) => String::new(),
+        (true, false) => format!("{group}: loads are missing, accept their loss with --yes\n"),
+        (true, true) => format!("{group}: accepted the loss of loads; their files can be loaded again\n"),
+    };
     if lost.is_empty() {
-        return format!("{group}: no acknowledged history is missing from the table");
+        return if has_lost_loads {
+            loads
+        } else {
+            format!("{group}: no acknowledged history is missing from the table")
+        };
     }
     let row = |lost: &LostEvents| vec![lost.stream.to_string(), (lost.after + 1).to_string(), lost.until.to_string()];
     let rows: Vec<Vec<String>> = lost.iter().map(row).collect();
@@ -242,5 +258,5 @@ fn text(group: &str, lost: &[LostEvents], accepted: bool) -> String {
     } else {
         "these events are missing, accept their loss with --yes"
     };
-    format!("{group}: {what}\n\n{}", output::table(&["stream", "first event", "last event"], &rows))
+    format!("{loads}{group}: {what}\n\n{}", output::table(&["stream", "first event", "last event"], &rows))
 }

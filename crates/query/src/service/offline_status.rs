@@ -99,11 +99,15 @@ fn find_group(access: &GroupAccess, name: &str) -> Result<Arc<FeatureGroup>, Err
 
 async fn table_status(warehouse: &Warehouse, caller: &Caller, group: &Arc<FeatureGroup>) -> OfflineTableStatus {
     let location = warehouse.table_url(group).map(|url| url.to_string()).unwrap_or_default();
-    let status = match warehouse.existing_table(group).await {
-        Ok(Some(table)) => status_of_table(&table).await,
-        Ok(None) => Ok(OfflineTableStatus::default()),
-        Err(error) => Err(error),
+    let status = async {
+        let table = warehouse.existing_table(group).await?;
+        warehouse.check_loads(group, table.as_ref()).await?;
+        match table {
+            Some(table) => status_of_table(&table).await,
+            None => Ok(OfflineTableStatus::default()),
+        }
     };
+    let status = status.await;
     let failed = |error| OfflineTableStatus { error: with_causes(&error), ..OfflineTableStatus::default() };
     let mut status = status.unwrap_or_else(failed);
     if !may_read_files(caller, group).unwrap_or(false) {

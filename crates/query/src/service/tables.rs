@@ -39,8 +39,9 @@ impl Inner {
     /// Opens a group's table, and creates it if it never had one.
     ///
     /// # Errors
-    /// `Corrupt` if it has lost acknowledged events: files that its log does not name may be their only copy.
+    /// `Corrupt` if it has lost acknowledged events or loads: files that its log does not name may be their only copy.
     pub(super) async fn intact_table(&self, group: &FeatureGroup) -> Result<OfflineTable, Error> {
+        self.warehouse.check_loads(group, None).await?;
         let trimmed = self.offline_waiter.trimmed_events(group.id).await?;
         if trimmed.is_empty() {
             return Ok(self.warehouse.table(group).await?);

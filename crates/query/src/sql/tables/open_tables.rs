@@ -99,6 +99,7 @@ impl OpenTables {
     ) -> Result<Scannable, Error> {
         let handle = self.handle(group.id, catalog);
         let open = self.newest_version(&handle, group).await?;
+        self.warehouse.check_loads(group, open.as_ref().map(|open| &open.table)).await?;
         match (open.as_ref(), as_of) {
             (None, None) => Ok(Scannable { provider: Arc::new(EmptyTable::new(arrow_schema(group))), table: None }),
             (None, Some(as_of)) => Err(no_versions(group, as_of)),
