@@ -52,8 +52,9 @@ impl Inner {
             if call.options.plan_only || call.has_nothing_to_load() {
                 return call.finish_without_loading().await;
             }
+            // Two loads leave some memory for the identifiers of their records, and for queries.
             let (memory, memory_bytes) =
-                (self.engine.reserve_memory("load"), MEMORY_BYTES_MAX.min(self.settings.memory_bytes_max / 2));
+                (self.engine.reserve_memory("load"), MEMORY_BYTES_MAX.min(self.settings.memory_bytes_max / 8 * 3));
             memory
                 .try_resize(memory_bytes)
                 .map_err(|_| Refusal::new(ErrorKind::Overloaded, "other queries have the memory for a load"))?;
