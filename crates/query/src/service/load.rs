@@ -130,8 +130,8 @@ impl Inner {
             let error = Refusal::from(error);
             Refusal { message: format!("the load is not complete and must be repeated: {}", error.message), ..error }
         };
-        let id = &call.options.load_id;
-        response.online_records = self.put_newest(caller, &rows, id, is_first_call).await.map_err(unfinished)?;
+        let (id, resumed_from_ms) = (&call.options.load_id, call.plan.earlier.as_ref().map(|load| load.loaded_at_ms));
+        response.online_records = self.put_newest(caller, &rows, id, resumed_from_ms).await.map_err(unfinished)?;
         call.table.complete_load(id).await.map_err(|error| unfinished(error.into()))?;
         Ok(response)
     }

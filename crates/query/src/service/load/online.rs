@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, RecordBatch, StringArray};
 use arrow::compute::{cast, filter_record_batch};
-use arrow::datatypes::{DataType, Decimal128Type, Field, Schema, SchemaRef, TimestampMicrosecondType};
+use arrow::datatypes::{DataType, Decimal128Type, Field, Int32Type, Schema, SchemaRef, TimestampMicrosecondType};
 use datafusion::execution::SpillFile;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::prelude::{ident, lit};
 use futures::TryStreamExt;
 use granary_api::grpc::put_columns;
 use granary_auth::Caller;
-use granary_offline_store::{EVENT_TIME, Load, WRITE_ID, arrow_schema};
+use granary_offline_store::{EVENT_NANOS, EVENT_TIME, Load, OPERATION, SEQUENCE, WRITE_ID, WRITE_STAMP, arrow_schema};
 use granary_router::{PutRecordsCommand, Router};
 use granary_runtime::Backoff;
 use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, WriteId};
@@ -133,16 +133,16 @@ impl SplitRows {
         }))
     }
 
-    /// For each newest row, a hash of its identifier and its event time in microseconds.
-    fn hashes_of_newest(&self, hasher: &ahash::RandomState) -> Result<Vec<u64>, Error> {
-        let mut hashes = Vec::new();
+    /// The index of each newest row, by a hash of its identifier and its event time in nanoseconds.
+    fn newest_by_event(&self, hasher: &ahash::RandomState) -> Result<HashMap<u64, usize>, Error> {
+        let (mut indexes, mut next) = (HashMap::new(), 0..);
         for rows in self.read(true)? {
             let CheckedRows { features, event_times } = rows?;
             let identifiers = cast(&features[usize::from(self.group.record_identifier.0)], &DataType::Utf8)?;
-            let events = identifiers.as_string::<i32>().iter().zip(event_times.iter().map(|time| Some(time.micros())));
-            hashes.extend(events.map(|event| hasher.hash_one(event)));
+            let events = identifiers.as_string::<i32>().iter().zip(event_times.iter().map(|time| time.nanos()));
+            indexes.extend(events.map(|event| hasher.hash_one(event)).zip(&mut next));
         }
-        Ok(hashes)
+        Ok(indexes)
     }
 
     pub(super) async fn write_older(&self, load: &mut Load) -> Result<(), Error> {
@@ -167,18 +167,19 @@ impl SplitRows {
 }
 
 impl Inner {
-    /// Puts the newest rows, but for those that an earlier call has put. Returns the number of all of them.
+    /// Puts the newest rows, but for those that need no put since the load was committed at `resumed_from_ms`.
+    /// Returns the number of all of them.
     pub(super) async fn put_newest(
         &self,
         caller: &Caller,
         rows: &SplitRows,
         id: &str,
-        is_first_call: bool,
+        resumed_from_ms: Option<u64>,
     ) -> Result<u64, Error> {
         let (group, first_id) = (&rows.group, first_write_id(&rows.group, id));
-        let is_put = match is_first_call {
-            true => vec![false; rows.is_newest.true_count()],
-            false => self.find_puts(rows, first_id).await?,
+        let is_put = match resumed_from_ms {
+            None => vec![false; rows.is_newest.true_count()],
+            Some(committed_at_ms) => self.find_puts(rows, first_id, committed_at_ms).await?,
         };
         let (router, mut first) = (self.router(caller), 0);
         for batch in rows.read(true)? {
@@ -204,29 +205,34 @@ impl Inner {
         Ok(first as u64)
     }
 
-    /// Which of the newest rows are in the history as puts. Shards remember write ids only for minutes. A write id counts
-    /// only for its record and event time, because anyone may use it for another write.
-    async fn find_puts(&self, rows: &SplitRows, first_id: u128) -> Result<Vec<bool>, Error> {
+    /// Which of the newest rows need no put: the history has their put, or a write of the same record and event time that
+    /// came after the load's commit, and that a put would undo. Shards remember write ids only for minutes.
+    async fn find_puts(&self, rows: &SplitRows, first_id: u128, committed_at_ms: u64) -> Result<Vec<bool>, Error> {
         let (group, hasher) = (&rows.group, ahash::RandomState::new());
-        let expected = rows.hashes_of_newest(&hasher)?;
+        let (expected, mut is_put) = (rows.newest_by_event(&hasher)?, vec![false; rows.is_newest.true_count()]);
         self.wait_until_flushed().await?;
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        let [from, until] = [first_id, first_id + expected.len() as u128].map(|id| lit(format!("{id:032x}")));
+        let [from, until] = [first_id, first_id + is_put.len() as u128].map(|id| lit(format!("{id:032x}")));
         let history = session.read(session.table(group, None).await?.provider)?;
-        let puts = history.filter(ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until)))?;
-        let columns = [WRITE_ID, &group.record_identifier_feature().name, EVENT_TIME].map(ident);
+        let is_marker = ident(OPERATION).in_list(vec![lit("expire"), lit("revert")], false);
+        let is_later =
+            ident(WRITE_STAMP).gt_eq(lit(committed_at_ms.cast_signed() * 1_000_000)).and(ident(SEQUENCE).is_not_null());
+        let puts =
+            history.filter(ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until)).or(is_later.and(!is_marker)))?;
+        let columns = [&group.record_identifier_feature().name, EVENT_TIME, EVENT_NANOS].map(ident);
         let mut batches = puts.select(columns)?.execute_stream().await?;
-        let mut is_put = vec![false; expected.len()];
         while let Some(batch) = batches.try_next().await? {
-            let (ids, identifiers) = (cast(batch.column(0), &DataType::Utf8)?, cast(batch.column(1), &DataType::Utf8)?);
-            let events =
-                identifiers.as_string::<i32>().iter().zip(batch.column(2).as_primitive::<TimestampMicrosecondType>());
-            for (id, event) in ids.as_string::<i32>().iter().zip(events) {
-                let index =
-                    id.and_then(|id| u128::from_str_radix(id, 16).ok()).map(|id| id.wrapping_sub(first_id) as usize);
-                if let Some(index) = index.filter(|index| expected.get(*index) == Some(&hasher.hash_one(event))) {
-                    is_put[index] = true;
-                }
+            let identifiers = cast(batch.column(0), &DataType::Utf8)?;
+            let micros = batch.column(1).as_primitive::<TimestampMicrosecondType>().values().iter();
+            let times = micros.zip(batch.column(2).as_primitive::<Int32Type>().values());
+            let times = times.map(|(micros, nanos)| i128::from(*micros) * 1_000 + i128::from(*nanos));
+            for index in identifiers
+                .as_string::<i32>()
+                .iter()
+                .zip(times)
+                .filter_map(|event| expected.get(&hasher.hash_one(event)))
+            {
+                is_put[*index] = true;
             }
         }
         Ok(is_put)
