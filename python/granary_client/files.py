@@ -180,6 +180,8 @@ def _read_typed(file: Any, head: bytes) -> Iterator[pyarrow.Table]:
     plain = arrow.schema(it.with_type(arrow.large_string()) if it.type == "string_view" else it for it in reader.schema)
     yield plain.empty_table()
     yield from (arrow.Table.from_batches([batch]).cast(plain) for batch in batches)
+    if batches is reader and file.read(1):
+        raise ValueError("the file goes on after its Arrow stream: write one stream into each file")
 
 
 def _read_parquet(file: Any) -> Iterator[pyarrow.Table]:

@@ -20,6 +20,7 @@ import pytest
 from conftest import ROOT
 
 import granary_client as granary
+from granary_client.table import write_ipc
 
 TYPES = {"id": "String", "at": "String", "text": "String", "x": "Fractional", "month": "Integral", "until": "String"}
 AT = dt.datetime(2026, 6, 1, 10, tzinfo=dt.timezone.utc)
@@ -136,6 +137,7 @@ CASES = {
     "a local time that occurs twice": Case(parquet(at=[dt.datetime(2025, 10, 26, 2, 30)]), "occurs twice", BERLIN),
     "a date": Case(parquet(at=[dt.date(2026, 6, 2)]), {"a": {"at": AT.replace(hour=22)}}, BERLIN),
     "a date as a text": Case(files({"rows.csv": "id,at\na,2026-06-02\n"}), {"a": {"at": AT.replace(hour=22)}}, BERLIN),
+    "two Arrow streams": Case(files({"rows.arrow": 2 * write_ipc(pa.table({"id": ["a"], "at": [AT]}))}), "one stream"),
     "a date in digits": Case(files({"rows.csv": "id,at\na,20260601\n"}), "20260601"),
     "periods of pandas": Case(
         by(pandas.DataFrame({"id": ["a"], "at": [AT], "month": [pandas.Period("2026-06")]}).to_parquet, "rows.parquet"),

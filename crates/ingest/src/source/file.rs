@@ -210,7 +210,7 @@ impl OpenFile {
         self.bytes_read.add(length);
         match self.head.starts_with(ARROW_FILE) {
             true => Ok(arrow_rows(FileReader::try_new_buffered(file, None).map_err(damaged)?)),
-            false => Ok(arrow_rows(StreamReader::try_new_buffered(file, None).map_err(damaged)?)),
+            false => arrow_stream_rows(file),
         }
     }
 }
@@ -219,6 +219,19 @@ impl fmt::Debug for OpenFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OpenFile").field("format", &self.format).finish_non_exhaustive()
     }
+}
+
+/// The rows of a file with one Arrow stream. A reader stops at the end of the first stream, and would lose all others.
+fn arrow_stream_rows(file: File) -> Result<RowReader, Error> {
+    // Both handles have the same position, which a buffer would move too far.
+    let mut rest = file.try_clone().map_err(damaged)?;
+    let check_end = move || match rest.read(&mut [0]) {
+        Ok(0) => None,
+        Ok(_) => Some(Err(Error::invalid("the file goes on after its Arrow stream: write one stream into each file"))),
+        Err(error) => Some(Err(damaged(error))),
+    };
+    let rows = arrow_rows(StreamReader::try_new(file, None).map_err(damaged)?);
+    Ok(Box::new(rows.chain(std::iter::once_with(check_end).flatten())))
 }
 
 /// The rows of Arrow's batches, which may have any size.
