@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, FieldRef, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use granary_ingest::FLOATS_FROM_TEXTS;
 use granary_offline_store::OfflineTable;
 use granary_proto::v1::{JoinedFeatureGroup, joined_feature_group};
@@ -72,7 +72,7 @@ impl JoinPlan {
     pub(super) fn schema(&self, spine: &SchemaRef) -> Result<SchemaRef, Error> {
         // A wrong column is reported even if the spine has no rows.
         self.spine(Arc::clone(spine), Vec::new())?;
-        self.needed_columns(spine)?;
+        self.needed_columns(spine)?.into_iter().try_for_each(|index| check_not_period(spine.field(index)))?;
         self.histories.iter().try_for_each(|history| check_key_keeps_texts(spine, history))?;
         let mut fields: Vec<FieldRef> = spine.fields().to_vec();
         let mut names: HashSet<String> = spine.fields().iter().map(|field| field.name().clone()).collect();
@@ -118,6 +118,15 @@ impl JoinPlan {
             Some((join, table))
         })
     }
+}
+
+/// Refuses the periods of pandas, which would be taken as the numbers that pandas keeps for them.
+fn check_not_period(field: &Field) -> Result<(), granary_types::Error> {
+    let Some(kind) = field.extension_type_name().filter(|name| name.starts_with("pandas.")) else { return Ok(()) };
+    Err(granary_types::Error::invalid(format!(
+        "column {:?} of type {kind} is no key or cut-off: convert it",
+        field.name()
+    )))
 }
 
 /// Refuses texts of a file that have become floats as keys for String identifiers: `5.0` would find the record `5`.
