@@ -15,6 +15,7 @@ import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
+from zoneinfo import ZoneInfo
 
 import numpy as np
 
@@ -31,6 +32,8 @@ MAX_EXACT_FLOAT32 = 2**24
 TICKS_PER_SECOND = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}
 #: The Unix seconds of the years 0000 to 9999.
 _SECONDS = range(-62_167_219_200, 253_402_300_800)
+#: The beginning of that year, in Unix seconds.
+_YEAR_2038 = 2_145_916_800
 
 
 def is_missing(value: object) -> bool:
@@ -197,6 +200,11 @@ def _prepare_column(name: str, column: pyarrow.ChunkedArray, time_zone: str | No
         return compute.if_else(compute.is_nan(column), arrow.scalar(None, kind), column)
     if arrow.types.is_list(kind) or arrow.types.is_large_list(kind):
         _check_elements(name, column)
+    if arrow.types.is_nested(kind) and arrow.types.is_timestamp(getattr(kind, "value_type", kind)):
+        lists = column.cast(arrow.list_(kind.value_type)).combine_chunks()
+        times = with_zone(name, arrow.chunked_array([lists.flatten()]), time_zone).combine_chunks()
+        offsets = np.cumsum([0, *compute.list_value_length(lists).fill_null(0).to_numpy()], dtype="int32")
+        return arrow.chunked_array([arrow.ListArray.from_arrays(offsets, times, mask=lists.is_null())])
     return column
 
 
@@ -254,6 +262,23 @@ def with_zone(name: str, column: pyarrow.ChunkedArray, time_zone: str | None) ->
             name,
         )
     try:
-        return require("pyarrow.compute").assume_timezone(column, time_zone)
+        return _with_late_summer_time(column, require("pyarrow.compute").assume_timezone(column, time_zone), time_zone)
     except require("pyarrow").ArrowInvalid as error:
         raise FrameError(f"a time does not exist, or occurs twice, in {time_zone}: {error}", name) from None
+
+
+def _with_late_summer_time(
+    local: pyarrow.ChunkedArray, zoned: pyarrow.ChunkedArray, time_zone: str
+) -> pyarrow.ChunkedArray:
+    """Corrects the times from 2038 on, for which PyArrow knows no summer time."""
+    arrow, compute = require("pyarrow"), require("pyarrow.compute")
+    ticks, per_second = local.cast("int64"), TICKS_PER_SECOND[local.type.unit]
+    seconds = compute.divide(ticks, per_second)
+    is_late = compute.and_(compute.greater(seconds, _YEAR_2038), compute.less(seconds, _SECONDS.stop))
+    late = compute.unique(ticks.filter(is_late))
+    if len(late) == 0 or time_zone == "UTC" or time_zone.startswith(("+", "-")):
+        return zoned
+    zone, epoch, second = ZoneInfo(time_zone), dt.datetime(1970, 1, 1), dt.timedelta(seconds=1)
+    offsets = (zone.utcoffset(epoch + it // per_second * second) or dt.timedelta() for it in late.to_pylist())
+    corrected = compute.subtract(late, arrow.array([offset // second * per_second for offset in offsets]))
+    return compute.coalesce(corrected.take(compute.index_in(ticks, late)).cast(zoned.type), zoned)

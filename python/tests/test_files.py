@@ -271,3 +271,21 @@ def test_a_frame_and_its_file_have_the_same_times(
         group.load(tmp_path)
     times = store.sql(f"SELECT at, until, count(*) AS n FROM {group.name} GROUP BY 1, 2").dicts()
     assert times == [{"at": "2026-06-01T04:00:00.000000000Z", "until": "0900-01-01T00:00:00.000000000Z", "n": 8}]
+
+
+def test_local_times_in_lists_and_in_far_years_are_the_same_in_a_frame_and_its_file(
+    store: granary.DevStore, new_name: Callable[[str], str], tmp_path: Path
+) -> None:
+    noon = dt.datetime(2150, 6, 1, 12)
+    with granary.connect(store.endpoint, time_zone="Europe/Berlin") as zoned:
+        types = TYPES | {"times": "List[String]"}
+        group = zoned.create_feature_group(new_name("files"), types, record_identifier="id", event_time="at")
+        frames = [pa.table({"id": [how], "at": [AT], "until": [noon], "times": [[noon]]}) for how in ("put", "file")]
+        pq.write_table(frames[1], tmp_path / "rows.parquet")
+        group.put(frames[0])
+        group.load(tmp_path, online=True)
+        expected = {"until": "2150-06-01T10:00:00.000000000Z", "times": ["2150-06-01T10:00:00.000000000Z"]}
+        assert [group.get(how, ["until", "times"]) for how in ("put", "file")] == [expected] * 2
+        with pytest.raises(granary.InvalidRequest, match="pandas.period"):
+            labels = pandas.DataFrame({"id": ["put"], "cut": [pandas.Period("2026-06-01")]})
+            zoned.training_set(labels, [f"{group.name}:until"], cut_off="cut")

@@ -9,7 +9,7 @@ use arrow::compute::cast;
 use arrow::compute::kernels::cast_utils::string_to_datetime;
 use arrow::datatypes::{DataType, Field, Int64Type, TimeUnit};
 use arrow::error::ArrowError;
-use chrono::{DateTime, NaiveDateTime, Offset, TimeZone, Utc};
+use chrono::{DateTime, Datelike, NaiveDateTime, Offset, TimeZone, Utc};
 use granary_types::{Error, EventTime};
 
 /// The length of a date without a time of day.
@@ -113,11 +113,19 @@ impl LocalZone {
                  --time-zone UTC, or time_zone=\"UTC\" in Python"
             )));
         };
-        let offset = zone.offset_from_local_datetime(&local).single().ok_or_else(|| {
+        let offset = zone.offset_from_local_datetime(&in_known_year(local)).single().ok_or_else(|| {
             Error::invalid(format!("column {column:?}: the time {local} does not exist, or occurs twice, in {zone}"))
         })?;
         Ok(offset.fix().local_minus_utc().into())
     }
+}
+
+/// The tables of time zones end with 2099. A later time is moved to an earlier year with the same calendar, and so with the
+/// same summer time.
+fn in_known_year(local: NaiveDateTime) -> NaiveDateTime {
+    let is_alike = |other: &NaiveDateTime| (other.weekday(), other.ordinal()) == (local.weekday(), local.ordinal());
+    let earlier = (2_072..=2_099).filter_map(|year| local.with_year(year));
+    earlier.take_while(|_| local.year() > 2_099).find(is_alike).unwrap_or(local)
 }
 
 pub(crate) fn ticks_per_second(unit: TimeUnit) -> i64 {
