@@ -197,6 +197,39 @@ def test_a_correction_with_the_write_time_of_reverted_rows_is_refused(server, na
     wait_until(lambda: joined() == 2, 60, "the correction")
 
 
+def test_imported_rows_keep_their_time_of_import_and_to_live_when_another_program_compacts_them(server, name):
+    now = lambda: dt.datetime.now(dt.UTC).isoformat().replace("+00:00", "Z")
+    labels = "SELECT id, '2024-01-05T00:00:00Z' AS cut FROM (VALUES ('corrected'), ('expired'), ('kept'), ('bad')) t(id)"
+
+    def joined():
+        done = server.run("training-set", "--cut-off=cut", f"--with={name}:n", "--spine", labels)
+        assert done.returncode == 0 or "wait for the next scan" in done.stderr, done
+        return {row["id"]: row.get("n") for row in map(json.loads, done.stdout.splitlines())}
+
+    def add(file, record, n):
+        count = len(numbers(server, name))
+        import_file(server, name, file, id=[record], at=["2024-01-01T00:00:00Z"], n=[n])
+        wait_until(lambda: len(numbers(server, name)) > count, 60, f"the import of {file}")
+
+    create_group(server, name)
+    server.granary("put", name, "id=first", "at=2024-01-01T00:00:00Z", "n=0")
+    add("1.parquet", "corrected", 666)
+    server.granary("put", name, "id=corrected", "at=2024-01-01T00:00:00Z", "n=1")
+    add("2.parquet", "kept", 2)
+    since = now()
+    add("3.parquet", "bad", 666)
+    until = now()
+    server.client("sagemaker").update_feature_group(
+        FeatureGroupName=name, OnlineStoreConfig={"TtlDuration": {"Unit": "Days", "Value": 1}})
+    add("4.parquet", "expired", 4)
+    expected = {"corrected": 1, "expired": None, "kept": 2, "bad": 666}
+    assert joined() == expected
+
+    assert Books(server, name).delta().optimize.compact()["numFilesAdded"] > 0
+    wait_until(joined, 60, "the scan")
+    assert joined() == expected
+    server.granary("feature-group", "revert", name, "--written-between", since, until, "--apply")
+    assert joined() == expected | {"bad": None}
 
 
 def test_a_file_with_a_name_of_sagemaker_is_not_taken_for_granarys_own(server, name):

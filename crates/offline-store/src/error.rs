@@ -214,7 +214,7 @@ pub enum Error {
     },
     /// The log describes a file of another program that has been overwritten since its import.
     #[error(
-        "an imported file was overwritten: wait until it is imported again, or, if the group is deleted, move the file \
+        "an imported file was overwritten or deleted: wait for the next scan, or, if the group is deleted, move the file \
          out of the table's directory path={path}"
     )]
     ImportOverwritten {

@@ -20,6 +20,7 @@ mod removed_files;
 mod report;
 mod reverted_rows;
 mod rewritten_files;
+mod row_origins;
 mod scan;
 
 use std::collections::{BTreeMap, HashMap};
@@ -106,7 +107,10 @@ impl OfflineTable {
             let (files, refused) = self.check_candidates(&mut scan).await?;
             self.commit_imports(&files, rejected.scanned_version).await?;
             self.commit_removals(&scan.outdated).await?;
-            // The import is committed already, and the next scan tries the statistics again.
+            // The import is committed already, and the next scan tries these steps again.
+            if let Err(error) = self.rewrite_mixed_files().await {
+                tracing::warn!(%error, table = %self.url(), "copy imported rows that another program has rewritten");
+            }
             if let Err(error) = self.backfill_statistics().await {
                 tracing::warn!(%error, table = %self.url(), "backfill statistics of the table's files");
             }
@@ -123,6 +127,35 @@ impl OfflineTable {
             rejected.update(scan, self.version());
             Ok(summary)
         })
+    }
+
+    /// Checks that queries of the loaded version read each imported row as it was imported. Looks up all imported files.
+    ///
+    /// # Errors
+    /// [`Error::ImportOverwritten`] and [`Error::ImportsMixed`], which the next scan mends for later versions;
+    /// [`Error::ObjectStore`], [`Error::Table`].
+    pub fn check_imports(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if self.import_stamps().await?.is_empty() {
+                return Ok(());
+            }
+            if let Some(path) = self.mixed_files().await?.into_keys().next() {
+                return Err(Error::ImportsMixed { path });
+            }
+            let mut imported = self.committed_files()?;
+            imported.retain(|_, file| file.is_imported);
+            self.find_lost(imported).await?.map_or(Ok(()), |path| Err(Error::ImportOverwritten { path }))
+        })
+    }
+
+    /// Stores the import stamp and the expiry in each imported row that another program has rewritten.
+    async fn rewrite_mixed_files(&mut self) -> Result<(), Error> {
+        let mixed = self.mixed_files().await?;
+        if !mixed.is_empty() {
+            let plan = self.plan_rewrite_of_paths(&mixed.into_keys().collect())?;
+            self.rewrite(&plan, &|_| ()).await?;
+        }
+        Ok(())
     }
 
     /// Removes the imported files that were deleted from the table, and imports nothing.

@@ -1,11 +1,12 @@
-//! Finds the import stamps of files that another Delta program rewrote (`DELETE`, `OPTIMIZE`, `UPDATE`). Rewritten
+//! Finds the imported files that another Delta program rewrote (`DELETE`, `OPTIMIZE`, `UPDATE`) into a file. Rewritten
 //! files do not have the tags of the files that they replace.
 //!
-//! Their rows must still count as written when they were imported. With the time of the rewrite, they would win over
-//! puts that came in between. So the log is searched for the commit that added a file, and the version before that
-//! commit still has the tags.
+//! Their rows must still count as written when they were imported, and keep their time to live. With the time of the
+//! rewrite, they would win over puts that came in between. So the log is searched for the commit that added a file, and
+//! the version before that commit still has the tags.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use deltalake_core::DeltaTableError;
 use deltalake_core::kernel::Action;
@@ -13,7 +14,8 @@ use deltalake_core::logstore::get_actions;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::WriteStamp;
 
-use crate::table::file_tags::{FileTags, import_stamp, modified_at};
+use crate::table::file_tags::{FileTags, import_stamp, import_ttl};
+use crate::table_file::TableFile;
 use crate::{Error, OfflineTable};
 
 /// The most commits that are read, the newest first. The compactor has already tagged the files of older rewrites.
@@ -22,26 +24,48 @@ const COMMITS_IN_FLIGHT: usize = 8;
 /// The most rewrites that are examined. Each requires loading another version of the table.
 const REWRITES_MAX: usize = 100;
 
+/// An imported file from which a rewritten file may have rows.
+#[derive(Debug, Clone)]
+pub(crate) struct Origin {
+    pub(crate) file: TableFile,
+    pub(crate) imported_at: WriteStamp,
+}
+
+/// The origins of rewritten files by path, in the order of their import. No list is empty.
+pub(crate) type Origins = HashMap<String, Arc<[Origin]>>;
+
 /// A commit that replaced files.
 struct Rewrite {
     /// The requested files that it added.
     added: Vec<String>,
-    /// The latest import stamp in the tags of the files that it removed.
-    tagged: Option<WriteStamp>,
-    /// Removed files without tags, with their modification times. An older rewrite may have made them.
-    untagged: Vec<(String, WriteStamp)>,
+    /// The files of other programs that it removed, and whether each has tags. An older rewrite may have made a file
+    /// without tags.
+    removed: Vec<(Origin, bool)>,
 }
 
 impl OfflineTable {
-    /// Of the files in `paths`, which have no tags, returns those that replaced imported files, each with the latest
-    /// import stamp among these.
+    /// The rewritten files of the loaded version whose rows need more than one import stamp, or another time to live than
+    /// the group's. Queries cannot tell these rows apart, so the next scan copies them into files of Granary.
     ///
     /// # Errors
     /// [`Error::Table`], [`Error::ObjectStore`].
-    pub(crate) async fn rewritten_imports(
-        &self,
-        mut paths: HashSet<String>,
-    ) -> Result<HashMap<String, WriteStamp>, Error> {
+    pub(crate) async fn mixed_files(&self) -> Result<Origins, Error> {
+        let files = self.delta.snapshot()?.log_data();
+        let untagged =
+            files.iter().filter(|file| FileTags::of(file) == FileTags::default() && import_stamp(file).is_some());
+        let untagged: HashSet<String> = untagged.map(|file| file.path().into_owned()).collect();
+        let mut origins = self.rewritten_imports(untagged.clone()).await?;
+        let has_other_ttl =
+            |origin: &Origin| import_ttl(origin.file.ttl_tag, &self.group) != import_ttl(None, &self.group);
+        origins.retain(|path, origins| untagged.contains(path) && (origins.len() > 1 || has_other_ttl(&origins[0])));
+        Ok(origins)
+    }
+
+    /// The origins of those files in `paths`, which have no tags, that replaced imported files.
+    ///
+    /// # Errors
+    /// [`Error::Table`], [`Error::ObjectStore`].
+    pub(crate) async fn rewritten_imports(&self, mut paths: HashSet<String>) -> Result<Origins, Error> {
         let log_store = self.delta.log_store();
         let reads = (1..=self.version()).rev().take(COMMITS_MAX).map(|version| {
             let log_store = log_store.clone();
@@ -65,18 +89,23 @@ impl OfflineTable {
             paths.retain(|path| !added.contains(path));
             if !added.is_empty() && !removed.is_empty() {
                 let rewrite = self.read_rewrite(version, added, &removed).await?;
-                paths.extend(rewrite.untagged.iter().map(|(path, _)| path.clone()));
+                let untagged = rewrite.removed.iter().filter(|(_, is_tagged)| !is_tagged);
+                paths.extend(untagged.map(|(origin, _)| origin.file.path.clone()));
                 rewrites.push(rewrite);
             }
         }
-        let mut stamps = HashMap::new();
-        for Rewrite { added, tagged, untagged } in rewrites.into_iter().rev() {
-            let before = untagged.iter().map(|(path, modified)| stamps.get(path).copied().unwrap_or(*modified));
-            if let Some(stamp) = before.chain(tagged).max() {
-                stamps.extend(added.into_iter().map(|path| (path, stamp)));
-            }
+        let mut origins = Origins::new();
+        for Rewrite { added, removed } in rewrites.into_iter().rev().filter(|rewrite| !rewrite.removed.is_empty()) {
+            let of = |(origin, _): (Origin, bool)| {
+                origins.get(&origin.file.path).map_or(vec![origin], |earlier| earlier.to_vec())
+            };
+            let mut all: Vec<Origin> = removed.into_iter().flat_map(of).collect();
+            all.sort_by(|one, other| (one.imported_at, &one.file.path).cmp(&(other.imported_at, &other.file.path)));
+            all.dedup_by(|one, other| one.file.path == other.file.path);
+            let all: Arc<[Origin]> = all.into();
+            origins.extend(added.into_iter().map(|path| (path, Arc::clone(&all))));
         }
-        Ok(stamps)
+        Ok(origins)
     }
 
     /// Reads the tags of the files that a commit removed from the version before it.
@@ -86,7 +115,7 @@ impl OfflineTable {
         added: Vec<String>,
         removed: &HashSet<String>,
     ) -> Result<Rewrite, Error> {
-        let mut rewrite = Rewrite { added, tagged: None, untagged: Vec::new() };
+        let mut rewrite = Rewrite { added, removed: Vec::new() };
         let mut before = self.delta.clone();
         match before.load_version(version - 1).await {
             Ok(()) => {}
@@ -99,12 +128,8 @@ impl OfflineTable {
         }
         let files = before.snapshot()?.log_data();
         for file in files.iter().filter(|file| removed.contains(&*file.path())) {
-            match import_stamp(&file) {
-                Some(_) if FileTags::of(&file) == FileTags::default() => {
-                    rewrite.untagged.push((file.path().into_owned(), modified_at(&file)));
-                }
-                stamp => rewrite.tagged = rewrite.tagged.max(stamp),
-            }
+            let origin = import_stamp(&file).map(|imported_at| Origin { file: TableFile::of(&file), imported_at });
+            rewrite.removed.extend(origin.map(|origin| (origin, FileTags::of(&file) != FileTags::default())));
         }
         Ok(rewrite)
     }

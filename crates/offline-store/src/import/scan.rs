@@ -178,6 +178,11 @@ impl OfflineTable {
             None => (file.size, file.modified_ms) == (kept.size, kept.modified_ms),
         };
         left.retain(|path, file| !kept.get(path).is_some_and(|kept| is_same(file, kept)));
+        self.find_lost(left).await
+    }
+
+    /// One of these files of the loaded version that was deleted or overwritten.
+    pub(super) async fn find_lost(&self, left: BTreeMap<String, CommittedFile>) -> Result<Option<String>, Error> {
         let views = self.delta.snapshot()?.log_data();
         let files = views.iter().filter_map(|view| Some((view.object_store_path(), *left.get(&*view.path())?)));
         let (files, store) = (files.collect::<Vec<_>>(), self.delta.object_store());

@@ -104,7 +104,11 @@ impl OfflineTable {
     pub fn plan_rewrite_of_imports(&self, stamps: &HashSet<WriteStamp>) -> Result<RewritePlan, Error> {
         let views = self.delta.snapshot()?.log_data();
         let chosen = views.iter().filter(|view| import_stamp(view).is_some_and(|stamp| stamps.contains(&stamp)));
-        let paths: HashSet<String> = chosen.map(|view| view.path().into_owned()).collect();
+        self.plan_rewrite_of_paths(&chosen.map(|view| view.path().into_owned()).collect())
+    }
+
+    /// Plans a rewrite of these files of other programs.
+    pub(crate) fn plan_rewrite_of_paths(&self, paths: &HashSet<String>) -> Result<RewritePlan, Error> {
         let mut plan = self.plan_rewrite(RewriteScope::ImportedFiles)?;
         plan.groups.iter_mut().for_each(|group| group.files.retain(|file| paths.contains(&file.path)));
         plan.groups.retain(|group| !group.files.is_empty());

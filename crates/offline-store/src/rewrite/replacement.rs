@@ -35,10 +35,14 @@ impl OfflineTable {
     /// Copies rows of the loaded version's files, of any size and any writer, into files of Granary.
     pub(crate) async fn copy_rows(&self, old: Vec<TableFile>, filter: RowFilter) -> Result<Replacement, Error> {
         let (stamps, written_at_ms) = (self.import_stamps().await?, self.warehouse.runtime().now_millis());
+        let mixed = self.mixed_files().await?;
         let mut writer = FileWriter::new(self, self.warehouse.settings().rewrite_memory_bytes);
         let copied = async {
             for file in &old {
-                let mut batches = self.read_rows(file, &stamps).await?;
+                let mut batches = match mixed.get(&file.path) {
+                    Some(origins) => self.read_mixed_rows(file, Arc::clone(origins)).await?,
+                    None => self.read_rows(file, &stamps).await?,
+                };
                 while let Some(batch) = batches.try_next().await? {
                     writer.write(filter(batch)?).await?;
                 }

@@ -56,12 +56,15 @@ impl OfflineTable {
     /// which Granary's own files have.
     async fn measure_files(&mut self) -> Result<HashMap<String, FileStatistics>, Error> {
         let columns = indexed_columns(&self.group).map(|(name, _)| name.to_owned());
-        let stamps = self.import_stamps().await?;
+        // Tags would hide where the rows of a mixed file came from.
+        let (stamps, mixed) = (self.import_stamps().await?, self.mixed_files().await?);
         let (mut lacking, mut without_time) = (Vec::new(), Vec::new());
         for file in self.delta.snapshot()?.log_data().iter() {
             let stats = parse(file.stats().as_deref());
             let path = file.path().into_owned();
-            let is_skipped = self.unmeasurable.contains(&path) || file.deletion_vector_descriptor().is_some();
+            let is_skipped = self.unmeasurable.contains(&path)
+                || mixed.contains_key(&path)
+                || file.deletion_vector_descriptor().is_some();
             let is_untagged = stamps.contains_key(&path) && FileTags::of(&file) == FileTags::default();
             if is_skipped || !is_untagged && columns.iter().all(|column| covers(&stats, column)) {
                 continue;

@@ -126,7 +126,9 @@ impl OfflineTable {
         }
         if !untagged.is_empty() {
             let rewritten = self.rewritten_imports(untagged).await?;
-            stamps.extend(rewritten.into_iter().filter(|(path, _)| stamps.contains_key(path)).collect::<Vec<_>>());
+            for (path, origins) in rewritten {
+                stamps.entry(path).and_modify(|stamp| *stamp = origins[origins.len() - 1].imported_at);
+            }
         }
         Ok(self.import_stamps.get_or_init(|| Arc::new(stamps)).clone())
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use deltalake_core::datafusion::prelude::{col, lit};
 use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
-use granary_offline_store::{ImportSummary, OfflineTable, Options, RejectedFiles, TableState, Warehouse};
+use granary_offline_store::{Error, ImportSummary, OfflineTable, Options, RejectedFiles, TableState, Warehouse};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
@@ -463,6 +463,7 @@ async fn a_file_that_is_replaced_with_the_same_size_and_time_is_imported_again()
     assert_eq!(new.metadata().expect("a file").len(), first.len());
     std::fs::rename(path.with_file_name("_new"), &path).expect("replaced");
 
+    assert!(matches!(table.check_imports().await, Err(Error::ImportOverwritten { .. })), "until the next scan");
     assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await.files, ["a.parquet"]);
     assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await, ImportSummary::default());
     assert_eq!(ages(&mut table).await, [2]);

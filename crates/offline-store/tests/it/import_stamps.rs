@@ -11,7 +11,7 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
 use crate::external_files::{from_spark, import_files, parquet, put, text};
-use crate::support::{append, commit, group, memory_warehouse, simple, stream};
+use crate::support::{append, commit, group, memory_warehouse, query, simple, stream};
 
 /// A write stamp as far ahead of the clock as a write time may be.
 fn ahead() -> WriteStamp {
@@ -147,11 +147,19 @@ async fn rewritten_files_keep_the_latest_import_stamp_of_the_replaced_files() {
     assert_eq!(*table.import_stamps().await.expect("stamps"), expected, "before the next scan");
     let fresh = warehouse.table(&group).await.expect("a table");
     assert_eq!(*fresh.import_stamps().await.expect("stamps"), expected, "for a new handle");
+    assert!(matches!(fresh.check_imports().await, Err(Error::ImportsMixed { path }) if path == "part-2.parquet"));
 
     import_files(&mut table, &mut rejected).await;
+    table.check_imports().await.expect("the mixed file was copied");
+    let rows =
+        query(&mut table, "SELECT granary_write_stamp FROM t WHERE granary_write_stamp = 1706688000000000000").await;
+    assert_eq!(rows.iter().map(|batch| batch.num_rows()).sum::<usize>(), 1, "with the row's own write time");
+    rewrite(&mut table, &["c.parquet"], "part-3.parquet", true).await;
+    table.check_imports().await.expect("it has one origin");
+    import_files(&mut table, &mut rejected).await;
+    rewrite(&mut table, &["part-3.parquet"], "part-4.parquet", true).await;
+    let expected = HashMap::from([("part-4.parquet".to_owned(), imported["c.parquet"])]);
     assert_eq!(*table.import_stamps().await.expect("stamps"), expected, "from the tags");
-    rewrite(&mut table, &["part-2.parquet"], "part-3.parquet", true).await;
-    assert_eq!(table.import_stamps().await.expect("stamps")["part-3.parquet"], imported["b.parquet"]);
     import_files(&mut table, &mut rejected).await;
     let version = table.version();
     assert!(import_files(&mut table, &mut rejected).await.removed.is_empty() && table.version() == version);

@@ -48,9 +48,11 @@ impl History {
         Ok(Self { group, table, version, spec, identifier })
     }
 
-    /// Refuses a history of numbers such as `202606`. They are times in 1970, so every cut-off would see the latest event.
-    pub(super) fn check_event_times(&self, now: EventTime) -> Result<(), Error> {
+    /// Refuses a history that would give wrong rows: imported files that another program has just changed, or event times
+    /// such as `202606`. These are times in 1970, so every cut-off would see the latest event.
+    pub(super) async fn check(&self, now: EventTime) -> Result<(), Error> {
         let Some(version) = &self.version else { return Ok(()) };
+        version.check_imports().await?;
         EventTime::check_not_calendar_numbers(version.bounds_of_event_seconds()?, now).map_err(|error| {
             granary_types::Error::invalid(format!("feature group {}: {}", self.group.name, error.message)).into()
         })

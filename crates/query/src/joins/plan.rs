@@ -48,7 +48,7 @@ impl JoinPlan {
         let (mut histories, now) = (Vec::with_capacity(groups.len()), environment.now()?);
         for group in groups {
             let history = History::open(&session, group).await?;
-            history.check_event_times(now)?;
+            history.check(now).await?;
             histories.push(history);
         }
         Ok(Self { environment, session, method, histories, cut_off_column, now, joins_in_query: 1 })

@@ -125,6 +125,9 @@ impl Inner {
         let removed = table.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
         let imports = table.as_ref().map(OfflineTable::stamps_of_imports).transpose()?.unwrap_or_default();
         let mut selected_imports = HashSet::new();
+        if let Some(table) = &table {
+            table.check_imports().await?;
+        }
         let mut batches = Self::affected_histories(session.read(provider)?, group, request).await?;
         let mut round = Round::new(group, router, request, removed, writes);
         let mut record: Option<(String, Vec<(Event, RawValue)>)> = None;

@@ -1,0 +1,125 @@
+//! Finds for each row of a rewritten file the imported file that it came from.
+//!
+//! A row belongs to a row of an origin with the same features. If there is none, because an `UPDATE` has changed the row,
+//! it belongs to the last origin with a row of the same record and event time. The search needs memory for the rows of the
+//! rewritten file only.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch};
+use arrow::compute::filter_record_batch;
+use arrow::row::{RowConverter, SortField};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, stream};
+use granary_types::FeatureGroup;
+
+use super::rewritten_files::Origin;
+use crate::table::file_tags::import_ttl;
+use crate::table_file::{TableFile, complete};
+use crate::{EVENT_TIME, Error, OfflineTable};
+
+/// What is known about a row of the rewritten file.
+#[derive(Clone, Copy)]
+struct Row {
+    features: u64,
+    /// An index of the origins.
+    origin: Option<u32>,
+}
+
+/// The rows of a rewritten file.
+#[derive(Default)]
+struct Rows {
+    hasher: ahash::RandomState,
+    rows: Vec<Row>,
+    /// The indexes of the imported rows that have no exact match yet, by the hash of record and event time.
+    by_event: HashMap<u64, Vec<usize>, ahash::RandomState>,
+}
+
+impl OfflineTable {
+    /// As [`Self::read_rows`], where each imported row gets the import stamp and the time to live of its origin.
+    pub(crate) async fn read_mixed_rows(
+        &self,
+        file: &TableFile,
+        origins: Arc<[Origin]>,
+    ) -> Result<BoxStream<'static, Result<RecordBatch, Error>>, Error> {
+        let (of_rows, group, mut first) = (self.origins_of_rows(file, &origins).await?, Arc::clone(&self.group), 0);
+        let parts = self.read_rows(file, &Arc::default()).await?.map_ok(move |batch| {
+            let of_batch = &of_rows[first..][..batch.num_rows()];
+            first += batch.num_rows();
+            let mut present = of_batch.to_vec();
+            present.sort_unstable();
+            present.dedup();
+            let part = |index: u32| {
+                let Origin { file, imported_at } = &origins[index as usize];
+                let is_of_origin: BooleanArray = of_batch.iter().map(|origin| Some(*origin == index)).collect();
+                let rows = filter_record_batch(&batch, &is_of_origin)?;
+                complete(&group, &rows, Some(*imported_at), import_ttl(file.ttl_tag, &group), |_| true)
+            };
+            stream::iter(present.into_iter().map(part).collect::<Vec<_>>())
+        });
+        Ok(parts.try_flatten().boxed())
+    }
+
+    /// The index of each row's origin. Rows that no origin has belong to the last origin that no longer exists, or else
+    /// to the last origin.
+    async fn origins_of_rows(&self, file: &TableFile, origins: &[Origin]) -> Result<Vec<u32>, Error> {
+        let (mut rows, mut fallback) = (Rows::default(), origins.len() as u32 - 1);
+        let mut batches = self.read_rows(file, &Arc::default()).await?;
+        while let Some(batch) = batches.try_next().await? {
+            rows.add(&self.group, &batch)?;
+        }
+        for (index, origin) in (0..).zip(origins) {
+            let mut batches = match self.read_rows(&origin.file, &Arc::default()).await {
+                Err(Error::FileMissing { .. } | Error::TableMismatch { .. }) => {
+                    tracing::warn!(table = %self.url(), "an imported file was deleted right after its rewrite");
+                    fallback = index;
+                    continue;
+                }
+                batches => batches?,
+            };
+            while let Some(batch) = batches.try_next().await? {
+                rows.assign(&self.group, &batch, index)?;
+            }
+        }
+        Ok(rows.rows.iter().map(|row| row.origin.unwrap_or(fallback)).collect())
+    }
+}
+
+impl Rows {
+    fn add(&mut self, group: &FeatureGroup, batch: &RecordBatch) -> Result<(), Error> {
+        for hashes in self.hashes(group, batch)? {
+            if let Some((event, _)) = hashes {
+                self.by_event.entry(event).or_default().push(self.rows.len());
+            }
+            self.rows.push(Row { features: hashes.unwrap_or_default().1, origin: None });
+        }
+        Ok(())
+    }
+
+    /// Gives the rows that match a batch of an origin the index of that origin.
+    fn assign(&mut self, group: &FeatureGroup, batch: &RecordBatch, origin: u32) -> Result<(), Error> {
+        for (event, features) in self.hashes(group, batch)?.into_iter().flatten() {
+            let Some(open) = self.by_event.get_mut(&event) else { continue };
+            match open.iter().position(|row| self.rows[*row].features == features) {
+                Some(exact) => self.rows[open.swap_remove(exact)].origin = Some(origin),
+                None => open.iter().for_each(|row| self.rows[*row].origin = Some(origin)),
+            }
+        }
+        Ok(())
+    }
+
+    /// For each row, the hashes of record and event time, and of all features; `None` for a row that Granary has written.
+    fn hashes(&self, group: &FeatureGroup, batch: &RecordBatch) -> Result<Vec<Option<(u64, u64)>>, Error> {
+        let hash_rows = |columns: &[ArrayRef]| {
+            let fields = columns.iter().map(|column| SortField::new(column.data_type().clone())).collect();
+            let rows = RowConverter::new(fields)?.convert_columns(columns)?;
+            Ok::<Vec<u64>, Error>(rows.iter().map(|row| self.hasher.hash_one(row)).collect())
+        };
+        let features = &batch.columns()[..group.schema.features().len()];
+        let event = [group.record_identifier, group.event_time].map(|it| Arc::clone(&features[usize::from(it.0)]));
+        let own = batch.column_by_name(EVENT_TIME).expect("the rows have all columns");
+        let hashes = hash_rows(&event)?.into_iter().zip(hash_rows(features)?).enumerate();
+        Ok(hashes.map(|(row, hashes)| own.is_null(row).then_some(hashes)).collect())
+    }
+}
