@@ -6,7 +6,6 @@
 pub(crate) mod access;
 mod arrow;
 mod features;
-mod from_arrow;
 mod ingest;
 mod messages;
 mod writes;
@@ -30,7 +29,6 @@ use crate::metrics::Metrics;
 
 pub(crate) use access::AccessService;
 pub use features::feature_columns;
-pub use from_arrow::{count_rows, put_columns};
 
 const LIST_LIMIT_MAX: usize = 100;
 

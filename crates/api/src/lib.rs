@@ -19,7 +19,6 @@
 mod authentication;
 pub mod aws;
 mod feast;
-pub mod file_columns;
 pub mod grpc;
 mod json;
 mod metrics;

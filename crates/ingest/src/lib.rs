@@ -6,8 +6,9 @@
 //!
 //! A file that can be read in two ways is refused, and the error names the option that decides.
 //!
-//! Not here: the conversion of columns to the types of features (`granary_api::file_columns`).
+//! [`columns`] converts the batches, and the Arrow streams of clients, to the values of features.
 
+pub mod columns;
 mod format;
 mod labels;
 mod partition;

@@ -72,5 +72,4 @@ pub use packages::granary::v1;
 /// The file descriptors of all services, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// The largest message between nodes and to clients, in bytes: a batch of 100 records of 350 KB each fits.
-pub const MESSAGE_LEN_MAX: usize = 64 << 20;
+pub use granary_types::MESSAGE_LEN_MAX;

@@ -1,7 +1,6 @@
 //! Reads records by key: groups the keys by shard and sends one request to each shard, which also projects the
 //! features.
 
-pub(crate) mod columns;
 pub(crate) mod features;
 mod key_names;
 pub(crate) mod list;

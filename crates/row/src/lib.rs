@@ -12,6 +12,7 @@
 
 use granary_types::ErrorKind;
 
+pub mod columns;
 mod encode;
 mod format;
 mod view;

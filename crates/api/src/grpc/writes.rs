@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use granary_auth::Action;
+use granary_ingest::columns::{count_rows, parse_columns};
 use granary_proto::convert::{kind_code, ttl_from_wire};
 use granary_proto::v1::feature_column::Values as WireValues;
 use granary_proto::v1::lists::Elements as WireElements;
@@ -10,7 +11,7 @@ use granary_proto::{RawMessage, v1};
 use granary_router::{PutColumn, PutRecordsCommand, Router, Session, Texts, Values, WriteAck};
 use granary_types::Error;
 
-use super::{from_arrow, messages};
+use super::messages;
 
 /// Writes entries, each with its own outcome.
 pub(super) async fn write_batch(
@@ -47,8 +48,8 @@ pub(super) async fn put_records(
         (_, true) => request.columns.into_iter().map(parse_column).collect::<Result<_, _>>()?,
         (true, false) => {
             let group = router.authorized_group(Action::PutRecord, &request.feature_group).await?;
-            router.check_batch(from_arrow::count_rows(&request.arrow)?)?;
-            from_arrow::parse_columns(request.arrow, &group)?
+            router.check_batch(count_rows(&request.arrow)?)?;
+            parse_columns(request.arrow, &group)?
         }
         (false, false) => return Err(Error::invalid("records come as columns or as Arrow, not both")),
     };

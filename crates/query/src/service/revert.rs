@@ -19,10 +19,10 @@ use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{DataFrame, ident, lit};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use granary_api::file_columns::values_of;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::DATA_QUALITY_VERSION;
 use granary_ingest::LocalZone;
+use granary_ingest::columns::values_of;
 use granary_offline_store::{
     EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, PRINCIPAL,
     REVERTED_STAMP, SEQUENCE, WRITE_STAMP, WRITE_TIME, ttl_of,

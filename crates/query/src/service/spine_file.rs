@@ -22,7 +22,7 @@ use datafusion::execution::{SpillFile, SpillWriter, TaskContext, async_try_strea
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
-use granary_api::grpc::count_rows;
+use granary_ingest::columns::count_rows;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_types::{Error as Refusal, ErrorKind};
 

@@ -7,11 +7,11 @@ use granary_auth::{Action, HiddenFeatures};
 use granary_proto::internal::RowResult;
 use granary_proto::internal::row_result::Status;
 use granary_row::RowView;
+use granary_row::columns::{Column, ColumnBuilder};
 use granary_types::ttl::is_fresh;
 use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal, FeatureType};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::read::columns::{Column, ColumnBuilder};
 use crate::read::record::expiry_of;
 use crate::read::tensor::{Tensor, TensorBuilder, TensorType};
 use crate::read::{BatchRead, GroupProjection, KeyResult, RequestedKey, resolve_features};

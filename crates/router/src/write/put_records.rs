@@ -6,10 +6,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use granary_row::columns::{PutColumn, Texts, Validity, Values};
 use granary_types::record::{self, RawValue};
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, Targets, Ttl, WriteId};
 
-use crate::read::columns::{Texts, Validity, Values};
 use crate::write::encoded_record::{EncodedRecord, TypedValue};
 use crate::write::validate::{resolve_targets, resolve_ttl};
 use crate::{Router, WriteAck};
@@ -29,31 +29,6 @@ pub struct PutRecordsCommand {
     pub write_id: Option<WriteId>,
     /// The caller's timeout, if it is shorter than the router's deadline.
     pub timeout: Option<Duration>,
-}
-
-/// The values of one feature, one for each record.
-#[derive(Debug, Clone, PartialEq)]
-pub struct PutColumn {
-    /// The feature's name.
-    pub feature: String,
-    /// Which records have a value.
-    pub present: Validity,
-    /// The values. If they are not of the feature's type, they are converted by way of their texts, as in a single put.
-    pub values: Values,
-}
-
-impl PutColumn {
-    /// A column with a value for each record.
-    pub fn new(feature: impl Into<String>, values: impl Into<Values>) -> Self {
-        let values = values.into();
-        Self { feature: feature.into(), present: Validity::all(values.len()), values }
-    }
-
-    /// The same column, in which only some records have a value.
-    #[must_use]
-    pub fn present(self, records: impl IntoIterator<Item = bool>) -> Self {
-        Self { present: records.into_iter().collect(), ..self }
-    }
 }
 
 impl Router {

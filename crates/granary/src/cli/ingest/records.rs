@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::vec::IntoIter;
 
 use arrow::array::RecordBatch;
-use granary_api::file_columns::{features_of, values_of};
 use granary_client::{Put, Write};
+use granary_ingest::columns::{features_of, values_of};
 use granary_ingest::{CsvOptions, Format, InputFile, LocalZone, OpenFile, PartitionValues, RowReader};
 use granary_types::record::RawValue;
 use granary_types::{Error, EventTime, FeatureGroup};

@@ -13,8 +13,8 @@ use arrow::array::{
 };
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef};
-use granary_api::file_columns::{features_of, values_of};
 use granary_ingest::LocalZone;
+use granary_ingest::columns::{features_of, values_of};
 use granary_offline_store::arrow_schema;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_statistics::observed;

@@ -5,12 +5,12 @@ use std::collections::HashSet;
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema};
-use granary_ingest::{LocalZone, parse_json_list};
-use granary_router::{PutColumn, Values};
+use granary_row::columns::{PutColumn, Values};
 use granary_types::record::{RawValue, check_identifier_type};
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType};
 
-use crate::grpc::put_columns;
+use super::from_arrow::put_columns;
+use crate::{LocalZone, parse_json_list};
 
 /// The number of names in an error message.
 const NAMES_LISTED_MAX: usize = 10;

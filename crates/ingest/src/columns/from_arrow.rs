@@ -14,10 +14,9 @@ use arrow::error::ArrowError;
 use arrow::ipc::reader::StreamDecoder;
 use arrow::ipc::{Message, root_as_message};
 use bytes::Bytes;
-use granary_proto::MESSAGE_LEN_MAX;
-use granary_router::{PutColumn, Texts, Values};
+use granary_row::columns::{PutColumn, Texts, Values};
 use granary_types::identifier::{FLOAT32_INEXACT_FROM, FLOAT64_INEXACT_FROM};
-use granary_types::{Error, EventTime, FeatureGroup, FeatureType};
+use granary_types::{Error, EventTime, FeatureGroup, FeatureType, MESSAGE_LEN_MAX};
 
 /// The marker before the length of each message, except in old streams.
 const CONTINUATION: [u8; 4] = [0xff; 4];
@@ -75,7 +74,7 @@ fn next_message<'a>(rest: &mut &'a [u8]) -> Result<Option<(Message<'a>, usize)>,
 ///
 /// # Errors
 /// Those of [`put_columns`].
-pub(super) fn parse_columns(stream: Bytes, group: &FeatureGroup) -> Result<Vec<PutColumn>, Error> {
+pub fn parse_columns(stream: Bytes, group: &FeatureGroup) -> Result<Vec<PutColumn>, Error> {
     let (table, kinds) = read_table(stream, |name| kind_of(group, name))?;
     check_event_times(&table, group)?;
     convert_columns(&table, kinds)

@@ -1,10 +1,11 @@
 //! Converts rows to columns: one typed list for each feature, with one value for each entity, even if its row has none.
 //!
 //! Each row is decoded once, and its values are appended directly to the lists, without an allocation for each value.
-//! The positions of the values are looked up once for all consecutive rows with the same layout ([`CopyPlan`]).
+//! The positions of the values are looked up once for all consecutive rows with the same layout (`CopyPlan`).
 
-use granary_row::{Elements, Layout, RowView, TypedIndex, ValueRef};
 use granary_types::{Error, ErrorKind, Feature, FeatureOrdinal, FeatureType, Schema};
+
+use crate::view::{Elements, Layout, RowView, TypedIndex, ValueRef};
 
 /// The values of one feature, one for each entity.
 #[derive(Debug, Clone, PartialEq)]
@@ -15,6 +16,31 @@ pub struct Column {
     pub present: Validity,
     /// The values; 0 or empty for entities without a value.
     pub values: Values,
+}
+
+/// The values of one feature, one for each record to put.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PutColumn {
+    /// The feature's name.
+    pub feature: String,
+    /// Which records have a value.
+    pub present: Validity,
+    /// The values. If they are not of the feature's type, they are converted by way of their texts, as in a single put.
+    pub values: Values,
+}
+
+impl PutColumn {
+    /// A column with a value for each record.
+    pub fn new(feature: impl Into<String>, values: impl Into<Values>) -> Self {
+        let values = values.into();
+        Self { feature: feature.into(), present: Validity::all(values.len()), values }
+    }
+
+    /// The same column, in which only some records have a value.
+    #[must_use]
+    pub fn present(self, records: impl IntoIterator<Item = bool>) -> Self {
+        Self { present: records.into_iter().collect(), ..self }
+    }
 }
 
 /// A list of values of one type.
@@ -569,7 +595,7 @@ mod tests {
                     let record = Record {
                         identifier: RecordIdentifier::new("id").expect("short"), event_time: EventTime::MIN, values: values.clone(), ttl: None,
                     };
-                    let bytes = granary_row::encode(&record, SchemaVersion(1));
+                    let bytes = crate::encode(&record, SchemaVersion(1));
                     prop_assert_eq!(columns.push(&RowView::open(&bytes).expect("just encoded")).is_ok(), sound);
                 }
                 columns.end_entity();
