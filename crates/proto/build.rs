@@ -19,6 +19,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "feast/types/Value.proto",
         "granary/v1/access.proto",
         "granary/v1/feature_store.proto",
+        "granary/v1/jobs.proto",
         "granary/v1/query.proto",
         "granary/internal/v1/transport.proto",
         "granary/internal/v1/shard.proto",

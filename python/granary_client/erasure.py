@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from .connection import Call, Method
 from .errors import InvalidRequest
 from .selection import identifier, identifiers, is_single
-from .wire import query as wire
+from .wire import jobs as wire
+from .wire import query
 
-_PURGE = Method("/granary.v1.Query/Purge", wire.PurgeReceipt)
-_STATUS = Method("/granary.v1.Query/OfflineStatus", wire.OfflineStatusResponse)
-_DROP = Method("/granary.v1.Query/DropFeatureGroup", wire.DropFeatureGroupResponse)
+_PURGE = Method("/granary.v1.Jobs/Purge", wire.PurgeReceipt)
+_STATUS = Method("/granary.v1.Query/OfflineStatus", query.OfflineStatusResponse)
+_DROP = Method("/granary.v1.Jobs/DropFeatureGroup", wire.DropFeatureGroupResponse)
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 
 
@@ -74,7 +75,7 @@ def purge(group: str, records: str | int | Iterable[str | int], timeout: float) 
 
 def deleted_groups(timeout: float) -> Call[list[DeletedFeatureGroup]]:
     """Lists the deleted groups."""
-    request = wire.OfflineStatusRequest(only_deleted=True)
+    request = query.OfflineStatusRequest(only_deleted=True)
     return Call(_STATUS, request, lambda response: [_parse_deleted(group) for group in response.deleted], timeout)
 
 
@@ -104,7 +105,7 @@ def _parse_receipt(message: wire.PurgeReceipt) -> PurgeReceipt:
     )
 
 
-def _parse_deleted(message: wire.DeletedFeatureGroup) -> DeletedFeatureGroup:
+def _parse_deleted(message: query.DeletedFeatureGroup) -> DeletedFeatureGroup:
     location = message.table.location or None
     rows = message.table.rows if location and not message.table.error and not message.is_dropping else None
     deleted_at = _time(message.deleted_at_ms)

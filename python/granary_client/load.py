@@ -16,12 +16,12 @@ from .files import InputFile, find_files
 from .frames import check_keys, is_frame, prepare_put, to_arrow
 from .schema import Schema
 from .table import ipc_parts, write_ipc
-from .wire import query as wire
+from .wire import jobs as wire
 
 if TYPE_CHECKING:
     import pyarrow
 
-_LOAD = Method("/granary.v1.Query/Load", wire.LoadResponse, streams=(True, False))
+_LOAD = Method("/granary.v1.Jobs/Load", wire.LoadResponse, streams=(True, False))
 
 #: Rows are sent in messages of at most this size.
 _MESSAGE_ROWS = 16_384

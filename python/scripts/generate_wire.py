@@ -6,6 +6,7 @@ Run it after each change of a .proto file: `python scripts/generate_wire.py`. It
 
 from __future__ import annotations
 
+import re
 import sys
 import tempfile
 from importlib import resources
@@ -16,7 +17,7 @@ from grpc_tools import protoc
 PYTHON = Path(__file__).resolve().parents[1]
 WIRE = PYTHON / "granary_client" / "wire"
 PROTO = PYTHON.parent / "proto"
-FILES = ["feature_store", "query"]
+FILES = ["feature_store", "query", "jobs"]
 
 
 def generate() -> dict[str, bytes]:
@@ -29,6 +30,7 @@ def generate() -> dict[str, bytes]:
         if protoc.main(["protoc", *includes, *outputs, *sources]) != 0:
             raise SystemExit("protoc failed")
         stubs = {f"{name}.pyi": Path(directory, f"granary/v1/{name}_pb2.pyi").read_bytes() for name in FILES}
+        stubs = {name: re.sub(rb"from granary.v1 import (\w+)_pb2", rb"from . import \1", it) for name, it in stubs.items()}
         return {"descriptors.bin": descriptors.read_bytes(), **stubs}
 
 

@@ -14,7 +14,7 @@ import pytest
 import granary_client as granary
 from granary_client.connection import Call
 from granary_client.load import _LOAD
-from granary_client.wire import query as wire
+from granary_client.wire import jobs as wire
 
 ROWS = {
     "user_id": ["007", "007", "8"],

@@ -134,7 +134,7 @@ ROUTES = {
 
 # For each kind of port: the gRPC methods and paths that it serves.
 ROUTER = r"\.(Access|FeatureStore|ServingService)/|^/(livez|readyz|metrics|health|get-online|write-to|push)"
-QUERY = r"\.(Query|FlightService)/|^/-/"
+QUERY = r"\.(Query|Jobs|FlightService)/|^/-/"
 SERVES = {
     "router": ROUTER,
     "query": QUERY,

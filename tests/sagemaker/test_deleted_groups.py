@@ -14,6 +14,7 @@ from test_access_offline import create_group, denied, serving
 from test_lake_formation import code
 from test_purge import OTHER, PERSON, SECRET
 
+JOBS = "granary.v1.Jobs"
 POLICY = """
 permit (principal in Role::"staff", action in Action::"S3", resource);
 permit (principal == User::"alice", action in [Action::"ReadHistory", Action::"DescribeFeatureGroup"], resource);
@@ -111,10 +112,10 @@ def test_permissions_and_audit(lake):
     create_group(admin, "guarded", S3StorageConfig={"S3Uri": "s3://features/elsewhere"})
     assert code(alice.s3.get_object, **file) == "AccessDenied", "a policy about the name means the new group"
     assert admin.s3.get_object(**file)
-    assert "PurgeRecord" in denied(lake.bob.grpc, "Purge", {**name, "records": ["1"]})
-    assert lake.hana.grpc("Purge", {**name, "records": ["1"]})[0].erased_rows == 2
-    assert "DropFeatureGroup" in denied(lake.hana.grpc, "DropFeatureGroup", name)
-    [dropped] = lake.bob.grpc("DropFeatureGroup", name)[0].dropped
+    assert "PurgeRecord" in denied(lake.bob.grpc, "Purge", {**name, "records": ["1"]}, service=JOBS)
+    assert lake.hana.grpc("Purge", {**name, "records": ["1"]}, service=JOBS)[0].erased_rows == 2
+    assert "DropFeatureGroup" in denied(lake.hana.grpc, "DropFeatureGroup", name, service=JOBS)
+    [dropped] = lake.bob.grpc("DropFeatureGroup", name, service=JOBS)[0].dropped
     assert code(admin.s3.get_object, **file) == "NoSuchKey"
     entries = [json.loads(line) for line in lake.audit.read_text().splitlines()]
     [entry] = [it for it in entries if (it["principal"], it["action"]) == ("bob", "DropFeatureGroup")]

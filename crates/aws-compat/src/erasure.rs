@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use granary_jobs::{DocumentEraser, ErasedDocuments};
 use granary_offline_store::{Mentions, Warehouse};
-use granary_query::{DocumentEraser, ErasedDocuments};
 use granary_types::{Error, ErrorKind};
 use object_store::path::Path;
 

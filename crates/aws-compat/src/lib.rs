@@ -33,6 +33,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use granary_api::aws::{AwsHandler, Call, Service};
 use granary_auth::Caller;
+use granary_jobs::DocumentEraser;
 use granary_offline_store::Warehouse;
 use granary_query::QueryService;
 use granary_runtime::Runtime;
@@ -60,6 +61,7 @@ pub struct AwsServices {
     runtime: Runtime,
     documents: Documents,
     query: QueryService,
+    warehouse: Arc<Warehouse>,
     paths: Arc<ObjectPaths>,
     settings: Settings,
 }
@@ -80,9 +82,13 @@ impl AwsServices {
         let s3 = S3::new(runtime.clone(), documents.clone(), query.clone(), Arc::clone(&paths), settings.clone());
         let athena =
             Athena::new(runtime.clone(), documents.clone(), query.clone(), Arc::clone(&paths), settings.clone());
-        let eraser = Eraser { executions: athena.executions.clone(), documents: documents.clone(), warehouse };
-        query.set_document_eraser(Box::new(eraser));
-        Ok(Arc::new(Self { athena, s3, runtime, documents, query, paths, settings }))
+        Ok(Arc::new(Self { athena, s3, runtime, documents, query, warehouse, paths, settings }))
+    }
+
+    /// Lets purges and drops reach the documents that these services keep in the warehouse.
+    pub fn document_eraser(&self) -> Box<dyn DocumentEraser> {
+        let (executions, documents) = (self.athena.executions.clone(), self.documents.clone());
+        Box::new(Eraser { executions, documents, warehouse: Arc::clone(&self.warehouse) })
     }
 
     fn glue(&self, caller: Caller) -> Glue {

@@ -29,6 +29,7 @@ use futures::future::BoxFuture;
 use granary_api::CONSOLE_PATH;
 use granary_auth::{AccessControl, Caller, may_be_foreign_link};
 use granary_query::QueryService;
+use granary_router::{GuardedRouter, Router};
 use granary_types::{Error, ErrorKind};
 
 pub use format::{ESTIMATE_LEGEND, null_share, typical_values};
@@ -44,6 +45,7 @@ pub type ClusterReporter = Arc<dyn Fn() -> BoxFuture<'static, Result<ClusterRepo
 /// What all pages use.
 pub struct Console {
     query: QueryService,
+    router: GuardedRouter,
     access: AccessControl,
     cluster: ClusterReporter,
     profiles: Profiles,
@@ -67,12 +69,17 @@ struct Visit {
 
 impl Console {
     /// The routes below [`CONSOLE_PATH`]. They authenticate their requests themselves.
-    pub fn routes(query: QueryService, access: AccessControl, cluster: ClusterReporter) -> axum::Router {
+    pub fn routes(
+        query: QueryService,
+        router: GuardedRouter,
+        access: AccessControl,
+        cluster: ClusterReporter,
+    ) -> axum::Router {
         let profiles = Profiles::new(query.clone(), access.runtime().clone());
         let paths = ["", "/", "/{*page}"].map(|rest| format!("{CONSOLE_PATH}{rest}"));
         let routes = paths.iter().fold(axum::Router::new(), |routes, path| routes.route(path, any(handle)));
         let seal = TokenSeal::new(query.clone());
-        routes.with_state(Arc::new(Self { query, access, cluster, profiles, seal }))
+        routes.with_state(Arc::new(Self { query, router, access, cluster, profiles, seal }))
     }
 }
 
@@ -125,6 +132,11 @@ impl Visit {
     /// A parameter of the URL; empty if it is missing.
     fn parameter(&self, name: &str) -> &str {
         self.parameters.get(name).map_or("", String::as_str)
+    }
+
+    /// A router with the visitor's permissions.
+    fn router(&self) -> Router {
+        self.console.router.for_caller(self.caller.clone())
     }
 
     fn now_us(&self) -> i64 {

@@ -31,7 +31,7 @@ const UPDATE_TIMEOUT: &str = "20S";
 impl Visit {
     /// A group on which the visitor may take `action`.
     async fn group(&self, action: Action, name: &str) -> Result<Arc<FeatureGroup>, Error> {
-        self.console.query.router(&self.caller).authorized_group(action, name).await
+        self.router().authorized_group(action, name).await
     }
 
     /// The stored profile of a group. It is computed if there is none, or if the visitor asks for it.

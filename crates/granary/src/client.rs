@@ -8,6 +8,7 @@ use arrow::ipc::reader::StreamReader;
 use granary_proto::internal::meta_client::MetaClient;
 use granary_proto::v1::access_client::AccessClient;
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
+use granary_proto::v1::jobs_client::JobsClient;
 use granary_proto::v1::query_client::QueryClient;
 use granary_proto::{MESSAGE_LEN_MAX, v1};
 use granary_transport::{Credentials, GrpcChannel};
@@ -26,6 +27,8 @@ pub(crate) struct Client {
     pub(crate) access: AccessClient<GrpcChannel>,
     /// For the offline store.
     pub(crate) query: QueryClient<GrpcChannel>,
+    /// For changes of its tables.
+    pub(crate) jobs: JobsClient<GrpcChannel>,
 }
 
 impl Client {
@@ -39,8 +42,9 @@ impl Client {
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(MESSAGE_LEN_MAX);
         let access = AccessClient::new(channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
+        let jobs = JobsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
         let query = QueryClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
-        Ok(Self { endpoint: endpoint.to_owned(), store, access, query })
+        Ok(Self { endpoint: endpoint.to_owned(), store, access, query, jobs })
     }
 
     /// Converts a status to an error.

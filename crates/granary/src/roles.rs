@@ -27,10 +27,12 @@ use granary_auth::AccessControl;
 use granary_aws_compat::AwsServices;
 use granary_catalog::CatalogView;
 use granary_compactor::Compactor;
+use granary_jobs::JobService;
 use granary_node::Node;
 use granary_offline_store::Warehouse;
 use granary_proto::v1::{feature_store_server, query_server};
 use granary_query::QueryService;
+use granary_router::GuardedRouter;
 use granary_runtime::Runtime;
 use prometheus::Registry;
 use tokio::sync::watch;
@@ -201,12 +203,24 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let listener = security.bind(&config.query.listen).await?;
     let tokio_runtime = service_settings::query_runtime()?;
     let settings = parts.query(Some(tokio_runtime.handle().clone()));
-    let service = QueryService::new(runtime.clone(), catalog, Arc::clone(&warehouse), settings, &registry)?;
+    let service = QueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
     let lake = parts.lake(&warehouse, false);
-    let lake = AwsServices::new(runtime.clone(), service.clone(), warehouse, lake)?;
+    let lake = AwsServices::new(runtime.clone(), service.clone(), Arc::clone(&warehouse), lake)?;
+    let router =
+        GuardedRouter::new(granary_router::Router::new(runtime.clone(), catalog.clone(), parts.router(), &registry));
+    let (query, documents) = (service.handle(), lake.document_eraser());
+    let jobs = granary_jobs::Context {
+        runtime: runtime.clone(),
+        catalog,
+        warehouse,
+        router: router.clone(),
+        query,
+        documents,
+    };
     let service = Arc::new(service);
-    let routes = http::routes(&service).merge(console::routes(&service, &security, config.cluster.seeds.clone()));
-    let flight = Routes::new(QueryService::flight_server(Arc::clone(&service)));
+    let routes =
+        http::routes(&service).merge(console::routes(&service, router, &security, config.cluster.seeds.clone()));
+    let flight = Routes::new(QueryService::flight_server(Arc::clone(&service))).add_service(JobService::server(jobs));
     let others = service.add_worker(flight, security.access.clone())?;
     let (health, grpc) = ports::grpc_service(QueryService::server(service), others).await?;
     let port = ports::with_aws(grpc.merge(routes), lake, runtime.clone());

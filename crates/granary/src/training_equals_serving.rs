@@ -195,7 +195,7 @@ impl Store {
         let parts =
             [load_request::Part::Options(options), load_request::Part::Ipc(rows), load_request::Part::Commit(true)];
         let messages = tokio_stream::iter(parts.map(|part| v1::LoadRequest { part: Some(part) }));
-        assert_eq!(self.client.query.load(messages).await.expect("a load").into_inner().rows, events.len() as u64);
+        assert_eq!(self.client.jobs.load(messages).await.expect("a load").into_inner().rows, events.len() as u64);
     }
 
     async fn revert(&mut self, written_from: u64, written_until: u64) {
@@ -204,7 +204,7 @@ impl Store {
         let feature_group = self.name.clone();
         let revert =
             v1::RevertRequest { feature_group, written_from_us, written_until_us, apply: true, ..Default::default() };
-        assert_eq!(self.client.query.revert(revert).await.expect("a revert").into_inner().unrestored_records, 0);
+        assert_eq!(self.client.jobs.revert(revert).await.expect("a revert").into_inner().unrestored_records, 0);
     }
 
     /// Reads all records online, and one that does not exist.

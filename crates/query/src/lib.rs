@@ -8,9 +8,8 @@
 //! * `access` decides which feature groups a caller sees. `sql` checks the permission to read when it opens a table.
 //! * [`joins`] computes point-in-time joins. It reads its input through `sql`.
 //!
-//! The service also runs the calls that change a table for a user: bulk loads, erasure, drops, retention and reverts.
 //! Queries only read, except that they add missing columns. A table that does not exist yet has no rows. Only this
-//! crate uses DataFusion.
+//! crate uses DataFusion: `granary-jobs`, which changes tables, gets what it needs through a [`QueryHandle`].
 //!
 //! The CPU work of queries runs on [`Settings::tokio_runtime`], never on the threads that serve requests. A query
 //! yields to others every few milliseconds, and is cancelled when its client disconnects.
@@ -21,12 +20,14 @@ pub mod joins;
 mod metrics;
 mod service;
 mod settings;
+pub mod spool;
 mod sql;
 pub mod trino;
 
 pub use access::{GroupAccess, authorize_files, may_read_files};
+pub use datafusion::execution::memory_pool::MemoryReservation;
 pub use error::Error;
-pub use service::{DocumentEraser, ErasedDocuments, Permit, QueryService, restrict_profile};
+pub use service::{Permit, QueryHandle, QueryService, SELECTED, TableHistory, describe_deleted, restrict_profile};
 pub use settings::Settings;
 pub use sql::functions::intervals::{interval_texts, is_interval};
 pub use sql::tables::information_schema::ListedTable;

@@ -5,13 +5,13 @@
 //! shuts down, even while they compute without waiting for anything.
 
 use std::future::Future;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use futures::future::BoxFuture;
-use granary_auth::Caller;
+use granary_auth::{Action, Caller, Resource};
 use granary_catalog::watch::own_cluster;
 use granary_catalog::{CatalogSync, CatalogView};
 use granary_offline_store::Warehouse;
@@ -19,13 +19,10 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::{Query, QueryServer};
 use granary_proto::v1::{
-    DropFeatureGroupRequest, DropFeatureGroupResponse, FeatureGroupProfile, ListTrainingSetsRequest,
-    ListTrainingSetsResponse, LoadRequest, LoadResponse, OfflineStatusRequest, OfflineStatusResponse,
-    PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest, PurgeReceipt, PurgeRequest, RevertRequest,
-    RevertResponse, SavedTrainingSet, SetRetentionRequest, SetRetentionResponse, SqlRequest, TrainingSetName,
-    TrainingSetRequest, WaitForOfflineRequest, WaitForOfflineResponse,
+    FeatureGroupProfile, ListTrainingSetsRequest, ListTrainingSetsResponse, OfflineStatusRequest,
+    OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest, SavedTrainingSet, SqlRequest,
+    TrainingSetName, TrainingSetRequest, WaitForOfflineRequest, WaitForOfflineResponse,
 };
-use granary_router::{GuardedRouter, Router};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
 use granary_statistics::{Profiler, StatisticsStore};
 use granary_types::{ErrorKind, FeatureGroup};
@@ -46,23 +43,21 @@ use offline_status::offline_status;
 use offline_wait::OfflineWaiter;
 use response_sender::{Disconnected, ResponseItem, ResponseSender};
 
-mod drop_group;
 mod flight;
-mod load;
+mod handle;
 mod offline_status;
 mod offline_wait;
 mod profile;
-mod purge;
 mod response_sender;
-mod revert;
 mod saved_sets;
-mod spine_file;
-mod tables;
+mod table_history;
 mod training_set;
 mod worker;
 
+pub use handle::QueryHandle;
+pub use offline_status::describe_deleted;
 pub use profile::restrict_profile;
-pub use purge::{DocumentEraser, ErasedDocuments};
+pub use table_history::{SELECTED, TableHistory};
 
 /// Runs queries over the offline store. Implements `granary.v1.Query`. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -80,10 +75,6 @@ struct Inner {
     catalog_sync: Arc<CatalogSync>,
     joins: Arc<JoinEnvironment>,
     profiler: Profiler,
-    /// Writes for loads and reverts, and reads for the console. Created when it is first needed.
-    router: OnceLock<GuardedRouter>,
-    /// Erases the documents of Athena and S3.
-    documents: OnceLock<Box<dyn DocumentEraser>>,
     permits: Arc<Semaphore>,
     metrics: Metrics,
     settings: Settings,
@@ -155,8 +146,6 @@ impl QueryService {
             offline_waiter: OfflineWaiter::new(runtime.clone(), catalog.clone(), catalog_sync.clone(), &settings),
             catalog_sync,
             joins,
-            router: OnceLock::new(),
-            documents: OnceLock::new(),
             permits: Arc::new(Semaphore::new(settings.queries_max)),
             metrics,
             runtime,
@@ -216,10 +205,9 @@ impl QueryService {
         self.inner.query_runtime().spawn(TaskKind::Request, name, task);
     }
 
-    /// Makes purges and drops reach the documents that another service keeps in the warehouse. Only the first call
-    /// counts.
-    pub fn set_document_eraser(&self, eraser: Box<dyn DocumentEraser>) {
-        self.inner.documents.get_or_init(|| eraser);
+    /// The handle for jobs.
+    pub fn handle(&self) -> QueryHandle {
+        QueryHandle(Arc::clone(&self.inner))
     }
 
     /// The most concurrent queries.
@@ -230,11 +218,6 @@ impl QueryService {
     /// The current catalog of feature groups.
     pub fn catalog(&self) -> Arc<CatalogView> {
         Arc::clone(&self.inner.catalog.borrow())
-    }
-
-    /// A router with the permissions of a caller.
-    pub fn router(&self, caller: &Caller) -> Router {
-        self.inner.router(caller)
     }
 
     /// The stored statistics of a group. The caller must check the permission to read them.
@@ -274,18 +257,16 @@ impl QueryService {
 }
 
 impl Inner {
-    fn router(&self, caller: &Caller) -> Router {
-        let create = || {
-            let event_time_ahead_max = self.warehouse.settings().event_time_ahead_max;
-            let settings = granary_router::Settings { event_time_ahead_max, ..Default::default() };
-            GuardedRouter::new(Router::new(
-                self.runtime.clone(),
-                self.catalog.clone(),
-                settings,
-                &prometheus::Registry::new(),
-            ))
+    /// Finds a group with all features that it has now, on which the caller may take `action`.
+    async fn current_group(&self, caller: &Caller, action: Action, name: &str) -> Result<Arc<FeatureGroup>, Error> {
+        self.catalog_sync.run(self.settings.node_call_timeout).await?;
+        let catalog = Arc::clone(&self.catalog.borrow());
+        let Some(group) = catalog.group(name) else {
+            caller.authorize(action, Resource::group_named(name))?;
+            return Err(caller.conceal_groups(action, catalog.unknown_group(name)).into());
         };
-        self.router.get_or_init(create).for_caller(caller.clone())
+        caller.authorize(action, Resource::Group(group))?;
+        Ok(Arc::clone(group))
     }
 
     fn check_cluster(&self) -> Result<(), granary_types::Error> {
@@ -560,40 +541,9 @@ impl Query for QueryService {
             .await
     }
 
-    async fn load(&self, request: Request<Streaming<LoadRequest>>) -> Result<Response<LoadResponse>, Status> {
-        let (metadata, caller, messages) = parts(request)?;
-        self.inner.call("load", &metadata, Arc::clone(&self.inner).load(caller, messages)).await
-    }
-
-    async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<PurgeReceipt>, Status> {
-        let (metadata, caller, request) = parts(request)?;
-        self.inner.call("purge", &metadata, Arc::clone(&self.inner).purge(caller, request)).await
-    }
-
-    async fn drop_feature_group(
-        &self,
-        request: Request<DropFeatureGroupRequest>,
-    ) -> Result<Response<DropFeatureGroupResponse>, Status> {
-        let (metadata, caller, request) = parts(request)?;
-        self.inner.call("drop_feature_group", &metadata, Arc::clone(&self.inner).drop_groups(caller, request)).await
-    }
-
-    async fn set_retention(
-        &self,
-        request: Request<SetRetentionRequest>,
-    ) -> Result<Response<SetRetentionResponse>, Status> {
-        let (metadata, caller, request) = parts(request)?;
-        self.inner.call("set_retention", &metadata, Arc::clone(&self.inner).set_retention(caller, request)).await
-    }
-
     async fn profile(&self, request: Request<ProfileRequest>) -> Result<Response<FeatureGroupProfile>, Status> {
         let (metadata, caller, request) = parts(request)?;
         self.inner.call("profile", &metadata, Arc::clone(&self.inner).profile(caller, request)).await
-    }
-
-    async fn revert(&self, request: Request<RevertRequest>) -> Result<Response<RevertResponse>, Status> {
-        let (metadata, caller, request) = parts(request)?;
-        self.inner.call("revert", &metadata, Arc::clone(&self.inner).revert(caller, request)).await
     }
 
     async fn wait_for_offline(

@@ -1,4 +1,4 @@
-//! The rule that no two names of one kind differ only in case.
+//! Rules for names. Above all, no two names of one kind differ only in case.
 //!
 //! SQL, Glue and the conditions of IAM ignore case. If `Risk` and `risk` both existed, a query or a policy that is
 //! meant for one would silently apply to the other.
@@ -6,6 +6,23 @@
 use std::collections::BTreeMap;
 
 use crate::{Error, ErrorKind};
+
+/// The longest name of a training set or a load, in bytes.
+const NAME_LEN_MAX: usize = 128;
+
+/// Checks a name that becomes part of a path.
+///
+/// # Errors
+/// `Invalid`, with the rule.
+pub fn check_path_name(what: &str, name: &str) -> Result<(), Error> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    if (1..=NAME_LEN_MAX).contains(&name.len()) && name.bytes().all(is_allowed) && !name.starts_with('.') {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "{what} has 1 to {NAME_LEN_MAX} letters, digits, '-', '_' and '.', and no '.' at first: got {name:?}"
+    )))
+}
 
 /// A text without case. Some letters only meet their plain form in upper case.
 pub fn fold_case(text: &str) -> String {

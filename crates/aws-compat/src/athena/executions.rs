@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::Caller;
+use granary_jobs::ErasedDocuments;
 use granary_offline_store::Mentions;
-use granary_query::ErasedDocuments;
 use granary_runtime::Runtime;
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, Result};

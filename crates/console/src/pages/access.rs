@@ -12,7 +12,7 @@ use crate::format::age;
 use crate::layout::{Page, Section, badge, muted, paginate, table};
 
 pub(crate) fn show(visit: &Visit) -> Result<Page, Error> {
-    let (caller, policies) = (&visit.caller, visit.console.query.router(&visit.caller).policies());
+    let (caller, policies) = (&visit.caller, visit.router().policies());
     let body = html! {
         h1 { "Access" }
         @match caller.principal() {
@@ -57,7 +57,7 @@ fn decisions(
     roles: &str,
     group: &str,
 ) -> Result<Vec<(Action, ExplainResponse)>, Error> {
-    let router = visit.console.query.router(&visit.caller);
+    let router = visit.router();
     let resource_type = if group.is_empty() { ResourceType::Cluster } else { ResourceType::FeatureGroup };
     let explain = |action: &Action| {
         let request = ExplainRequest {

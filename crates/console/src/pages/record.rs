@@ -44,7 +44,7 @@ pub(crate) async fn show(visit: &Visit, group: &str) -> Result<Page, Error> {
     }
     let (features, pages) = paginate(visit, &features);
     let command = GetCommand { group: group.name.clone(), identifier: identifier.to_owned(), ..GetCommand::default() };
-    let router = visit.console.query.router(&visit.caller);
+    let router = visit.router();
     let (online, history, profile) =
         tokio::join!(router.get(command), history(visit, &group, identifier, features), visit.profile(&group));
     let body = html! {

@@ -108,7 +108,7 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
             features: names,
             ..GetCommand::default()
         };
-        let router = visit.console.query.router(&visit.caller);
+        let router = visit.router();
         match tokio::join!(router.get(command), visit.profile(group)) {
             (Err(error), _) => html! { p { "It cannot be read: " (error) "." } },
             (Ok(record), profile) => html! {

@@ -107,7 +107,7 @@ impl Loader<'_> {
     async fn plan(&self) -> anyhow::Result<LoadResponse> {
         let options = LoadOptions { plan_only: true, ..self.options.clone() };
         let messages = tokio_stream::once(LoadRequest { part: Some(Part::Options(options)) });
-        let response = self.context.client.query.clone().load(messages).await;
+        let response = self.context.client.jobs.clone().load(messages).await;
         Ok(response.map_err(|status| self.context.client.error(&status))?.into_inner())
     }
 
@@ -123,8 +123,8 @@ impl Loader<'_> {
             let inputs = indexes.iter().map(|index| &inputs[*index]);
             send(inputs, &csv, &sender, &step).map(|()| step)
         });
-        let mut query = self.context.client.query.clone();
-        let (read, response) = tokio::join!(reader, query.load(ReceiverStream::new(messages)));
+        let mut jobs = self.context.client.jobs.clone();
+        let (read, response) = tokio::join!(reader, jobs.load(ReceiverStream::new(messages)));
         let (step, response) = (read??, response.map_err(|status| self.context.client.error(&status))?);
         step.finish("done");
         Ok(response.into_inner())

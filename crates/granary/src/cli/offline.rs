@@ -73,7 +73,7 @@ fn retention_text(seconds: u64) -> String {
 async fn set_retention(feature_group: String, retention: Duration, global: &Global) -> anyhow::Result<()> {
     let (client, retention_seconds) = (Client::new(&global.endpoint, &global.client)?, retention.as_secs());
     let request = SetRetentionRequest { feature_group: feature_group.clone(), retention_seconds };
-    client.query.clone().set_retention(request).await.map_err(|status| client.error(&status))?;
+    client.jobs.clone().set_retention(request).await.map_err(|status| client.error(&status))?;
     Output::new(global.output).write_result(
         || format!("{feature_group}: rows are kept {}", retention_text(retention_seconds)),
         || json!({"feature_group": feature_group, "retention_seconds": retention_seconds}),

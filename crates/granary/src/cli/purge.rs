@@ -40,7 +40,7 @@ pub(super) async fn run(
         records.extend(text.trim_start_matches('\u{feff}').lines().filter(|line| !line.is_empty()).map(str::to_owned));
     }
     let step = Progress::new().wait("purge");
-    let receipt = context.client.query.clone().purge(PurgeRequest { feature_group: group, records }).await;
+    let receipt = context.client.jobs.clone().purge(PurgeRequest { feature_group: group, records }).await;
     let receipt = receipt.map_err(|status| context.client.error(&status))?.into_inner();
     step.finish("done");
     context.output.write_result(|| to_text(&receipt), || to_json(&receipt))

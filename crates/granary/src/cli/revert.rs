@@ -43,7 +43,7 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
         apply: args.apply,
         with_updates: args.with_updates,
     };
-    let response = context.client.query.clone().revert(request).await;
+    let response = context.client.jobs.clone().revert(request).await;
     let response = response.map_err(|status| context.client.error(&status))?.into_inner();
     context
         .output

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use granary_console::{ClusterReport, Console, NodeSummary};
 use granary_query::QueryService;
+use granary_router::GuardedRouter;
 
 use super::security::Security;
 use crate::client::Options;
@@ -14,7 +15,12 @@ use crate::cluster::{ClusterState, NodeReport, NodeStatus};
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The routes of the console of the cluster that has these nodes.
-pub(super) fn routes(query: &QueryService, security: &Security, seeds: Vec<String>) -> axum::Router {
+pub(super) fn routes(
+    query: &QueryService,
+    router: GuardedRouter,
+    security: &Security,
+    seeds: Vec<String>,
+) -> axum::Router {
     let options = Options { credentials: security.credentials.clone(), timeout: STATUS_TIMEOUT };
     let cluster = move || {
         let (seeds, options) = (seeds.clone(), options.clone());
@@ -22,7 +28,7 @@ pub(super) fn routes(query: &QueryService, security: &Security, seeds: Vec<Strin
             ClusterState::fetch(&seeds, &options).await.map(report).map_err(|error| format!("{error:#}"))
         }) as _
     };
-    Console::routes(query.clone(), security.access.clone(), Arc::new(cluster))
+    Console::routes(query.clone(), router, security.access.clone(), Arc::new(cluster))
 }
 
 fn report(state: ClusterState) -> ClusterReport {

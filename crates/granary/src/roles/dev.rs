@@ -17,9 +17,11 @@ use granary_api::{CONSOLE_PATH, Readiness};
 use granary_auth::{AccessKey, CLUSTER};
 use granary_aws_compat::AwsServices;
 use granary_compactor::Compactor;
+use granary_jobs::JobService;
 use granary_node::Node;
 use granary_offline_store::Claim;
 use granary_query::QueryService;
+use granary_router::GuardedRouter;
 use granary_runtime::{MemoryUse, Runtime, TaskKind};
 use granary_types::ShardId;
 use prometheus::Registry;
@@ -176,12 +178,22 @@ impl Cluster {
         let settings = parts.with_part_of_memory(QUERY_MEMORY_PERCENT).query(queries.handle());
         let query = QueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
         let lake = parts.lake(&warehouse, true);
-        let lake: Arc<dyn AwsHandler> = AwsServices::new(runtime.clone(), query.clone(), warehouse, lake)?;
+        let lake = AwsServices::new(runtime.clone(), query.clone(), Arc::clone(&warehouse), lake)?;
+        let (documents, lake): (_, Arc<dyn AwsHandler>) = (lake.document_eraser(), lake);
         let query = Arc::new(query);
 
         // The nodes in this process refuse writes when it runs short of memory, but it should still answer reads.
         let settings = granary_router::Settings { memory: MemoryUse::default(), ..parts.router() };
-        let router = granary_router::Router::new(runtime.clone(), catalog, settings, &registry);
+        let router = granary_router::Router::new(runtime.clone(), catalog.clone(), settings, &registry);
+        let guarded = GuardedRouter::new(router.clone());
+        let jobs = granary_jobs::Context {
+            runtime: runtime.clone(),
+            catalog,
+            warehouse,
+            router: guarded.clone(),
+            query: query.handle(),
+            documents,
+        };
         let ready: Readiness = {
             let (router, nodes, access) = (router.clone(), nodes.clone(), security.access.clone());
             let query = Arc::clone(&query);
@@ -195,9 +207,10 @@ impl Cluster {
         let service = granary_api::Api::new(router, parts.api(), registry, Arc::clone(&ready))
             .with_policies(security.access.clone())
             .with_routes(http::routes(&query))
-            .with_routes(console::routes(&query, &security, addresses.clone()))
+            .with_routes(console::routes(&query, guarded, &security, addresses.clone()))
             .with_grpc(QueryService::flight_server(Arc::clone(&query)))
             .with_grpc(QueryService::server(query))
+            .with_grpc(JobService::server(jobs))
             .with_aws(&granary_aws_compat::SERVICES, &lake)
             // For `granary status` against this port.
             .with_grpc(with_meta.meta_service(security.access.clone()))

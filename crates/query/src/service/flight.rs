@@ -290,7 +290,7 @@ async fn receive_parameters(mut messages: Streaming<FlightData>) -> Result<Prepa
                 return Err(Status::invalid_argument(format!("parameters have at most {PARAMETERS_BYTES_MAX} bytes")));
             }
             let unreadable = |_| Status::invalid_argument("the Arrow stream of the parameters cannot be read");
-            rows.extend(super::spine_file::decode(stream, "the parameters").map_err(unreadable)?.1);
+            rows.extend(crate::spool::decode(stream, "the parameters").map_err(unreadable)?.1);
         }
         next = messages.message().await?;
     }

@@ -73,7 +73,7 @@ async fn deleted_groups(
 }
 
 /// A deleted group, with only the location of its table.
-pub(super) fn describe_deleted(warehouse: &Warehouse, group: &FeatureGroup) -> DeletedFeatureGroup {
+pub fn describe_deleted(warehouse: &Warehouse, group: &FeatureGroup) -> DeletedFeatureGroup {
     let table = |location: String| OfflineTableStatus {
         feature_group: group.name.clone(),
         location,

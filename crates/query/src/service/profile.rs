@@ -43,12 +43,6 @@ impl Inner {
         Ok(self.profiler.profile(group, table, options).await?)
     }
 
-    /// Computes the statistics of a group again, without the events that a revert has taken back.
-    pub(super) async fn rebuild_after_revert(&self, group: &Arc<FeatureGroup>) -> Result<(), Error> {
-        self.profiler.forget_served(group).await;
-        self.profile_of(group, ProfileOptions::default()).await.map(drop)
-    }
-
     /// Stores what a training set that was just saved took from each group.
     pub(super) async fn save_baselines(
         &self,

@@ -17,17 +17,16 @@ use granary_proto::v1::{
     ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet, TrainingSetOptions,
 };
 use granary_statistics::StatisticsStore;
-use granary_types::names::other_case_exists;
+use granary_types::names::{check_path_name, other_case_exists};
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode, WriteMultipart};
 use prost::Message;
 
-use super::spine_file::ReceivedRows;
-use super::tables::check_name;
 use super::{Inner, QueryFuture, ResponseSender};
 use crate::Error;
 use crate::joins::JoinPlan;
+use crate::spool::SpooledRows;
 use crate::sql::{Cancellation, Session};
 
 const DIRECTORY: &str = "training-sets";
@@ -52,7 +51,7 @@ pub(super) fn reads_group(set: &SavedTrainingSet, group: &FeatureGroup) -> bool 
 impl Inner {
     /// Refuses a set that cannot be saved, before it is computed.
     pub(super) async fn check_new_set(&self, save: &SaveOptions) -> Result<(), Error> {
-        check_name("the name of a training set", &save.name)?;
+        check_path_name("the name of a training set", &save.name)?;
         let paths = self.set_paths().await?;
         if let Some(existing) = self.read_document(&self.set_path(&save.name)?).await? {
             return Err(name_in_use(&save.name, &existing));
@@ -103,7 +102,7 @@ impl Inner {
     }
 
     /// Stores the labels, the set and then its pins. So whatever a failure leaves pinned can be listed and deleted.
-    pub(super) async fn save_set(&self, set: SavedTrainingSet, labels: &ReceivedRows, rows: u64) -> Result<(), Error> {
+    pub(super) async fn save_set(&self, set: SavedTrainingSet, labels: &SpooledRows, rows: u64) -> Result<(), Error> {
         let (store, unpinned) =
             (self.warehouse.object_store(), SavedTrainingSet { rows, pinned: false, ..set.clone() });
         let mut upload = WriteMultipart::new_with_chunk_size(
@@ -224,7 +223,7 @@ impl Inner {
                 ..TrainingSetOptions::default()
             };
             let join = self.prepare_join("rebuild_training_set", &caller, options, cancellation).await?;
-            let labels = ReceivedRows(self.engine.temporary_file()?);
+            let labels = SpooledRows(self.engine.temporary_file()?);
             let mut file = labels.0.open_writer()?;
             let mut parts =
                 self.warehouse.object_store().get(&self.labels_path(&set)?).await.map_err(stored)?.into_stream();
@@ -354,7 +353,7 @@ impl Inner {
 
     /// A set that the caller may rebuild and change.
     async fn own_set(&self, caller: &Caller, name: &str) -> Result<SavedTrainingSet, Error> {
-        check_name("the name of a training set", name)?;
+        check_path_name("the name of a training set", name)?;
         let set = self.read_set(name).await?;
         if !is_owner(caller, &set)? {
             let reason = "only its creator and administrators may rebuild or change a training set";

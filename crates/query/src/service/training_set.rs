@@ -1,28 +1,22 @@
 //! Training sets: point-in-time joins with a spine from SQL, or with one that the client sends.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use datafusion::physical_plan::ExecutionPlan;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_auth::Caller;
 use granary_catalog::CatalogView;
-use granary_proto::convert::kind_of_status;
 use granary_proto::v1::training_set_request::Part;
 use granary_proto::v1::{PointInTimeJoinRequest, SaveOptions, TrainingSetOptions, TrainingSetRequest};
 use granary_types::Error as Refusal;
-use tokio::time::timeout;
 use tonic::Streaming;
 
-use super::spine_file::{ReceivedRows, SpineFile, decode};
 use super::{Inner, Outcome, QueryFuture, ResponseSender};
 use crate::Error;
 use crate::joins::{Baselines, JoinPlan, JoinedGroup, PointInTimeJoinExec, column_indexes, joined_groups, joins_of};
+use crate::spool::{Spool, SpooledRows, decode, next_message};
 use crate::sql::{Cancellation, Session};
-
-/// The longest pause between two messages of a client. Meanwhile its call counts as a running query.
-const ROWS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A join whose feature groups were found, and may be read.
 pub(super) struct PreparedJoin {
@@ -72,7 +66,7 @@ impl Inner {
             }
             // The rows are kept, because the query might return others, or another order, the next time.
             let mut rows = join.session.execute(spine)?;
-            let mut file = SpineFile::create(self.engine.temporary_file()?, rows.schema())?;
+            let mut file = Spool::create(self.engine.temporary_file()?, rows.schema())?;
             while let Some(batch) = rows.try_next().await? {
                 file.write(&batch)?;
             }
@@ -126,7 +120,7 @@ impl Inner {
     pub(super) fn join_received<'a>(
         &'a self,
         join: PreparedJoin,
-        labels: &'a ReceivedRows,
+        labels: &'a SpooledRows,
         response: ResponseSender,
     ) -> BoxFuture<'a, Result<Outcome, Error>> {
         Box::pin(async move { self.join(join, labels.scan()?, Some(labels), response).await })
@@ -137,7 +131,7 @@ impl Inner {
         &'a self,
         PreparedJoin { method, session, options, groups }: PreparedJoin,
         spine: Arc<dyn ExecutionPlan>,
-        received: Option<&'a ReceivedRows>,
+        received: Option<&'a SpooledRows>,
         mut response: ResponseSender,
     ) -> BoxFuture<'a, Result<Outcome, Error>> {
         Box::pin(async move {
@@ -170,8 +164,8 @@ impl Inner {
         &self,
         messages: &mut Streaming<TrainingSetRequest>,
         join: &PreparedJoin,
-    ) -> Result<ReceivedRows, Error> {
-        let mut received: Option<SpineFile> = None;
+    ) -> Result<SpooledRows, Error> {
+        let mut received: Option<Spool> = None;
         while let Some(part) = next_part(messages).await? {
             let Part::Ipc(stream) = part else {
                 return Err(Refusal::invalid("only the first message of a training set may have options").into());
@@ -183,7 +177,7 @@ impl Inner {
                     // A missing column is reported before the client has sent all rows.
                     let keys = join.groups.iter().map(|group| group.spec.key_column.as_str());
                     column_indexes("the spine", &schema, keys.chain([join.options.cut_off_column.as_str()]))?;
-                    received.insert(SpineFile::create(self.engine.temporary_file()?, Arc::clone(&schema))?)
+                    received.insert(Spool::create(self.engine.temporary_file()?, Arc::clone(&schema))?)
                 }
             };
             file.check_schema(&schema)?;
@@ -194,15 +188,6 @@ impl Inner {
         let missing = || Refusal::invalid("a training set needs a spine: send an Arrow stream, which may have no rows");
         received.ok_or_else(missing)?.finish()
     }
-}
-
-/// The next message of a client that sends the rows of `what`; `None` at the end of the stream.
-pub(super) async fn next_message<T>(messages: &mut Streaming<T>, what: &str) -> Result<Option<T>, Refusal> {
-    let message = timeout(ROWS_TIMEOUT, messages.message()).await.unwrap_or_else(|_| {
-        let message = format!("no rows of {what} arrived for {} s", ROWS_TIMEOUT.as_secs());
-        Err(tonic::Status::deadline_exceeded(message))
-    });
-    message.map_err(|status| Refusal::new(kind_of_status(&status), status.message()))
 }
 
 async fn next_part(messages: &mut Streaming<TrainingSetRequest>) -> Result<Option<Part>, Refusal> {

@@ -11,7 +11,7 @@ use crate::progress::Progress;
 pub(super) async fn drop_groups(context: &Context, feature_group: String, id: Option<u32>) -> anyhow::Result<()> {
     let step = Progress::new().wait("drop");
     let request = DropFeatureGroupRequest { feature_group, id: id.unwrap_or(0) };
-    let response = context.client.query.clone().drop_feature_group(request).await;
+    let response = context.client.jobs.clone().drop_feature_group(request).await;
     let response = response.map_err(|status| context.client.error(&status))?.into_inner();
     step.finish("done");
     let (groups, deleted_files) = (&response.dropped, response.deleted_files);

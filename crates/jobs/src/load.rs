@@ -24,9 +24,9 @@ use self::check::RowChecker;
 use self::online::NewestRows;
 use self::plan::{ListedFile, Plan, plan};
 use self::receive::{Destination, Received, Receiver, next_part};
-use super::Inner;
-use super::tables::check_name;
+use crate::Context;
 use crate::Error;
+use granary_types::names::check_path_name;
 
 /// The most memory for the files of a load. More would only make them larger than they should be.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
@@ -41,8 +41,8 @@ struct Call {
     messages: Streaming<LoadRequest>,
 }
 
-impl Inner {
-    pub(super) fn load(
+impl Context {
+    pub(crate) fn load(
         self: Arc<Self>,
         caller: Caller,
         messages: Streaming<LoadRequest>,
@@ -54,7 +54,7 @@ impl Inner {
             }
             // Two loads leave some memory for the identifiers of their records, and for queries.
             let (memory, memory_bytes) =
-                (self.engine.reserve_memory("load"), MEMORY_BYTES_MAX.min(self.settings.memory_bytes_max / 8 * 3));
+                (self.query.reserve_memory("load"), MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3));
             memory
                 .try_resize(memory_bytes)
                 .map_err(|_| Refusal::new(ErrorKind::Overloaded, "other queries have the memory for a load"))?;
@@ -86,8 +86,8 @@ impl Inner {
     }
 
     async fn group_to_load(&self, caller: &Caller, options: &LoadOptions) -> Result<Arc<FeatureGroup>, Error> {
-        let group = self.current_group(caller, Action::WriteHistory, &options.feature_group).await?;
-        check_name("the id of a load", &options.load_id)?;
+        let group = self.query.current_group(caller, Action::WriteHistory, &options.feature_group).await?;
+        check_path_name("the id of a load", &options.load_id)?;
         if options.online {
             caller.authorize(Action::PutRecord, Resource::Group(&group))?;
             caller.authorize(Action::BatchWriteRecord, Resource::Group(&group))?;
@@ -101,8 +101,7 @@ impl Inner {
     }
 
     async fn load_online(&self, caller: &Caller, call: &mut Call, mut load: Load) -> Result<LoadResponse, Error> {
-        let mut newest =
-            NewestRows::new(&call.checker.group, self.engine.temporary_file()?, self.engine.reserve_memory("load"))?;
+        let mut newest = NewestRows::new(&call.checker.group, &self.query)?;
         let Received { mut response, files } = call.receive(Destination::TemporaryFile(&mut newest)).await?;
         if response.invalid_rows > 0 {
             return Ok(response);

@@ -1,13 +1,14 @@
-//! A spine that a client sends, in a temporary file.
+//! A spool: rows that a client sends, such as the spine of a join, in a temporary file.
 //!
-//! The file is complete before the join reads it, so a client can send all rows before it reads the response. It is
-//! removed when the [`SpineFile`] is dropped, and counts as a temporary file of queries, whose total size is limited.
+//! The file is complete before it is read, so a client can send all rows before it reads the response. It is removed
+//! when the [`Spool`] is dropped, and counts as a temporary file of queries, whose total size is limited.
 
 use std::fmt;
 use std::fs::File;
 use std::io::{BufReader, BufWriter};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::{Array, ArrayData, ArrayRef, AsArray, RecordBatch};
 use arrow::buffer::Buffer;
@@ -24,7 +25,10 @@ use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
 use granary_ingest::columns::count_rows;
 use granary_proto::MESSAGE_LEN_MAX;
+use granary_proto::convert::kind_of_status;
 use granary_types::{Error as Refusal, ErrorKind};
+use tokio::time::timeout;
+use tonic::Streaming;
 
 use crate::Error;
 use crate::joins::{JOINED_BATCH_ROWS, batch_bytes, open_temporary_file, plain_type};
@@ -32,8 +36,11 @@ use crate::joins::{JOINED_BATCH_ROWS, batch_bytes, open_temporary_file, plain_ty
 /// The approximate size limit of a batch. A join holds whole batches, also those of which it takes only some rows.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The rows of a spine. All batches have at most [`JOINED_BATCH_ROWS`] rows.
-pub(super) struct SpineFile {
+/// The longest pause between two messages of a client. Meanwhile its call counts as a running query.
+const ROWS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Rows that are being received. All batches have at most `JOINED_BATCH_ROWS` rows.
+pub struct Spool {
     file: Arc<dyn SpillFile>,
     writer: StreamWriter<BufWriter<Box<dyn SpillWriter>>>,
     /// The schema that the client sends.
@@ -42,12 +49,12 @@ pub(super) struct SpineFile {
     schema: SchemaRef,
 }
 
-impl SpineFile {
-    /// Creates a spine without rows.
+impl Spool {
+    /// Creates a spool without rows.
     ///
     /// # Errors
     /// `Invalid` for a column whose type is not supported.
-    pub(super) fn create(file: Arc<dyn SpillFile>, sent: SchemaRef) -> Result<Self, Error> {
+    pub(crate) fn create(file: Arc<dyn SpillFile>, sent: SchemaRef) -> Result<Self, Error> {
         let fields = sent.fields().iter().map(|field| plain_field(field)).collect::<Result<Vec<_>, _>>()?;
         let schema = Arc::new(Schema::new(fields));
         let writer = StreamWriter::try_new_buffered(file.open_writer()?, &schema).map_err(|error| no_space(&error))?;
@@ -55,7 +62,7 @@ impl SpineFile {
     }
 
     /// Refuses rows whose columns have other names or types than those of the first rows.
-    pub(super) fn check_schema(&self, schema: &Schema) -> Result<(), Refusal> {
+    pub(crate) fn check_schema(&self, schema: &Schema) -> Result<(), Refusal> {
         let describe = |field: &Arc<Field>| format!("column {:?} of type {}", field.name(), field.data_type());
         let [first, next] =
             [&*self.sent, schema].map(|schema| schema.fields().iter().map(describe).collect::<Vec<_>>());
@@ -71,7 +78,7 @@ impl SpineFile {
     ///
     /// # Errors
     /// `Invalid` for texts that are too long; `Overloaded` if the space for temporary files is used up.
-    pub(super) fn write(&mut self, rows: &RecordBatch) -> Result<(), Error> {
+    pub fn write(&mut self, rows: &RecordBatch) -> Result<(), Error> {
         let step = rows.num_rows().div_ceil(batch_bytes(rows) / BATCH_BYTES + 1).clamp(1, JOINED_BATCH_ROWS);
         for offset in (0..rows.num_rows()).step_by(step) {
             let rows = rows.slice(offset, step.min(rows.num_rows() - offset));
@@ -83,43 +90,57 @@ impl SpineFile {
     }
 
     /// Ends the file.
-    pub(super) fn finish(mut self) -> Result<ReceivedRows, Error> {
+    ///
+    /// # Errors
+    /// `Overloaded` if the space for temporary files is used up.
+    pub fn finish(mut self) -> Result<SpooledRows, Error> {
         self.writer.finish().map_err(|error| no_space(&error))?;
-        Ok(ReceivedRows(self.file))
+        Ok(SpooledRows(self.file))
     }
 }
 
 /// A complete temporary file with an Arrow stream. It is removed when this is dropped.
 #[derive(Clone)]
-pub(super) struct ReceivedRows(pub(super) Arc<dyn SpillFile>);
+pub struct SpooledRows(pub(crate) Arc<dyn SpillFile>);
 
-impl ReceivedRows {
-    pub(super) fn open(&self) -> Result<File, Error> {
+impl SpooledRows {
+    pub(crate) fn open(&self) -> Result<File, Error> {
         Ok(open_temporary_file(self.0.as_ref())?)
     }
 
-    pub(super) fn read(&self) -> Result<StreamReader<BufReader<File>>, Error> {
+    /// Reads the batches in their order.
+    ///
+    /// # Errors
+    /// If the file cannot be read.
+    pub fn read(&self) -> Result<StreamReader<BufReader<File>>, Error> {
         Ok(StreamReader::try_new_buffered(self.open()?, None)?)
     }
 
     /// A plan that returns the rows in order.
-    pub(super) fn scan(&self) -> Result<Arc<dyn ExecutionPlan>, Error> {
+    pub(crate) fn scan(&self) -> Result<Arc<dyn ExecutionPlan>, Error> {
         let schema = self.read()?.schema();
         let partition = Arc::new(ReceivedPartition { rows: self.clone(), schema: Arc::clone(&schema) });
         Ok(Arc::new(StreamingTableExec::try_new(schema, vec![partition], None, [], false, None)?))
     }
 }
 
-/// Received rows as the only partition of a table.
-struct ReceivedPartition {
-    rows: ReceivedRows,
-    schema: SchemaRef,
+impl fmt::Debug for Spool {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Spool").finish_non_exhaustive()
+    }
 }
 
-impl fmt::Debug for ReceivedPartition {
+impl fmt::Debug for SpooledRows {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReceivedPartition").finish_non_exhaustive()
+        f.debug_struct("SpooledRows").finish_non_exhaustive()
     }
+}
+
+/// Received rows as the only partition of a table.
+#[derive(Debug)]
+struct ReceivedPartition {
+    rows: SpooledRows,
+    schema: SchemaRef,
 }
 
 impl PartitionStream for ReceivedPartition {
@@ -139,11 +160,23 @@ impl PartitionStream for ReceivedPartition {
     }
 }
 
+/// The next message of a client that sends the rows of `what`; `None` at the end of the stream.
+///
+/// # Errors
+/// If the client has failed, or sends nothing for 30 s.
+pub async fn next_message<T>(messages: &mut Streaming<T>, what: &str) -> Result<Option<T>, Refusal> {
+    let message = timeout(ROWS_TIMEOUT, messages.message()).await.unwrap_or_else(|_| {
+        let message = format!("no rows of {what} arrived for {} s", ROWS_TIMEOUT.as_secs());
+        Err(tonic::Status::deadline_exceeded(message))
+    });
+    message.map_err(|status| Refusal::new(kind_of_status(&status), status.message()))
+}
+
 /// Decodes an Arrow stream from a client.
 ///
 /// # Errors
 /// `Invalid` for bytes that are no complete stream.
-pub(super) fn decode(stream: Bytes, of: &str) -> Result<(SchemaRef, Vec<RecordBatch>), Refusal> {
+pub fn decode(stream: Bytes, of: &str) -> Result<(SchemaRef, Vec<RecordBatch>), Refusal> {
     let len = stream.len();
     let rows = count_rows(&stream)
         .map_err(|error| Refusal::invalid(error.message.replacen("stream", &format!("stream of {of}"), 1)))?;

@@ -2,7 +2,6 @@
 //! (`docs/adr/0030-erasure.md`). It keeps no state: a call that fails is repeated from the beginning.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,20 +12,19 @@ use granary_offline_store::{Mentions, OfflineTable, RemainingFile};
 use granary_placement::slot_of;
 use granary_proto::internal::erasure_client::ErasureClient;
 use granary_proto::internal::{EraseRequest, ErasurePoint, RecordKey, RemoveTracesRequest, erase_response};
-use granary_proto::v1::{PurgeReceipt, PurgeRequest, WaitForOfflineRequest};
+use granary_proto::v1::{PurgeReceipt, PurgeRequest};
 use granary_runtime::Backoff;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, not_leader};
-use granary_statistics::{ProfileOptions, StatisticsStore};
+use granary_statistics::StatisticsStore;
 use granary_transport::{Channel, ChannelPool};
 use granary_types::{
     Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupStatus, RecordIdentifier, ShardId, WriteStamp,
 };
-use object_store::path::Path;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
-use super::Inner;
 use crate::Error;
+use crate::{Context, ErasedDocuments};
 
 /// The most records of one call, and the most bytes of their identifiers. They must fit into a Raft entry.
 const RECORDS_MAX: usize = 10_000;
@@ -52,37 +50,14 @@ const NOT_REACHED: [&str; 11] = [
     "logs, temporary files and the memory of processes",
 ];
 
-/// Erases records from the documents that another service keeps in the warehouse.
-pub trait DocumentEraser: Debug + Send + Sync {
-    /// Erases the texts of the queries that name a record.
-    fn erase_queries<'a>(&'a self, mentions: &'a Mentions) -> BoxFuture<'a, Result<ErasedDocuments, Refusal>>;
-
-    /// Deletes what is stored about those objects below `directory` that no longer exist. `mentions` is `None` if the
-    /// whole directory is gone.
-    fn forget_deleted_objects<'a>(
-        &'a self,
-        directory: &'a Path,
-        mentions: Option<Arc<Mentions>>,
-    ) -> BoxFuture<'a, Result<(), Refusal>>;
-}
-
-/// The result of [`DocumentEraser::erase_queries`].
-#[derive(Debug, Default)]
-pub struct ErasedDocuments {
-    /// The number of queries whose texts were erased.
-    pub queries: u64,
-    /// A line for each object that stays, and may have a record.
-    pub not_reached: Vec<String>,
-}
-
 /// A feature group that has or had the name, with those of the identifiers that its records can have.
 struct Target {
     group: Arc<FeatureGroup>,
     records: Vec<String>,
 }
 
-impl Inner {
-    pub(super) fn purge(
+impl Context {
+    pub(crate) fn purge(
         self: Arc<Self>,
         caller: Caller,
         request: PurgeRequest,
@@ -101,11 +76,11 @@ impl Inner {
 
     /// The deleted groups that had the name, and last the group that has it. The caller must be permitted to purge all.
     async fn groups_to_purge(&self, caller: &Caller, name: &str) -> Result<Vec<Arc<FeatureGroup>>, Error> {
-        self.catalog_sync.run(self.settings.node_call_timeout).await?;
+        self.query.sync_catalog().await?;
         let catalog = Arc::clone(&self.catalog.borrow());
         let mut groups = catalog.deleted_groups_named(name);
         if groups.is_empty() {
-            return Ok(vec![self.current_group(caller, Action::PurgeRecord, name).await?]);
+            return Ok(vec![self.query.current_group(caller, Action::PurgeRecord, name).await?]);
         }
         groups.extend(catalog.groups().filter(|group| group.name.eq_ignore_ascii_case(name)).cloned());
         groups.iter().try_for_each(|group| caller.authorize(Action::PurgeRecord, Resource::Group(group)))?;
@@ -129,18 +104,16 @@ impl Inner {
                 stamped.extend(records.into_iter().map(|record| (record.to_owned(), WriteStamp(erasure.stamp))));
                 erasures.insert(shard, erasure);
             }
-            self.profiler.forget_served(group).await;
-            self.wait_until_flushed().await?;
+            self.query.forget_served(group).await;
+            self.query.wait_until_flushed().await?;
             self.erase_in_table(group, &stamped, &mentions, &mut receipt).await?;
             self.erase_in_statistics(group, records).await?;
-            self.delete_labels_of_lost_sets(group).await?;
+            self.query.delete_labels_of_lost_sets(group).await?;
         }
-        receipt.erased_queries = self.erase_queries_of_sets(|set| mentions.are_in(&set.labels)).await?;
-        if let Some(documents) = self.documents.get() {
-            let ErasedDocuments { queries, not_reached } = documents.erase_queries(&mentions).await?;
-            receipt.erased_queries += queries;
-            receipt.not_reached.extend(not_reached);
-        }
+        receipt.erased_queries = self.query.erase_queries_that_name(&mentions).await?;
+        let ErasedDocuments { queries, not_reached } = self.documents.erase_queries(&mentions).await?;
+        receipt.erased_queries += queries;
+        receipt.not_reached.extend(not_reached);
         let purged_groups = targets.iter().map(|target| target.group.id.0).collect();
         let request = RemoveTracesRequest {
             erasures: erasures.into_values().collect(),
@@ -150,7 +123,7 @@ impl Inner {
         self.remove_traces(&before, request).await?;
         for Target { group, .. } in targets {
             match group.status {
-                FeatureGroupStatus::Created => drop(self.profile_of(group, ProfileOptions::default()).await?),
+                FeatureGroupStatus::Created => self.query.update_statistics(group).await?,
                 FeatureGroupStatus::Deleted | FeatureGroupStatus::Dropping => {
                     receipt.deleted_feature_group_ids.push(group.id.0)
                 }
@@ -183,11 +156,9 @@ impl Inner {
             },
         });
         let Some((summary, url)) = erased? else { return Ok(()) };
-        if let Some(documents) = self.documents.get() {
-            documents
-                .forget_deleted_objects(&self.warehouse.group_directory(group)?, Some(Arc::clone(mentions)))
-                .await?;
-        }
+        self.documents
+            .forget_deleted_objects(&self.warehouse.group_directory(group)?, Some(Arc::clone(mentions)))
+            .await?;
         receipt.erased_rows += summary.rows;
         receipt.rewritten_files += summary.rewritten_files;
         receipt.deleted_files += summary.deleted_files;
@@ -249,7 +220,7 @@ impl Inner {
         let deadline = Deadline(self.runtime.instant() + SHARD_TIMEOUT);
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         loop {
-            match self.offline_waiter.replicas.call(shard, ReplicaPolicy::Leader, deadline, erase).await {
+            match self.query.replicas().call(shard, ReplicaPolicy::Leader, deadline, erase).await {
                 Ok(response) => return Ok(response.response),
                 Err(_) if self.runtime.instant() < deadline.0 => {
                     self.runtime.sleep(backoff.next_pause(&self.runtime)).await
@@ -264,16 +235,9 @@ impl Inner {
         }
     }
 
-    /// Waits until the offline tables have every event that was acknowledged.
-    pub(super) async fn wait_until_flushed(&self) -> Result<(), Refusal> {
-        let waited = self.offline_waiter.wait(&Caller::trusted(), &WaitForOfflineRequest::default(), None).await?;
-        let message = || format!("the offline store is behind, see `granary status`: events={}", waited.pending_events);
-        if waited.caught_up { Ok(()) } else { Err(Refusal::new(ErrorKind::Unavailable, message())) }
-    }
-
     /// Makes all nodes of `before` rewrite their files, one after the other, because a node's writes slow down
     /// meanwhile.
-    pub(super) async fn remove_traces(
+    pub(crate) async fn remove_traces(
         &self,
         before: &CatalogView,
         request: RemoveTracesRequest,
@@ -300,7 +264,7 @@ impl Inner {
 
     /// A replica that was copied meanwhile may have got the records after its node had removed them.
     async fn check_no_replica_moved(&self, before: &CatalogView, erasures: &[ErasurePoint]) -> Result<(), Refusal> {
-        self.catalog_sync.run(self.settings.node_call_timeout).await?;
+        self.query.sync_catalog().await?;
         let now = Arc::clone(&self.catalog.borrow());
         for shard in erasures.iter().map(|erasure| ShardId(erasure.shard)) {
             let is_moving = [before, &now].iter().any(|catalog| catalog.membership().moves.contains_key(&shard));
@@ -337,7 +301,7 @@ fn targets(groups: &[Arc<FeatureGroup>], records: &[String]) -> Result<(Vec<Targ
 }
 
 /// Checks the permission for a change of several groups, runs it, and writes an entry for each into the audit log.
-pub(super) async fn audited<T>(
+pub(crate) async fn audited<T>(
     caller: &Caller,
     action: Action,
     groups: &[Arc<FeatureGroup>],
@@ -369,7 +333,7 @@ fn hash(group: &str, record: &str) -> String {
     hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(super) fn unfinished(call: &str, error: Error) -> Refusal {
+pub(crate) fn unfinished(call: &str, error: Error) -> Refusal {
     let error = Refusal::from(error);
     Refusal { message: format!("the {call} is not complete and must be repeated: {}", error.message), ..error }
 }

@@ -13,20 +13,19 @@ use granary_statistics::StatisticsStore;
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup};
 use serde_json::json;
 
-use super::Inner;
-use super::offline_status::describe_deleted;
-use super::purge::{audited, unfinished};
-use super::saved_sets::reads_group;
+use crate::Context;
 use crate::Error;
+use crate::purge::{audited, unfinished};
+use granary_query::describe_deleted;
 
-impl Inner {
-    pub(super) fn drop_groups(
+impl Context {
+    pub(crate) fn drop_groups(
         self: Arc<Self>,
         caller: Caller,
         request: DropFeatureGroupRequest,
     ) -> BoxFuture<'static, Result<DropFeatureGroupResponse, Error>> {
         Box::pin(async move {
-            self.catalog_sync.run(self.settings.node_call_timeout).await?;
+            self.query.sync_catalog().await?;
             let DropFeatureGroupRequest { feature_group: name, id } = request;
             let mut groups = self.catalog.borrow().deleted_groups_named(&name);
             groups.retain(|group| id == 0 || group.id.0 == id);
@@ -46,12 +45,12 @@ impl Inner {
 
     /// Returns the number of deleted files.
     async fn drop_all(&self, caller: &Caller, groups: &[Arc<FeatureGroup>]) -> Result<u64, Error> {
-        let router = self.router(caller);
+        let router = self.router.for_caller(caller.clone());
         for group in groups {
             router.record_drop(group, false).await?;
         }
         // The compactor now skips the events of the groups. After this, it has ended a flush that had some.
-        self.wait_until_flushed().await?;
+        self.query.wait_until_flushed().await?;
         let mut deleted_files = self.delete_files(groups).await?;
         let catalog = Arc::clone(&self.catalog.borrow());
         let erasures =
@@ -74,13 +73,11 @@ impl Inner {
         let (all, mut deleted): (Vec<_>, _) = (self.catalog.borrow().groups_with_deleted().cloned().collect(), 0);
         for group in groups {
             StatisticsStore::new(&self.warehouse, group)?.delete_all().await?;
-            self.delete_labels_of_lost_sets(group).await?;
-            self.erase_queries_of_sets(|set| reads_group(set, group)).await?;
+            self.query.delete_labels_of_lost_sets(group).await?;
+            self.query.erase_queries_that_read(group).await?;
             if group.offline.is_some() {
                 deleted += self.warehouse.drop_table(group, &all).await?;
-                if let Some(documents) = self.documents.get() {
-                    documents.forget_deleted_objects(&self.warehouse.group_directory(group)?, None).await?;
-                }
+                self.documents.forget_deleted_objects(&self.warehouse.group_directory(group)?, None).await?;
             }
         }
         Ok(deleted)

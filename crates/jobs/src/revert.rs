@@ -13,10 +13,6 @@ use std::sync::Arc;
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, Int64Type, TimestampMicrosecondType};
-use datafusion::common::{JoinType, ScalarValue};
-use datafusion::logical_expr::Expr;
-use datafusion::physical_plan::SendableRecordBatchStream;
-use datafusion::prelude::{DataFrame, ident, lit};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
@@ -24,39 +20,34 @@ use granary_catalog::DATA_QUALITY_VERSION;
 use granary_ingest::LocalZone;
 use granary_ingest::columns::values_of;
 use granary_offline_store::{
-    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, PRINCIPAL,
-    REVERTED_STAMP, SEQUENCE, WRITE_STAMP, WRITE_TIME, ttl_of,
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, REVERTED_STAMP,
+    SEQUENCE, WRITE_STAMP, ttl_of,
 };
 use granary_proto::v1::{RevertRequest, RevertResponse};
+use granary_query::{SELECTED, authorize_files};
 use granary_router::Router;
 use granary_types::record::RawValue;
-use granary_types::{
-    Error as Refusal, ErrorKind, EventTime, FeatureGroup, FeatureType, RecordIdentifier, Version, WriteStamp,
-};
+use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, RecordIdentifier, Version, WriteStamp};
 use serde_json::json;
 
 use self::plan::Event;
 use self::round::Round;
-use super::Inner;
-use crate::sql::Cancellation;
-use crate::sql::tables::open_tables::Scannable;
-use crate::{Error, authorize_files};
+use crate::Context;
+use crate::Error;
 
 /// The most rounds that write. Records that are written to all the time may be left after them.
 const ROUNDS_MAX: usize = 3;
 /// The most values in the history of one record, which is in memory as a whole.
 const RECORD_VALUES_MAX: usize = 16 << 20;
-/// The column that says whether the request selects an event.
-const SELECTED: &str = "granary_selected";
 
-impl Inner {
-    pub(super) fn revert(
+impl Context {
+    pub(crate) fn revert(
         self: Arc<Self>,
         caller: Caller,
         request: RevertRequest,
     ) -> BoxFuture<'static, Result<RevertResponse, Error>> {
         Box::pin(async move {
-            let group = self.current_group(&caller, Action::WriteHistory, &request.feature_group).await?;
+            let group = self.query.current_group(&caller, Action::WriteHistory, &request.feature_group).await?;
             authorize_files(&caller, &group)?;
             for action in [Action::PutRecord, Action::DeleteRecord] {
                 caller.authorize(action, Resource::Group(&group))?;
@@ -64,7 +55,7 @@ impl Inner {
             if request.written_from_us >= request.written_until_us {
                 return Err(Refusal::invalid("the period of a revert must begin before it ends").into());
             }
-            let router = self.router(&caller);
+            let router = self.router.for_caller(caller.clone());
             if !request.apply {
                 return self.revert_round(&router, &group, &request, false).await;
             }
@@ -101,7 +92,8 @@ impl Inner {
             last = self.revert_round(router, group, request, round < ROUNDS_MAX).await?;
         }
         if first.events > 0 {
-            self.rebuild_after_revert(group).await?;
+            self.query.forget_served(group).await;
+            self.query.update_statistics(group).await?;
         }
         Ok(RevertResponse {
             dependent_updates: first.dependent_updates.max(last.dependent_updates),
@@ -119,16 +111,15 @@ impl Inner {
         request: &RevertRequest,
         writes: bool,
     ) -> Result<RevertResponse, Error> {
-        self.wait_until_flushed().await?;
-        let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        let Scannable { provider, table } = session.table(group, None).await?;
-        let removed = table.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
-        let imports = table.as_ref().map(OfflineTable::stamps_of_imports).transpose()?.unwrap_or_default();
+        self.query.wait_until_flushed().await?;
+        let history = self.query.history(group).await?;
+        let removed = history.table.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
+        let imports = history.table.as_ref().map(OfflineTable::stamps_of_imports).transpose()?.unwrap_or_default();
         let mut selected_imports = HashSet::new();
-        if let Some(table) = &table {
+        if let Some(table) = &history.table {
             table.check_imports().await?;
         }
-        let mut batches = Self::affected_histories(session.read(provider)?, group, request).await?;
+        let mut batches = history.of_selected_records(request).await?;
         let mut round = Round::new(group, router, request, removed, writes);
         let mut record: Option<(String, Vec<(Event, RawValue)>)> = None;
         while let Some(batch) = batches.try_next().await? {
@@ -163,47 +154,6 @@ impl Inner {
         let plan = table.plan_rewrite_of_imports(stamps)?;
         table.rewrite(&plan, &|_| ()).await?;
         Ok(())
-    }
-
-    /// All events of the records that have a selected one, sorted by record. Markers of expiries are left out.
-    async fn affected_histories(
-        history: DataFrame,
-        group: &Arc<FeatureGroup>,
-        request: &RevertRequest,
-    ) -> Result<SendableRecordBatchStream, Error> {
-        let history = history.filter(ident(OPERATION).not_eq(lit(Operation::Expire.as_str())))?;
-        let time = |micros| lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())));
-        let mut is_selected = ident(WRITE_TIME)
-            .gt_eq(time(request.written_from_us))
-            .and(ident(WRITE_TIME).lt(time(request.written_until_us)))
-            .and(ident(REVERTED_STAMP).is_null());
-        if !request.principal.is_empty() {
-            is_selected = is_selected.and(ident(PRINCIPAL).eq(lit(&request.principal)));
-        }
-        let identifier = &group.record_identifier_feature().name;
-        let key = match group.record_identifier_feature().kind {
-            // The sum makes 0 of -0, which is the same record.
-            FeatureType::Fractional => ident(identifier) + lit(0.0),
-            FeatureType::Integral | FeatureType::String => ident(identifier),
-        };
-        let affected =
-            history.clone().filter(is_selected.clone())?.select([key.clone().alias("granary_affected")])?.distinct()?;
-        let features = group.schema.features().iter().map(|feature| feature.name.as_str());
-        let provenance = [
-            EVENT_TIME,
-            EVENT_NANOS,
-            WRITE_STAMP,
-            OPERATION,
-            IS_DELETED,
-            SEQUENCE,
-            EXPIRES_AT,
-            REVERTED_STAMP,
-            MERGED_STAMP,
-        ];
-        let columns = features.chain(provenance).map(ident).chain([is_selected.alias(SELECTED)]);
-        let history = history.select(columns.collect::<Vec<Expr>>())?;
-        let rows = affected.join_on(history, JoinType::RightSemi, [ident("granary_affected").eq(key)])?;
-        Ok(rows.sort(vec![ident(identifier).sort(true, false)])?.execute_stream().await?)
     }
 }
 

@@ -14,8 +14,8 @@ use super::check::{CheckedRows, InvalidRows, RowChecker};
 use super::online::NewestRows;
 use super::plan::{ListedFile, content_of, in_file};
 use crate::Error;
-use crate::service::spine_file::decode;
-use crate::service::training_set::next_message;
+use granary_query::spool::decode;
+use granary_query::spool::next_message;
 
 /// The most invalid rows that a response lists.
 const INVALID_ROWS_LISTED: usize = 20;

@@ -7,23 +7,20 @@ use std::time::Duration;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, RecordBatch, StringArray};
 use arrow::compute::{cast, filter_record_batch};
 use arrow::datatypes::{DataType, Decimal128Type, Field, Int32Type, Schema, SchemaRef, TimestampMicrosecondType};
-use datafusion::execution::SpillFile;
-use datafusion::execution::memory_pool::MemoryReservation;
-use datafusion::prelude::{ident, lit};
 use futures::TryStreamExt;
 use granary_auth::Caller;
 use granary_ingest::columns::put_columns;
-use granary_offline_store::{EVENT_NANOS, EVENT_TIME, Load, OPERATION, SEQUENCE, WRITE_ID, WRITE_STAMP, arrow_schema};
+use granary_offline_store::{Load, arrow_schema};
+use granary_query::{MemoryReservation, QueryHandle};
 use granary_router::{PutRecordsCommand, Router};
 use granary_runtime::Backoff;
-use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, WriteId};
+use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, WriteId, WriteStamp};
 use ring::digest::{SHA256, digest};
 
 use super::check::CheckedRows;
+use crate::Context;
 use crate::Error;
-use crate::service::Inner;
-use crate::service::spine_file::{ReceivedRows, SpineFile};
-use crate::sql::Cancellation;
+use granary_query::spool::{Spool, SpooledRows};
 
 /// The memory for a record in addition to its identifier.
 const RECORD_BYTES: usize = 128;
@@ -39,7 +36,7 @@ pub(super) struct NewestRows {
     group: Arc<FeatureGroup>,
     /// The features, and then the event time in nanoseconds.
     schema: SchemaRef,
-    file: SpineFile,
+    file: Spool,
     rows: usize,
     /// The event time and the number of the row, by identifier.
     newest: HashMap<Box<str>, (EventTime, usize), ahash::RandomState>,
@@ -51,22 +48,18 @@ pub(super) struct NewestRows {
 /// All rows of a load, and which of them are the newest of their records.
 pub(super) struct SplitRows {
     group: Arc<FeatureGroup>,
-    file: ReceivedRows,
+    file: SpooledRows,
     is_newest: BooleanArray,
     /// Equal for loads whose rows get the same write ids.
     pub(super) fingerprint: u32,
 }
 
 impl NewestRows {
-    pub(super) fn new(
-        group: &Arc<FeatureGroup>,
-        file: Arc<dyn SpillFile>,
-        memory: MemoryReservation,
-    ) -> Result<Self, Error> {
+    pub(super) fn new(group: &Arc<FeatureGroup>, query: &QueryHandle) -> Result<Self, Error> {
         let mut fields = arrow_schema(group).fields()[..group.schema.features().len()].to_vec();
         fields.push(Arc::new(Field::new("granary_nanos", DataType::Decimal128(38, 0), false)));
         let schema = Arc::new(Schema::new(fields));
-        let file = SpineFile::create(file, Arc::clone(&schema))?;
+        let (file, memory) = (query.spool(Arc::clone(&schema))?, query.reserve_memory("load"));
         Ok(Self {
             group: Arc::clone(group),
             schema,
@@ -100,7 +93,7 @@ impl NewestRows {
         self.memory.try_grow(new_bytes).map_err(|_| Refusal::new(ErrorKind::Overloaded, message))?;
         let nanos = Decimal128Array::from_iter_values(event_times.iter().map(|time| time.nanos()));
         features.push(Arc::new(nanos.with_precision_and_scale(38, 0)?));
-        self.file.write(&RecordBatch::try_new(Arc::clone(&self.schema), features)?)
+        Ok(self.file.write(&RecordBatch::try_new(Arc::clone(&self.schema), features)?)?)
     }
 
     pub(super) fn finish(self) -> Result<SplitRows, Error> {
@@ -166,7 +159,7 @@ impl SplitRows {
     }
 }
 
-impl Inner {
+impl Context {
     /// Puts the newest rows, but for those that need no put since the load was committed at `resumed_from_ms`.
     /// Returns the number of all of them.
     pub(super) async fn put_newest(
@@ -181,7 +174,7 @@ impl Inner {
             None => vec![false; rows.is_newest.true_count()],
             Some(committed_at_ms) => self.find_puts(rows, first_id, committed_at_ms).await?,
         };
-        let (router, mut first) = (self.router(caller), 0);
+        let (router, mut first) = (self.router.for_caller(caller.clone()), 0);
         for batch in rows.read(true)? {
             let (batch, mut offset) = (rows.to_batch(batch?)?, 0);
             let runs: Vec<&[bool]> = is_put[first..][..batch.num_rows()]
@@ -210,17 +203,9 @@ impl Inner {
     async fn find_puts(&self, rows: &SplitRows, first_id: u128, committed_at_ms: u64) -> Result<Vec<bool>, Error> {
         let (group, hasher) = (&rows.group, ahash::RandomState::new());
         let (expected, mut is_put) = (rows.newest_by_event(&hasher)?, vec![false; rows.is_newest.true_count()]);
-        self.wait_until_flushed().await?;
-        let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        let [from, until] = [first_id, first_id + is_put.len() as u128].map(|id| lit(format!("{id:032x}")));
-        let history = session.read(session.table(group, None).await?.provider)?;
-        let is_marker = ident(OPERATION).in_list(vec![lit("expire"), lit("revert")], false);
-        let is_later =
-            ident(WRITE_STAMP).gt_eq(lit(committed_at_ms.cast_signed() * 1_000_000)).and(ident(SEQUENCE).is_not_null());
-        let puts =
-            history.filter(ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until)).or(is_later.and(!is_marker)))?;
-        let columns = [&group.record_identifier_feature().name, EVENT_TIME, EVENT_NANOS].map(ident);
-        let mut batches = puts.select(columns)?.execute_stream().await?;
+        self.query.wait_until_flushed().await?;
+        let (ids, since) = (first_id..first_id + is_put.len() as u128, WriteStamp(committed_at_ms * 1_000_000));
+        let mut batches = self.query.history(group).await?.writes_with_ids_or_since(ids, since).await?;
         while let Some(batch) = batches.try_next().await? {
             let identifiers = cast(batch.column(0), &DataType::Utf8)?;
             let micros = batch.column(1).as_primitive::<TimestampMicrosecondType>().values().iter();

@@ -1,0 +1,54 @@
+//! What all operations work with.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use granary_catalog::CatalogView;
+use granary_offline_store::{Mentions, Warehouse};
+use granary_query::QueryHandle;
+use granary_router::GuardedRouter;
+use granary_runtime::Runtime;
+use granary_types::Error as Refusal;
+use object_store::path::Path;
+use tokio::sync::watch;
+
+/// The other parts of the process that operations use.
+#[derive(Debug)]
+pub struct Context {
+    /// The clock and the tasks.
+    pub runtime: Runtime,
+    /// The feature groups.
+    pub catalog: watch::Receiver<Arc<CatalogView>>,
+    /// Their tables.
+    pub warehouse: Arc<Warehouse>,
+    /// Writes for loads and reverts.
+    pub router: GuardedRouter,
+    /// Reads the tables.
+    pub query: QueryHandle,
+    /// Erases the documents of Athena and S3.
+    pub documents: Box<dyn DocumentEraser>,
+}
+
+/// Erases records from the documents that another service keeps in the warehouse.
+pub trait DocumentEraser: Debug + Send + Sync {
+    /// Erases the texts of the queries that name a record.
+    fn erase_queries<'a>(&'a self, mentions: &'a Mentions) -> BoxFuture<'a, Result<ErasedDocuments, Refusal>>;
+
+    /// Deletes what is stored about those objects below `directory` that no longer exist. `mentions` is `None` if the
+    /// whole directory is gone.
+    fn forget_deleted_objects<'a>(
+        &'a self,
+        directory: &'a Path,
+        mentions: Option<Arc<Mentions>>,
+    ) -> BoxFuture<'a, Result<(), Refusal>>;
+}
+
+/// The result of [`DocumentEraser::erase_queries`].
+#[derive(Debug, Default)]
+pub struct ErasedDocuments {
+    /// The number of queries whose texts were erased.
+    pub queries: u64,
+    /// A line for each object that stays, and may have a record.
+    pub not_reached: Vec<String>,
+}

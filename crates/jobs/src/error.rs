@@ -1,0 +1,40 @@
+//! The errors of operations, and their conversion to the error kinds that callers get.
+
+use arrow::error::ArrowError;
+use granary_types::{ErrorKind, with_causes};
+
+/// An error of an operation.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// An error that has its kind already.
+    #[error(transparent)]
+    Refused(#[from] granary_types::Error),
+    /// A table could not be read or changed.
+    #[error("open offline table")]
+    Table(#[from] granary_offline_store::Error),
+    /// Rows could not be converted.
+    #[error("convert rows")]
+    Arrow(#[from] ArrowError),
+}
+
+impl From<granary_query::Error> for Error {
+    fn from(error: granary_query::Error) -> Self {
+        Self::Refused(error.into())
+    }
+}
+
+impl From<granary_statistics::Error> for Error {
+    fn from(error: granary_statistics::Error) -> Self {
+        Self::Refused(error.into())
+    }
+}
+
+impl From<Error> for granary_types::Error {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Refused(error) => error,
+            Error::Table(error) => Self::new(error.kind(), with_causes(&error)),
+            Error::Arrow(_) => Self::new(ErrorKind::Internal, with_causes(&error)),
+        }
+    }
+}

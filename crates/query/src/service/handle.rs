@@ -1,0 +1,116 @@
+//! What jobs need from the query service: its threads, memory and temporary files, the history of a group, and the
+//! statistics and saved training sets, which must follow a change of a table.
+
+use std::sync::Arc;
+
+use arrow::datatypes::SchemaRef;
+use datafusion::execution::memory_pool::MemoryReservation;
+use futures::future::BoxFuture;
+use granary_auth::{Action, Caller};
+use granary_offline_store::Mentions;
+use granary_proto::v1::WaitForOfflineRequest;
+use granary_runtime::Runtime;
+use granary_shard_client::ReplicaClient;
+use granary_statistics::ProfileOptions;
+use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId, StreamId};
+
+use super::Inner;
+use super::saved_sets::reads_group;
+use super::table_history::TableHistory;
+use crate::Error;
+use crate::spool::Spool;
+use crate::sql::Cancellation;
+use crate::sql::tables::open_tables::Scannable;
+
+/// A handle of a query service for jobs. Its calls take no permit, have no deadline, and check no permission unless they
+/// take a caller. All of them return the errors of the object store and of the nodes. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct QueryHandle(pub(super) Arc<Inner>);
+
+impl QueryHandle {
+    /// The runtime whose threads are for long computations.
+    pub fn runtime(&self) -> Runtime {
+        self.0.query_runtime()
+    }
+
+    /// Calls the replicas of shards.
+    pub fn replicas(&self) -> &ReplicaClient {
+        &self.0.offline_waiter.replicas
+    }
+
+    /// Checks that the nodes and the warehouse belong to the cluster of this process's catalog (ID-1).
+    pub fn check_cluster(&self) -> Result<(), Refusal> {
+        self.0.check_cluster()
+    }
+
+    /// Brings this process's catalog up to date.
+    pub async fn sync_catalog(&self) -> Result<(), Refusal> {
+        self.0.catalog_sync.run(self.0.settings.node_call_timeout).await
+    }
+
+    /// Finds a group with all features that it has now, on which the caller may take `action`.
+    pub async fn current_group(&self, caller: &Caller, action: Action, name: &str) -> Result<Arc<FeatureGroup>, Error> {
+        self.0.current_group(caller, action, name).await
+    }
+
+    /// Waits until the offline tables have every event that was acknowledged.
+    pub async fn wait_until_flushed(&self) -> Result<(), Refusal> {
+        let waited = self.0.offline_waiter.wait(&Caller::trusted(), &WaitForOfflineRequest::default(), None).await?;
+        let message = || format!("the offline store is behind, see `granary status`: events={}", waited.pending_events);
+        if waited.caught_up { Ok(()) } else { Err(Refusal::new(ErrorKind::Unavailable, message())) }
+    }
+
+    /// The last trimmed event of a group in each stream that has one. The group's table must have reached them.
+    pub async fn trimmed_events(&self, group: FeatureGroupId) -> Result<Vec<(StreamId, u64)>, Refusal> {
+        self.0.offline_waiter.trimmed_events(group).await
+    }
+
+    /// Opens the newest version of a group's table for a query.
+    pub fn history<'a>(&'a self, group: &'a Arc<FeatureGroup>) -> BoxFuture<'a, Result<TableHistory, Error>> {
+        Box::pin(async move {
+            let session = self.0.session(&Caller::trusted(), Cancellation::default())?;
+            let Scannable { provider, table } = session.table(group, None).await?;
+            Ok(TableHistory { table, group: Arc::clone(group), rows: session.read(provider)? })
+        })
+    }
+
+    /// The memory of all queries and jobs together, in bytes.
+    pub fn memory_bytes_max(&self) -> usize {
+        self.0.settings.memory_bytes_max
+    }
+
+    /// An empty reservation of that memory. `consumer` names it in errors.
+    pub fn reserve_memory(&self, consumer: &str) -> MemoryReservation {
+        self.0.engine.reserve_memory(consumer)
+    }
+
+    /// An empty temporary file for rows.
+    pub fn spool(&self, schema: SchemaRef) -> Result<Spool, Error> {
+        Spool::create(self.0.engine.temporary_file()?, schema)
+    }
+
+    /// Makes the nodes forget their samples of a group's served records.
+    pub async fn forget_served(&self, group: &FeatureGroup) {
+        self.0.profiler.forget_served(group).await;
+    }
+
+    /// Brings the stored statistics of a group up to date with its table.
+    pub fn update_statistics<'a>(&'a self, group: &'a Arc<FeatureGroup>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.0.profile_of(group, ProfileOptions::default()).await.map(drop) })
+    }
+
+    /// Deletes the labels of the saved training sets that read a group and cannot be rebuilt.
+    pub fn delete_labels_of_lost_sets<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.0.delete_labels_of_lost_sets(group))
+    }
+
+    /// Erases the queries of the saved training sets that name a record. Returns their number.
+    pub fn erase_queries_that_name<'a>(&'a self, mentions: &'a Mentions) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(self.0.erase_queries_of_sets(|set| mentions.are_in(&set.labels)))
+    }
+
+    /// Erases the queries of the saved training sets that read a group. Returns their number.
+    pub fn erase_queries_that_read<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<u64, Error>> {
+        Box::pin(self.0.erase_queries_of_sets(|set| reads_group(set, group)))
+    }
+}

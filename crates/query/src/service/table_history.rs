@@ -1,0 +1,108 @@
+//! The queries over the whole history of a feature group that jobs need.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use datafusion::common::{JoinType, ScalarValue};
+use datafusion::logical_expr::Expr;
+use datafusion::prelude::{DataFrame, ident, lit};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use granary_offline_store::{
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, PRINCIPAL,
+    REVERTED_STAMP, SEQUENCE, WRITE_ID, WRITE_STAMP, WRITE_TIME,
+};
+use granary_proto::v1::RevertRequest;
+use granary_types::{FeatureGroup, FeatureType, WriteStamp};
+
+use crate::Error;
+
+/// The column that says whether a revert selects an event.
+pub const SELECTED: &str = "granary_selected";
+
+type Batches = BoxStream<'static, Result<RecordBatch, Error>>;
+
+/// The newest version of a group's table, with all its rows and features.
+#[derive(Debug)]
+pub struct TableHistory {
+    /// `None` if the group has no table yet.
+    pub table: Option<OfflineTable>,
+    pub(super) group: Arc<FeatureGroup>,
+    pub(super) rows: DataFrame,
+}
+
+impl TableHistory {
+    /// All events of the records that have an event which `request` selects, sorted by record. Markers of expiries are left out.
+    /// The columns are the features, those of provenance that a revert needs, and [`SELECTED`].
+    ///
+    /// # Errors
+    /// If the query cannot be planned.
+    pub fn of_selected_records(self, request: &RevertRequest) -> BoxFuture<'_, Result<Batches, Error>> {
+        Box::pin(async move {
+            let group = &self.group;
+            let history = self.rows.filter(ident(OPERATION).not_eq(lit(Operation::Expire.as_str())))?;
+            let time = |micros| lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())));
+            let mut is_selected = ident(WRITE_TIME)
+                .gt_eq(time(request.written_from_us))
+                .and(ident(WRITE_TIME).lt(time(request.written_until_us)))
+                .and(ident(REVERTED_STAMP).is_null());
+            if !request.principal.is_empty() {
+                is_selected = is_selected.and(ident(PRINCIPAL).eq(lit(&request.principal)));
+            }
+            let identifier = &group.record_identifier_feature().name;
+            let key = match group.record_identifier_feature().kind {
+                // The sum makes 0 of -0, which is the same record.
+                FeatureType::Fractional => ident(identifier) + lit(0.0),
+                FeatureType::Integral | FeatureType::String => ident(identifier),
+            };
+            let affected = history
+                .clone()
+                .filter(is_selected.clone())?
+                .select([key.clone().alias("granary_affected")])?
+                .distinct()?;
+            let features = group.schema.features().iter().map(|feature| feature.name.as_str());
+            let provenance = [
+                EVENT_TIME,
+                EVENT_NANOS,
+                WRITE_STAMP,
+                OPERATION,
+                IS_DELETED,
+                SEQUENCE,
+                EXPIRES_AT,
+                REVERTED_STAMP,
+                MERGED_STAMP,
+            ];
+            let columns = features.chain(provenance).map(ident).chain([is_selected.alias(SELECTED)]);
+            let history = history.select(columns.collect::<Vec<Expr>>())?;
+            let rows = affected.join_on(history, JoinType::RightSemi, [ident("granary_affected").eq(key)])?;
+            execute(rows.sort(vec![ident(identifier).sort(true, false)])?).await
+        })
+    }
+
+    /// The record identifier, `granary_event_time` and `granary_event_nanos` of the events that have one of these write
+    /// ids, and of the puts and deletes from the stamp `since` on.
+    ///
+    /// # Errors
+    /// If the query cannot be planned.
+    pub fn writes_with_ids_or_since(
+        self,
+        ids: Range<u128>,
+        since: WriteStamp,
+    ) -> BoxFuture<'static, Result<Batches, Error>> {
+        Box::pin(async move {
+            let [from, until] = [ids.start, ids.end].map(|id| lit(format!("{id:032x}")));
+            let has_id = ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until));
+            let is_marker = ident(OPERATION).in_list(vec![lit("expire"), lit("revert")], false);
+            let is_later = ident(WRITE_STAMP).gt_eq(lit(since.0.cast_signed())).and(ident(SEQUENCE).is_not_null());
+            let events = self.rows.filter(has_id.or(is_later.and(!is_marker)))?;
+            execute(events.select([&self.group.record_identifier_feature().name, EVENT_TIME, EVENT_NANOS].map(ident))?)
+                .await
+        })
+    }
+}
+
+async fn execute(query: DataFrame) -> Result<Batches, Error> {
+    Ok(query.execute_stream().await?.err_into().boxed())
+}

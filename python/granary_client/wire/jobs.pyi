@@ -1,0 +1,257 @@
+from . import query as _query_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from collections.abc import Iterable as _Iterable, Mapping as _Mapping
+from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class CsvEscape(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    CSV_ESCAPE_UNSPECIFIED: _ClassVar[CsvEscape]
+    CSV_ESCAPE_QUOTE: _ClassVar[CsvEscape]
+    CSV_ESCAPE_BACKSLASH: _ClassVar[CsvEscape]
+
+class KnownFileState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    KNOWN_FILE_STATE_UNSPECIFIED: _ClassVar[KnownFileState]
+    KNOWN_FILE_STATE_LOADED: _ClassVar[KnownFileState]
+    KNOWN_FILE_STATE_DUPLICATE: _ClassVar[KnownFileState]
+    KNOWN_FILE_STATE_UNFINISHED: _ClassVar[KnownFileState]
+    KNOWN_FILE_STATE_CHANGED: _ClassVar[KnownFileState]
+CSV_ESCAPE_UNSPECIFIED: CsvEscape
+CSV_ESCAPE_QUOTE: CsvEscape
+CSV_ESCAPE_BACKSLASH: CsvEscape
+KNOWN_FILE_STATE_UNSPECIFIED: KnownFileState
+KNOWN_FILE_STATE_LOADED: KnownFileState
+KNOWN_FILE_STATE_DUPLICATE: KnownFileState
+KNOWN_FILE_STATE_UNFINISHED: KnownFileState
+KNOWN_FILE_STATE_CHANGED: KnownFileState
+
+class LoadRequest(_message.Message):
+    __slots__ = ("options", "ipc", "commit", "file", "text")
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    IPC_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    FILE_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    options: LoadOptions
+    ipc: bytes
+    commit: bool
+    file: int
+    text: bytes
+    def __init__(self, options: _Optional[_Union[LoadOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ..., commit: bool = ..., file: _Optional[int] = ..., text: _Optional[bytes] = ...) -> None: ...
+
+class LoadOptions(_message.Message):
+    __slots__ = ("feature_group", "load_id", "online", "files", "again", "plan_only", "time_zone", "csv_escape", "csv_null")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    LOAD_ID_FIELD_NUMBER: _ClassVar[int]
+    ONLINE_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    AGAIN_FIELD_NUMBER: _ClassVar[int]
+    PLAN_ONLY_FIELD_NUMBER: _ClassVar[int]
+    TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
+    CSV_ESCAPE_FIELD_NUMBER: _ClassVar[int]
+    CSV_NULL_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    load_id: str
+    online: bool
+    files: _containers.RepeatedCompositeFieldContainer[LoadFile]
+    again: bool
+    plan_only: bool
+    time_zone: str
+    csv_escape: CsvEscape
+    csv_null: str
+    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: bool = ..., files: _Optional[_Iterable[_Union[LoadFile, _Mapping]]] = ..., again: bool = ..., plan_only: bool = ..., time_zone: _Optional[str] = ..., csv_escape: _Optional[_Union[CsvEscape, str]] = ..., csv_null: _Optional[str] = ...) -> None: ...
+
+class LoadFile(_message.Message):
+    __slots__ = ("path", "directory", "sha256", "modified_at_ms")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    MODIFIED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    directory: str
+    sha256: bytes
+    modified_at_ms: int
+    def __init__(self, path: _Optional[str] = ..., directory: _Optional[str] = ..., sha256: _Optional[bytes] = ..., modified_at_ms: _Optional[int] = ...) -> None: ...
+
+class LoadResponse(_message.Message):
+    __slots__ = ("already_loaded", "rows", "files", "online_records", "invalid_rows", "first_invalid_rows", "known_files")
+    ALREADY_LOADED_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    ONLINE_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    INVALID_ROWS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_INVALID_ROWS_FIELD_NUMBER: _ClassVar[int]
+    KNOWN_FILES_FIELD_NUMBER: _ClassVar[int]
+    already_loaded: bool
+    rows: int
+    files: int
+    online_records: int
+    invalid_rows: int
+    first_invalid_rows: _containers.RepeatedCompositeFieldContainer[InvalidRow]
+    known_files: _containers.RepeatedCompositeFieldContainer[KnownFile]
+    def __init__(self, already_loaded: bool = ..., rows: _Optional[int] = ..., files: _Optional[int] = ..., online_records: _Optional[int] = ..., invalid_rows: _Optional[int] = ..., first_invalid_rows: _Optional[_Iterable[_Union[InvalidRow, _Mapping]]] = ..., known_files: _Optional[_Iterable[_Union[KnownFile, _Mapping]]] = ...) -> None: ...
+
+class InvalidRow(_message.Message):
+    __slots__ = ("row", "reason", "file")
+    ROW_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    FILE_FIELD_NUMBER: _ClassVar[int]
+    row: int
+    reason: str
+    file: int
+    def __init__(self, row: _Optional[int] = ..., reason: _Optional[str] = ..., file: _Optional[int] = ...) -> None: ...
+
+class KnownFile(_message.Message):
+    __slots__ = ("file", "state", "load_id", "loaded_at_ms", "later_loads")
+    FILE_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    LOAD_ID_FIELD_NUMBER: _ClassVar[int]
+    LOADED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    LATER_LOADS_FIELD_NUMBER: _ClassVar[int]
+    file: int
+    state: KnownFileState
+    load_id: str
+    loaded_at_ms: int
+    later_loads: int
+    def __init__(self, file: _Optional[int] = ..., state: _Optional[_Union[KnownFileState, str]] = ..., load_id: _Optional[str] = ..., loaded_at_ms: _Optional[int] = ..., later_loads: _Optional[int] = ...) -> None: ...
+
+class PurgeRequest(_message.Message):
+    __slots__ = ("feature_group", "records")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    records: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, feature_group: _Optional[str] = ..., records: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class PurgeReceipt(_message.Message):
+    __slots__ = ("feature_group", "record_hashes", "nodes", "erased_rows", "rewritten_files", "deleted_files", "oldest_version", "lost_pins", "completed_at_ms", "not_reached", "deleted_feature_group_ids", "erased_queries")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    RECORD_HASHES_FIELD_NUMBER: _ClassVar[int]
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    ERASED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    REWRITTEN_FILES_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FILES_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_VERSION_FIELD_NUMBER: _ClassVar[int]
+    LOST_PINS_FIELD_NUMBER: _ClassVar[int]
+    COMPLETED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    NOT_REACHED_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FEATURE_GROUP_IDS_FIELD_NUMBER: _ClassVar[int]
+    ERASED_QUERIES_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    record_hashes: _containers.RepeatedScalarFieldContainer[str]
+    nodes: _containers.RepeatedScalarFieldContainer[int]
+    erased_rows: int
+    rewritten_files: int
+    deleted_files: int
+    oldest_version: int
+    lost_pins: _containers.RepeatedScalarFieldContainer[str]
+    completed_at_ms: int
+    not_reached: _containers.RepeatedScalarFieldContainer[str]
+    deleted_feature_group_ids: _containers.RepeatedScalarFieldContainer[int]
+    erased_queries: int
+    def __init__(self, feature_group: _Optional[str] = ..., record_hashes: _Optional[_Iterable[str]] = ..., nodes: _Optional[_Iterable[int]] = ..., erased_rows: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., deleted_files: _Optional[int] = ..., oldest_version: _Optional[int] = ..., lost_pins: _Optional[_Iterable[str]] = ..., completed_at_ms: _Optional[int] = ..., not_reached: _Optional[_Iterable[str]] = ..., deleted_feature_group_ids: _Optional[_Iterable[int]] = ..., erased_queries: _Optional[int] = ...) -> None: ...
+
+class DropFeatureGroupRequest(_message.Message):
+    __slots__ = ("feature_group", "id")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    id: int
+    def __init__(self, feature_group: _Optional[str] = ..., id: _Optional[int] = ...) -> None: ...
+
+class DropFeatureGroupResponse(_message.Message):
+    __slots__ = ("dropped", "deleted_files")
+    DROPPED_FIELD_NUMBER: _ClassVar[int]
+    DELETED_FILES_FIELD_NUMBER: _ClassVar[int]
+    dropped: _containers.RepeatedCompositeFieldContainer[_query_pb2.DeletedFeatureGroup]
+    deleted_files: int
+    def __init__(self, dropped: _Optional[_Iterable[_Union[_query_pb2.DeletedFeatureGroup, _Mapping]]] = ..., deleted_files: _Optional[int] = ...) -> None: ...
+
+class SetRetentionRequest(_message.Message):
+    __slots__ = ("feature_group", "retention_seconds")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    retention_seconds: int
+    def __init__(self, feature_group: _Optional[str] = ..., retention_seconds: _Optional[int] = ...) -> None: ...
+
+class SetRetentionResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class RevertRequest(_message.Message):
+    __slots__ = ("feature_group", "written_from_us", "written_until_us", "principal", "apply", "with_updates")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_FROM_US_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_UNTIL_US_FIELD_NUMBER: _ClassVar[int]
+    PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
+    APPLY_FIELD_NUMBER: _ClassVar[int]
+    WITH_UPDATES_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    written_from_us: int
+    written_until_us: int
+    principal: str
+    apply: bool
+    with_updates: bool
+    def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: bool = ..., with_updates: bool = ...) -> None: ...
+
+class RevertResponse(_message.Message):
+    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "online_only_records", "examples", "unrestored_examples", "records_beyond_retention", "examples_beyond_retention", "may_miss_removed_events")
+    EVENTS_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    PUTS_FIELD_NUMBER: _ClassVar[int]
+    DELETES_FIELD_NUMBER: _ClassVar[int]
+    CORRECTED_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    REVERTED_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    ONLINE_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    DEPENDENT_UPDATES_FIELD_NUMBER: _ClassVar[int]
+    UNRESTORED_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    ONLINE_ONLY_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    UNRESTORED_EXAMPLES_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_BEYOND_RETENTION_FIELD_NUMBER: _ClassVar[int]
+    EXAMPLES_BEYOND_RETENTION_FIELD_NUMBER: _ClassVar[int]
+    MAY_MISS_REMOVED_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    events: int
+    records: int
+    puts: int
+    deletes: int
+    corrected_events: int
+    reverted_events: int
+    online_records: int
+    dependent_updates: int
+    unrestored_records: int
+    online_only_records: int
+    examples: _containers.RepeatedCompositeFieldContainer[RevertChange]
+    unrestored_examples: _containers.RepeatedScalarFieldContainer[str]
+    records_beyond_retention: int
+    examples_beyond_retention: _containers.RepeatedScalarFieldContainer[str]
+    may_miss_removed_events: bool
+    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., online_only_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ..., may_miss_removed_events: bool = ...) -> None: ...
+
+class RevertChange(_message.Message):
+    __slots__ = ("record", "event_time", "values", "deletes")
+    RECORD_FIELD_NUMBER: _ClassVar[int]
+    EVENT_TIME_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
+    DELETES_FIELD_NUMBER: _ClassVar[int]
+    record: str
+    event_time: str
+    values: _containers.RepeatedCompositeFieldContainer[ValueChange]
+    deletes: bool
+    def __init__(self, record: _Optional[str] = ..., event_time: _Optional[str] = ..., values: _Optional[_Iterable[_Union[ValueChange, _Mapping]]] = ..., deletes: bool = ...) -> None: ...
+
+class ValueChange(_message.Message):
+    __slots__ = ("feature", "present", "restored")
+    FEATURE_FIELD_NUMBER: _ClassVar[int]
+    PRESENT_FIELD_NUMBER: _ClassVar[int]
+    RESTORED_FIELD_NUMBER: _ClassVar[int]
+    feature: str
+    present: str
+    restored: str
+    def __init__(self, feature: _Optional[str] = ..., present: _Optional[str] = ..., restored: _Optional[str] = ...) -> None: ...
