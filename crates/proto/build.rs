@@ -26,6 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/internal/v1/consensus.proto",
         "granary/internal/v1/catalog.proto",
         "granary/internal/v1/admin.proto",
+        "granary/internal/v1/job.proto",
         "granary/internal/v1/join.proto",
         "granary/internal/v1/statistics.proto",
     ];

@@ -33,6 +33,7 @@ from .errors import (
 )
 from .features import AsyncFeatureQuery, FeatureMatrix, FeatureQuery
 from .ingest import PutResult, RefusedRow, RefusedRowsWarning
+from .jobs import Job
 from .load import EarlierLoad, LoadResult, RepeatedLoadWarning
 from .profile import Distribution, Drift, ExpectationResult, FeatureProfile, Profile
 from .schema import Schema
@@ -64,6 +65,7 @@ __all__ = [
     "FrameError",
     "GranaryError",
     "InvalidRequest",
+    "Job",
     "LimitExceeded",
     "MissingPackage",
     "LoadResult",

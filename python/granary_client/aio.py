@@ -126,7 +126,7 @@ class AsyncFeatureGroup:
         self.schema = schema
 
     async def load(
-        self, data: Any, *, online: bool = False, id: str | None = None, timeout: float = 1_800.0
+        self, data: Any, *, online: bool = False, id: str | None = None, timeout: float | None = None
     ) -> LoadResult:
         """As `FeatureGroup.load`."""
         return await asyncio.to_thread(self.sync.load, data, online=online, id=id, timeout=timeout)

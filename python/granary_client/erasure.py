@@ -6,15 +6,14 @@ import datetime as dt
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from .connection import Call, Method
+from . import jobs
+from .connection import Call, Connection, Method
 from .errors import InvalidRequest
 from .selection import identifier, identifiers, is_single
 from .wire import jobs as wire
 from .wire import query
 
-_PURGE = Method("/granary.v1.Jobs/Purge", wire.PurgeReceipt)
 _STATUS = Method("/granary.v1.Query/OfflineStatus", query.OfflineStatusResponse)
-_DROP = Method("/granary.v1.Jobs/DropFeatureGroup", wire.DropFeatureGroupResponse)
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 
 
@@ -27,7 +26,7 @@ class PurgeReceipt:
         record_hashes: For each record, in hex: the SHA-256 of the name, a zero byte and the identifier.
         completed_at: When the purge ended.
         nodes: The nodes that have rewritten their files.
-        erased_rows: The rows that left the tables. A call that was repeated counts only those of its last attempt.
+        erased_rows: The rows that left the tables. A purge that was interrupted counts only those of its last attempt.
         erased_queries: The queries of Athena and of saved training sets whose texts were erased.
         deleted_feature_group_ids: The deleted groups of the name that were purged too.
         lost_pins: The pinned training sets that can no longer be rebuilt.
@@ -66,11 +65,13 @@ class DeletedFeatureGroup:
     is_dropping: bool
 
 
-def purge(group: str, records: str | int | Iterable[str | int], timeout: float) -> Call[PurgeReceipt]:
+def purge(
+    connection: Connection, group: str, records: str | int | Iterable[str | int], timeout: float | None
+) -> PurgeReceipt:
     """Erases records from all groups that have or had the name."""
     listed = [identifier(records)] if is_single(records) else identifiers(records, "records")
     request = wire.PurgeRequest(feature_group=group, records=listed)
-    return Call(_PURGE, request, _parse_receipt, timeout)
+    return _parse_receipt(jobs.run(connection, jobs.start("Purge", request), timeout).purge)
 
 
 def deleted_groups(timeout: float) -> Call[list[DeletedFeatureGroup]]:
@@ -79,12 +80,12 @@ def deleted_groups(timeout: float) -> Call[list[DeletedFeatureGroup]]:
     return Call(_STATUS, request, lambda response: [_parse_deleted(group) for group in response.deleted], timeout)
 
 
-def drop(group: str, group_id: int | None, timeout: float) -> Call[list[int]]:
+def drop(connection: Connection, group: str, group_id: int | None, timeout: float | None) -> list[int]:
     """Drops the deleted groups of a name, or one of them."""
     if group_id is not None and (not isinstance(group_id, int) or not 0 < group_id < 2**32):
         raise InvalidRequest(f"id is that of a deleted feature group, got {group_id!r}")
     request = wire.DropFeatureGroupRequest(feature_group=group, id=group_id or 0)
-    return Call(_DROP, request, lambda response: [dropped.id for dropped in response.dropped], timeout)
+    return [group.id for group in jobs.run(connection, jobs.start("DropFeatureGroup", request), timeout).drop.dropped]
 
 
 def _time(milliseconds: int) -> dt.datetime:

@@ -126,6 +126,9 @@ _BY_KIND: dict[str, type[GranaryError]] = {
     "invalid": InvalidRequest,
     "forbidden": PermissionDenied,
     "not_found": NotFound,
+    "in_use": AlreadyExists,
+    "conflict": Conflict,
+    "limit_exceeded": LimitExceeded,
     "overloaded": Overloaded,
     "unavailable": Unavailable,
     "unknown": DeadlineExceeded,
@@ -175,5 +178,5 @@ def is_quota(error: grpc.RpcError) -> bool:
 
 
 def from_kind(kind: str, message: str) -> GranaryError:
-    """Converts the error of one entity or row, whose kind is a word such as `unavailable`."""
+    """Converts the error of one entity, row or job, whose kind is a word such as `unavailable`."""
     return _BY_KIND.get(kind, ServerError)(message)

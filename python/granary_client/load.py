@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from . import errors
+from . import errors, jobs
 from .connection import Call, Connection, Method
 from .files import InputFile, find_files
 from .frames import check_keys, is_frame, prepare_put, to_arrow
@@ -21,7 +21,11 @@ from .wire import jobs as wire
 if TYPE_CHECKING:
     import pyarrow
 
-_LOAD = Method("/granary.v1.Jobs/Load", wire.LoadResponse, streams=(True, False))
+_PLAN = Method("/granary.v1.Jobs/PlanLoad", wire.LoadResponse)
+
+#: Seconds that the plan of a load may take, and the sending of its rows unless the caller has a timeout.
+_PLAN_TIMEOUT = 600.0
+_SEND_TIMEOUT = 7 * 86_400.0
 
 #: Rows are sent in messages of at most this size.
 _MESSAGE_ROWS = 16_384
@@ -111,13 +115,15 @@ def load_options(
     )
 
 
-def load(connection: Connection, schema: Schema, data: Any, options: wire.LoadOptions, timeout: float) -> LoadResult:
+def load(
+    connection: Connection, schema: Schema, data: Any, options: wire.LoadOptions, timeout: float | None
+) -> LoadResult:
     """Loads a frame, or files and directories. First asks which of them the group knows, and sends only the others."""
     sources, result = _sources(schema, data, options.time_zone or None), LoadResult(options.load_id)
-    plan = _call(connection, _with(options, options.load_id, sources, plan_only=True), [], timeout)
+    plan = connection.run(Call(_PLAN, _with(options, options.load_id, sources), lambda it: it, timeout or _PLAN_TIMEOUT))
     _add_known(result, plan, sources)
     for load_id, own in _calls(plan, sources, options.load_id):
-        response = _call(connection, _with(options, load_id, own, plan_only=False), own, timeout)
+        response = _call(connection, _with(options, load_id, own), own, timeout)
         if response.invalid_rows:
             reasons = "; ".join(f"{own[it.file].name}, row {it.row}: {it.reason}" for it in response.first_invalid_rows)
             raise errors.InvalidRequest(
@@ -132,8 +138,8 @@ def load(connection: Connection, schema: Schema, data: Any, options: wire.LoadOp
     return result
 
 
-def _with(options: wire.LoadOptions, load_id: str, sources: Sequence[_Source], plan_only: bool) -> wire.LoadOptions:
-    own = wire.LoadOptions(files=[source.description for source in sources], plan_only=plan_only)
+def _with(options: wire.LoadOptions, load_id: str, sources: Sequence[_Source]) -> wire.LoadOptions:
+    own = wire.LoadOptions(files=[source.description for source in sources])
     own.MergeFrom(options)
     own.load_id = load_id
     return own
@@ -151,7 +157,7 @@ def _calls(plan: wire.LoadResponse, sources: Sequence[_Source], load_id: str) ->
 
 
 def _call(
-    connection: Connection, options: wire.LoadOptions, sources: Sequence[_Source], timeout: float
+    connection: Connection, options: wire.LoadOptions, sources: Sequence[_Source], timeout: float | None
 ) -> wire.LoadResponse:
     failures: list[Exception] = []
 
@@ -167,12 +173,11 @@ def _call(
         yield wire.LoadRequest(commit=True)
 
     try:
-        response: wire.LoadResponse = connection.run(Call(_LOAD, requests, lambda response: response, timeout))
+        return jobs.run(connection, jobs.start("Load", requests, timeout or _SEND_TIMEOUT), timeout).load
     except errors.InvalidRequest:
         if failures:
             raise failures[0] from None
         raise
-    return response
 
 
 def _messages(parts: Iterator[bytes | pyarrow.Table]) -> Iterator[wire.LoadRequest]:

@@ -9,7 +9,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
-from . import control, erasure, offline, records
+from . import control, erasure, jobs, offline, records
 from .connection import DEFAULT_TIMEOUT, Connection, default_endpoint
 from .credentials import Credentials
 from .dev_server import DevServer
@@ -18,19 +18,19 @@ from .errors import AlreadyExists, Conflict, InvalidRequest
 from .features import FeatureQuery, FeatureRead, ServiceGroups, get_many, join_tables, parse_entities
 from .frames import check_dicts, check_keys, is_frame, prepare_put, to_arrow
 from .ingest import PutResult, put_many, put_one
+from .jobs import Job
 from .load import LoadResult, load, load_options
 from .profile import Profile, profile
 from .schema import Schema
 from .selection import LookBack, Selection, ServiceVersion, identifier, is_single, parse_features, parse_service
 from .table import Table
+from .wire.jobs import OptimizeRequest, VacuumRequest
 
 Frame = TypeVar("Frame")
 Self = TypeVar("Self", bound="Store")
 
 #: Seconds that a query, a training set or the put of a frame may take by default.
 BULK_TIMEOUT = 600.0
-#: Seconds that a purge or a drop may take by default.
-ERASURE_TIMEOUT = 1_800.0
 
 
 def read_of(
@@ -179,14 +179,14 @@ class Store:
         """Returns the feature groups that were deleted and not dropped, in the order of their creation."""
         return self._connection.run(erasure.deleted_groups(timeout))
 
-    def drop_feature_group(self, name: str, *, id: int | None = None, timeout: float = ERASURE_TIMEOUT) -> list[int]:
+    def drop_feature_group(self, name: str, *, id: int | None = None, timeout: float | None = None) -> list[int]:
         """Erases all that is left of deleted feature groups: their tables, and their traces on the nodes.
 
         This cannot be undone. A group that has the name now is not touched.
 
         Args:
             id: Drops only this one. The default is all deleted groups of the name.
-            timeout: Seconds.
+            timeout: Seconds to wait; by default no limit. The job goes on after a timeout.
 
         Returns:
             The ids of the dropped groups.
@@ -195,10 +195,10 @@ class Store:
             NotFound: If no deleted group has the name.
             Unavailable: If a node is down, or the compactor is behind. Repeat the call.
         """
-        return self._connection.run(erasure.drop(name, id, timeout))
+        return erasure.drop(self._connection, name, id, timeout)
 
     def purge(
-        self, feature_group: str, records: str | int | Iterable[str | int], *, timeout: float = ERASURE_TIMEOUT
+        self, feature_group: str, records: str | int | Iterable[str | int], *, timeout: float | None = None
     ) -> PurgeReceipt:
         """Erases records with their whole history, from the group of this name and all deleted groups that had it.
 
@@ -207,12 +207,46 @@ class Store:
 
         Args:
             records: A record identifier, or a list or column of up to 10,000.
-            timeout: Seconds.
+            timeout: Seconds to wait; by default no limit. The job goes on after a timeout.
 
         Raises:
             Unavailable: If a node is down, or the compactor is behind. Repeat the call.
         """
-        return self._connection.run(erasure.purge(feature_group, records, timeout))
+        return erasure.purge(self._connection, feature_group, records, timeout)
+
+    def jobs(self, feature_group: str | None = None, *, running: bool = False, limit: int = 50) -> list[Job]:
+        """Returns your jobs, or all jobs for an administrator, the newest first and without their outcomes.
+
+        Args:
+            running: Only the jobs that have not ended.
+            limit: The most jobs, up to 1,000.
+        """
+        return self._connection.run(jobs.listing(feature_group, running, limit))
+
+    def job(self, id: str) -> Job:
+        """Returns a job as it is now.
+
+        Raises:
+            NotFound: If there is no such job. The last 1,000 jobs are kept.
+            PermissionDenied: If it is not yours, and you are no administrator.
+        """
+        return jobs.parse(self._connection.run(jobs.get(id)))
+
+    def wait_for_job(self, id: str, *, timeout: float | None = None) -> Job:
+        """Returns a job when it has ended. If it has failed, that is in its `error`, and is not raised.
+
+        Args:
+            timeout: Seconds to wait; by default no limit. The job goes on after a timeout.
+        """
+        return jobs.parse(jobs.wait(self._connection, self._connection.run(jobs.get(id)), timeout))
+
+    def cancel_job(self, id: str, *, timeout: float | None = None) -> Job:
+        """Cancels a job, and returns it when it has stopped. A job that was about to end may have succeeded by then.
+
+        Raises:
+            Conflict: If the job has ended, or has begun a change that it must complete.
+        """
+        return jobs.parse(jobs.wait(self._connection, self._connection.run(jobs.cancel(id)), timeout))
 
     def create_feature_service(
         self,
@@ -515,9 +549,65 @@ class FeatureGroup:
         """
         self._connection.run(records.delete(self.schema, identifier(record), event_time, hard, self._time_zone))
 
-    def purge(self, records: str | int | Iterable[str | int], *, timeout: float = ERASURE_TIMEOUT) -> PurgeReceipt:
+    def purge(self, records: str | int | Iterable[str | int], *, timeout: float | None = None) -> PurgeReceipt:
         """As `Store.purge`, with the name of this group."""
         return self._store.purge(self.name, records, timeout=timeout)
+
+    def revert(
+        self,
+        written_from: dt.datetime,
+        written_until: dt.datetime,
+        *,
+        by: str | None = None,
+        with_updates: bool = False,
+        apply: bool = False,
+        detach: bool = False,
+    ) -> Job:
+        """Takes back the events of a period of write time, online and in the history, as `granary feature-group revert`.
+
+        Args:
+            written_from: The beginning of the period, with a time zone. `written_until` is its end, which is left out.
+            by: Only the events that this principal has written.
+            with_updates: Also takes back the updates that have copied values of these events.
+            apply: Writes the changes. By default the job's outcome only says what would change.
+            detach: Returns the job at once. Check its outcome later, as this call otherwise does.
+
+        Raises:
+            Conflict: If some records were not restored. The outcome of the job that the message names lists them.
+        """
+        request = jobs.revert_request(self.name, (written_from, written_until), by, with_updates, apply)
+        job = self._run_job("Revert", request, detach)
+        left = ["unrestored_records", "records_beyond_retention", "may_miss_removed_events"]
+        if apply and job.outcome and (found := {name: job.outcome[name] for name in left if job.outcome[name]}):
+            raise Conflict(f"the revert has not restored everything, see job {job.id}: {found}")
+        return job
+
+    def optimize(self, *, dry_run: bool = False, detach: bool = False) -> Job:
+        """Combines the small files of the table, and the files of other programs, into large, sorted files.
+
+        Args:
+            dry_run: Only counts the files, in the job's outcome.
+            detach: Returns the job at once, and not at its end.
+        """
+        return self._run_job("Optimize", OptimizeRequest(feature_group=self.name, dry_run=dry_run), detach)
+
+    def vacuum(self, *, grace: dt.timedelta | None = None, dry_run: bool = False, detach: bool = False) -> Job:
+        """Deletes the files that have left the table. Versions that have such a file can no longer be read.
+
+        Args:
+            grace: Keeps the files that left the table less than this long ago. The default is the table's, a week.
+            dry_run: Only counts the files, in the job's outcome.
+            detach: Returns the job at once, and not at its end.
+        """
+        if grace is not None and (not isinstance(grace, dt.timedelta) or grace < dt.timedelta()):
+            raise InvalidRequest(f"grace is a timedelta that is not negative, got {grace!r}")
+        grace_ms = None if grace is None else grace // dt.timedelta(milliseconds=1)
+        request = VacuumRequest(feature_group=self.name, grace_ms=grace_ms, dry_run=dry_run)
+        return self._run_job("Vacuum", request, detach)
+
+    def _run_job(self, method: str, request: Any, detach: bool) -> Job:
+        call = jobs.start(method, request)
+        return jobs.parse(self._connection.run(call) if detach else jobs.run(self._connection, call, None))
 
     def identifiers(self) -> Iterator[str]:
         """Returns the identifiers of all records, in no particular order. Reads them in pages of 1,000."""
@@ -537,7 +627,7 @@ class FeatureGroup:
         id: str | None = None,
         csv_escape: Literal["quote", "backslash"] | None = None,
         csv_null: str = "",
-        timeout: float = 1_800.0,
+        timeout: float | None = None,
     ) -> LoadResult:
         """Writes history directly into the offline store, much faster than `put`: all rows, or none.
 
@@ -554,7 +644,7 @@ class FeatureGroup:
             csv_escape: How a quoted field of CSV contains a quote: `quote` as pandas writes it, or `backslash` as Spark
                 does. By default the only way in which the file can be read.
             csv_null: An unquoted field of CSV with this text is null, as an empty field is.
-            timeout: Seconds.
+            timeout: Seconds to wait; by default no limit. The job goes on after a timeout.
 
         Raises:
             InvalidRequest: If a file cannot be read, or a row is invalid. The message has the first 20 rows, counted

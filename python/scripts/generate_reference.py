@@ -27,6 +27,7 @@ CLASSES = [
     granary.FeatureQuery,
     granary.FeatureMatrix,
     granary.Table,
+    granary.Job,
     granary.PutResult,
     granary.RefusedRow,
     granary.LoadResult,

@@ -12,8 +12,7 @@ import pyarrow.parquet
 import pytest
 
 import granary_client as granary
-from granary_client.connection import Call
-from granary_client.load import _LOAD
+from granary_client import jobs
 from granary_client.wire import jobs as wire
 
 ROWS = {
@@ -96,9 +95,8 @@ def test_skipped_and_changed_files_are_reported(users: granary.FeatureGroup, tmp
 def test_grpc_refuses_a_load_that_would_lose_rows(store: granary.DevStore, users: granary.FeatureGroup) -> None:
     def load(*parts: wire.LoadRequest, **options: object) -> wire.LoadResponse:
         first = wire.LoadRequest(options={"feature_group": users.name, "load_id": "one", **options})
-        return store._connection.run(
-            Call(_LOAD, lambda: iter([first, *parts, wire.LoadRequest(commit=True)]), lambda it: it)
-        )
+        call = jobs.start("Load", lambda: iter([first, *parts, wire.LoadRequest(commit=True)]))
+        return jobs.run(store._connection, call, None).load
 
     def rows(trips: int) -> wire.LoadRequest:
         return wire.LoadRequest(text=f"user_id,updated,trips\n7,2024-01-01T00:00:00Z,{trips}".encode())

@@ -18,21 +18,18 @@ class Reflected:
         )
 
     def learn(self, symbol):
-        request = reflection_pb2.ServerReflectionRequest(file_containing_symbol=symbol)
-        (answer,) = self.ask(iter([request]), timeout=30)
+        self.add_files(file_containing_symbol=symbol)
+
+    def add_files(self, **request):
+        """A response need not have the files that its files import, so these are requested by name."""
+        (answer,) = self.ask(iter([reflection_pb2.ServerReflectionRequest(**request)]), timeout=30)
         assert not answer.HasField("error_response"), answer
-        files = [descriptor_pb2.FileDescriptorProto.FromString(file) for file in
-                 answer.file_descriptor_response.file_descriptor_proto]
-        files = [file for file in files if file.name not in self.learned]
-        known = {file.name for file in files}
-        self.learned |= known
-        while files:
-            ready = [file for file in files if not known.intersection(file.dependency)]
-            assert ready, "reflection names a file that it does not give"
-            for file in ready:
+        for file in map(descriptor_pb2.FileDescriptorProto.FromString, answer.file_descriptor_response.file_descriptor_proto):
+            if file.name not in self.learned:
+                for imported in set(file.dependency) - self.learned:
+                    self.add_files(file_by_filename=imported)
+                self.learned.add(file.name)
                 self.pool.Add(file)
-                known.remove(file.name)
-                files.remove(file)
 
     def call(self, name, body):
         """The answer to a request in JSON; a list of all for a method that streams them."""

@@ -200,6 +200,15 @@ class Client:
     def call(self, method, /, **request):
         return next(self.stream(method, [request]), None)
 
+    def job(self, method, /, **request):
+        """Starts a job, and returns it when it has ended."""
+        return self.ended(self.call(method, **request))
+
+    def ended(self, job):
+        while job["state"] == "JOB_STATE_RUNNING":
+            job = self.call("GetJob", id=job["id"], wait_ms=30_000)
+        return job
+
     def outcome(self, method, /, **request):
         """The name of the status, and its message or the first response as text."""
         try:

@@ -87,6 +87,11 @@ GRPC = {
     "DeleteTrainingSet": ("ChangePolicies", {"name": "spare"}),
     "PinTrainingSet": ("ChangePolicies", {"name": "kept", "pinned": True}),
     "Load": ("WriteHistory", {"options": {**GROUP, "load_id": "new"}}, {"commit": True}),
+    "PlanLoad": ("WriteHistory", {**GROUP, "load_id": "new"}),
+    "Optimize": ("WriteHistory", GROUP),
+    "Vacuum": ("PurgeRecord", GROUP),
+    "ListJobs": (IDENTITY, {}),
+    **dict.fromkeys(["GetJob", "CancelJob"], ("ChangePolicies", {"id": "0" * 20})),
     "Profile": ("ReadHistory", GROUP),
     "Revert": ("WriteHistory", {**GROUP, "written_until_us": 1, "apply": True}),
     "Purge": ("PurgeRecord", {**GROUP, "records": ["1"]}),
@@ -530,7 +535,9 @@ def test_the_same_requests_succeed_for_those_who_may(cluster):
                 status, text = attempt(peer if needs == PEER else admin, name, messages)
                 # Internal requests are empty, because they are refused before they are read.
                 is_refused = status in ("UNAUTHENTICATED", "UNIMPLEMENTED") or PEER in text or "not authorized" in text
-                if is_refused or (needs != PEER and status != "OK"):
+                # The id of a job is not known in advance. test_jobs.py has the calls that succeed.
+                expected = "NOT_FOUND" if name.endswith(("/GetJob", "/CancelJob")) else "OK"
+                if is_refused or (needs != PEER and status != expected):
                     mistakes.append((kind, name, status, text))
     for service in AWS:
         admin = client_of(cluster, service, cluster.admin)

@@ -113,13 +113,22 @@ def test_permissions_and_audit(lake):
     assert code(alice.s3.get_object, **file) == "AccessDenied", "a policy about the name means the new group"
     assert admin.s3.get_object(**file)
     assert "PurgeRecord" in denied(lake.bob.grpc, "Purge", {**name, "records": ["1"]}, service=JOBS)
-    assert lake.hana.grpc("Purge", {**name, "records": ["1"]}, service=JOBS)[0].erased_rows == 2
+    assert run_job(lake.hana, "Purge", {**name, "records": ["1"]}).purge.erased_rows == 2
     assert "DropFeatureGroup" in denied(lake.hana.grpc, "DropFeatureGroup", name, service=JOBS)
-    [dropped] = lake.bob.grpc("DropFeatureGroup", name, service=JOBS)[0].dropped
+    job = run_job(lake.bob, "DropFeatureGroup", name)
+    [dropped] = job.drop.dropped
     assert code(admin.s3.get_object, **file) == "NoSuchKey"
     entries = [json.loads(line) for line in lake.audit.read_text().splitlines()]
     [entry] = [it for it in entries if (it["principal"], it["action"]) == ("bob", "DropFeatureGroup")]
-    assert (entry["details"], entry["outcome"]) == ({"feature_group_id": dropped.id}, "ok")
+    assert (entry["details"], entry["outcome"]) == ({"feature_group_id": dropped.id, "job": job.id, "job_kind": "drop"}, "ok")
+
+
+def run_job(user, method, request):
+    [job] = user.grpc(method, request, service=JOBS)
+    while not job.WhichOneof("outcome"):
+        assert not job.HasField("error"), job
+        [job] = user.grpc("GetJob", {"id": job.id, "wait_ms": 10_000}, service=JOBS)
+    return job
 
 
 def cells_of(node):
@@ -171,11 +180,11 @@ def test_all_replicas_free_the_rows_and_acknowledged_events_reach_the_kept_table
             wait_until(lambda: set(node.samples("granary_node_deleted_groups_pending")) == {0}, 30, "no group is pending")
 
         down.stop()
-        assert "the drop is not complete" in query.outcome("DropFeatureGroup", feature_group="users")[1]
+        assert "the drop is not complete" in query.job("DropFeatureGroup", feature_group="users")["error"]["message"]
         assert query.call("OfflineStatus")["deleted"][0]["is_dropping"]
         assert "repeat the drop" in query.outcome("Purge", feature_group="users", records=[PERSON])[1]
         down.start().wait()
-        query.call("DropFeatureGroup", feature_group="users")
+        assert "drop" in query.job("DropFeatureGroup", feature_group="users")
         assert files_with(tmp_path, PERSON) == [] and "deleted" not in query.call("OfflineStatus")
         assert router.call("GetRecord", feature_group="others", record_identifier=f"{OTHER}-0")["record"]
         wait_until(lambda: compactor.metric("granary_compactor_deleted_groups") == 0, 30, "the metric")

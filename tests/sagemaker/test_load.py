@@ -114,8 +114,11 @@ def test_a_load_that_is_killed_among_its_puts_is_completed_by_the_next(server, n
     command = [binary(), "load", name, tmp_path, "--online", "--id=one", "--endpoint", server.endpoint]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as interrupted:
         wait_until(lambda: server.run("get", name, "r0").returncode == 0, 120, "the first put")
+        interrupted.kill()
         server.kill()
-    assert interrupted.returncode != 0
+    # Without the job's objects no process continues the load, as after a failure of its puts.
+    for left in server.data_dir.glob("**/_granary/jobs/running/*"):
+        left.unlink()
     server.start()
     assert 0 < counts(server, name)[2] < 12_000
     # The write id of the last put, which is still to be made, counts for nothing on another record.
@@ -183,7 +186,7 @@ def test_a_directory_that_grows_undoes_no_correction_revert_or_purge(server, nam
     write(export / "2.parquet", id=["reverted"], at=[TIME], n=[666])
     assert skipped(server.granary("load", name, export)) == ["1.parquet"]
     server.granary("feature-group", "revert", name, "--written-between", began, now(), "--apply")
-    server.granary("offline", "rewrite", name, "--data-dir", server.data_dir)
+    server.granary("offline", "optimize", name)
     server.granary("purge", name, "--record=erased")
     for number in (4, 5):
         # The same bytes in two partitions are two files.

@@ -123,8 +123,8 @@ def test_restarted_processes_do_not_use_the_warehouse(lost):
     wait_until(lambda: f"owner={lost.catalog()['cluster']}" in status(cluster), 30, "the owner in the status")
     node = cluster.nodes[0].client(cluster.peer_key)
     place = ["--seeds", f"127.0.0.1:{node.port}", "--object-store", lost.lake.as_uri()]
-    vacuum = node.granary("offline", "vacuum", "people", *place, code=None)
-    assert "belongs to another cluster" in vacuum
+    assert "belongs to another cluster" in node.granary("offline", "accept-data-loss", "people", *place, code=None)
+    assert "belongs to another cluster" in cluster.query.client(cluster.admin).granary("offline", "vacuum", "people", code=None)
     assert [path for path in sorted(lost.lake.rglob("*")) if path not in before] == []
 
 

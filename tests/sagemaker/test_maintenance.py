@@ -38,7 +38,7 @@ def import_file(server, name, file, **columns):
 
 
 def offline(server, *arguments):
-    return server.granary("offline", *arguments, "--data-dir", server.data_dir)
+    return server.granary("offline", *arguments)
 
 
 def status(server, name):
@@ -59,7 +59,7 @@ def test_a_pinned_set_is_rebuilt_after_corrections_rewrites_and_vacuums(server, 
     load(server, name, tmp_path, 2)
     assert {row.get("n") for row in server.rows(*join)} == {2, None}
     assert {row.get("n") for row in server.rows(*join, f"--as-of={name}=1")} == {1, None}
-    offline(server, "rewrite", name)
+    offline(server, "optimize", name)
     vacuumed = offline(server, "vacuum", name, "--grace=0s")
     assert (vacuumed["files"], vacuumed["pinned_files"]) == (1, 1)
     assert server.rows("training-set", "rebuild", name) == first
@@ -85,7 +85,7 @@ def test_a_rewrite_of_imported_files_changes_no_row_that_queries_see(server, nam
     wait_until(lambda: status(server, name)["imported_files"] == 2, 60, "the import")
     everything = ["sql", f'SELECT * FROM "{name}" ORDER BY id, n']
     before = server.rows(*everything)
-    offline(server, "rewrite", name)
+    offline(server, "optimize", name)
     assert server.rows(*everything) == before and status(server, name)["imported_files"] == 0
     table = polars.read_delta(str(files[0].parent))
     assert table["is_deleted"].null_count() == table["write_time"].null_count() == 0
@@ -157,7 +157,7 @@ def test_imported_rows_keep_the_time_to_live_of_their_import(server, name, tmp_p
     for _ in ("as imported", "rewritten"):
         assert joined("2024-01-01T23:59:59.999999999Z") == joined("2024-01-02T00:00:00Z", "--ignore-ttl") == [1, 2, 3, 4]
         assert joined("2024-01-02T00:00:00Z") == [None, None, 3, 4]
-        offline(server, "rewrite", name)
+        offline(server, "optimize", name)
 
 
 def test_a_reverted_file_stays_reverted_if_it_is_compacted_or_written_again(server, name):

@@ -46,7 +46,7 @@ def test_no_file_has_the_identifier_after_a_purge(name, tmp_path, engine, create
             put(server, name, OTHER, number + 1)
             trips(server, name)
         books = Books(server, name)
-        server.granary("offline", "rewrite", name, "--data-dir", server.data_dir)
+        server.granary("offline", "optimize", name)
         server.granary("load", name, rows_of(tmp_path / "loaded.parquet", 6, 7))
         rows_of(tmp_path / "imported", 8, 9).rename(books.directory / "data" / "imported.parquet")
         wait_until(lambda: trips(server, name) == list(range(10)), 60, "the import")
@@ -127,9 +127,12 @@ def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, 
         named = [line.split()[0].rstrip(",") for line in receipt["not_reached"]]
         assert {f"about-{PERSON}.txt", "export.csv", *results[:3]} <= set(named) and results[4] not in named
         left = {pathlib.Path(path).name for path in files_with(server.data_dir, PERSON)}
-        assert left == {f"about-{PERSON}.txt", f"about-{PERSON}.txt~note", "export.csv"}
+        # The job has the receipt, which names a file.
+        job = server.granary("job", "list", name)[0]
+        assert left == {f"about-{PERSON}.txt", f"about-{PERSON}.txt~note", "export.csv", job["id"]}
         for path in (f"about-{PERSON}.txt", "export.csv"):
             s3.delete_object(Bucket="features", Key=f"{table}/{path}")
+        server.granary("purge", name, "--record", PERSON)
         assert files_with(server.data_dir, PERSON) == files_with(server.data_dir, SECRET) == []
         put(server, name, OTHER, 5)
         assert trips(server, name) == [2, 5]
@@ -149,8 +152,8 @@ def test_a_purge_fails_while_a_node_is_down_and_succeeds_when_it_is_repeated(tmp
         down = cluster.nodes[2]
         wait_until(lambda: files_with(down.directory, PERSON), 30, "the put on every node")
         down.stop()
-        failed = query.outcome("Purge", feature_group="users", records=[PERSON])
+        failed = query.job("Purge", feature_group="users", records=[PERSON])["error"]
         assert "must be repeated" in str(failed) and f"127.0.0.1:{down.port}" in str(failed), failed
         down.start().wait()
-        assert query.call("Purge", feature_group="users", records=[PERSON])["nodes"] == ["1", "2", "3"]
+        assert query.job("Purge", feature_group="users", records=[PERSON])["purge"]["nodes"] == ["1", "2", "3"]
         assert files_with(tmp_path, PERSON) == [] and files_with(down.directory, OTHER)

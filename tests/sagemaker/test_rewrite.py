@@ -1,13 +1,12 @@
-"""`granary offline rewrite` and `vacuum`, while records are put and other engines read the table."""
+"""`granary offline optimize` and `vacuum`, while records are put and other engines read the table."""
 
 import concurrent.futures
-import subprocess
 
 import duckdb
 import polars
 import pytest
 
-from conftest import binary, create_users, record, running, wait_until
+from conftest import create_users, record, running, wait_until
 from test_iceberg import Books, create, sorted_rows
 
 
@@ -18,7 +17,7 @@ def server(tmp_path_factory):
 
 
 def offline(server, *arguments):
-    return server.granary("offline", *arguments, "--data-dir", str(server.data_dir))
+    return server.granary("offline", *arguments)
 
 
 def flush(server, name, trips):
@@ -52,11 +51,11 @@ def test_all_engines_read_the_same_rows_after_a_rewrite_and_a_vacuum(server, nam
     books, everything = Books(server, name), list(range(6))
     for trips in (0, 2, 4):
         flush(server, name, trips)
-    planned = offline(server, "rewrite", name, "--dry-run")
+    planned = offline(server, "optimize", name, "--dry-run")
     files = len(books.delta().file_uris())
     assert planned["removed_files"] == planned["files"] == files >= 3 and planned["added_files"] == 1
 
-    assert offline(server, "rewrite", name) == planned | {"dry_run": False}
+    assert offline(server, "optimize", name) == planned | {"dry_run": False}
     assert len(books.delta().file_uris()) == 1
     assert trips_by_every_engine(server, name, books) == everything
     assert trips_in_the_directory(books) == sorted(everything * 2), "as the docs warn"
@@ -75,7 +74,7 @@ def test_two_rewriters_during_puts_keep_each_event_once(server, name):
     flush(server, name, 0)
     with concurrent.futures.ThreadPoolExecutor() as pool:
         for trips in range(2, 12, 2):
-            rewrites = [pool.submit(offline, server, "rewrite", name) for _ in range(2)]
+            rewrites = [pool.submit(offline, server, "optimize", name) for _ in range(2)]
             flush(server, name, trips)
             assert all(rewrite.result()["added_files"] <= 1 for rewrite in rewrites)
     books = Books(server, name)
@@ -83,16 +82,14 @@ def test_two_rewriters_during_puts_keep_each_event_once(server, name):
     assert trips_by_every_engine(server, name, books) == list(range(12))
 
 
-def test_mistakes_are_named(server, name, tmp_path):
+def test_mistakes_are_named(server, name):
     create_users(server.client("sagemaker"), name)
     flush(server, name, 0)
-    for arguments, data_dir, code, says in [
-        (["rewrite", "nobody"], server.data_dir, 3, "nobody"),
-        (["rewrite", name], tmp_path, 3, "--object-store"),
-        (["vacuum", name, "--grace=30d"], server.data_dir, 2, "delta.deletedFileRetentionDuration"),
+    for arguments, code, says in [
+        (["optimize", "nobody"], 3, "nobody"),
+        (["vacuum", name, "--grace=30d"], 2, "delta.deletedFileRetentionDuration"),
     ]:
-        command = [binary(), "offline", *arguments, "--data-dir", data_dir, "--endpoint", server.endpoint]
-        done = subprocess.run(command, capture_output=True, text=True)
+        done = server.run("offline", *arguments)
         assert done.returncode == code and says in done.stderr, done
 
 
@@ -103,8 +100,7 @@ def test_a_table_that_lost_commits_is_left_alone(server, name):
     log = Books(server, name).directory / "data" / "_delta_log"
     for commit in sorted(log.glob("*.json"), reverse=True)[:-1]:
         commit.unlink()
-    wait_until(lambda: offline(server, "accept-data-loss", name)["lost"], 60, "the acknowledgement of the events")
-    for command in ("rewrite", "vacuum"):
-        arguments = [binary(), "offline", command, name, "--data-dir", server.data_dir, "--endpoint", server.endpoint]
-        done = subprocess.run(arguments, capture_output=True, text=True)
+    wait_until(lambda: offline(server, "accept-data-loss", name, "--data-dir", server.data_dir)["lost"], 60, "the acknowledgement of the events")
+    for command in ("optimize", "vacuum"):
+        done = server.run("offline", command, name)
         assert done.returncode == 1 and "has lost acknowledged events" in done.stderr, done

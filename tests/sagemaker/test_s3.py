@@ -227,7 +227,7 @@ def test_history_from_the_bucket_is_loaded_rewritten_joined_and_purged(store, la
 
     with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export/1/rows.csv")
     with_the_bucket("load", "s3-bulk", f"s3://{BUCKET}/export/2/")
-    lake.granary("offline", "rewrite", "s3-bulk")
+    lake.granary("offline", "optimize", "s3-bulk")
     assert sorted(store.events(location)) == [("erased", "7"), ("erased", "7"), ("kept", "1"), ("kept", "2")]
     with_the_bucket("training-set", "--spine", "SELECT 'kept' AS user_id, '2026-02-01T00:00:00Z' AS cut", "--cut-off=cut",
                     "--with=s3-bulk:trips", f"--to=s3://{BUCKET}/sets/train.csv")

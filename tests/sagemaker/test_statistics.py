@@ -249,7 +249,7 @@ def test_every_way_into_the_table_is_counted_once(server, name):
     people(400, 6_000).write_parquet(directory / ".writing")
     (directory / ".writing").rename(directory / "imported.parquet")
     wait_until(lambda: server.granary("offline", "status", name)["tables"][0]["imported_rows"], 60, "the import")
-    server.granary("offline", "rewrite", name, "--data-dir", server.data_dir)
+    server.granary("offline", "optimize", name)
     server.granary("delete", name, 1, "--event-time=2024-01-01T08:30:00Z")
     assert counts + [check(server, name)["rows"]] == [2_600] * 3 + [5_200] * 3 + [5_601]
     sql = f"""SELECT puts, deletes, sampled_rows, "max" FROM "{name}$statistics" WHERE feature = 'amount'"""

@@ -20,7 +20,7 @@ use crate::access_keys::{AccessKey, AccessKeys};
 use crate::audit;
 use crate::authorizer::Authorizer;
 use crate::browsers::{AllowedHosts, host_of, is_cross_origin};
-use crate::caller::Caller;
+use crate::caller::{Caller, StoredCaller};
 use crate::issuer::{self, Issuer};
 use crate::principal::{ADMIN, CLUSTER, Credential, Principal};
 use crate::refusals::Refusals;
@@ -238,6 +238,28 @@ impl AccessControl {
     /// A caller for a principal that has proved nothing, to explain and test decisions.
     pub fn impersonate(&self, principal: Principal, connection: &ConnectionInfo) -> Caller {
         Caller::new(&self.0.authorizer, Some(Credential::permanent(principal)), connection)
+    }
+
+    /// The caller of a job that this process takes over, from [`Caller::to_stored`]. The text must come from Granary's own
+    /// objects in the warehouse. A caller with an access key gets the roles that the key has now.
+    ///
+    /// # Errors
+    /// `Forbidden` if the key was revoked, or if the caller is anonymous and this process admits none; `Corrupt`.
+    pub fn restore_caller(&self, stored: &str) -> Result<Caller, Error> {
+        let StoredCaller { principal, key_id, source_ip, is_tls } = serde_json::from_str(stored)
+            .map_err(|error| Error::new(ErrorKind::Corrupt, format!("decode the caller of a job: {error}")))?;
+        let refused = |why: &str| Error::new(ErrorKind::Forbidden, format!("the caller of the job {why}"));
+        let credential = match (principal, key_id) {
+            (None, _) if self.allows_anonymous() => None,
+            (None, _) => return Err(refused("had no credentials")),
+            (Some((name, roles)), None) => Some(Credential::permanent(Principal::new(&name, roles)?)),
+            (Some((name, _)), Some(id)) => {
+                let keys = self.keys();
+                let key = keys.get(&id).filter(|key| **key.principal().name() == name);
+                Some(Arc::clone(&key.ok_or_else(|| refused("had an access key that was revoked"))?.credential))
+            }
+        };
+        Ok(Caller::new(&self.0.authorizer, credential, &ConnectionInfo { source_ip, is_tls, identity: None }))
     }
 
     /// Checks that a caller is one of Granary's own processes.

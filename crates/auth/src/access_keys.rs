@@ -48,7 +48,7 @@ impl AccessKey {
             ));
         }
         let principal = Principal::new(principal, roles.into_iter().map(str::to_owned))?;
-        Ok(Self { id: id.to_owned(), secret: secret.to_owned(), credential: Credential::permanent(principal) })
+        Ok(Self { id: id.to_owned(), secret: secret.to_owned(), credential: Credential::of_key(principal, id) })
     }
 
     fn parse(line: &str) -> Result<Self, Error> {

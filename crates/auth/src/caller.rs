@@ -1,9 +1,11 @@
 //! The caller of a request, who is asked for permission before each operation.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use granary_tls::ConnectionInfo;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureOrdinal, Subject};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::action::Action;
@@ -24,6 +26,16 @@ struct Authenticated {
     credential: Option<Arc<Credential>>,
     is_unrestricted: bool,
     connection: ConnectionInfo,
+}
+
+/// The caller of a job, as it is stored for another process. It has no secret, and proves nothing.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StoredCaller {
+    /// The name and the roles; `None` for an anonymous caller.
+    pub(crate) principal: Option<(String, Vec<String>)>,
+    pub(crate) key_id: Option<String>,
+    pub(crate) source_ip: IpAddr,
+    pub(crate) is_tls: bool,
 }
 
 /// Why a request is allowed or denied.
@@ -94,6 +106,35 @@ impl Caller {
     /// `Forbidden` if there is none, so a service that is served without authentication refuses everybody.
     pub fn of(extensions: &http::Extensions) -> Result<Self, Error> {
         extensions.get().cloned().ok_or_else(|| Error::new(ErrorKind::Forbidden, "the request was not authenticated"))
+    }
+
+    /// The same caller for a job, which may take longer than a token lasts. A revocation still ends its permissions.
+    ///
+    /// # Errors
+    /// `Forbidden` if the credentials have expired or were revoked already.
+    pub fn for_job(&self) -> Result<Self, Error> {
+        let Some(caller) = &self.0 else { return Ok(Self::trusted()) };
+        self.check_valid()?;
+        let credential = caller.credential.as_deref().map(Credential::without_expiry);
+        Ok(Self::new(&caller.authorizer, credential, &caller.connection))
+    }
+
+    /// As [`Self::is_valid`].
+    ///
+    /// # Errors
+    /// `Forbidden`.
+    pub fn check_valid(&self) -> Result<(), Error> {
+        let name = self.principal().map_or("", |principal| principal.name());
+        let message = || format!("User::{name:?} is not authorized: {}", Decision::InvalidCredential.reason());
+        if self.is_valid() { Ok(()) } else { Err(Error::new(ErrorKind::Forbidden, message())) }
+    }
+
+    /// A text without secrets, from which [`crate::AccessControl::restore_caller`] makes this caller in another process.
+    pub fn to_stored(&self) -> String {
+        let ConnectionInfo { source_ip, is_tls, .. } = self.connection().cloned().unwrap_or_default();
+        let principal = self.principal().map(|it| (it.name().to_string(), it.roles().iter().cloned().collect()));
+        let key_id = self.0.as_ref().and_then(|caller| caller.credential.as_ref()?.key_id.clone());
+        serde_json::to_string(&StoredCaller { principal, key_id, source_ip, is_tls }).expect("a caller is JSON")
     }
 
     /// `None` for an anonymous or trusted caller.

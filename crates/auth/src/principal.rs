@@ -68,15 +68,27 @@ pub(crate) struct Credential {
     expires_at_ms: Option<u64>,
     /// Shared by all tokens of one signing key.
     revoked: Arc<AtomicBool>,
+    /// The id of the access key, if the credential is one.
+    pub(crate) key_id: Option<String>,
 }
 
 impl Credential {
     pub(crate) fn permanent(principal: Principal) -> Arc<Self> {
-        Arc::new(Self { principal, expires_at_ms: None, revoked: Arc::default() })
+        Arc::new(Self { principal, expires_at_ms: None, revoked: Arc::default(), key_id: None })
+    }
+
+    pub(crate) fn of_key(principal: Principal, key_id: &str) -> Arc<Self> {
+        Arc::new(Self { principal, expires_at_ms: None, revoked: Arc::default(), key_id: Some(key_id.to_owned()) })
+    }
+
+    /// The same credential, which ends only if it is revoked.
+    pub(crate) fn without_expiry(&self) -> Arc<Self> {
+        let (principal, revoked, key_id) = (self.principal.clone(), Arc::clone(&self.revoked), self.key_id.clone());
+        Arc::new(Self { principal, expires_at_ms: None, revoked, key_id })
     }
 
     pub(crate) fn expiring(principal: Principal, expires_at_ms: u64, revoked: Arc<AtomicBool>) -> Arc<Self> {
-        Arc::new(Self { principal, expires_at_ms: Some(expires_at_ms), revoked })
+        Arc::new(Self { principal, expires_at_ms: Some(expires_at_ms), revoked, key_id: None })
     }
 
     pub(crate) fn revoke(&self) {

@@ -121,7 +121,7 @@ impl TableMaintainer {
         // replaced files twice.
         if table.group().offline.as_ref().is_some_and(|offline| offline.granularity != Granularity::Hour) {
             let plan = table.plan_rewrite(RewriteScope::SizeTiered)?;
-            self.metrics.rewritten_files.inc_by(table.rewrite(&plan, &|_| ()).await?.removed_files as u64);
+            self.metrics.rewritten_files.inc_by(table.rewrite(&plan, &|_| true).await?.removed_files as u64);
         }
         let expired = table.apply_retention().await;
         self.metrics.expired_files.inc_by(expired.as_ref().map_or(0, |files| *files as u64));

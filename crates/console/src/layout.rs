@@ -33,16 +33,18 @@ pub(crate) enum Section {
     Groups,
     Services,
     TrainingSets,
+    Jobs,
     Sql,
     Cluster,
     Access,
     None,
 }
 
-const SECTIONS: [(Section, &str, &str); 6] = [
+const SECTIONS: [(Section, &str, &str); 7] = [
     (Section::Groups, "", "Feature groups"),
     (Section::Services, "services", "Services"),
     (Section::TrainingSets, "training-sets", "Training sets"),
+    (Section::Jobs, "jobs", "Jobs"),
     (Section::Sql, "sql", "SQL"),
     (Section::Cluster, "cluster", "Cluster"),
     (Section::Access, "access", "Access"),

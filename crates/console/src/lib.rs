@@ -1,4 +1,4 @@
-//! The console: web pages about feature groups, records, training sets, the cluster and permissions
+//! The console: web pages about feature groups, records, training sets, jobs, the cluster and permissions
 //! (`docs/operations/console.md`).
 //!
 //! Pages are rendered on the server, charts included, and change nothing. They call the router and the query service
@@ -28,6 +28,7 @@ use axum::routing::any;
 use futures::future::BoxFuture;
 use granary_api::CONSOLE_PATH;
 use granary_auth::{AccessControl, Caller, may_be_foreign_link};
+use granary_jobs::JobService;
 use granary_query::QueryService;
 use granary_router::{GuardedRouter, Router};
 use granary_types::{Error, ErrorKind};
@@ -46,6 +47,7 @@ pub type ClusterReporter = Arc<dyn Fn() -> BoxFuture<'static, Result<ClusterRepo
 pub struct Console {
     query: QueryService,
     router: GuardedRouter,
+    jobs: JobService,
     access: AccessControl,
     cluster: ClusterReporter,
     profiles: Profiles,
@@ -72,6 +74,7 @@ impl Console {
     pub fn routes(
         query: QueryService,
         router: GuardedRouter,
+        jobs: JobService,
         access: AccessControl,
         cluster: ClusterReporter,
     ) -> axum::Router {
@@ -79,7 +82,7 @@ impl Console {
         let paths = ["", "/", "/{*page}"].map(|rest| format!("{CONSOLE_PATH}{rest}"));
         let routes = paths.iter().fold(axum::Router::new(), |routes, path| routes.route(path, any(handle)));
         let seal = TokenSeal::new(query.clone());
-        routes.with_state(Arc::new(Self { query, router, access, cluster, profiles, seal }))
+        routes.with_state(Arc::new(Self { query, router, jobs, access, cluster, profiles, seal }))
     }
 }
 
@@ -121,6 +124,7 @@ fn page<'a>(visit: &'a Visit, path: &'a [&'a str]) -> BoxFuture<'a, Result<Page,
         ["services"] => Box::pin(async { pages::services::list(visit) }),
         ["services", service] => Box::pin(pages::services::show(visit, service)),
         ["training-sets"] => Box::pin(pages::training_sets::list(visit)),
+        ["jobs"] => Box::pin(pages::jobs::list(visit)),
         ["cluster"] => Box::pin(pages::cluster::show(visit)),
         ["sql"] => Box::pin(pages::sql::show(visit)),
         ["access"] => Box::pin(async { pages::access::show(visit) }),

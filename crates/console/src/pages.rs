@@ -5,6 +5,7 @@ pub(crate) mod cluster;
 pub(crate) mod feature;
 pub(crate) mod group;
 pub(crate) mod groups;
+pub(crate) mod jobs;
 pub(crate) mod record;
 pub(crate) mod services;
 pub(crate) mod sql;

@@ -17,6 +17,8 @@ mod get;
 mod get_features;
 mod hex;
 mod ingest;
+mod job;
+mod job_wait;
 mod load;
 mod offline;
 mod purge;
@@ -53,10 +55,16 @@ struct Context {
 
 /// The least timeout of commands whose duration grows with the data. It is the limit of the server.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_mins(30);
+/// The least timeout of a load, whose call lasts until all rows are sent. The server sets no limit.
+const UPLOAD_TIMEOUT: Duration = Duration::from_hours(7 * 24);
 
 impl Context {
     fn for_long_calls(global: &Global) -> anyhow::Result<Self> {
-        let options = global.client.with_timeout(global.timeout.max(LONG_CALL_TIMEOUT));
+        Self::with_timeout(global, LONG_CALL_TIMEOUT)
+    }
+
+    fn with_timeout(global: &Global, least: Duration) -> anyhow::Result<Self> {
+        let options = global.client.with_timeout(global.timeout.max(least));
         Ok(Self { client: Client::new(&global.endpoint, &options)?, output: Output::new(global.output) })
     }
 }
@@ -162,7 +170,10 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Status(args) => status::run(&args, &config, &global).await,
         Command::Cluster(args) => Box::pin(cluster::run(args, &config, &runtime, &global)).await,
         Command::Ingest(args) => Box::pin(ingest::run(args, &config, &global)).await,
-        Command::Load(args) => Box::pin(load::run(&Context::for_long_calls(&global)?, args, &config, &runtime)).await,
+        Command::Load(args) => {
+            Box::pin(load::run(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, args, &config, &runtime)).await
+        }
+        Command::Job(command) => job::run(&Context::for_long_calls(&global)?, command).await,
         Command::Purge(args) => purge::run(&Context::for_long_calls(&global)?, args).await,
         Command::FeatureGroup(FeatureGroupCommand::Check(args)) => {
             quality::check(&Context::for_long_calls(&global)?, args, &runtime, global.timeout).await

@@ -50,7 +50,7 @@ impl Progress {
 
     /// Starts a step of unknown length.
     pub(crate) fn wait(&self, name: &str) -> Step {
-        self.step(name, ProgressBar::new_spinner(), "{msg:<26} {spinner} {elapsed}")
+        self.step(name, ProgressBar::new_spinner(), "{msg:<26} {spinner} {elapsed}  {prefix}")
     }
 
     fn step(&self, name: &str, bar: ProgressBar, template: &str) -> Step {

@@ -210,6 +210,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
         GuardedRouter::new(granary_router::Router::new(runtime.clone(), catalog.clone(), parts.router(), &registry));
     let (query, documents) = (service.handle(), lake.document_eraser());
     let jobs = granary_jobs::Context {
+        access: security.access.clone(),
         runtime: runtime.clone(),
         catalog,
         warehouse,
@@ -217,10 +218,16 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
         query,
         documents,
     };
+    let jobs = JobService::start(jobs, &registry)?;
     let service = Arc::new(service);
-    let routes =
-        http::routes(&service).merge(console::routes(&service, router, &security, config.cluster.seeds.clone()));
-    let flight = Routes::new(QueryService::flight_server(Arc::clone(&service))).add_service(JobService::server(jobs));
+    let routes = http::routes(&service).merge(console::routes(
+        &service,
+        router,
+        jobs.clone(),
+        &security,
+        config.cluster.seeds.clone(),
+    ));
+    let flight = Routes::new(QueryService::flight_server(Arc::clone(&service))).add_service(jobs.server());
     let others = service.add_worker(flight, security.access.clone())?;
     let (health, grpc) = ports::grpc_service(QueryService::server(service), others).await?;
     let port = ports::with_aws(grpc.merge(routes), lake, runtime.clone());

@@ -195,7 +195,8 @@ impl Store {
         let parts =
             [load_request::Part::Options(options), load_request::Part::Ipc(rows), load_request::Part::Commit(true)];
         let messages = tokio_stream::iter(parts.map(|part| v1::LoadRequest { part: Some(part) }));
-        assert_eq!(self.client.jobs.load(messages).await.expect("a load").into_inner().rows, events.len() as u64);
+        let job = self.client.jobs.load(messages).await.expect("a load").into_inner();
+        assert!(matches!(self.outcome_of(job).await, v1::job::Outcome::Load(load) if load.rows == events.len() as u64));
     }
 
     async fn revert(&mut self, written_from: u64, written_until: u64) {
@@ -204,7 +205,18 @@ impl Store {
         let feature_group = self.name.clone();
         let revert =
             v1::RevertRequest { feature_group, written_from_us, written_until_us, apply: true, ..Default::default() };
-        assert_eq!(self.client.jobs.revert(revert).await.expect("a revert").into_inner().unrestored_records, 0);
+        let job = self.client.jobs.revert(revert).await.expect("a revert").into_inner();
+        assert!(
+            matches!(self.outcome_of(job).await, v1::job::Outcome::Revert(revert) if revert.unrestored_records == 0)
+        );
+    }
+
+    async fn outcome_of(&mut self, mut job: v1::Job) -> v1::job::Outcome {
+        while job.state() == v1::JobState::Running {
+            let request = v1::GetJobRequest { id: job.id, wait_ms: 5_000 };
+            job = self.client.jobs.get_job(request).await.expect("a job").into_inner();
+        }
+        job.outcome.unwrap_or_else(|| panic!("the job has failed: {:?}", job.error))
     }
 
     /// Reads all records online, and one that does not exist.

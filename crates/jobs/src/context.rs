@@ -2,22 +2,31 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
+use granary_auth::AccessControl;
 use granary_catalog::CatalogView;
 use granary_offline_store::{Mentions, Warehouse};
-use granary_query::QueryHandle;
+use granary_query::{MemoryReservation, QueryHandle};
 use granary_router::GuardedRouter;
 use granary_runtime::Runtime;
 use granary_types::Error as Refusal;
 use object_store::path::Path;
 use tokio::sync::watch;
 
+use crate::job::RunningJob;
+
+/// DataFusion's pool does not say when memory becomes free.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The other parts of the process that operations use.
 #[derive(Debug)]
 pub struct Context {
     /// The clock and the tasks.
     pub runtime: Runtime,
+    /// Restores the caller of a job that is taken over.
+    pub access: AccessControl,
     /// The feature groups.
     pub catalog: watch::Receiver<Arc<CatalogView>>,
     /// Their tables.
@@ -28,6 +37,19 @@ pub struct Context {
     pub query: QueryHandle,
     /// Erases the documents of Athena and S3.
     pub documents: Box<dyn DocumentEraser>,
+}
+
+impl Context {
+    /// Reserves some of the memory that jobs share with queries, and waits while they have it.
+    pub(crate) async fn reserve_memory(&self, job: &RunningJob, bytes: usize) -> Result<MemoryReservation, Refusal> {
+        let memory = self.query.reserve_memory("job");
+        while memory.try_resize(bytes).is_err() {
+            job.step("wait for memory");
+            job.check_not_stopped()?;
+            self.runtime.sleep(MEMORY_POLL_INTERVAL).await;
+        }
+        Ok(memory)
+    }
 }
 
 /// Erases records from the documents that another service keeps in the warehouse.

@@ -1,13 +1,14 @@
 //! `DropFeatureGroup`: erases all that is left of deleted feature groups (`docs/adr/0035-deleted-groups.md`).
 //!
-//! A group leaves the catalog last. So a call that fails is repeated from the beginning, and a purge never takes a
+//! A group leaves the catalog last. So a drop that was interrupted is repeated from the beginning, and a purge never takes a
 //! group for gone while something is left of it.
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
+use granary_proto::internal::job_input::Request;
 use granary_proto::internal::{ErasurePoint, RemoveTracesRequest};
+use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{DropFeatureGroupRequest, DropFeatureGroupResponse};
 use granary_statistics::StatisticsStore;
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup};
@@ -15,37 +16,59 @@ use serde_json::json;
 
 use crate::Context;
 use crate::Error;
-use crate::purge::{audited, unfinished};
+use crate::error::unfinished;
+use crate::job::RunningJob;
+use crate::operation::{Operation, work};
 use granary_query::describe_deleted;
 
 impl Context {
-    pub(crate) fn drop_groups(
+    pub(crate) async fn drop_groups(
         self: Arc<Self>,
-        caller: Caller,
+        caller: &Caller,
         request: DropFeatureGroupRequest,
-    ) -> BoxFuture<'static, Result<DropFeatureGroupResponse, Error>> {
-        Box::pin(async move {
-            self.query.sync_catalog().await?;
-            let DropFeatureGroupRequest { feature_group: name, id } = request;
-            let mut groups = self.catalog.borrow().deleted_groups_named(&name);
-            groups.retain(|group| id == 0 || group.id.0 == id);
-            if groups.is_empty() {
-                caller.authorize(Action::DropFeatureGroup, Resource::group_named(&name))?;
-                let with_id = if id == 0 { String::new() } else { format!(" with the id {id}") };
-                let message =
-                    format!("there is no deleted feature group {name:?}{with_id}; only a deleted group can be dropped");
-                return Err(Refusal::new(ErrorKind::NotFound, message).into());
-            }
-            let dropped = async { self.drop_all(&caller, &groups).await.map_err(|error| unfinished("drop", error)) };
-            let deleted_files = audited(&caller, Action::DropFeatureGroup, &groups, json!({}), dropped).await?;
-            let dropped = groups.iter().map(|group| describe_deleted(&self.warehouse, group)).collect();
-            Ok(DropFeatureGroupResponse { dropped, deleted_files })
-        })
+    ) -> Result<Operation, Error> {
+        self.query.sync_catalog().await?;
+        let DropFeatureGroupRequest { feature_group: name, id } = &request;
+        let mut groups = self.catalog.borrow().deleted_groups_named(name);
+        groups.retain(|group| *id == 0 || group.id.0 == *id);
+        if groups.is_empty() {
+            caller.authorize(Action::DropFeatureGroup, Resource::group_named(name))?;
+            let with_id = if *id == 0 { String::new() } else { format!(" with the id {id}") };
+            let message =
+                format!("there is no deleted feature group {name:?}{with_id}; only a deleted group can be dropped");
+            return Err(Refusal::new(ErrorKind::NotFound, message).into());
+        }
+        Ok(self.drop_operation(request, groups))
+    }
+
+    /// Drops those of the groups with these ids that an earlier attempt has left, which may be none.
+    pub(crate) fn resume_drop(self: Arc<Self>, request: DropFeatureGroupRequest, ids: &[u32]) -> Operation {
+        let mut groups = self.catalog.borrow().deleted_groups_named(&request.feature_group);
+        groups.retain(|group| ids.contains(&group.id.0));
+        self.drop_operation(request, groups)
+    }
+
+    fn drop_operation(self: Arc<Self>, request: DropFeatureGroupRequest, groups: Vec<Arc<FeatureGroup>>) -> Operation {
+        let work = work(move |job| async move {
+            job.begin_change().await?;
+            let deleted_files = self.drop_all(&job).await.map_err(|error| unfinished("drop", error))?;
+            let dropped = job.groups.iter().map(|group| describe_deleted(&self.warehouse, group)).collect();
+            Ok(Outcome::Drop(DropFeatureGroupResponse { dropped, deleted_files }))
+        });
+        Operation {
+            request: Request::Drop(request),
+            groups,
+            action: Action::DropFeatureGroup,
+            details: json!({}),
+            work,
+        }
     }
 
     /// Returns the number of deleted files.
-    async fn drop_all(&self, caller: &Caller, groups: &[Arc<FeatureGroup>]) -> Result<u64, Error> {
-        let router = self.router.for_caller(caller.clone());
+    async fn drop_all(&self, job: &RunningJob) -> Result<u64, Error> {
+        let (router, groups) = (self.router.for_caller(job.caller.clone()), &job.groups);
+        let Some(first) = groups.first() else { return Ok(0) };
+        job.step("delete the tables");
         for group in groups {
             router.record_drop(group, false).await?;
         }
@@ -57,12 +80,14 @@ impl Context {
             catalog.shards().iter().map(|shard| ErasurePoint { shard: shard.id.0, ..ErasurePoint::default() });
         let deleted_groups = groups.iter().map(|group| group.id.0).collect();
         self.remove_traces(
+            job,
             &catalog,
             RemoveTracesRequest { erasures: erasures.collect(), deleted_groups, purged_groups: Vec::new() },
         )
         .await?;
         // A process with an older catalog may have written some meanwhile.
         deleted_files += self.delete_files(groups).await?;
+        job.store.erase_records(&first.name, None).await?;
         for group in groups {
             router.record_drop(group, true).await?;
         }

@@ -23,6 +23,12 @@ impl From<granary_query::Error> for Error {
     }
 }
 
+impl From<object_store::Error> for Error {
+    fn from(error: object_store::Error) -> Self {
+        Self::Table(error.into())
+    }
+}
+
 impl From<granary_statistics::Error> for Error {
     fn from(error: granary_statistics::Error) -> Self {
         Self::Refused(error.into())
@@ -37,4 +43,11 @@ impl From<Error> for granary_types::Error {
             Error::Arrow(_) => Self::new(ErrorKind::Internal, with_causes(&error)),
         }
     }
+}
+
+/// Says that the change of a job, such as a `purge`, has begun and is not complete.
+pub(crate) fn unfinished(kind: &str, error: impl Into<granary_types::Error>) -> Error {
+    let error = error.into();
+    let message = format!("the {kind} is not complete and must be repeated: {}", error.message);
+    granary_types::Error { message, ..error }.into()
 }

@@ -1,16 +1,29 @@
-//! The operations that change the offline tables for a user: bulk loads, purges, drops, retention and reverts.
+//! Jobs: the operations that change the offline tables for a user (`docs/adr/0036-jobs.md`).
 //!
-//! `service` has the gRPC service ([`JobService`]), and each operation has a module. They write through the router that
-//! they are given, and read through a handle of the query service.
+//! * `service` has the gRPC service ([`JobService`]).
+//! * `load`, `purge`, `drop_group`, `revert` and `maintenance` each check a request, and return an `Operation`.
+//! * `runner` runs an operation as a job, and `takeover` continues the jobs of processes that have died.
+//! * `job` is what an operation sees of its job: it reports progress there, and asks whether it may begin its change.
+//! * `store` keeps the jobs in the warehouse, so that every process knows all of them.
+//!
+//! Operations write through the router that they are given, and read through a handle of the query service.
 
 mod context;
 mod drop_group;
 mod error;
+mod job;
 mod load;
+mod maintenance;
+mod metrics;
+mod operation;
 mod purge;
+mod retry;
 mod revert;
+mod runner;
 mod service;
+mod store;
 mod tables;
+mod takeover;
 
 pub use context::{Context, DocumentEraser, ErasedDocuments};
 pub use service::JobService;

@@ -2,7 +2,8 @@
 //!
 //! The table's load history says which files were loaded before, and these are skipped. With `online`, the newest row of
 //! each record is put instead of written, after the files of all others are committed. Its write id follows from the
-//! load's id, so a repeated call finds in the table which puts were made.
+//! load's id, so a repeated call finds in the table which puts were made. The rows to put are stored with the job before
+//! the commit, so that another process can put them.
 
 mod check;
 mod online;
@@ -11,21 +12,28 @@ mod receive;
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
 use granary_ingest::LocalZone;
 use granary_offline_store::{Load, LoadHistory, LoadOutcome, LoadRecord, LoadState, OfflineTable, PastLoad};
+use granary_proto::internal::job_decision::Decision;
+use granary_proto::internal::job_input::Request;
+use granary_proto::v1::job::Outcome;
 use granary_proto::v1::load_request::Part;
 use granary_proto::v1::{KnownFileState, LoadOptions, LoadRequest, LoadResponse};
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup};
+use serde_json::json;
+use tokio::sync::oneshot;
 use tonic::Streaming;
 
 use self::check::RowChecker;
-use self::online::NewestRows;
+use self::online::{NewestRows, SplitRows};
 use self::plan::{ListedFile, Plan, plan};
 use self::receive::{Destination, Received, Receiver, next_part};
 use crate::Context;
 use crate::Error;
+use crate::error::unfinished;
+use crate::job::{RunningJob, reason_to_stop};
+use crate::operation::{Operation, Work, work};
 use granary_types::names::check_path_name;
 
 /// The most memory for the files of a load. More would only make them larger than they should be.
@@ -38,40 +46,89 @@ struct Call {
     plan: Plan,
     checker: RowChecker,
     table: OfflineTable,
-    messages: Streaming<LoadRequest>,
+}
+
+/// The messages of a client. The channel is closed when they are dropped.
+struct Messages {
+    stream: Streaming<LoadRequest>,
+    _in_use: oneshot::Sender<()>,
 }
 
 impl Context {
-    pub(crate) fn load(
-        self: Arc<Self>,
-        caller: Caller,
-        messages: Streaming<LoadRequest>,
-    ) -> BoxFuture<'static, Result<LoadResponse, Error>> {
-        Box::pin(async move {
-            let mut call = self.begin_call(&caller, messages).await?;
-            if call.options.plan_only || call.has_nothing_to_load() {
-                return call.finish_without_loading().await;
-            }
-            // Two loads leave some memory for the identifiers of their records, and for queries.
-            let (memory, memory_bytes) =
-                (self.query.reserve_memory("load"), MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3));
-            memory
-                .try_resize(memory_bytes)
-                .map_err(|_| Refusal::new(ErrorKind::Overloaded, "other queries have the memory for a load"))?;
-            let principal = caller.principal().map(|it| Arc::clone(it.name()));
-            let load = call.table.begin_load(&call.options.load_id, principal, memory_bytes).await?;
-            let response = match call.options.online {
-                false => call.load_offline(load).await?,
-                true => self.load_online(&caller, &mut call, load).await?,
-            };
-            Ok(LoadResponse { known_files: call.plan.known_files, ..response })
-        })
+    pub(crate) async fn plan_load(&self, caller: &Caller, options: LoadOptions) -> Result<LoadResponse, Error> {
+        Ok(Box::pin(self.begin_call(caller, options, true)).await?.into_plan())
     }
 
-    async fn begin_call(&self, caller: &Caller, mut messages: Streaming<LoadRequest>) -> Result<Call, Error> {
-        let Part::Options(options) = next_part(&mut messages).await? else {
+    /// Reads the options of a load. The returned channel is closed when the job needs no more messages.
+    pub(crate) async fn load(
+        self: Arc<Self>,
+        caller: &Caller,
+        mut stream: Streaming<LoadRequest>,
+    ) -> Result<(Operation, oneshot::Receiver<()>), Error> {
+        let Part::Options(options) = next_part(&mut stream).await? else {
             return Err(Refusal::invalid("the first message of a load must have its options").into());
         };
+        let call = Box::pin(self.begin_call(caller, options, false)).await?;
+        let (options, group) =
+            (LoadOptions { files: Vec::new(), ..call.options.clone() }, Arc::clone(&call.checker.group));
+        let (_in_use, released) = oneshot::channel();
+        let work = work(move |job| async move {
+            self.run_load(&job, call, Messages { stream, _in_use }).await.map(Outcome::Load)
+        });
+        Ok((operation(options, group, work), released))
+    }
+
+    /// Completes the load of a process that has died, if that process has committed it.
+    pub(crate) async fn resume_load(
+        self: Arc<Self>,
+        caller: &Caller,
+        options: LoadOptions,
+        decision: Option<Decision>,
+    ) -> Result<Operation, Error> {
+        let (group, id) = (self.group_to_load(caller, &options).await?, options.load_id.clone());
+        let work = work(move |job| async move {
+            let Some(Decision::Complete(response)) = decision else {
+                return Err(decision
+                    .as_ref()
+                    .and_then(reason_to_stop)
+                    .expect("a takeover decides about a load")
+                    .into());
+            };
+            let mut table = self.intact_table(&job.groups[0]).await?;
+            let Some(load) = table.load_history().await?.find(&id).cloned() else {
+                let message = "the job's process has died before the commit: repeat the load";
+                return Err(Refusal::new(ErrorKind::Unavailable, message).into());
+            };
+            if load.state == LoadState::PutsPending {
+                check_resumable(&load, load.fingerprint, table.last_erasure().await?)?;
+                let rows = self.query.download_rows(&job.store.rows_path(&job.id)).await;
+                let rows = SplitRows::of_newest(&job.groups[0], rows.map_err(|error| unfinished("load", error))?)?;
+                self.complete_puts(&job, &mut table, &rows, (&id, Some(load.loaded_at_ms))).await?;
+            }
+            Ok(Outcome::Load(response))
+        });
+        Ok(operation(options, group, work))
+    }
+
+    async fn run_load(&self, job: &RunningJob, mut call: Call, messages: Messages) -> Result<LoadResponse, Error> {
+        if call.has_nothing_to_load() {
+            if call.files.is_empty() {
+                call.check_same_rows(&call.receive(job, messages, Destination::Nowhere).await?)?;
+            }
+            return Ok(call.into_plan());
+        }
+        // Two loads leave some memory for the identifiers of their records, and for queries.
+        let memory = self.reserve_memory(job, MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3)).await?;
+        let principal = job.caller.principal().map(|it| Arc::clone(it.name()));
+        let load = call.table.begin_load(&call.options.load_id, principal, memory.size()).await?;
+        let response = match call.options.online {
+            false => Box::pin(call.load_offline(job, messages, load)).await?,
+            true => Box::pin(self.load_online(job, &mut call, messages, load)).await?,
+        };
+        Ok(LoadResponse { known_files: call.plan.known_files, ..response })
+    }
+
+    async fn begin_call(&self, caller: &Caller, options: LoadOptions, is_preview: bool) -> Result<Call, Error> {
         let group = self.group_to_load(caller, &options).await?;
         if options.files.len() > LoadHistory::FILES_MAX {
             let (most, files) = (LoadHistory::FILES_MAX, options.files.len());
@@ -79,10 +136,10 @@ impl Context {
         }
         let files = options.files.iter().map(|file| ListedFile::parse(file, &group)).collect::<Result<Vec<_>, _>>()?;
         let (zone, mut table) = (LocalZone::parse(&options.time_zone)?, self.intact_table(&group).await?);
-        let plan = plan(&table.load_history().await?, &group, &options, &files)?;
+        let plan = plan(&table.load_history().await?, &group, &options, &files, is_preview)?;
         let ahead_max = self.warehouse.settings().event_time_ahead_max;
         let checker = RowChecker { group, now_us: self.runtime.now_micros(), ahead_max, zone };
-        Ok(Call { options, files, plan, checker, table, messages })
+        Ok(Call { options, files, plan, checker, table })
     }
 
     async fn group_to_load(&self, caller: &Caller, options: &LoadOptions) -> Result<Arc<FeatureGroup>, Error> {
@@ -100,18 +157,37 @@ impl Context {
         Err(Refusal::invalid(format!("feature group {:?} has no {missing} store to load into", group.name)).into())
     }
 
-    async fn load_online(&self, caller: &Caller, call: &mut Call, mut load: Load) -> Result<LoadResponse, Error> {
+    async fn load_online(
+        &self,
+        job: &RunningJob,
+        call: &mut Call,
+        messages: Messages,
+        mut load: Load,
+    ) -> Result<LoadResponse, Error> {
         let mut newest = NewestRows::new(&call.checker.group, &self.query)?;
-        let Received { mut response, files } = call.receive(Destination::TemporaryFile(&mut newest)).await?;
+        let Received { response, files } = call.receive(job, messages, Destination::TemporaryFile(&mut newest)).await?;
         if response.invalid_rows > 0 {
             return Ok(response);
         }
         let (rows, is_first_call) = (newest.finish()?, call.plan.earlier.is_none());
-        if is_first_call {
-            if let Err(error) = rows.write_older(&mut load).await {
-                load.abort().await;
-                return Err(error);
+        let mut response = LoadResponse { online_records: rows.newest_count() as u64, ..response };
+        job.step("write the files");
+        let prepared = async {
+            match &call.plan.earlier {
+                Some(earlier) => {
+                    call.table.refresh().await?;
+                    check_resumable(earlier, Some(rows.fingerprint), call.table.last_erasure().await?)?;
+                }
+                None => rows.write_older(job, &mut load).await?,
             }
+            rows.spool_newest(&self.query)?.upload(&*job.store.objects, &job.store.rows_path(&job.id)).await?;
+            Ok(job.begin_commit_of_load(response.clone()).await?)
+        };
+        if let Err(error) = prepared.await {
+            load.abort().await;
+            return Err(error);
+        }
+        if is_first_call {
             let (state, fingerprint) = (LoadState::PutsPending, Some(rows.fingerprint));
             match load
                 .commit(LoadRecord { state, files: files.clone(), fingerprint, again: call.loads_again() })
@@ -121,19 +197,30 @@ impl Context {
                 LoadOutcome::Overtaken => return call.overtaken(&Received { response, files }).await,
             }
         }
-        call.table.refresh().await?;
-        if let Some(earlier) = &call.plan.earlier {
-            check_resumable(earlier, rows.fingerprint, call.table.last_erasure().await?)?;
-        }
-        let unfinished = |error: Error| {
-            let error = Refusal::from(error);
-            Refusal { message: format!("the load is not complete and must be repeated: {}", error.message), ..error }
-        };
-        let (id, resumed_from_ms) = (&call.options.load_id, call.plan.earlier.as_ref().map(|load| load.loaded_at_ms));
-        response.online_records = self.put_newest(caller, &rows, id, resumed_from_ms).await.map_err(unfinished)?;
-        call.table.complete_load(id).await.map_err(|error| unfinished(error.into()))?;
+        let resumed_from_ms = call.plan.earlier.as_ref().map(|load| load.loaded_at_ms);
+        self.complete_puts(job, &mut call.table, &rows, (&call.options.load_id, resumed_from_ms)).await?;
         Ok(response)
     }
+
+    /// Puts the newest rows of a load whose files are committed, and records that in the load history.
+    async fn complete_puts(
+        &self,
+        job: &RunningJob,
+        table: &mut OfflineTable,
+        rows: &SplitRows,
+        (id, resumed_from_ms): (&str, Option<u64>),
+    ) -> Result<(), Error> {
+        let completed = async {
+            self.put_newest(job, rows, id, resumed_from_ms).await?;
+            Ok::<_, Error>(table.complete_load(id).await?)
+        };
+        Box::pin(completed).await.map_err(|error| unfinished("load", error))
+    }
+}
+
+fn operation(options: LoadOptions, group: Arc<FeatureGroup>, work: Work) -> Operation {
+    let details = json!({ "load_id": options.load_id, "online": options.online, "again": options.again });
+    Operation { request: Request::Load(options), groups: vec![group], action: Action::WriteHistory, details, work }
 }
 
 impl Call {
@@ -149,19 +236,23 @@ impl Call {
         self.options.again || self.files.is_empty()
     }
 
-    async fn receive(&mut self, destination: Destination<'_>) -> Result<Received, Error> {
-        let receiver = Receiver::new(&self.checker, &self.options, (&self.files, &self.plan.is_loaded), destination);
-        receiver.run(&mut self.messages).await
+    async fn receive(
+        &self,
+        job: &RunningJob,
+        mut messages: Messages,
+        destination: Destination<'_>,
+    ) -> Result<Received, Error> {
+        job.counted_step("receive rows", 0, "rows");
+        let receiver =
+            Receiver::new(job, &self.checker, &self.options, (&self.files, &self.plan.is_loaded), destination);
+        Box::pin(receiver.run(&mut messages.stream)).await
     }
 
-    async fn finish_without_loading(mut self) -> Result<LoadResponse, Error> {
-        if self.files.is_empty() && !self.options.plan_only {
-            let received = self.receive(Destination::Nowhere).await?;
-            self.check_same_rows(&received)?;
-        }
+    /// The response of a call that loads nothing.
+    fn into_plan(self) -> LoadResponse {
         let has_unfinished = self.plan.known_files.iter().any(|file| file.state() == KnownFileState::Unfinished);
         let already_loaded = self.has_nothing_to_load() && !has_unfinished;
-        Ok(LoadResponse { already_loaded, known_files: self.plan.known_files, ..LoadResponse::default() })
+        LoadResponse { already_loaded, known_files: self.plan.known_files, ..LoadResponse::default() }
     }
 
     /// Refuses a call without files that has the id of an earlier load, and other rows.
@@ -174,8 +265,21 @@ impl Call {
         }
     }
 
-    async fn load_offline(&mut self, mut load: Load) -> Result<LoadResponse, Error> {
-        let received = match self.receive(Destination::Files(&mut load)).await {
+    async fn load_offline(
+        &mut self,
+        job: &RunningJob,
+        messages: Messages,
+        mut load: Load,
+    ) -> Result<LoadResponse, Error> {
+        let received = async {
+            let received = self.receive(job, messages, Destination::Files(&mut load)).await?;
+            if received.response.invalid_rows == 0 {
+                job.step("write the files");
+                job.begin_commit_of_load(received.response.clone()).await?;
+            }
+            Ok(received)
+        };
+        let received = match received.await {
             Ok(received) if received.response.invalid_rows == 0 => received,
             not_loaded => {
                 load.abort().await;
@@ -192,7 +296,7 @@ impl Call {
     /// The response after a concurrent call has committed some of the same files, or the same id.
     async fn overtaken(&mut self, received: &Received) -> Result<LoadResponse, Error> {
         self.table.refresh().await?;
-        self.plan = plan(&self.table.load_history().await?, &self.checker.group, &self.options, &self.files)?;
+        self.plan = plan(&self.table.load_history().await?, &self.checker.group, &self.options, &self.files, false)?;
         if !self.has_nothing_to_load() {
             let message =
                 "nothing was loaded, because another call has loaded some of the files meanwhile: repeat the load";
@@ -204,8 +308,8 @@ impl Call {
 }
 
 /// Checks that a call may make the remaining puts of an interrupted load.
-fn check_resumable(earlier: &PastLoad, fingerprint: u32, last_erasure: Option<u64>) -> Result<(), Refusal> {
-    let reason = if earlier.fingerprint != Some(fingerprint) {
+fn check_resumable(earlier: &PastLoad, fingerprint: Option<u32>, last_erasure: Option<u64>) -> Result<(), Refusal> {
+    let reason = if earlier.fingerprint != fingerprint {
         "was begun with other rows, in another order, or with other options"
     } else if earlier.last_erasure != last_erasure {
         "was interrupted before a purge, and its remaining puts could bring an erased record back"

@@ -1,17 +1,18 @@
 //! `Purge`: erases records from the shards, from the files of all nodes and from the offline tables
-//! (`docs/adr/0030-erasure.md`). It keeps no state: a call that fails is repeated from the beginning.
+//! (`docs/adr/0030-erasure.md`). A purge that was interrupted is repeated from the beginning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogView, NodeEntry};
 use granary_offline_store::{Mentions, OfflineTable, RemainingFile};
 use granary_placement::slot_of;
 use granary_proto::internal::erasure_client::ErasureClient;
+use granary_proto::internal::job_input::Request;
 use granary_proto::internal::{EraseRequest, ErasurePoint, RecordKey, RemoveTracesRequest, erase_response};
+use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{PurgeReceipt, PurgeRequest};
 use granary_runtime::Backoff;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, not_leader};
@@ -21,9 +22,12 @@ use granary_types::{
     Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupStatus, RecordIdentifier, ShardId, WriteStamp,
 };
 use ring::digest::{SHA256, digest};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::Error;
+use crate::error::unfinished;
+use crate::job::RunningJob;
+use crate::operation::{Operation, work};
 use crate::{Context, ErasedDocuments};
 
 /// The most records of one call, and the most bytes of their identifiers. They must fit into a Raft entry.
@@ -47,7 +51,7 @@ const NOT_REACHED: [&str; 11] = [
     "names, descriptions, tags, expectations and policies that people wrote",
     "backups, snapshots of volumes, and older versions of objects in a bucket with versioning",
     "disks of nodes that have left the cluster, and free blocks of file systems",
-    "logs, temporary files and the memory of processes",
+    "logs, temporary files, the memory of processes, and jobs that ran at the same time",
 ];
 
 /// A feature group that has or had the name, with those of the identifiers that its records can have.
@@ -57,21 +61,18 @@ struct Target {
 }
 
 impl Context {
-    pub(crate) fn purge(
-        self: Arc<Self>,
-        caller: Caller,
-        request: PurgeRequest,
-    ) -> BoxFuture<'static, Result<PurgeReceipt, Error>> {
-        Box::pin(async move {
-            let PurgeRequest { feature_group, records } = request;
-            let groups = self.groups_to_purge(&caller, &feature_group).await?;
-            let (targets, canonical) = targets(&groups, &records)?;
-            let record_hashes: Vec<_> = canonical.iter().map(|record| hash(&feature_group, record)).collect();
-            let erased = async { self.erase(&targets).await.map_err(|error| unfinished("purge", error)) };
-            let details = json!({ "record_hashes": record_hashes });
-            let receipt = audited(&caller, Action::PurgeRecord, &groups, details, erased).await?;
-            Ok(PurgeReceipt { feature_group, record_hashes, ..receipt })
-        })
+    pub(crate) async fn purge(self: Arc<Self>, caller: &Caller, request: PurgeRequest) -> Result<Operation, Error> {
+        let feature_group = request.feature_group.clone();
+        let groups = self.groups_to_purge(caller, &feature_group).await?;
+        let (targets, canonical) = targets(&groups, &request.records)?;
+        let record_hashes: Vec<_> = canonical.iter().map(|record| hash(&feature_group, record)).collect();
+        let details = json!({ "record_hashes": record_hashes });
+        let work = work(move |job| async move {
+            job.begin_change().await?;
+            let receipt = self.erase(&job, &targets).await.map_err(|error| unfinished("purge", error))?;
+            Ok(Outcome::Purge(PurgeReceipt { feature_group, record_hashes, ..receipt }))
+        });
+        Ok(Operation { request: Request::Purge(request), groups, action: Action::PurgeRecord, details, work })
     }
 
     /// The deleted groups that had the name, and last the group that has it. The caller must be permitted to purge all.
@@ -92,23 +93,27 @@ impl Context {
         Ok(groups)
     }
 
-    async fn erase(&self, targets: &[Target]) -> Result<PurgeReceipt, Error> {
+    async fn erase(&self, job: &RunningJob, targets: &[Target]) -> Result<PurgeReceipt, Error> {
         let (before, mut receipt) = (Arc::clone(&self.catalog.borrow()), PurgeReceipt::default());
         let mentions = Arc::new(Mentions::of(targets.iter().flat_map(|target| &target.records).map(String::as_str)));
         // The last erasure of a shard covers its earlier ones.
         let mut erasures = BTreeMap::new();
         for Target { group, records } in targets {
             let mut stamped = Vec::new();
+            job.counted_step("erase from the online store", records.len(), "records");
             for (shard, records) in by_shard(&before, records)? {
                 let erasure = self.erase_in_shard(shard, group, &records).await?;
+                job.advance(records.len());
                 stamped.extend(records.into_iter().map(|record| (record.to_owned(), WriteStamp(erasure.stamp))));
                 erasures.insert(shard, erasure);
             }
+            job.step("erase from the history");
             self.query.forget_served(group).await;
             self.query.wait_until_flushed().await?;
             self.erase_in_table(group, &stamped, &mentions, &mut receipt).await?;
             self.erase_in_statistics(group, records).await?;
             self.query.delete_labels_of_lost_sets(group).await?;
+            job.store.erase_records(&group.name, Some(&mentions)).await?;
         }
         receipt.erased_queries = self.query.erase_queries_that_name(&mentions).await?;
         let ErasedDocuments { queries, not_reached } = self.documents.erase_queries(&mentions).await?;
@@ -120,7 +125,8 @@ impl Context {
             purged_groups,
             deleted_groups: Vec::new(),
         };
-        self.remove_traces(&before, request).await?;
+        self.remove_traces(job, &before, request).await?;
+        job.step("compute the statistics");
         for Target { group, .. } in targets {
             match group.status {
                 FeatureGroupStatus::Created => self.query.update_statistics(group).await?,
@@ -239,11 +245,14 @@ impl Context {
     /// meanwhile.
     pub(crate) async fn remove_traces(
         &self,
+        job: &RunningJob,
         before: &CatalogView,
         request: RemoveTracesRequest,
     ) -> Result<(), Refusal> {
+        job.counted_step("rewrite the files of nodes", before.nodes().len(), "nodes");
         for node in before.nodes() {
             self.remove_traces_from(node, request.clone()).await?;
+            job.advance(1);
         }
         self.check_no_replica_moved(before, &request.erasures).await
     }
@@ -300,24 +309,6 @@ fn targets(groups: &[Arc<FeatureGroup>], records: &[String]) -> Result<(Vec<Targ
     Ok((targets, canonical))
 }
 
-/// Checks the permission for a change of several groups, runs it, and writes an entry for each into the audit log.
-pub(crate) async fn audited<T>(
-    caller: &Caller,
-    action: Action,
-    groups: &[Arc<FeatureGroup>],
-    details: Value,
-    change: impl Future<Output = Result<T, Refusal>>,
-) -> Result<T, Refusal> {
-    groups.iter().try_for_each(|group| caller.authorize(action, Resource::Group(group)))?;
-    let begin = |group: &Arc<FeatureGroup>| {
-        let mut details = details.clone();
-        details["feature_group_id"] = group.id.0.into();
-        caller.authorize_change(action, Resource::Group(group), details)
-    };
-    let entries = groups.iter().map(begin).collect::<Result<Vec<_>, _>>()?;
-    entries.into_iter().fold(change.await, |outcome, entry| entry.finish(outcome))
-}
-
 fn by_shard<'a>(catalog: &CatalogView, records: &'a [String]) -> Result<BTreeMap<ShardId, Vec<&'a str>>, Refusal> {
     let mut by_shard: BTreeMap<ShardId, Vec<&str>> = BTreeMap::new();
     for record in records {
@@ -331,9 +322,4 @@ fn by_shard<'a>(catalog: &CatalogView, records: &'a [String]) -> Result<BTreeMap
 fn hash(group: &str, record: &str) -> String {
     let hash = digest(&SHA256, &[group.as_bytes(), &[0], record.as_bytes()].concat());
     hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-pub(crate) fn unfinished(call: &str, error: Error) -> Refusal {
-    let error = Refusal::from(error);
-    Refusal { message: format!("the {call} is not complete and must be repeated: {}", error.message), ..error }
 }

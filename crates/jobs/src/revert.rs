@@ -1,8 +1,7 @@
 //! `Revert`: takes back the events of a period of write time by writing markers (`docs/adr/0033-revert.md`).
 //!
 //! It keeps no state. Each round reads the histories and the online versions of the affected records, and writes what they
-//! lack. The call ends
-//! with a round that finds nothing to write.
+//! lack. The job ends with a round that finds nothing to write.
 
 mod plan;
 mod round;
@@ -14,7 +13,6 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, Int64Type, TimestampMicrosecondType};
 use futures::TryStreamExt;
-use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::DATA_QUALITY_VERSION;
 use granary_ingest::LocalZone;
@@ -23,9 +21,10 @@ use granary_offline_store::{
     EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, REVERTED_STAMP,
     SEQUENCE, WRITE_STAMP, ttl_of,
 };
+use granary_proto::internal::job_input::Request;
+use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{RevertRequest, RevertResponse};
 use granary_query::{SELECTED, authorize_files};
-use granary_router::Router;
 use granary_types::record::RawValue;
 use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, RecordIdentifier, Version, WriteStamp};
 use serde_json::json;
@@ -34,6 +33,9 @@ use self::plan::Event;
 use self::round::Round;
 use crate::Context;
 use crate::Error;
+use crate::error::unfinished;
+use crate::job::RunningJob;
+use crate::operation::{self, work};
 
 /// The most rounds that write. Records that are written to all the time may be left after them.
 const ROUNDS_MAX: usize = 3;
@@ -41,57 +43,58 @@ const ROUNDS_MAX: usize = 3;
 const RECORD_VALUES_MAX: usize = 16 << 20;
 
 impl Context {
-    pub(crate) fn revert(
+    pub(crate) async fn revert(
         self: Arc<Self>,
-        caller: Caller,
+        caller: &Caller,
         request: RevertRequest,
-    ) -> BoxFuture<'static, Result<RevertResponse, Error>> {
-        Box::pin(async move {
-            let group = self.query.current_group(&caller, Action::WriteHistory, &request.feature_group).await?;
-            authorize_files(&caller, &group)?;
-            for action in [Action::PutRecord, Action::DeleteRecord] {
-                caller.authorize(action, Resource::Group(&group))?;
-            }
-            if request.written_from_us >= request.written_until_us {
-                return Err(Refusal::invalid("the period of a revert must begin before it ends").into());
-            }
-            let router = self.router.for_caller(caller.clone());
-            if !request.apply {
-                return self.revert_round(&router, &group, &request, false).await;
-            }
-            router.catalog_of_version(DATA_QUALITY_VERSION, "reverts").await?;
-            // What is written from now on is no part of it, however long it takes.
-            let request =
-                RevertRequest { written_until_us: request.written_until_us.min(self.runtime.now_micros()), ..request };
-            let details = json!({ "revert": [request.written_from_us, request.written_until_us], "by": request.principal, "with_updates": request.with_updates });
-            let audit = caller.authorize_change(Action::WriteHistory, Resource::Group(&group), details)?;
-            let reverted = self.apply_revert(&router, &group, &request).await.map_err(|error| {
-                let error = Refusal::from(error);
-                Refusal {
-                    message: format!("the revert is not complete and can be repeated: {}", error.message),
-                    ..error
-                }
-            });
-            Ok(audit.finish(reverted)?)
-        })
+    ) -> Result<operation::Operation, Error> {
+        let action = Action::WriteHistory;
+        let group = self.query.current_group(caller, action, &request.feature_group).await?;
+        authorize_files(caller, &group)?;
+        for action in [Action::PutRecord, Action::DeleteRecord] {
+            caller.authorize(action, Resource::Group(&group))?;
+        }
+        if request.written_from_us >= request.written_until_us {
+            return Err(Refusal::invalid("the period of a revert must begin before it ends").into());
+        }
+        self.router.for_caller(caller.clone()).catalog_of_version(DATA_QUALITY_VERSION, "reverts").await?;
+        // What is written from now on is no part of it, however long it takes.
+        let request =
+            RevertRequest { written_until_us: request.written_until_us.min(self.runtime.now_micros()), ..request };
+        let RevertRequest { written_from_us, written_until_us, principal, apply, with_updates, .. } = request.clone();
+        let details = json!({
+            "revert": [written_from_us, written_until_us], "by": principal, "with_updates": with_updates, "dry_run": !apply,
+        });
+        let (groups, stored) = (vec![Arc::clone(&group)], Request::Revert(request.clone()));
+        let work = work(move |job| async move {
+            let reverted = job.unless_stopped(Box::pin(self.revert_rounds(&job, &group, &request))).await;
+            let reverted =
+                reverted.map_err(|error| if job.has_begun_change() { unfinished("revert", error) } else { error })?;
+            Ok(Outcome::Revert(RevertResponse { applied: apply, with_updates, ..reverted }))
+        });
+        Ok(operation::Operation { request: stored, groups, action, details, work })
     }
 
     /// Returns what the first round has written, and the records that the last one has found unrestored.
-    async fn apply_revert(
+    async fn revert_rounds(
         &self,
-        router: &Router,
+        job: &RunningJob,
         group: &Arc<FeatureGroup>,
         request: &RevertRequest,
     ) -> Result<RevertResponse, Error> {
-        let first = self.revert_round(router, group, request, true).await?;
+        let first = self.revert_round(job, group, request, request.apply).await?;
+        if !request.apply {
+            return Ok(first);
+        }
         let mut last = first.clone();
         for round in 1..=ROUNDS_MAX {
             if last.puts + last.deletes + last.online_records == 0 {
                 break;
             }
-            last = self.revert_round(router, group, request, round < ROUNDS_MAX).await?;
+            last = self.revert_round(job, group, request, round < ROUNDS_MAX).await?;
         }
         if first.events > 0 {
+            job.step("compute the statistics");
             self.query.forget_served(group).await;
             self.query.update_statistics(group).await?;
         }
@@ -106,12 +109,15 @@ impl Context {
 
     async fn revert_round(
         &self,
-        router: &Router,
+        job: &RunningJob,
         group: &Arc<FeatureGroup>,
         request: &RevertRequest,
         writes: bool,
     ) -> Result<RevertResponse, Error> {
+        job.step("wait for the offline store");
         self.query.wait_until_flushed().await?;
+        job.counted_step(if writes { "revert records" } else { "check records" }, 0, "records");
+        let router = self.router.for_caller(job.caller.clone());
         let history = self.query.history(group).await?;
         let removed = history.table.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
         let imports = history.table.as_ref().map(OfflineTable::stamps_of_imports).transpose()?.unwrap_or_default();
@@ -120,7 +126,7 @@ impl Context {
             table.check_imports().await?;
         }
         let mut batches = history.of_selected_records(request).await?;
-        let mut round = Round::new(group, router, request, removed, writes);
+        let mut round = Round::new(job, group, &router, request, removed, writes);
         let mut record: Option<(String, Vec<(Event, RawValue)>)> = None;
         while let Some(batch) = batches.try_next().await? {
             for (identifier, event, time) in events_of(group, &batch)? {
@@ -152,7 +158,7 @@ impl Context {
     async fn store_import_stamps(&self, group: &FeatureGroup, stamps: &HashSet<WriteStamp>) -> Result<(), Error> {
         let mut table = self.intact_table(group).await?;
         let plan = table.plan_rewrite_of_imports(stamps)?;
-        table.rewrite(&plan, &|_| ()).await?;
+        table.rewrite(&plan, &|_| true).await?;
         Ok(())
     }
 }

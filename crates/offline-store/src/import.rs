@@ -153,7 +153,7 @@ impl OfflineTable {
         let mixed = self.mixed_files().await?;
         if !mixed.is_empty() {
             let plan = self.plan_rewrite_of_paths(&mixed.into_keys().collect())?;
-            self.rewrite(&plan, &|_| ()).await?;
+            self.rewrite(&plan, &|_| true).await?;
         }
         Ok(())
     }

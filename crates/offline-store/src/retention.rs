@@ -120,7 +120,7 @@ impl OfflineTable {
                 return Ok(0);
             }
             let imported = self.plan_rewrite(RewriteScope::ImportedFiles)?;
-            self.rewrite(&imported, &|_| ()).await?;
+            self.rewrite(&imported, &|_| true).await?;
             let old = self.expired_files()?;
             if old.is_empty() {
                 return Ok(0);

@@ -38,7 +38,8 @@ pub struct RewriteSummary {
 
 impl OfflineTable {
     /// Rewrites the files of a plan, one group after the other, and commits from time to time. Leaves out files that
-    /// another commit has removed. After each group, `progress` gets the number of its files.
+    /// another commit has removed. After each group, `progress` gets the number of its files, and returns
+    /// whether to go on. If not, the groups up to then are committed.
     ///
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Parquet`], [`Error::Table`], [`Error::Busy`], [`Error::FileMissing`];
@@ -46,7 +47,7 @@ impl OfflineTable {
     pub fn rewrite<'a>(
         &'a mut self,
         plan: &'a RewritePlan,
-        progress: &'a (dyn Fn(usize) + Sync),
+        progress: &'a (dyn Fn(usize) -> bool + Sync),
     ) -> BoxFuture<'a, Result<RewriteSummary, Error>> {
         Box::pin(async move {
             let (mut summary, mut pending, planned) = (RewriteSummary::default(), Vec::new(), self.clone());
@@ -55,7 +56,9 @@ impl OfflineTable {
                     Ok(replacement) => pending.extend(replacement),
                     Err(error) => return Err(self.abandon(pending, error).await),
                 }
-                progress(group.files.len());
+                if !progress(group.files.len()) {
+                    break;
+                }
                 if pending.first().is_some_and(|oldest| self.age_of(oldest) >= COMMIT_INTERVAL) {
                     summary.add(&self.commit_replacements(std::mem::take(&mut pending)).await?);
                 }

@@ -7,6 +7,7 @@
 mod codec;
 pub mod convert;
 mod encoded_message;
+mod job;
 mod packed_fixed64;
 mod profile;
 mod raw_message;

@@ -56,6 +56,12 @@ impl From<Error> for DataFusionError {
     }
 }
 
+impl From<object_store::Error> for Error {
+    fn from(error: object_store::Error) -> Self {
+        Self::Table(error.into())
+    }
+}
+
 impl From<granary_statistics::Error> for Error {
     fn from(error: granary_statistics::Error) -> Self {
         Self::Refused(error.into())

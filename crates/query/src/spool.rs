@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::{BufReader, BufWriter};
+use std::io::{BufReader, BufWriter, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +23,13 @@ use datafusion::execution::{SpillFile, SpillWriter, TaskContext, async_try_strea
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
+use futures::TryStreamExt;
 use granary_ingest::columns::count_rows;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::kind_of_status;
 use granary_types::{Error as Refusal, ErrorKind};
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
 use tokio::time::timeout;
 use tonic::Streaming;
 
@@ -36,6 +39,8 @@ use crate::joins::{JOINED_BATCH_ROWS, batch_bytes, open_temporary_file, plain_ty
 /// The approximate size limit of a batch. A join holds whole batches, also those of which it takes only some rows.
 const BATCH_BYTES: usize = 1 << 20;
 
+/// Rows are uploaded in parts of this size.
+const PART_BYTES: usize = 8 << 20;
 /// The longest pause between two messages of a client. Meanwhile its call counts as a running query.
 const ROWS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -101,10 +106,39 @@ impl Spool {
 
 /// A complete temporary file with an Arrow stream. It is removed when this is dropped.
 #[derive(Clone)]
-pub struct SpooledRows(pub(crate) Arc<dyn SpillFile>);
+pub struct SpooledRows(Arc<dyn SpillFile>);
 
 impl SpooledRows {
-    pub(crate) fn open(&self) -> Result<File, Error> {
+    /// Copies an object that [`Self::upload`] has written into an empty temporary file.
+    pub(crate) async fn download(
+        file: Arc<dyn SpillFile>,
+        store: &dyn ObjectStore,
+        path: &Path,
+    ) -> Result<Self, Error> {
+        let (mut writer, mut parts) = (file.open_writer()?, store.get(path).await?.into_stream());
+        while let Some(part) = parts.try_next().await? {
+            writer.write_all(&part).map_err(ArrowError::from)?;
+        }
+        writer.flush().map_err(ArrowError::from)?;
+        Ok(Self(file))
+    }
+
+    /// Stores the rows as an object.
+    ///
+    /// # Errors
+    /// Those of the object store.
+    pub async fn upload(&self, store: &dyn ObjectStore, path: &Path) -> Result<(), Error> {
+        let mut upload = WriteMultipart::new_with_chunk_size(store.put_multipart(path).await?, PART_BYTES);
+        let (mut file, mut part) = (self.open()?, vec![0; PART_BYTES]);
+        while let len @ 1.. = file.read(&mut part).map_err(ArrowError::from)? {
+            upload.wait_for_capacity(2).await?;
+            upload.write(&part[..len]);
+        }
+        upload.finish().await?;
+        Ok(())
+    }
+
+    fn open(&self) -> Result<File, Error> {
         Ok(open_temporary_file(self.0.as_ref())?)
     }
 

@@ -8,6 +8,24 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class JobKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    JOB_KIND_UNSPECIFIED: _ClassVar[JobKind]
+    JOB_KIND_LOAD: _ClassVar[JobKind]
+    JOB_KIND_PURGE: _ClassVar[JobKind]
+    JOB_KIND_DROP: _ClassVar[JobKind]
+    JOB_KIND_REVERT: _ClassVar[JobKind]
+    JOB_KIND_OPTIMIZE: _ClassVar[JobKind]
+    JOB_KIND_VACUUM: _ClassVar[JobKind]
+
+class JobState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    JOB_STATE_UNSPECIFIED: _ClassVar[JobState]
+    JOB_STATE_RUNNING: _ClassVar[JobState]
+    JOB_STATE_SUCCEEDED: _ClassVar[JobState]
+    JOB_STATE_FAILED: _ClassVar[JobState]
+    JOB_STATE_CANCELLED: _ClassVar[JobState]
+
 class CsvEscape(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     CSV_ESCAPE_UNSPECIFIED: _ClassVar[CsvEscape]
@@ -21,6 +39,18 @@ class KnownFileState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     KNOWN_FILE_STATE_DUPLICATE: _ClassVar[KnownFileState]
     KNOWN_FILE_STATE_UNFINISHED: _ClassVar[KnownFileState]
     KNOWN_FILE_STATE_CHANGED: _ClassVar[KnownFileState]
+JOB_KIND_UNSPECIFIED: JobKind
+JOB_KIND_LOAD: JobKind
+JOB_KIND_PURGE: JobKind
+JOB_KIND_DROP: JobKind
+JOB_KIND_REVERT: JobKind
+JOB_KIND_OPTIMIZE: JobKind
+JOB_KIND_VACUUM: JobKind
+JOB_STATE_UNSPECIFIED: JobState
+JOB_STATE_RUNNING: JobState
+JOB_STATE_SUCCEEDED: JobState
+JOB_STATE_FAILED: JobState
+JOB_STATE_CANCELLED: JobState
 CSV_ESCAPE_UNSPECIFIED: CsvEscape
 CSV_ESCAPE_QUOTE: CsvEscape
 CSV_ESCAPE_BACKSLASH: CsvEscape
@@ -29,6 +59,140 @@ KNOWN_FILE_STATE_LOADED: KnownFileState
 KNOWN_FILE_STATE_DUPLICATE: KnownFileState
 KNOWN_FILE_STATE_UNFINISHED: KnownFileState
 KNOWN_FILE_STATE_CHANGED: KnownFileState
+
+class Job(_message.Message):
+    __slots__ = ("id", "kind", "feature_group", "state", "created_by", "created_at_ms", "updated_at_ms", "attempts", "is_cancellable", "progress", "error", "load", "purge", "drop", "revert", "optimize", "vacuum")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    CREATED_BY_FIELD_NUMBER: _ClassVar[int]
+    CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    UPDATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    IS_CANCELLABLE_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    LOAD_FIELD_NUMBER: _ClassVar[int]
+    PURGE_FIELD_NUMBER: _ClassVar[int]
+    DROP_FIELD_NUMBER: _ClassVar[int]
+    REVERT_FIELD_NUMBER: _ClassVar[int]
+    OPTIMIZE_FIELD_NUMBER: _ClassVar[int]
+    VACUUM_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    kind: JobKind
+    feature_group: str
+    state: JobState
+    created_by: str
+    created_at_ms: int
+    updated_at_ms: int
+    attempts: int
+    is_cancellable: bool
+    progress: JobProgress
+    error: JobError
+    load: LoadResponse
+    purge: PurgeReceipt
+    drop: DropFeatureGroupResponse
+    revert: RevertResponse
+    optimize: OptimizeResponse
+    vacuum: VacuumResponse
+    def __init__(self, id: _Optional[str] = ..., kind: _Optional[_Union[JobKind, str]] = ..., feature_group: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., attempts: _Optional[int] = ..., is_cancellable: bool = ..., progress: _Optional[_Union[JobProgress, _Mapping]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., load: _Optional[_Union[LoadResponse, _Mapping]] = ..., purge: _Optional[_Union[PurgeReceipt, _Mapping]] = ..., drop: _Optional[_Union[DropFeatureGroupResponse, _Mapping]] = ..., revert: _Optional[_Union[RevertResponse, _Mapping]] = ..., optimize: _Optional[_Union[OptimizeResponse, _Mapping]] = ..., vacuum: _Optional[_Union[VacuumResponse, _Mapping]] = ...) -> None: ...
+
+class JobProgress(_message.Message):
+    __slots__ = ("step", "done", "total", "unit")
+    STEP_FIELD_NUMBER: _ClassVar[int]
+    DONE_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    UNIT_FIELD_NUMBER: _ClassVar[int]
+    step: str
+    done: int
+    total: int
+    unit: str
+    def __init__(self, step: _Optional[str] = ..., done: _Optional[int] = ..., total: _Optional[int] = ..., unit: _Optional[str] = ...) -> None: ...
+
+class JobError(_message.Message):
+    __slots__ = ("kind", "message")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    message: str
+    def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
+
+class GetJobRequest(_message.Message):
+    __slots__ = ("id", "wait_ms")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    wait_ms: int
+    def __init__(self, id: _Optional[str] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+
+class ListJobsRequest(_message.Message):
+    __slots__ = ("feature_group", "only_running", "limit")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    ONLY_RUNNING_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    only_running: bool
+    limit: int
+    def __init__(self, feature_group: _Optional[str] = ..., only_running: bool = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ListJobsResponse(_message.Message):
+    __slots__ = ("jobs",)
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    jobs: _containers.RepeatedCompositeFieldContainer[Job]
+    def __init__(self, jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ...) -> None: ...
+
+class CancelJobRequest(_message.Message):
+    __slots__ = ("id",)
+    ID_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    def __init__(self, id: _Optional[str] = ...) -> None: ...
+
+class OptimizeRequest(_message.Message):
+    __slots__ = ("feature_group", "dry_run")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    dry_run: bool
+    def __init__(self, feature_group: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+
+class OptimizeResponse(_message.Message):
+    __slots__ = ("dry_run", "files", "bytes", "removed_files", "added_files")
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FILES_FIELD_NUMBER: _ClassVar[int]
+    ADDED_FILES_FIELD_NUMBER: _ClassVar[int]
+    dry_run: bool
+    files: int
+    bytes: int
+    removed_files: int
+    added_files: int
+    def __init__(self, dry_run: bool = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., removed_files: _Optional[int] = ..., added_files: _Optional[int] = ...) -> None: ...
+
+class VacuumRequest(_message.Message):
+    __slots__ = ("feature_group", "grace_ms", "dry_run")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    GRACE_MS_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    grace_ms: int
+    dry_run: bool
+    def __init__(self, feature_group: _Optional[str] = ..., grace_ms: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+
+class VacuumResponse(_message.Message):
+    __slots__ = ("dry_run", "files", "bytes", "recent_files", "pinned_files")
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    RECENT_FILES_FIELD_NUMBER: _ClassVar[int]
+    PINNED_FILES_FIELD_NUMBER: _ClassVar[int]
+    dry_run: bool
+    files: int
+    bytes: int
+    recent_files: int
+    pinned_files: int
+    def __init__(self, dry_run: bool = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., recent_files: _Optional[int] = ..., pinned_files: _Optional[int] = ...) -> None: ...
 
 class LoadRequest(_message.Message):
     __slots__ = ("options", "ipc", "commit", "file", "text")
@@ -45,13 +209,12 @@ class LoadRequest(_message.Message):
     def __init__(self, options: _Optional[_Union[LoadOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ..., commit: bool = ..., file: _Optional[int] = ..., text: _Optional[bytes] = ...) -> None: ...
 
 class LoadOptions(_message.Message):
-    __slots__ = ("feature_group", "load_id", "online", "files", "again", "plan_only", "time_zone", "csv_escape", "csv_null")
+    __slots__ = ("feature_group", "load_id", "online", "files", "again", "time_zone", "csv_escape", "csv_null")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     LOAD_ID_FIELD_NUMBER: _ClassVar[int]
     ONLINE_FIELD_NUMBER: _ClassVar[int]
     FILES_FIELD_NUMBER: _ClassVar[int]
     AGAIN_FIELD_NUMBER: _ClassVar[int]
-    PLAN_ONLY_FIELD_NUMBER: _ClassVar[int]
     TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
     CSV_ESCAPE_FIELD_NUMBER: _ClassVar[int]
     CSV_NULL_FIELD_NUMBER: _ClassVar[int]
@@ -60,11 +223,10 @@ class LoadOptions(_message.Message):
     online: bool
     files: _containers.RepeatedCompositeFieldContainer[LoadFile]
     again: bool
-    plan_only: bool
     time_zone: str
     csv_escape: CsvEscape
     csv_null: str
-    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: bool = ..., files: _Optional[_Iterable[_Union[LoadFile, _Mapping]]] = ..., again: bool = ..., plan_only: bool = ..., time_zone: _Optional[str] = ..., csv_escape: _Optional[_Union[CsvEscape, str]] = ..., csv_null: _Optional[str] = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: bool = ..., files: _Optional[_Iterable[_Union[LoadFile, _Mapping]]] = ..., again: bool = ..., time_zone: _Optional[str] = ..., csv_escape: _Optional[_Union[CsvEscape, str]] = ..., csv_null: _Optional[str] = ...) -> None: ...
 
 class LoadFile(_message.Message):
     __slots__ = ("path", "directory", "sha256", "modified_at_ms")
@@ -201,7 +363,7 @@ class RevertRequest(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: bool = ..., with_updates: bool = ...) -> None: ...
 
 class RevertResponse(_message.Message):
-    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "online_only_records", "examples", "unrestored_examples", "records_beyond_retention", "examples_beyond_retention", "may_miss_removed_events")
+    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "online_only_records", "examples", "unrestored_examples", "records_beyond_retention", "examples_beyond_retention", "may_miss_removed_events", "applied", "with_updates")
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     PUTS_FIELD_NUMBER: _ClassVar[int]
@@ -217,6 +379,8 @@ class RevertResponse(_message.Message):
     RECORDS_BEYOND_RETENTION_FIELD_NUMBER: _ClassVar[int]
     EXAMPLES_BEYOND_RETENTION_FIELD_NUMBER: _ClassVar[int]
     MAY_MISS_REMOVED_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    WITH_UPDATES_FIELD_NUMBER: _ClassVar[int]
     events: int
     records: int
     puts: int
@@ -232,7 +396,9 @@ class RevertResponse(_message.Message):
     records_beyond_retention: int
     examples_beyond_retention: _containers.RepeatedScalarFieldContainer[str]
     may_miss_removed_events: bool
-    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., online_only_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ..., may_miss_removed_events: bool = ...) -> None: ...
+    applied: bool
+    with_updates: bool
+    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., online_only_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ..., may_miss_removed_events: bool = ..., applied: bool = ..., with_updates: bool = ...) -> None: ...
 
 class RevertChange(_message.Message):
     __slots__ = ("record", "event_time", "values", "deletes")

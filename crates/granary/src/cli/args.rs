@@ -12,7 +12,10 @@ use super::cluster::args::ClusterArgs;
 use super::consistency::ConsistencyArg;
 use super::feature::FeatureArg;
 use super::ingest::args::IngestArgs;
+use super::job::JobCommand;
+use super::job_wait::DetachArgs;
 use super::load::LoadArgs;
+use super::offline::maintenance::{OptimizeArgs, VacuumArgs};
 use super::purge::PurgeArgs;
 use super::quality::{CheckArgs, ExpectArgs};
 use super::revert::RevertArgs;
@@ -77,7 +80,7 @@ pub(crate) struct Global {
     /// Format of results and errors
     #[arg(long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     pub(crate) output: OutputFormat,
-    /// Timeout of the client commands; `training-set`, `load` and `purge` may take 30 minutes in any case
+    /// Timeout of the client commands; `training-set` may take 30 minutes in any case, and jobs have no limit
     #[arg(long, global = true, value_parser = parse_duration, default_value = "30s", value_name = "TIME")]
     pub(crate) timeout: Duration,
     /// Let a server listen on other addresses than loopback without authentication
@@ -153,6 +156,9 @@ pub(crate) enum Command {
     /// Inspect, maintain and repair the tables of the offline store
     #[command(subcommand)]
     Offline(OfflineCommand),
+    /// List, follow and cancel loads, purges, reverts and the maintenance of tables
+    #[command(subcommand)]
+    Job(JobCommand),
     /// Measure the latency and throughput of a cluster under realistic workloads
     Bench(Box<BenchArgs>),
     /// Show what is wrong with a cluster and what to do, and its nodes, shards and replicas
@@ -647,6 +653,8 @@ Examples:
         /// Drop only the group with this id [default: all deleted groups of the name]
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         id: Option<u32>,
+        #[command(flatten)]
+        job: DetachArgs,
     },
     /// Set for how long after their event time rows stay in a table
     #[command(after_help = "\
@@ -664,35 +672,9 @@ Examples:
         retention: Duration,
     },
     /// Combine the small files of a table, and those of other programs, into large, sorted ones
-    #[command(after_help = "\
-Safe while records are put and queries run. The old files stay until a vacuum. Until then, programs that read the table's
-directory, and not its Delta log or Iceberg metadata, see their rows more than once.
-
-Example:
-  granary offline rewrite users --object-store s3://lake/granary --dry-run")]
-    Rewrite {
-        #[command(flatten)]
-        table: TableArgs,
-        /// Only show what would be rewritten
-        #[arg(long)]
-        dry_run: bool,
-    },
+    Optimize(OptimizeArgs),
     /// Delete replaced files and orphans
-    #[command(after_help = "\
-Versions of the table that have a deleted file can no longer be read, so the grace must be longer than any query takes.
-
-Example:
-  granary offline vacuum users --object-store s3://lake/granary --grace 1d")]
-    Vacuum {
-        #[command(flatten)]
-        table: TableArgs,
-        /// Keep files that left the table less than this ago [default: the table's deletedFileRetentionDuration, 7d]
-        #[arg(long, value_parser = parse_duration, value_name = "TIME")]
-        grace: Option<Duration>,
-        /// Only show what would be deleted
-        #[arg(long)]
-        dry_run: bool,
-    },
+    Vacuum(VacuumArgs),
     /// Show which cluster owns a warehouse, and the feature groups, services and policies that it has stored there
     #[command(after_help = "\
 Reads only the object store, so it works after all nodes have lost their disks. With --output json it prints the whole

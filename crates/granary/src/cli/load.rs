@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use granary_ingest::{BytesRead, CsvOptions, InputFile, find_files};
+use granary_proto::v1::job::Outcome;
 use granary_proto::v1::load_request::Part;
 use granary_proto::v1::{KnownFileState, LoadFile, LoadOptions, LoadRequest, LoadResponse};
 use granary_runtime::Runtime;
@@ -16,8 +17,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::report::Report;
+pub(super) use self::report::describe_outcome;
 use super::Context;
 use super::files::{ReadArgs, bucket_opener, encode, split};
+use super::job_wait::{DetachArgs, outcome_of};
 use crate::config::Config;
 use crate::progress::{Progress, Step};
 
@@ -25,7 +28,8 @@ use crate::progress::{Progress, Step};
 #[command(after_help = "\
 Files are read, and each row is checked, as by `granary ingest`. If one row is invalid, nothing is loaded. The group
 remembers each file by its content, and skips the files that it has loaded before. So a load that was interrupted can be
-repeated, and so can the load of a directory that has gained files.
+repeated, and so can the load of a directory that has gained files. With --detach the command returns when it has sent
+all rows.
 
 Examples:
   granary load users history/2025.parquet history/2026.parquet
@@ -48,6 +52,8 @@ pub(crate) struct LoadArgs {
     id: Option<String>,
     #[command(flatten)]
     read: ReadArgs,
+    #[command(flatten)]
+    job: DetachArgs,
 }
 
 /// Makes the calls of one command.
@@ -74,8 +80,12 @@ pub(super) async fn run(context: &Context, args: LoadArgs, config: &Config, runt
     let loader = Loader { context, runtime, inputs: inputs.into(), csv: args.read.csv(), options };
     let plan = loader.plan().await?;
     let mut report = Report::new(&loader.options, &loader.inputs, &plan);
-    for (id, files) in calls(&loader.options, &plan) {
-        if !report.add(&id, &files, loader.load(&id, &files).await?) {
+    let calls = calls(&loader.options, &plan);
+    for (index, (id, files)) in calls.iter().enumerate() {
+        // Loads that were interrupted must end before the next load begins.
+        let job = DetachArgs { detach: args.job.detach && index + 1 == calls.len() };
+        let Some(Outcome::Load(response)) = loader.load(id, files, job).await? else { return Ok(()) };
+        if !report.add(id, files, response) {
             break;
         }
     }
@@ -105,29 +115,26 @@ fn calls(options: &LoadOptions, plan: &LoadResponse) -> Vec<(String, Vec<usize>)
 impl Loader<'_> {
     /// Asks which files the group knows.
     async fn plan(&self) -> anyhow::Result<LoadResponse> {
-        let options = LoadOptions { plan_only: true, ..self.options.clone() };
-        let messages = tokio_stream::once(LoadRequest { part: Some(Part::Options(options)) });
-        let response = self.context.client.jobs.clone().load(messages).await;
+        let response = self.context.client.jobs.clone().plan_load(self.options.clone()).await;
         Ok(response.map_err(|status| self.context.client.error(&status))?.into_inner())
     }
 
     /// Loads the files with these indexes.
-    async fn load(&self, id: &str, indexes: &[usize]) -> anyhow::Result<LoadResponse> {
+    async fn load(&self, id: &str, indexes: &[usize], job: DetachArgs) -> anyhow::Result<Option<Outcome>> {
         let files = indexes.iter().map(|index| self.options.files[*index].clone()).collect();
         let options = LoadOptions { load_id: id.to_owned(), files, ..self.options.clone() };
         let (sender, messages) = mpsc::channel(2);
         sender.try_send(LoadRequest { part: Some(Part::Options(options)) }).expect("the channel is empty");
-        let step = Progress::new().count("load", indexes.len(), "files");
+        let step = Progress::new().count("send", indexes.len(), "files");
         let (inputs, indexes, csv) = (Arc::clone(&self.inputs), indexes.to_vec(), self.csv.clone());
         let reader = self.runtime.blocking(move || {
             let inputs = indexes.iter().map(|index| &inputs[*index]);
             send(inputs, &csv, &sender, &step).map(|()| step)
         });
         let mut jobs = self.context.client.jobs.clone();
-        let (read, response) = tokio::join!(reader, jobs.load(ReceiverStream::new(messages)));
-        let (step, response) = (read??, response.map_err(|status| self.context.client.error(&status))?);
-        step.finish("done");
-        Ok(response.into_inner())
+        let (read, started) = tokio::join!(reader, jobs.load(ReceiverStream::new(messages)));
+        drop(read??);
+        outcome_of(self.context, started, job).await
     }
 }
 

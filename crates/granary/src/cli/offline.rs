@@ -1,8 +1,8 @@
 //! `granary offline`: shows which files of other programs were imported into the offline tables, maintains
 //! and drops tables, and lets an operator accept that one lost history.
 
-mod deleted;
-mod maintenance;
+pub(super) mod deleted;
+pub(super) mod maintenance;
 mod stored_catalog;
 
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use std::time::Duration;
 use anyhow::Context;
 use granary_catalog::CatalogView;
 use granary_compactor::{LostEvents, find_data_loss};
-use granary_offline_store::{Claim, OfflineTable, Warehouse};
+use granary_offline_store::{Claim, Warehouse};
 use granary_proto::v1::{
     ImportedFile, OfflineStatusRequest, OfflineStatusResponse, OfflineTableStatus, OutsideFile, SetRetentionRequest,
 };
 use granary_runtime::Runtime;
-use granary_types::{Error, ErrorKind, FeatureGroup};
+use granary_types::{Error, ErrorKind, FeatureGroup, with_causes};
 use indicatif::HumanBytes;
 use serde_json::json;
 
@@ -43,16 +43,12 @@ pub(super) async fn run(
             )
             .await
         }
-        OfflineCommand::Drop { group, id } => {
-            deleted::drop_groups(&super::Context::for_long_calls(global)?, group, id).await
+        OfflineCommand::Drop { group, id, job } => {
+            deleted::drop_groups(&super::Context::for_long_calls(global)?, group, id, job).await
         }
         OfflineCommand::Retention { group, retention } => set_retention(group, retention, global).await,
-        OfflineCommand::Rewrite { table, dry_run } => {
-            maintenance::rewrite(open_intact(&table, config, runtime, global).await?, dry_run, output).await
-        }
-        OfflineCommand::Vacuum { table, grace, dry_run } => {
-            maintenance::vacuum(open_intact(&table, config, runtime, global).await?, grace, dry_run, output).await
-        }
+        OfflineCommand::Optimize(args) => maintenance::optimize(&super::Context::for_long_calls(global)?, args).await,
+        OfflineCommand::Vacuum(args) => maintenance::vacuum(&super::Context::for_long_calls(global)?, args).await,
         OfflineCommand::Catalog { catalog_version, .. } => {
             stored_catalog::show(&*roles::warehouse(config, runtime).await?, catalog_version, output).await
         }
@@ -96,7 +92,7 @@ fn status_text(table: &OfflineTableStatus) -> String {
     let (bytes, kept) = (HumanBytes(table.bytes), retention_text(table.retention_seconds));
     let mut text = format!("{feature_group}: {rows} rows in {files} files ({bytes}), version {version}, kept {kept}\n");
     if *small_files > 0 {
-        text += &format!("a rewrite would replace {small_files} files by about {rewritten_files}\n");
+        text += &format!("`offline optimize` would replace {small_files} files by about {rewritten_files}\n");
     }
     text += &format!("{} files of other programs", table.imported_files);
     if table.imported_files > 0 {
@@ -176,11 +172,11 @@ async fn find_table(
     let catalog = Arc::new(CatalogView::from_wire(&catalog).context("read the catalog")?);
     let group = catalog.group(&args.group).ok_or_else(|| catalog.unknown_group(&args.group))?;
     let warehouse = roles::warehouse(config, runtime).await?;
-    if warehouse.read_owner().await.map_err(maintenance::typed)?.is_none() {
+    if warehouse.read_owner().await.map_err(typed)?.is_none() {
         return Err(no_table(&args.group));
     }
-    let warehouse = Arc::new(warehouse.for_cluster(catalog.cluster, Claim::Never).await.map_err(maintenance::typed)?);
-    warehouse.owner().map_err(maintenance::typed)?;
+    let warehouse = Arc::new(warehouse.for_cluster(catalog.cluster, Claim::Never).await.map_err(typed)?);
+    warehouse.owner().map_err(typed)?;
     let lost = find_data_loss(runtime, &catalog, &warehouse, group, global.timeout).await?;
     Ok((Arc::clone(group), warehouse, lost))
 }
@@ -190,23 +186,9 @@ fn no_table(group: &str) -> anyhow::Error {
     Error::new(ErrorKind::NotFound, message).into()
 }
 
-/// Opens a table that has all acknowledged events. In any other, files that the log does not name may be the only copy
-/// of their rows.
-async fn open_intact(
-    args: &TableArgs,
-    config: &Config,
-    runtime: &Runtime,
-    global: &Global,
-) -> anyhow::Result<OfflineTable> {
-    let (group, warehouse, lost) = find_table(args, config, runtime, global).await?;
-    let Some(table) = warehouse.existing_table(&group).await.map_err(maintenance::typed)? else {
-        return Err(no_table(&args.group));
-    };
-    if !lost.is_empty() {
-        let message = "the table has lost acknowledged events: restore it, or see `granary offline accept-data-loss`";
-        return Err(Error::new(ErrorKind::Corrupt, message).into());
-    }
-    Ok(table)
+/// An error whose kind decides the exit code.
+fn typed(error: granary_offline_store::Error) -> Error {
+    Error::new(error.kind(), with_causes(&error))
 }
 
 async fn accept_data_loss(
@@ -218,14 +200,14 @@ async fn accept_data_loss(
     let (group, warehouse, lost) = find_table(&args.table, config, runtime, global).await?;
     let has_lost_loads = match warehouse.check_loads(&group, None).await {
         Err(granary_offline_store::Error::LoadsLost { .. }) => true,
-        checked => checked.map(|()| false).map_err(maintenance::typed)?,
+        checked => checked.map(|()| false).map_err(typed)?,
     };
     let accepted = args.yes && (has_lost_loads || !lost.is_empty());
     if accepted && !lost.is_empty() {
         granary_compactor::accept_data_loss(&warehouse, &group, &lost).await?;
     }
     if accepted && has_lost_loads {
-        warehouse.forget_loads(&group).await.map_err(maintenance::typed)?;
+        warehouse.forget_loads(&group).await.map_err(typed)?;
     }
     Output::new(global.output).write_result(
         || text(&args.table.group, &lost, has_lost_loads, accepted),

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{PurgeReceipt, PurgeRequest};
 use granary_types::Error;
 use serde_json::json;
 
+use super::job_wait::{DetachArgs, outcome_of};
 use super::{Context, time_text};
-use crate::progress::Progress;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -27,11 +28,13 @@ pub(crate) struct PurgeArgs {
     /// A file with one record identifier per line, which keeps them out of the shell's history
     #[arg(long, value_name = "FILE")]
     records_from: Option<PathBuf>,
+    #[command(flatten)]
+    job: DetachArgs,
 }
 
 pub(super) async fn run(
     context: &Context,
-    PurgeArgs { group, mut records, records_from }: PurgeArgs,
+    PurgeArgs { group, mut records, records_from, job }: PurgeArgs,
 ) -> anyhow::Result<()> {
     if let Some(path) = records_from {
         let text = std::fs::read_to_string(&path)
@@ -39,14 +42,12 @@ pub(super) async fn run(
         // Excel and PowerShell begin a file with a byte order mark.
         records.extend(text.trim_start_matches('\u{feff}').lines().filter(|line| !line.is_empty()).map(str::to_owned));
     }
-    let step = Progress::new().wait("purge");
-    let receipt = context.client.jobs.clone().purge(PurgeRequest { feature_group: group, records }).await;
-    let receipt = receipt.map_err(|status| context.client.error(&status))?.into_inner();
-    step.finish("done");
+    let started = context.client.jobs.clone().purge(PurgeRequest { feature_group: group, records }).await;
+    let Some(Outcome::Purge(receipt)) = outcome_of(context, started, job).await? else { return Ok(()) };
     context.output.write_result(|| to_text(&receipt), || to_json(&receipt))
 }
 
-fn to_text(receipt: &PurgeReceipt) -> String {
+pub(super) fn to_text(receipt: &PurgeReceipt) -> String {
     let PurgeReceipt { feature_group, erased_rows, rewritten_files, deleted_files, oldest_version, .. } = receipt;
     let list = |title: &str, items: &[String]| match items {
         [] => String::new(),
@@ -68,7 +69,7 @@ fn to_text(receipt: &PurgeReceipt) -> String {
     .concat()
 }
 
-fn to_json(receipt: &PurgeReceipt) -> serde_json::Value {
+pub(super) fn to_json(receipt: &PurgeReceipt) -> serde_json::Value {
     json!({
         "feature_group": receipt.feature_group,
         "record_hashes": receipt.record_hashes,

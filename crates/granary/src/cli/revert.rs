@@ -1,12 +1,14 @@
 //! `granary feature-group revert`: shows what taking back a bad batch would change, and takes it back.
 
 use clap::Args;
+use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse, ValueChange};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
 use serde_json::json;
 
 use super::Context;
+use super::job_wait::{DetachArgs, outcome_of};
 use super::quality::TimeArg;
 use crate::output;
 
@@ -32,6 +34,8 @@ pub(crate) struct RevertArgs {
     /// Write the changes. Without this, they are only shown
     #[arg(long)]
     apply: bool,
+    #[command(flatten)]
+    job: DetachArgs,
 }
 
 pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) -> anyhow::Result<()> {
@@ -43,26 +47,29 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
         apply: args.apply,
         with_updates: args.with_updates,
     };
-    let response = context.client.jobs.clone().revert(request).await;
-    let response = response.map_err(|status| context.client.error(&status))?.into_inner();
-    context
-        .output
-        .write_result(|| to_text(&response, args.apply, args.with_updates), || to_json(&response, args.apply))?;
+    let started = context.client.jobs.clone().revert(request).await;
+    let Some(Outcome::Revert(response)) = outcome_of(context, started, args.job).await? else { return Ok(()) };
+    context.output.write_result(|| to_text(&response), || to_json(&response))?;
+    Ok(check_restored(&response)?)
+}
+
+/// # Errors
+/// `Conflict` if a revert that was applied has left something for the user to do.
+pub(super) fn check_restored(response: &RevertResponse) -> Result<(), Error> {
     let unrestored = response.unrestored_records + response.records_beyond_retention;
-    if args.apply && unrestored > 0 {
-        let message = format!("some records were not restored: records={unrestored}");
-        return Err(Error::new(ErrorKind::Conflict, message).into());
+    if response.applied && unrestored > 0 {
+        return Err(Error::new(ErrorKind::Conflict, format!("some records were not restored: records={unrestored}")));
     }
-    if args.apply && response.may_miss_removed_events {
-        return Err(Error::new(ErrorKind::Conflict, "the retention may have removed events of the period").into());
+    if response.applied && response.may_miss_removed_events {
+        return Err(Error::new(ErrorKind::Conflict, "the retention may have removed events of the period"));
     }
     Ok(())
 }
 
-fn to_text(response: &RevertResponse, is_applied: bool, with_updates: bool) -> String {
+pub(super) fn to_text(response: &RevertResponse) -> String {
     let RevertResponse { events, records, puts, deletes, corrected_events, reverted_events, online_records, .. } =
         response;
-    let verb = if is_applied { "written" } else { "to write" };
+    let verb = if response.applied { "written" } else { "to write" };
     let mut text = format!(
         "selected events  {events}, of records: {records}\n\
          of these         corrected since: {corrected_events}, reverted before: {reverted_events}\n\
@@ -86,19 +93,19 @@ fn to_text(response: &RevertResponse, is_applied: bool, with_updates: bool) -> S
         let more = puts + deletes - response.examples.len() as u64;
         text += &if more > 0 { format!("and {more} more\n") } else { String::new() };
     }
-    text += &unrestored_text(response, with_updates);
-    if !is_applied && puts + deletes + online_records > 0 {
+    text += &unrestored_text(response);
+    if !response.applied && puts + deletes + online_records > 0 {
         text += "\nNothing was written. Add --apply to write these changes.\n";
     }
     text
 }
 
-fn unrestored_text(response: &RevertResponse, with_updates: bool) -> String {
-    let RevertResponse { dependent_updates, unrestored_records, unrestored_examples, .. } = response;
+fn unrestored_text(response: &RevertResponse) -> String {
+    let RevertResponse { dependent_updates, unrestored_records, unrestored_examples, with_updates, .. } = response;
     let mut text = String::new();
     if *dependent_updates > 0 {
         let outcome =
-            if with_updates { "They are taken back too." } else { "Add --with-updates to take them back too." };
+            if *with_updates { "They are taken back too." } else { "Add --with-updates to take them back too." };
         text += &format!("\nlater updates that have copied values of these events: {dependent_updates}. {outcome}\n");
     }
     if *unrestored_records > 0 {
@@ -128,14 +135,14 @@ fn unrestored_text(response: &RevertResponse, with_updates: bool) -> String {
     text
 }
 
-fn to_json(response: &RevertResponse, is_applied: bool) -> serde_json::Value {
+pub(super) fn to_json(response: &RevertResponse) -> serde_json::Value {
     let value = |it: &ValueChange| json!({ "feature": it.feature, "present": it.present, "restored": it.restored });
     let change = |it: &RevertChange| {
         let values: Vec<_> = it.values.iter().map(value).collect();
         json!({ "record": it.record, "event_time": it.event_time, "deletes": it.deletes, "values": values })
     };
     json!({
-        "applied": is_applied,
+        "applied": response.applied,
         "events": response.events,
         "records": response.records,
         "puts": response.puts,

@@ -92,9 +92,7 @@ fn role_flags(command: &Command, sources: &mut Sources) {
         }
         Command::Offline(
             OfflineCommand::AcceptDataLoss(AcceptDataLossArgs { table: args, .. })
-            | OfflineCommand::GiveUp(AcceptDataLossArgs { table: args, .. })
-            | OfflineCommand::Rewrite { table: args, .. }
-            | OfflineCommand::Vacuum { table: args, .. },
+            | OfflineCommand::GiveUp(AcceptDataLossArgs { table: args, .. }),
         ) => {
             sources.flag("--data-dir", "node.data_dir", args.data_dir.as_ref().map(|dir| dir.display()));
             sources.flag("--object-store", "object_store.url", args.objects.object_store.as_ref());

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use granary_console::{ClusterReport, Console, NodeSummary};
+use granary_jobs::JobService;
 use granary_query::QueryService;
 use granary_router::GuardedRouter;
 
@@ -18,6 +19,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn routes(
     query: &QueryService,
     router: GuardedRouter,
+    jobs: JobService,
     security: &Security,
     seeds: Vec<String>,
 ) -> axum::Router {
@@ -28,7 +30,7 @@ pub(super) fn routes(
             ClusterState::fetch(&seeds, &options).await.map(report).map_err(|error| format!("{error:#}"))
         }) as _
     };
-    Console::routes(query.clone(), router, security.access.clone(), Arc::new(cluster))
+    Console::routes(query.clone(), router, jobs, security.access.clone(), Arc::new(cluster))
 }
 
 fn report(state: ClusterState) -> ClusterReport {

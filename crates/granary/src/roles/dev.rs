@@ -187,6 +187,7 @@ impl Cluster {
         let router = granary_router::Router::new(runtime.clone(), catalog.clone(), settings, &registry);
         let guarded = GuardedRouter::new(router.clone());
         let jobs = granary_jobs::Context {
+            access: security.access.clone(),
             runtime: runtime.clone(),
             catalog,
             warehouse,
@@ -194,6 +195,7 @@ impl Cluster {
             query: query.handle(),
             documents,
         };
+        let jobs = JobService::start(jobs, &registry)?;
         let ready: Readiness = {
             let (router, nodes, access) = (router.clone(), nodes.clone(), security.access.clone());
             let query = Arc::clone(&query);
@@ -207,10 +209,10 @@ impl Cluster {
         let service = granary_api::Api::new(router, parts.api(), registry, Arc::clone(&ready))
             .with_policies(security.access.clone())
             .with_routes(http::routes(&query))
-            .with_routes(console::routes(&query, guarded, &security, addresses.clone()))
+            .with_routes(console::routes(&query, guarded, jobs.clone(), &security, addresses.clone()))
             .with_grpc(QueryService::flight_server(Arc::clone(&query)))
             .with_grpc(QueryService::server(query))
-            .with_grpc(JobService::server(jobs))
+            .with_grpc(jobs.server())
             .with_aws(&granary_aws_compat::SERVICES, &lake)
             // For `granary status` against this port.
             .with_grpc(with_meta.meta_service(security.access.clone()))

@@ -2,32 +2,29 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, RecordBatch, StringArray};
 use arrow::compute::{cast, filter_record_batch};
 use arrow::datatypes::{DataType, Decimal128Type, Field, Int32Type, Schema, SchemaRef, TimestampMicrosecondType};
 use futures::TryStreamExt;
-use granary_auth::Caller;
 use granary_ingest::columns::put_columns;
 use granary_offline_store::{Load, arrow_schema};
 use granary_query::{MemoryReservation, QueryHandle};
 use granary_router::{PutRecordsCommand, Router};
-use granary_runtime::Backoff;
 use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, WriteId, WriteStamp};
 use ring::digest::{SHA256, digest};
 
 use super::check::CheckedRows;
 use crate::Context;
 use crate::Error;
+use crate::job::RunningJob;
+use crate::retry::with_retries;
 use granary_query::spool::{Spool, SpooledRows};
 
 /// The memory for a record in addition to its identifier.
 const RECORD_BYTES: usize = 128;
 /// The most records of one batch of puts. One batch at a time leaves room for other requests.
 const PUT_ROWS: usize = 1_000;
-/// How often a batch of puts is sent while the cluster is overloaded or unavailable, which takes about a minute.
-const PUT_ATTEMPTS: usize = 40;
 /// The low bits of a write id count the records of a load.
 const COUNTER_BITS: u32 = 48;
 
@@ -109,16 +106,43 @@ impl NewestRows {
 }
 
 impl SplitRows {
+    /// The rows of [`Self::spool_newest`], which get the same write ids as before. They have no fingerprint.
+    pub(super) fn of_newest(group: &Arc<FeatureGroup>, file: SpooledRows) -> Result<Self, Error> {
+        let rows = file.read()?.map(|batch| batch.map(|batch| batch.num_rows())).sum::<Result<usize, _>>()?;
+        Ok(Self { group: Arc::clone(group), file, is_newest: vec![true; rows].into(), fingerprint: 0 })
+    }
+
+    pub(super) fn newest_count(&self) -> usize {
+        self.is_newest.true_count()
+    }
+
+    /// A temporary file with only the newest rows.
+    pub(super) fn spool_newest(&self, query: &QueryHandle) -> Result<SpooledRows, Error> {
+        if self.is_newest.false_count() == 0 {
+            return Ok(self.file.clone());
+        }
+        let mut spool = query.spool(self.file.read()?.schema())?;
+        for batch in self.batches(true)? {
+            spool.write(&batch?)?;
+        }
+        Ok(spool.finish()?)
+    }
+
     /// The newest rows or all others, in the order in which they came.
-    fn read(&self, newest: bool) -> Result<impl Iterator<Item = Result<CheckedRows, Error>> + Send, Error> {
+    fn batches(&self, newest: bool) -> Result<impl Iterator<Item = Result<RecordBatch, Error>> + Send, Error> {
         let mut first = 0;
         let wanted = if newest { self.is_newest.clone() } else { arrow::compute::not(&self.is_newest)? };
         Ok(self.file.read()?.map(move |batch| {
             let batch = batch?;
             first += batch.num_rows();
-            let mut features = filter_record_batch(&batch, &wanted.slice(first - batch.num_rows(), batch.num_rows()))?
-                .columns()
-                .to_vec();
+            Ok(filter_record_batch(&batch, &wanted.slice(first - batch.num_rows(), batch.num_rows()))?)
+        }))
+    }
+
+    /// As [`Self::batches`], with the event times apart from the features.
+    fn read(&self, newest: bool) -> Result<impl Iterator<Item = Result<CheckedRows, Error>> + Send, Error> {
+        Ok(self.batches(newest)?.map(|batch| {
+            let mut features = batch?.columns().to_vec();
             let nanos = features.pop().expect("the last column has the event times");
             let event_times =
                 nanos.as_primitive::<Decimal128Type>().values().iter().map(|nanos| EventTime::from_nanos(*nanos));
@@ -138,8 +162,9 @@ impl SplitRows {
         Ok(indexes)
     }
 
-    pub(super) async fn write_older(&self, load: &mut Load) -> Result<(), Error> {
+    pub(super) async fn write_older(&self, job: &RunningJob, load: &mut Load) -> Result<(), Error> {
         for rows in self.read(false)? {
+            job.check_not_stopped()?;
             let CheckedRows { features, event_times } = rows?;
             load.write(&features, &event_times).await?;
         }
@@ -161,20 +186,20 @@ impl SplitRows {
 
 impl Context {
     /// Puts the newest rows, but for those that need no put since the load was committed at `resumed_from_ms`.
-    /// Returns the number of all of them.
     pub(super) async fn put_newest(
         &self,
-        caller: &Caller,
+        job: &RunningJob,
         rows: &SplitRows,
         id: &str,
         resumed_from_ms: Option<u64>,
-    ) -> Result<u64, Error> {
+    ) -> Result<(), Error> {
         let (group, first_id) = (&rows.group, first_write_id(&rows.group, id));
         let is_put = match resumed_from_ms {
-            None => vec![false; rows.is_newest.true_count()],
+            None => vec![false; rows.newest_count()],
             Some(committed_at_ms) => self.find_puts(rows, first_id, committed_at_ms).await?,
         };
-        let (router, mut first) = (self.router.for_caller(caller.clone()), 0);
+        job.counted_step("put the newest rows", is_put.len(), "rows");
+        let (router, mut first) = (self.router.for_caller(job.caller.clone()), 0);
         for batch in rows.read(true)? {
             let (batch, mut offset) = (rows.to_batch(batch?)?, 0);
             let runs: Vec<&[bool]> = is_put[first..][..batch.num_rows()]
@@ -192,17 +217,18 @@ impl Context {
                     .await?;
                 }
                 offset += run.len();
+                job.advance(run.len());
             }
             first += offset;
         }
-        Ok(first as u64)
+        Ok(())
     }
 
     /// Which of the newest rows need no put: the history has their put, or a write of the same record and event time that
     /// came after the load's commit, and that a put would undo. Shards remember write ids only for minutes.
     async fn find_puts(&self, rows: &SplitRows, first_id: u128, committed_at_ms: u64) -> Result<Vec<bool>, Error> {
         let (group, hasher) = (&rows.group, ahash::RandomState::new());
-        let (expected, mut is_put) = (rows.newest_by_event(&hasher)?, vec![false; rows.is_newest.true_count()]);
+        let (expected, mut is_put) = (rows.newest_by_event(&hasher)?, vec![false; rows.newest_count()]);
         self.query.wait_until_flushed().await?;
         let (ids, since) = (first_id..first_id + is_put.len() as u128, WriteStamp(committed_at_ms * 1_000_000));
         let mut batches = self.query.history(group).await?.writes_with_ids_or_since(ids, since).await?;
@@ -234,22 +260,8 @@ impl Context {
         let columns = put_columns(rows, group)?;
         let command =
             PutRecordsCommand { group: group.name.clone(), columns, write_id: Some(first_id), ..Default::default() };
-        let (mut backoff, mut attempts) =
-            (Backoff::new(Duration::from_millis(50), Duration::from_secs(2)), 1..PUT_ATTEMPTS);
-        loop {
-            let acknowledged = router
-                .put_records(command.clone())
-                .await
-                .and_then(|acks| acks.into_iter().try_for_each(|ack| ack.map(drop)));
-            match acknowledged.as_ref().map_err(|error| error.kind) {
-                Err(ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown)
-                    if attempts.next().is_some() =>
-                {
-                    self.runtime.sleep(backoff.next_pause(&self.runtime)).await;
-                }
-                _ => return acknowledged,
-            }
-        }
+        let put = || async { router.put_records(command.clone()).await?.into_iter().try_for_each(|ack| ack.map(drop)) };
+        with_retries(&self.runtime, put).await
     }
 }
 

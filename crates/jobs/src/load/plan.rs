@@ -79,7 +79,7 @@ pub(super) fn in_file(path: &str, error: Refusal) -> Refusal {
     if path.is_empty() { error } else { Refusal { message: format!("{path}: {}", error.message), ..error } }
 }
 
-/// Plans a call.
+/// Plans a call. A preview reports the files of interrupted loads, which a call that loads is refused for.
 ///
 /// # Errors
 /// `InUse` if the call would seem to succeed without doing what it says, or might load a file for the second time.
@@ -88,6 +88,7 @@ pub(super) fn plan(
     group: &FeatureGroup,
     options: &LoadOptions,
     files: &[ListedFile],
+    is_preview: bool,
 ) -> Result<Plan, Refusal> {
     let planner = Planner::new(history, group, options);
     let mut plan = Plan { earlier: history.find(&options.load_id).cloned(), ..Plan::default() };
@@ -98,7 +99,9 @@ pub(super) fn plan(
     }
     for (index, file) in (0..).zip(files) {
         let known = match last[&file.identity()] == index {
-            true => planner.judge(file, plan.earlier.is_some()).map_err(|error| in_file(&file.path, error))?,
+            true => {
+                planner.judge(file, plan.earlier.is_some(), is_preview).map_err(|error| in_file(&file.path, error))?
+            }
             false => Some(KnownFile { state: KnownFileState::Duplicate.into(), ..KnownFile::default() }),
         };
         plan.is_loaded.push(known.as_ref().is_none_or(|known| known.state() == KnownFileState::Changed));
@@ -171,7 +174,7 @@ impl<'a> Planner<'a> {
     }
 
     /// What is to be said about a file; `None` if it is simply loaded.
-    fn judge(&self, file: &ListedFile, is_repetition: bool) -> Result<Option<KnownFile>, Refusal> {
+    fn judge(&self, file: &ListedFile, is_repetition: bool, is_preview: bool) -> Result<Option<KnownFile>, Refusal> {
         if self.options.again && !is_repetition {
             return Ok(None);
         }
@@ -183,7 +186,7 @@ impl<'a> Planner<'a> {
         let PastLoad { id, state, loaded_at_ms, .. } = &self.history.loads[index];
         let state = match state {
             LoadState::PutsPending if *id == self.options.load_id => return Ok(None),
-            LoadState::PutsPending if self.options.online && self.options.plan_only => KnownFileState::Unfinished,
+            LoadState::PutsPending if self.options.online && is_preview => KnownFileState::Unfinished,
             LoadState::PutsPending if past.rows > 0 => {
                 return Err(in_use(format!(
                     "its load {id} is running, or was interrupted: repeat that load with `online`"
@@ -275,6 +278,9 @@ mod tests {
             call: 0,
         });
         let files = ["/moved/month=3/country=DE/0.csv", "/month=3/country=FR/0.csv"].map(|path| listed(path, &after));
-        assert_eq!(plan(&history, &after, &LoadOptions::default(), &files).expect("a plan").is_loaded, [false, true]);
+        assert_eq!(
+            plan(&history, &after, &LoadOptions::default(), &files, false).expect("a plan").is_loaded,
+            [false, true]
+        );
     }
 }

@@ -14,6 +14,7 @@ use super::check::{CheckedRows, InvalidRows, RowChecker};
 use super::online::NewestRows;
 use super::plan::{ListedFile, content_of, in_file};
 use crate::Error;
+use crate::job::RunningJob;
 use granary_query::spool::decode;
 use granary_query::spool::next_message;
 
@@ -44,6 +45,7 @@ pub(super) struct Received {
 
 /// The state of a call between two messages.
 pub(super) struct Receiver<'a> {
+    job: &'a RunningJob,
     checker: &'a RowChecker,
     csv: CsvOptions,
     listed: &'a [ListedFile],
@@ -62,6 +64,7 @@ pub(super) struct Receiver<'a> {
 
 impl<'a> Receiver<'a> {
     pub(super) fn new(
+        job: &'a RunningJob,
         checker: &'a RowChecker,
         options: &LoadOptions,
         (listed, is_loaded): (&'a [ListedFile], &'a [bool]),
@@ -74,13 +77,13 @@ impl<'a> Receiver<'a> {
         };
         let (csv, hash) = (CsvOptions { escape, null: options.csv_null.clone() }, Context::new(&SHA256));
         let received = Received { response: LoadResponse::default(), files: Vec::new() };
-        Self { checker, csv, listed, is_loaded, destination, file: None, file_rows: 0, text: None, hash, received }
+        Self { job, checker, csv, listed, is_loaded, destination, file: None, file_rows: 0, text: None, hash, received }
     }
 
     /// Checks all rows up to the message `commit`. Passes them on until one is invalid.
     pub(super) async fn run(mut self, messages: &mut Streaming<LoadRequest>) -> Result<Received, Error> {
         loop {
-            let taken = match next_part(messages).await? {
+            let taken = match self.job.unless_stopped(async { Ok(next_part(messages).await?) }).await? {
                 Part::Commit(true) => break,
                 Part::File(index) if (index as usize) < self.listed.len() => {
                     self.go_to_file(index as usize).await?;
@@ -183,6 +186,7 @@ impl<'a> Receiver<'a> {
             (Ok(rows), Destination::TemporaryFile(newest)) => newest.add(rows)?,
         }
         self.received.response.rows += rows.num_rows() as u64;
+        self.job.advance(rows.num_rows());
         self.file_rows += rows.num_rows() as u64;
         Ok(())
     }

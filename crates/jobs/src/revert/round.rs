@@ -1,25 +1,23 @@
 //! One pass of a revert over the affected records: plans each of them, and makes or counts its writes.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_offline_store::{Operation, RemovedHistory};
 use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse, ValueChange};
 use granary_router::{OnlineState, RevertTarget, RevertWrite, Router};
-use granary_runtime::{Backoff, Runtime};
 use granary_types::record::RawValue;
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, WriteId, WriteKind};
 
 use super::plan::{Event, History, Marker};
+use crate::job::RunningJob;
+use crate::retry::with_retries;
 
 /// The most records, and the most values of their histories, that are collected before they are planned and written.
 const RECORDS_BUFFERED: usize = 1_000;
 const VALUES_BUFFERED: usize = 1 << 20;
 /// The number of records that are written at a time.
 const RECORDS_IN_FLIGHT: usize = 256;
-/// How often a call is made while the cluster is overloaded or unavailable.
-const ATTEMPTS_MAX: usize = 20;
 const EXAMPLES_MAX: usize = 20;
 /// The longest value in an example, in bytes, and the most values.
 const VALUE_LEN_MAX: usize = 200;
@@ -27,6 +25,7 @@ const EXAMPLE_VALUES_MAX: usize = 50;
 
 /// A pass over the histories.
 pub(super) struct Round<'a> {
+    job: &'a RunningJob,
     group: &'a Arc<FeatureGroup>,
     router: &'a Router,
     writes: bool,
@@ -50,6 +49,7 @@ struct Record {
 
 impl<'a> Round<'a> {
     pub(super) fn new(
+        job: &'a RunningJob,
         group: &'a Arc<FeatureGroup>,
         router: &'a Router,
         request: &RevertRequest,
@@ -57,6 +57,7 @@ impl<'a> Round<'a> {
         writes: bool,
     ) -> Self {
         Self {
+            job,
             group,
             router,
             writes,
@@ -99,9 +100,14 @@ impl<'a> Round<'a> {
             true => with_retries(router.runtime(), || router.online_states(self.group, &identifiers)).await?,
             false => vec![OnlineState::default(); records.len()],
         };
-        let writes = records.iter().zip(states).map(|(record, online)| write_record(router, self.plan(record, online)));
-        let writes: Vec<_> = writes.collect();
-        stream::iter(writes).buffer_unordered(RECORDS_IN_FLIGHT).try_collect().await
+        let writes: Vec<_> = records.iter().zip(states).map(|(record, online)| self.plan(record, online)).collect();
+        if writes.iter().any(|writes| !writes.is_empty()) {
+            self.job.begin_change().await?;
+        }
+        let writes: Vec<_> = writes.into_iter().map(|writes| write_record(router, writes)).collect();
+        stream::iter(writes).buffer_unordered(RECORDS_IN_FLIGHT).try_collect::<()>().await?;
+        self.job.advance(records.len());
+        Ok(())
     }
 
     /// Counts what a record needs, and returns the writes to make.
@@ -202,22 +208,6 @@ async fn write_record(router: &Router, writes: Vec<RevertWrite>) -> Result<(), R
         }
     }
     Ok(())
-}
-
-async fn with_retries<T, F>(runtime: &Runtime, call: impl Fn() -> F) -> Result<T, Refusal>
-where
-    F: Future<Output = Result<T, Refusal>>,
-{
-    let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-    for _ in 1..ATTEMPTS_MAX {
-        match call().await {
-            Err(error) if matches!(error.kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown) => {
-            }
-            result => return result,
-        }
-        runtime.sleep(backoff.next_pause(runtime)).await;
-    }
-    call().await
 }
 
 fn example(group: &FeatureGroup, record: &Record, marker: &Marker) -> RevertChange {

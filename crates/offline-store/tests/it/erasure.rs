@@ -59,7 +59,7 @@ async fn a_rewrite_that_began_before_cannot_bring_the_record_back() {
     let mut table = six_files(&warehouse).await;
     let (mut rewriter, plan) = (table.clone(), table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan"));
     assert_eq!(erase(&mut table, WriteStamp(u64::MAX)).await, 2);
-    rewriter.rewrite(&plan, &|_| ()).await.expect_err("its files are gone");
+    rewriter.rewrite(&plan, &|_| true).await.expect_err("its files are gone");
 
     let mut table = warehouse.table(&group()).await.expect("the table");
     flush(&mut table, 6).await;

@@ -78,7 +78,7 @@ pub(crate) async fn six_files(warehouse: &Warehouse) -> OfflineTable {
 
 pub(crate) async fn rewrite(table: &mut OfflineTable) -> Result<RewriteSummary, Error> {
     let plan = table.plan_rewrite(RewriteScope::SmallFiles)?;
-    table.rewrite(&plan, &|_| {}).await
+    table.rewrite(&plan, &|_| true).await
 }
 
 async fn all_rows(table: &mut OfflineTable) -> RecordBatch {
@@ -207,7 +207,16 @@ pub(crate) async fn rewrite_that_was_paused_must_not_commit_files_that_a_vacuum_
     let (warehouse, time) = warehouse_with_time().await;
     let mut table = six_files(&warehouse).await;
     let plan = table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan");
-    assert_eq!(table.rewrite(&plan, &|_| time.skip(2 * HOUR)).await.expect("no commit"), RewriteSummary::default());
+    assert_eq!(
+        table
+            .rewrite(&plan, &|_| {
+                time.skip(2 * HOUR);
+                true
+            })
+            .await
+            .expect("no commit"),
+        RewriteSummary::default()
+    );
     assert_eq!(table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan").table_files, 6);
 }
 

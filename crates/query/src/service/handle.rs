@@ -13,12 +13,13 @@ use granary_runtime::Runtime;
 use granary_shard_client::ReplicaClient;
 use granary_statistics::ProfileOptions;
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId, StreamId};
+use object_store::path::Path;
 
 use super::Inner;
 use super::saved_sets::reads_group;
 use super::table_history::TableHistory;
 use crate::Error;
-use crate::spool::Spool;
+use crate::spool::{Spool, SpooledRows};
 use crate::sql::Cancellation;
 use crate::sql::tables::open_tables::Scannable;
 
@@ -87,6 +88,11 @@ impl QueryHandle {
     /// An empty temporary file for rows.
     pub fn spool(&self, schema: SchemaRef) -> Result<Spool, Error> {
         Spool::create(self.0.engine.temporary_file()?, schema)
+    }
+
+    /// Copies rows that [`SpooledRows::upload`] has stored in the warehouse into a temporary file.
+    pub async fn download_rows(&self, path: &Path) -> Result<SpooledRows, Error> {
+        SpooledRows::download(self.0.engine.temporary_file()?, &*self.0.warehouse.object_store(), path).await
     }
 
     /// Makes the nodes forget their samples of a group's served records.

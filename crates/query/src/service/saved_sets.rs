@@ -4,10 +4,8 @@
 //! differ only in case. Its labels are an Arrow stream in `labels/<id>.arrows` there. The labels may be the result of a
 //! query, so only the creator and administrators get them.
 
-use std::io::{Read, Write};
 use std::sync::Arc;
 
-use arrow::error::ArrowError;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
@@ -20,7 +18,7 @@ use granary_statistics::StatisticsStore;
 use granary_types::names::{check_path_name, other_case_exists};
 use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId};
 use object_store::path::Path;
-use object_store::{ObjectStoreExt, PutMode, WriteMultipart};
+use object_store::{ObjectStoreExt, PutMode};
 use prost::Message;
 
 use super::{Inner, QueryFuture, ResponseSender};
@@ -40,8 +38,6 @@ const LABELS_LEN_MAX: usize = 8 << 10;
 const READS_IN_FLIGHT: usize = 16;
 /// Takes the place of a description of labels that named an erased record.
 const ERASED_LABELS: &str = "(erased by a purge or a drop)";
-/// Labels are uploaded in parts of this size.
-const PART_BYTES: usize = 8 << 20;
 
 /// Whether a set has features or labels from a group.
 pub(super) fn reads_group(set: &SavedTrainingSet, group: &FeatureGroup) -> bool {
@@ -105,16 +101,7 @@ impl Inner {
     pub(super) async fn save_set(&self, set: SavedTrainingSet, labels: &SpooledRows, rows: u64) -> Result<(), Error> {
         let (store, unpinned) =
             (self.warehouse.object_store(), SavedTrainingSet { rows, pinned: false, ..set.clone() });
-        let mut upload = WriteMultipart::new_with_chunk_size(
-            store.put_multipart(&self.labels_path(&set)?).await.map_err(stored)?,
-            PART_BYTES,
-        );
-        let (mut file, mut part) = (labels.open()?, vec![0; PART_BYTES]);
-        while let len @ 1.. = file.read(&mut part).map_err(ArrowError::from)? {
-            upload.wait_for_capacity(2).await.map_err(stored)?;
-            upload.write(&part[..len]);
-        }
-        upload.finish().await.map_err(stored)?;
+        labels.upload(&*store, &self.labels_path(&set)?).await?;
         let path = self.set_path(&set.name)?;
         match store.put_opts(&path, unpinned.encode_to_vec().into(), PutMode::Create.into()).await {
             Ok(_) => {}
@@ -122,11 +109,11 @@ impl Inner {
                 let existing = self.read_document(&path).await?.ok_or_else(|| no_such_set(&set.name))?;
                 // The store's client may have repeated this very request.
                 if existing.id != set.id {
-                    store.delete(&self.labels_path(&set)?).await.map_err(stored)?;
+                    store.delete(&self.labels_path(&set)?).await?;
                     return Err(name_in_use(&set.name, &existing));
                 }
             }
-            Err(error) => return Err(stored(error)),
+            Err(error) => return Err(error.into()),
         }
         if set.pinned { self.set_pinned(unpinned, true).await.map(drop) } else { Ok(()) }
     }
@@ -187,11 +174,7 @@ impl Inner {
         sets.retain(|set| set.labels != ERASED_LABELS && is_affected(set));
         for set in &mut sets {
             ERASED_LABELS.clone_into(&mut set.labels);
-            self.warehouse
-                .object_store()
-                .put(&self.set_path(&set.name)?, set.encode_to_vec().into())
-                .await
-                .map_err(stored)?;
+            self.warehouse.object_store().put(&self.set_path(&set.name)?, set.encode_to_vec().into()).await?;
         }
         Ok(sets.len() as u64)
     }
@@ -223,14 +206,8 @@ impl Inner {
                 ..TrainingSetOptions::default()
             };
             let join = self.prepare_join("rebuild_training_set", &caller, options, cancellation).await?;
-            let labels = SpooledRows(self.engine.temporary_file()?);
-            let mut file = labels.0.open_writer()?;
-            let mut parts =
-                self.warehouse.object_store().get(&self.labels_path(&set)?).await.map_err(stored)?.into_stream();
-            while let Some(part) = parts.try_next().await.map_err(stored)? {
-                file.write_all(&part).map_err(ArrowError::from)?;
-            }
-            file.flush().map_err(ArrowError::from)?;
+            let (store, file) = (self.warehouse.object_store(), self.engine.temporary_file()?);
+            let labels = SpooledRows::download(file, &*store, &self.labels_path(&set)?).await?;
             self.join_received(join, &labels, response).await
         })
     }
@@ -270,7 +247,7 @@ impl Inner {
     async fn delete_object(&self, path: &Path) -> Result<(), Error> {
         match self.warehouse.object_store().delete(path).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(stored(error)),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -284,7 +261,8 @@ impl Inner {
     /// Pins or releases the versions in all tables. The stored set only says that it is pinned while all of them are.
     async fn set_pinned(&self, set: SavedTrainingSet, pinned: bool) -> Result<SavedTrainingSet, Error> {
         let (set, store) = (SavedTrainingSet { pinned, ..set }, self.warehouse.object_store());
-        let write = async || store.put(&self.set_path(&set.name)?, set.encode_to_vec().into()).await.map_err(stored);
+        let write =
+            async || store.put(&self.set_path(&set.name)?, set.encode_to_vec().into()).await.map_err(Error::from);
         if !pinned {
             write().await?;
         }
@@ -370,15 +348,14 @@ impl Inner {
     async fn read_document(&self, path: &Path) -> Result<Option<SavedTrainingSet>, Error> {
         let bytes = match self.warehouse.object_store().get(path).await {
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            found => found.map_err(stored)?.bytes().await.map_err(stored)?,
+            found => found?.bytes().await?,
         };
         let damaged = |error| Refusal::new(ErrorKind::Corrupt, format!("decode training set: {error} path={path}"));
         Ok(Some(SavedTrainingSet::decode(bytes).map_err(damaged)?))
     }
 
     async fn set_paths(&self) -> Result<Vec<Path>, Error> {
-        let listed =
-            self.warehouse.object_store().list_with_delimiter(Some(&self.sets_directory()?)).await.map_err(stored)?;
+        let listed = self.warehouse.object_store().list_with_delimiter(Some(&self.sets_directory()?)).await?;
         Ok(listed
             .objects
             .into_iter()
@@ -424,8 +401,4 @@ fn name_in_use(name: &str, existing: &SavedTrainingSet) -> Error {
     }
     Refusal::new(ErrorKind::InUse, format!("training set {name:?} exists: rebuild it, delete it, or use another name"))
         .into()
-}
-
-fn stored(error: object_store::Error) -> Error {
-    granary_offline_store::Error::from(error).into()
 }

@@ -1,25 +1,34 @@
 //! The deleted feature groups in `granary offline status`, and `granary offline drop`.
 
-use granary_proto::v1::{DeletedFeatureGroup, DropFeatureGroupRequest};
+use granary_proto::v1::job::Outcome;
+use granary_proto::v1::{DeletedFeatureGroup, DropFeatureGroupRequest, DropFeatureGroupResponse};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
+use crate::cli::job_wait::{DetachArgs, outcome_of};
 use crate::cli::{Context, time_text};
 use crate::output;
-use crate::progress::Progress;
 
-pub(super) async fn drop_groups(context: &Context, feature_group: String, id: Option<u32>) -> anyhow::Result<()> {
-    let step = Progress::new().wait("drop");
+pub(super) async fn drop_groups(
+    context: &Context,
+    feature_group: String,
+    id: Option<u32>,
+    job: DetachArgs,
+) -> anyhow::Result<()> {
     let request = DropFeatureGroupRequest { feature_group, id: id.unwrap_or(0) };
-    let response = context.client.jobs.clone().drop_feature_group(request).await;
-    let response = response.map_err(|status| context.client.error(&status))?.into_inner();
-    step.finish("done");
+    let started = context.client.jobs.clone().drop_feature_group(request).await;
+    let Some(Outcome::Drop(response)) = outcome_of(context, started, job).await? else { return Ok(()) };
+    let (text, json) = describe_drop(&response);
+    context.output.write_result(|| text, || json)
+}
+
+pub(in crate::cli) fn describe_drop(response: &DropFeatureGroupResponse) -> (String, Value) {
     let (groups, deleted_files) = (&response.dropped, response.deleted_files);
     let line = |group: &DeletedFeatureGroup| format!("dropped {} with the id {}\n", group.name, group.id);
     let named = |group: &DeletedFeatureGroup| json!({ "feature_group": group.name, "id": group.id });
-    context.output.write_result(
-        || format!("{}{deleted_files} files deleted", groups.iter().map(line).collect::<String>()),
-        || json!({ "dropped": groups.iter().map(named).collect::<Vec<_>>(), "deleted_files": deleted_files }),
+    (
+        format!("{}{deleted_files} files deleted", groups.iter().map(line).collect::<String>()),
+        json!({ "dropped": groups.iter().map(named).collect::<Vec<_>>(), "deleted_files": deleted_files }),
     )
 }
 

@@ -1,65 +1,96 @@
-//! `granary offline rewrite` and `granary offline vacuum`, which work on the object store directly.
+//! `granary offline optimize` and `granary offline vacuum`.
 
 use std::time::Duration;
 
-use granary_offline_store::{OfflineTable, RewriteScope, RewriteSummary};
-use granary_types::{Error, with_causes};
+use clap::Args;
+use granary_proto::v1::job::Outcome;
+use granary_proto::v1::{OptimizeRequest, OptimizeResponse, VacuumRequest, VacuumResponse};
 use indicatif::HumanBytes;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::output::Output;
-use crate::progress::Progress;
+use crate::cli::Context;
+use crate::cli::job_wait::{DetachArgs, outcome_of};
+use crate::config::units::parse_duration;
 
-pub(super) async fn rewrite(mut table: OfflineTable, dry_run: bool, output: Output) -> anyhow::Result<()> {
-    let before = table.plan_rewrite(RewriteScope::SmallFiles).map_err(typed)?;
-    let (mut removed_files, mut added_files) = (0, 0);
-    // The files that replace imported ones may be small.
-    for scope in [RewriteScope::ImportedFiles, RewriteScope::SmallFiles] {
-        let plan = table.plan_rewrite(scope).map_err(typed)?;
-        let mut summary = RewriteSummary { removed_files: plan.small_files(), added_files: plan.new_files() };
-        if !dry_run && plan.small_files() > 0 {
-            let step = Progress::new().count("rewrite", plan.small_files(), "files");
-            summary = table.rewrite(&plan, &|files| step.add(files)).await.map_err(typed)?;
-            step.finish("done");
-        }
-        (removed_files, added_files) = (removed_files + summary.removed_files, added_files + summary.added_files);
-    }
-    if !dry_run {
-        table.publish_iceberg().await.map_err(typed)?;
-    }
-    let (name, plan) = (&table.group().name, before);
-    let text = || {
-        let (files, bytes) = (plan.table_files, HumanBytes(plan.table_bytes));
-        let verb = if dry_run { "would rewrite" } else { "rewrote" };
-        format!("{name}: {verb} {removed_files} of {files} files ({bytes} in all) into {added_files}")
-    };
-    output.write_result(text, || {
-        json!({
-            "feature_group": name, "dry_run": dry_run, "files": plan.table_files, "bytes": plan.table_bytes,
-            "removed_files": removed_files, "added_files": added_files,
-        })
-    })
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Safe while records are put and queries run. The old files stay until a vacuum. Until then, programs that read the table's
+directory, and not its Delta log or Iceberg metadata, see their rows more than once.
+
+Example:
+  granary offline optimize users --dry-run")]
+pub(crate) struct OptimizeArgs {
+    /// Name of the feature group
+    group: String,
+    /// Only show what would be rewritten
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    job: DetachArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Versions of the table that have a deleted file can no longer be read, so the grace must be longer than any query takes.
+
+Example:
+  granary offline vacuum users --grace 1d")]
+pub(crate) struct VacuumArgs {
+    /// Name of the feature group
+    group: String,
+    /// Keep files that left the table less than this ago [default: the table's deletedFileRetentionDuration, 7d]
+    #[arg(long, value_parser = parse_duration, value_name = "TIME")]
+    grace: Option<Duration>,
+    /// Only show what would be deleted
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    job: DetachArgs,
+}
+
+pub(super) async fn optimize(
+    context: &Context,
+    OptimizeArgs { group, dry_run, job }: OptimizeArgs,
+) -> anyhow::Result<()> {
+    let started = context.client.jobs.clone().optimize(OptimizeRequest { feature_group: group.clone(), dry_run }).await;
+    let Some(Outcome::Optimize(response)) = outcome_of(context, started, job).await? else { return Ok(()) };
+    let (text, json) = describe_optimize(&group, &response);
+    context.output.write_result(|| text, || json)
 }
 
 pub(super) async fn vacuum(
-    mut table: OfflineTable,
-    grace: Option<Duration>,
-    dry_run: bool,
-    output: Output,
+    context: &Context,
+    VacuumArgs { group, grace, dry_run, job }: VacuumArgs,
 ) -> anyhow::Result<()> {
-    let plan = table.plan_vacuum(grace).await.map_err(typed)?;
-    let (files, bytes, recent, pinned) = (plan.file_count(), plan.bytes(), plan.recent_files, plan.pinned_files);
-    if !dry_run {
-        table.vacuum(plan).await.map_err(typed)?;
-    }
-    let (name, verb) = (&table.group().name, if dry_run { "would delete" } else { "deleted" });
-    output.write_result(
-        || format!("{name}: {verb} {files} files ({}); {recent} more are too recent, {pinned} are pinned", HumanBytes(bytes)),
-        || json!({"feature_group": name, "dry_run": dry_run, "files": files, "bytes": bytes, "recent_files": recent, "pinned_files": pinned}),
-    )
+    let grace_ms = grace.map(|grace| u64::try_from(grace.as_millis()).unwrap_or(u64::MAX));
+    let started =
+        context.client.jobs.clone().vacuum(VacuumRequest { feature_group: group.clone(), grace_ms, dry_run }).await;
+    let Some(Outcome::Vacuum(response)) = outcome_of(context, started, job).await? else { return Ok(()) };
+    let (text, json) = describe_vacuum(&group, &response);
+    context.output.write_result(|| text, || json)
 }
 
-/// An error whose kind decides the exit code.
-pub(super) fn typed(error: granary_offline_store::Error) -> Error {
-    Error::new(error.kind(), with_causes(&error))
+pub(in crate::cli) fn describe_optimize(group: &str, response: &OptimizeResponse) -> (String, Value) {
+    let OptimizeResponse { dry_run, files, bytes, removed_files, added_files } = *response;
+    let verb = if dry_run { "would rewrite" } else { "rewrote" };
+    let text =
+        format!("{group}: {verb} {removed_files} of {files} files ({} in all) into {added_files}", HumanBytes(bytes));
+    let json = json!({
+        "feature_group": group, "dry_run": dry_run, "files": files, "bytes": bytes,
+        "removed_files": removed_files, "added_files": added_files,
+    });
+    (text, json)
+}
+
+pub(in crate::cli) fn describe_vacuum(group: &str, response: &VacuumResponse) -> (String, Value) {
+    let VacuumResponse { dry_run, files, bytes, recent_files, pinned_files } = *response;
+    let (verb, size) = (if dry_run { "would delete" } else { "deleted" }, HumanBytes(bytes));
+    let text = format!(
+        "{group}: {verb} {files} files ({size}); {recent_files} more are too recent, {pinned_files} are pinned"
+    );
+    let json = json!({
+        "feature_group": group, "dry_run": dry_run, "files": files, "bytes": bytes,
+        "recent_files": recent_files, "pinned_files": pinned_files,
+    });
+    (text, json)
 }

@@ -9,7 +9,7 @@ use granary_types::{Error, ErrorKind, FeatureGroup};
 use prost::Message;
 use serde_json::{Value, json};
 
-use super::maintenance::typed;
+use super::typed;
 use crate::cli::{access, feature_group, feature_service, time_text};
 use crate::output::{self, Output};
 

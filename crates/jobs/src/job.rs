@@ -1,0 +1,116 @@
+//! A job that this process runs, as its operation sees it.
+
+use std::sync::Arc;
+
+use granary_auth::{Action, Caller, Resource};
+use granary_proto::internal::job_decision::Decision;
+use granary_proto::v1::{Job, JobProgress, LoadResponse};
+use granary_types::{Error as Refusal, ErrorKind, FeatureGroup};
+use tokio::sync::watch;
+
+use crate::Error;
+use crate::store::JobStore;
+
+/// One attempt at a job.
+#[derive(Debug)]
+pub(crate) struct RunningJob {
+    pub(crate) id: String,
+    pub(crate) caller: Caller,
+    pub(crate) store: JobStore,
+    /// The permission that the job needs, and the groups for which it needs it.
+    pub(crate) action: Action,
+    pub(crate) groups: Vec<Arc<FeatureGroup>>,
+    pub(crate) state: watch::Sender<Job>,
+    /// The stored decision, as soon as this process knows it.
+    pub(crate) decision: watch::Sender<Option<Decision>>,
+}
+
+impl RunningJob {
+    /// Reports the beginning of a step that counts nothing.
+    pub(crate) fn step(&self, step: &str) {
+        self.counted_step(step, 0, "");
+    }
+
+    /// Reports the beginning of a step that counts up to `total`, which is 0 if it is not known.
+    pub(crate) fn counted_step(&self, step: &str, total: usize, unit: &str) {
+        let progress = JobProgress { step: step.to_owned(), done: 0, total: total as u64, unit: unit.to_owned() };
+        self.state.send_modify(|job| job.progress = Some(progress));
+    }
+
+    /// Adds to the count of the present step.
+    pub(crate) fn advance(&self, count: usize) {
+        self.state.send_modify(|job| job.progress.get_or_insert_default().done += count as u64);
+    }
+
+    /// Passes the point after which the job cannot be cancelled, and is completed by another process if this one dies.
+    ///
+    /// # Errors
+    /// If the job was cancelled, or its caller has lost the permission. It must then end without the change.
+    pub(crate) async fn begin_change(&self) -> Result<(), Refusal> {
+        self.begin_commit_of_load(LoadResponse::default()).await
+    }
+
+    /// As [`Self::begin_change`], with the outcome of a load, which another process could not compute.
+    pub(crate) async fn begin_commit_of_load(&self, load: LoadResponse) -> Result<(), Refusal> {
+        if self.decision.borrow().is_none() {
+            self.check_permission()?;
+            self.decide(Decision::Complete(load)).await?;
+        }
+        self.check_not_stopped()
+    }
+
+    pub(crate) fn has_begun_change(&self) -> bool {
+        matches!(*self.decision.borrow(), Some(Decision::Complete(_)))
+    }
+
+    pub(crate) fn check_permission(&self) -> Result<(), Refusal> {
+        self.groups.iter().try_for_each(|group| self.caller.authorize(self.action, Resource::Group(group)))
+    }
+
+    /// Stores a decision, unless the job has one.
+    pub(crate) async fn decide(&self, decision: Decision) -> Result<(), Refusal> {
+        self.learn(self.store.decide(&self.id, decision).await?);
+        Ok(())
+    }
+
+    /// Takes note of the stored decision.
+    pub(crate) fn learn(&self, decision: Decision) {
+        self.state.send_modify(|job| job.is_cancellable = false);
+        self.decision.send_replace(Some(decision));
+    }
+
+    /// # Errors
+    /// The reason why the job must stop, if it must.
+    pub(crate) fn check_not_stopped(&self) -> Result<(), Refusal> {
+        self.decision.borrow().as_ref().and_then(reason_to_stop).map_or(Ok(()), Err)
+    }
+
+    /// Runs work that may be dropped at any moment before [`Self::begin_change`], and drops it if the job must stop.
+    pub(crate) async fn unless_stopped<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let mut decision = self.decision.subscribe();
+        let stopped = async {
+            loop {
+                if let Err(reason) = self.check_not_stopped() {
+                    return reason;
+                }
+                decision.changed().await.expect("the job has the sender");
+            }
+        };
+        tokio::select! {
+            biased;
+            reason = stopped => Err(reason.into()),
+            result = work => result,
+        }
+    }
+}
+
+/// The error with which a decision ends a job; `None` if the job completes.
+pub(crate) fn reason_to_stop(decision: &Decision) -> Option<Refusal> {
+    let cancelled = |by: String| Refusal::new(ErrorKind::Conflict, format!("the job was cancelled{by}"));
+    match decision {
+        Decision::Stop(error) => Some(error.clone().into()),
+        Decision::CancelledBy(name) if name.is_empty() => Some(cancelled(String::new())),
+        Decision::CancelledBy(name) => Some(cancelled(format!(" by {name}"))),
+        Decision::Complete(_) => None,
+    }
+}

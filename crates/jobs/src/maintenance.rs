@@ -1,0 +1,109 @@
+//! `Optimize` and `Vacuum`, which change the files of a table and none of its rows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use granary_auth::{Action, Caller};
+use granary_offline_store::{OfflineTable, RewriteScope, RewriteSummary};
+use granary_proto::internal::job_input::Request;
+use granary_proto::v1::job::Outcome;
+use granary_proto::v1::{OptimizeRequest, OptimizeResponse, VacuumRequest, VacuumResponse};
+use granary_types::{Error as Refusal, FeatureGroup};
+use serde_json::json;
+
+use crate::job::RunningJob;
+use crate::operation::{Operation, work};
+use crate::{Context, Error};
+
+impl Context {
+    /// Each of its commits is complete in itself, so it can be cancelled at any time.
+    pub(crate) async fn optimize(
+        self: Arc<Self>,
+        caller: &Caller,
+        request: OptimizeRequest,
+    ) -> Result<Operation, Error> {
+        let (action, dry_run) = (Action::WriteHistory, request.dry_run);
+        let group = self.query.current_group(caller, action, &request.feature_group).await?;
+        let groups = vec![Arc::clone(&group)];
+        let work = work(move |job| async move {
+            let bytes = self.warehouse.settings().rewrite_memory_bytes.min(self.query.memory_bytes_max() / 8 * 3);
+            let _memory = self.reserve_memory(&job, if dry_run { 0 } else { bytes }).await?;
+            let table = self.table_to_maintain(&group).await?;
+            optimize_table(&job, table, dry_run).await.map(Outcome::Optimize)
+        });
+        Ok(Operation {
+            request: Request::Optimize(request),
+            groups,
+            action,
+            details: json!({ "dry_run": dry_run }),
+            work,
+        })
+    }
+
+    /// It ends the time travel to earlier versions, so it needs the permission to remove history.
+    pub(crate) async fn vacuum(self: Arc<Self>, caller: &Caller, request: VacuumRequest) -> Result<Operation, Error> {
+        let (action, grace_ms, dry_run) = (Action::PurgeRecord, request.grace_ms, request.dry_run);
+        let group = self.query.current_group(caller, action, &request.feature_group).await?;
+        let (groups, details) = (vec![Arc::clone(&group)], json!({ "dry_run": dry_run, "grace_ms": grace_ms }));
+        let work = work(move |job| async move {
+            let table = self.table_to_maintain(&group).await?;
+            let vacuumed = vacuum_table(&job, table, grace_ms.map(Duration::from_millis), dry_run);
+            job.unless_stopped(vacuumed).await.map(Outcome::Vacuum)
+        });
+        Ok(Operation { request: Request::Vacuum(request), groups, action, details, work })
+    }
+
+    async fn table_to_maintain(&self, group: &FeatureGroup) -> Result<OfflineTable, Error> {
+        if group.offline.is_none() {
+            return Err(Refusal::invalid(format!("feature group {:?} has no offline store", group.name)).into());
+        }
+        self.intact_table(group).await
+    }
+}
+
+async fn optimize_table(job: &RunningJob, mut table: OfflineTable, dry_run: bool) -> Result<OptimizeResponse, Error> {
+    let before = table.plan_rewrite(RewriteScope::SmallFiles)?;
+    let mut response =
+        OptimizeResponse { dry_run, files: before.table_files as u64, bytes: before.table_bytes, ..Default::default() };
+    // The files that replace imported files may be small.
+    for (scope, step) in
+        [(RewriteScope::ImportedFiles, "rewrite imported files"), (RewriteScope::SmallFiles, "combine small files")]
+    {
+        let plan = table.plan_rewrite(scope)?;
+        let mut summary = RewriteSummary { removed_files: plan.small_files(), added_files: plan.new_files() };
+        if !dry_run && plan.small_files() > 0 && job.check_not_stopped().is_ok() {
+            job.counted_step(step, plan.small_files(), "files");
+            let progress = |files| {
+                job.advance(files);
+                job.check_not_stopped().is_ok()
+            };
+            summary = table.rewrite(&plan, &progress).await?;
+        }
+        response.removed_files += summary.removed_files as u64;
+        response.added_files += summary.added_files as u64;
+    }
+    if !dry_run {
+        table.publish_iceberg().await?;
+    }
+    job.check_not_stopped()?;
+    Ok(response)
+}
+
+async fn vacuum_table(
+    job: &RunningJob,
+    mut table: OfflineTable,
+    grace: Option<Duration>,
+    dry_run: bool,
+) -> Result<VacuumResponse, Error> {
+    job.step("find the files");
+    let plan = table.plan_vacuum(grace).await?;
+    let [files, recent_files, pinned_files] =
+        [plan.file_count(), plan.recent_files, plan.pinned_files].map(|it| it as u64);
+    let response = VacuumResponse { dry_run, files, bytes: plan.bytes(), recent_files, pinned_files };
+    if !dry_run {
+        job.begin_change().await?;
+        job.step("delete the files");
+        table.vacuum(plan).await?;
+    }
+    Ok(response)
+}

@@ -1,0 +1,24 @@
+//! The metrics of jobs, `granary_jobs_*`.
+
+use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+
+#[derive(Debug)]
+pub(crate) struct Metrics {
+    pub(crate) running: IntGauge,
+    pub(crate) ended: IntCounterVec,
+    pub(crate) takeovers: IntCounter,
+}
+
+impl Metrics {
+    pub(crate) fn register(registry: &Registry) -> prometheus::Result<Self> {
+        let running = IntGauge::new("granary_jobs_running", "Jobs that this process runs")?;
+        let ended =
+            IntCounterVec::new(Opts::new("granary_jobs_ended_total", "Jobs that have ended"), &["kind", "state"])?;
+        let takeovers =
+            IntCounter::new("granary_jobs_takeovers_total", "Jobs taken over from a process that has died")?;
+        registry.register(Box::new(running.clone()))?;
+        registry.register(Box::new(ended.clone()))?;
+        registry.register(Box::new(takeovers.clone()))?;
+        Ok(Self { running, ended, takeovers })
+    }
+}

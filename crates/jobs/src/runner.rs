@@ -1,0 +1,238 @@
+//! Runs operations as jobs: gives each an id, stores its state at every heartbeat, audits it, and stores its end.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use granary_auth::{AuditEntry, Caller, Resource};
+use granary_proto::internal::JobInput;
+use granary_proto::internal::job_decision::Decision;
+use granary_proto::internal::job_input::Request;
+use granary_proto::v1::job::Outcome;
+use granary_proto::v1::{Job, JobKind, JobState};
+use granary_runtime::TaskKind;
+use granary_types::{Error, ErrorKind};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+
+use crate::Context;
+use crate::job::RunningJob;
+use crate::metrics::Metrics;
+use crate::operation::{Operation, Work};
+use crate::retry::with_retries;
+use crate::store::JobStore;
+
+/// The most jobs that one process runs at a time. Further jobs are refused as overloaded.
+const JOBS_MAX: usize = 16;
+/// How often a job stores its state, and looks whether it was cancelled or taken over.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs the jobs of one process.
+#[derive(Debug)]
+pub(crate) struct Runner {
+    pub(crate) context: Arc<Context>,
+    pub(crate) metrics: Metrics,
+    permits: Arc<Semaphore>,
+    own_jobs: Mutex<HashMap<String, Arc<RunningJob>>>,
+}
+
+impl Runner {
+    pub(crate) fn new(context: Context, metrics: Metrics) -> Self {
+        let permits = Arc::new(Semaphore::new(JOBS_MAX));
+        Self { context: Arc::new(context), metrics, permits, own_jobs: Mutex::default() }
+    }
+
+    pub(crate) fn store(&self) -> Result<JobStore, Error> {
+        self.context.query.check_cluster()?;
+        JobStore::new(&self.context.warehouse)
+    }
+
+    /// The job with this id, if this process runs it.
+    pub(crate) fn own_job(&self, id: &str) -> Option<Arc<RunningJob>> {
+        self.own_jobs.lock().get(id).cloned()
+    }
+
+    /// The permission to run one more job.
+    pub(crate) fn permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        let too_many = |_| Error::new(ErrorKind::Overloaded, format!("too many jobs are running: limit={JOBS_MAX}"));
+        Arc::clone(&self.permits).try_acquire_owned().map_err(too_many)
+    }
+
+    /// Stores a new job, and starts it.
+    pub(crate) async fn start(self: Arc<Self>, caller: Caller, operation: Operation) -> Result<Arc<RunningJob>, Error> {
+        let (permit, store, runtime) = (self.permit()?, self.store()?, &self.context.runtime);
+        let (now_ms, (kind, feature_group)) = (runtime.now_millis(), kind_and_group(&operation.request));
+        let job = Job {
+            id: format!("{now_ms:012x}{:08x}", runtime.random_id() as u32),
+            kind: kind.into(),
+            feature_group: feature_group.to_owned(),
+            state: JobState::Running.into(),
+            created_by: caller.principal().map(|principal| principal.name().to_string()).unwrap_or_default(),
+            created_at_ms: now_ms,
+            updated_at_ms: now_ms,
+            attempts: 1,
+            is_cancellable: true,
+            ..Job::default()
+        };
+        let feature_group_ids = operation.groups.iter().map(|group| group.id.0).collect();
+        let input =
+            JobInput { caller: caller.to_stored(), feature_group_ids, request: Some(operation.request.clone()) };
+        let audit = begin_audit(&caller, &job, &operation)?;
+        store.create(&job, &input).await.map_err(|error| {
+            let message =
+                format!("job {} may have been stored, and then runs within a minute: {}", job.id, error.message);
+            Error::new(ErrorKind::Unknown, message)
+        })?;
+        Ok(self.run(Attempt { job, decision: None, caller, store, audit, permit }, operation))
+    }
+
+    /// Runs an attempt at a job that is stored.
+    pub(crate) fn run(self: &Arc<Self>, attempt: Attempt, operation: Operation) -> Arc<RunningJob> {
+        let (Attempt { job, decision, caller, store, audit, permit }, runner) = (attempt, Arc::clone(self));
+        let Operation { action, groups, work, .. } = operation;
+        let (id, state, decision) = (job.id.clone(), watch::Sender::new(job), watch::Sender::new(decision));
+        let job = Arc::new(RunningJob { id, caller, store, action, groups, state, decision });
+        self.own_jobs.lock().insert(job.id.clone(), Arc::clone(&job));
+        self.metrics.running.inc();
+        let own = Arc::clone(&job);
+        self.context.runtime.spawn_until_shutdown("job supervisor", async move {
+            if let Some(result) = runner.supervise(&own, work).await {
+                let (state, decision) = (own.state.borrow().clone(), own.decision.borrow().clone());
+                let job = ended(state, result, decision.as_ref());
+                finish_audit(audit, &job);
+                if let Some(job) = runner.end(&own.store, job).await {
+                    own.state.send_replace(job);
+                }
+            }
+            runner.own_jobs.lock().remove(&own.id);
+            runner.metrics.running.dec();
+            drop(permit);
+        });
+        job
+    }
+
+    /// Runs the work on the threads for long computations, so that it cannot delay the heartbeats. `None` if another process
+    /// has taken the job over. The work is dropped with this future.
+    async fn supervise(&self, job: &Arc<RunningJob>, work: Work) -> Option<Result<Outcome, Error>> {
+        let (work, (mut sender, result)) = (work(Arc::clone(job)), oneshot::channel());
+        self.context.query.runtime().spawn(TaskKind::Request, "job", async move {
+            tokio::select! {
+                result = work => drop(sender.send(result.map_err(Error::from))),
+                () = sender.closed() => {}
+            }
+        });
+        let heartbeats = async {
+            loop {
+                self.context.runtime.sleep(HEARTBEAT_INTERVAL).await;
+                match self.heartbeat(job).await {
+                    Ok(true) => {}
+                    Ok(false) => return tracing::warn!(job = job.id, "another process has taken the job over"),
+                    Err(error) => tracing::debug!(job = job.id, %error, "cannot store the state of the job"),
+                }
+            }
+        };
+        let panicked = |_| Err(Error::new(ErrorKind::Internal, "the job ended early, which is a bug"));
+        tokio::select! {
+            result = result => Some(result.unwrap_or_else(panicked)),
+            () = heartbeats => None,
+        }
+    }
+
+    /// Returns whether the job is still this process's.
+    async fn heartbeat(&self, job: &RunningJob) -> Result<bool, Error> {
+        let objects = job.store.running().await?.remove(&job.id).unwrap_or_default();
+        if !objects.has_state() || objects.attempts() > job.state.borrow().attempts {
+            return Ok(false);
+        }
+        if job.decision.borrow().is_none() {
+            if objects.has_decision() {
+                job.store.decision(&job.id).await?.into_iter().for_each(|decision| job.learn(decision));
+            } else if let Err(refusal @ Error { kind: ErrorKind::Forbidden, .. }) = job.check_permission() {
+                job.decide(Decision::Stop(refusal.into())).await?;
+            }
+        }
+        job.state.send_modify(|job| job.updated_at_ms = self.context.runtime.now_millis());
+        let state = job.state.borrow().clone();
+        job.store.put_state(&state).await.map(|()| true)
+    }
+
+    /// Stores the end of a job, and returns the stored end. `None` if that fails: the job is then taken over.
+    pub(crate) async fn end(&self, store: &JobStore, job: Job) -> Option<Job> {
+        let job = Job { updated_at_ms: self.context.runtime.now_millis(), ..job };
+        let stored = with_retries(&self.context.runtime, || store.end(job.clone())).await;
+        let job =
+            stored.inspect_err(|error| tracing::warn!(job = job.id, %error, "cannot store the end of the job")).ok()?;
+        self.metrics.ended.with_label_values(&[job.kind().word(), job.state().word()]).inc();
+        tracing::info!(job = job.id, kind = job.kind().word(), state = job.state().word(), "a job has ended");
+        if let Err(error) = store.clean_up(&job.id).await {
+            tracing::warn!(job = job.id, %error, "cannot delete the input of the job, which is tried again");
+        }
+        Some(job)
+    }
+}
+
+/// What an attempt at a job begins with.
+pub(crate) struct Attempt {
+    pub(crate) job: Job,
+    pub(crate) decision: Option<Decision>,
+    pub(crate) caller: Caller,
+    pub(crate) store: JobStore,
+    pub(crate) audit: Vec<AuditEntry>,
+    pub(crate) permit: OwnedSemaphorePermit,
+}
+
+fn kind_and_group(request: &Request) -> (JobKind, &str) {
+    match request {
+        Request::Load(request) => (JobKind::Load, &request.feature_group),
+        Request::Purge(request) => (JobKind::Purge, &request.feature_group),
+        Request::Drop(request) => (JobKind::Drop, &request.feature_group),
+        Request::Revert(request) => (JobKind::Revert, &request.feature_group),
+        Request::Optimize(request) => (JobKind::Optimize, &request.feature_group),
+        Request::Vacuum(request) => (JobKind::Vacuum, &request.feature_group),
+    }
+}
+
+/// Checks the permission for each group of an operation, and begins an entry of the audit log for each.
+pub(crate) fn begin_audit(caller: &Caller, job: &Job, operation: &Operation) -> Result<Vec<AuditEntry>, Error> {
+    let Operation { action, groups, details, .. } = operation;
+    groups.iter().try_for_each(|group| caller.authorize(*action, Resource::Group(group)))?;
+    let entries = groups.iter().map(|group| {
+        let mut details = details.clone();
+        details["feature_group_id"] = group.id.0.into();
+        details["job"] = job.id.as_str().into();
+        details["job_kind"] = job.kind().word().into();
+        caller.authorize_change(*action, Resource::Group(group), details)
+    });
+    entries.collect()
+}
+
+/// The error of a load may quote its rows, which a purge could not erase from the audit log.
+fn finish_audit(entries: Vec<AuditEntry>, job: &Job) {
+    let hide_rows = |error: Error| match (job.kind(), error.kind) {
+        (JobKind::Load, ErrorKind::Invalid) => Error::invalid("the input of the load is invalid"),
+        _ => error,
+    };
+    for entry in entries {
+        drop(entry.finish(job.error.clone().map_or(Ok(()), |error| Err(hide_rows(error.into())))));
+    }
+}
+
+/// A job with the result of its work.
+pub(crate) fn ended(job: Job, result: Result<Outcome, Error>, decision: Option<&Decision>) -> Job {
+    let (outcome, error) = match result {
+        Ok(Outcome::Load(load)) if load.invalid_rows > 0 => {
+            let message =
+                format!("nothing was loaded, because {} of {} rows are invalid", load.invalid_rows, load.rows);
+            (Some(Outcome::Load(load)), Some(Error::invalid(message)))
+        }
+        Ok(outcome) => (Some(outcome), None),
+        Err(error) => (None, Some(error)),
+    };
+    let state = match (&error, decision) {
+        (None, _) => JobState::Succeeded,
+        (Some(_), Some(Decision::CancelledBy(_))) => JobState::Cancelled,
+        (Some(_), _) => JobState::Failed,
+    };
+    let progress = job.progress.filter(|_| error.is_some());
+    Job { state: state.into(), is_cancellable: false, progress, error: error.map(Into::into), outcome, ..job }
+}

@@ -1,0 +1,226 @@
+//! The objects of jobs in the warehouse, below `_granary/jobs/`.
+//!
+//! | object | written | content |
+//! |---|---|---|
+//! | `running/<id>.input` | before the job starts | `JobInput` |
+//! | `running/<id>.state` | at each heartbeat | `Job` |
+//! | `running/<id>.decision` | once | `JobDecision` |
+//! | `running/<id>.attempt-<n>` | once, by the process that takes the job over | a random number |
+//! | `running/<id>.rows` | by a load, before its commit | the rows to put |
+//! | `ended/<id>` | once | `Job` |
+//!
+//! Every race is decided by an object that can be created only once, which all object stores support.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::TryStreamExt;
+use granary_offline_store::{Mentions, Warehouse};
+use granary_proto::internal::job_decision::Decision;
+use granary_proto::internal::{JobDecision, JobInput};
+use granary_proto::v1::Job;
+use granary_proto::v1::job::Outcome;
+use granary_types::{Error, ErrorKind};
+use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use prost::Message;
+
+/// The most jobs that are kept after their end.
+pub(crate) const ENDED_MAX: usize = 1_000;
+/// Takes the place of a text that named an erased record.
+const ERASED: &str = "(erased by a purge or a drop)";
+
+/// Reads and writes the objects of jobs. All functions return the errors of the object store.
+#[derive(Debug, Clone)]
+pub(crate) struct JobStore {
+    pub(crate) objects: Arc<dyn ObjectStore>,
+    running: Path,
+    ended: Path,
+}
+
+/// The objects of a job below `running/`, by their extensions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct JobObjects(BTreeMap<String, ObjectMeta>);
+
+impl JobObjects {
+    pub(crate) fn has_state(&self) -> bool {
+        self.0.contains_key("state")
+    }
+
+    pub(crate) fn has_decision(&self) -> bool {
+        self.0.contains_key("decision")
+    }
+
+    /// The number of the last attempt that a process has claimed.
+    pub(crate) fn attempts(&self) -> u32 {
+        self.0.keys().filter_map(|extension| extension.strip_prefix("attempt-")?.parse().ok()).max().unwrap_or(1)
+    }
+}
+
+impl JobStore {
+    pub(crate) fn new(warehouse: &Warehouse) -> Result<Self, Error> {
+        let directory = warehouse.private_directory().map_err(crate::Error::from)?.join("jobs");
+        let (running, ended) = (directory.clone().join("running"), directory.join("ended"));
+        Ok(Self { objects: warehouse.object_store(), running, ended })
+    }
+
+    /// Stores a new job. Its input comes first, so that every job that is listed can be taken over.
+    pub(crate) async fn create(&self, job: &Job, input: &JobInput) -> Result<(), Error> {
+        self.put(&self.path(&job.id, "input"), input).await?;
+        self.put_state(job).await
+    }
+
+    pub(crate) async fn put_state(&self, job: &Job) -> Result<(), Error> {
+        self.put(&self.path(&job.id, "state"), job).await
+    }
+
+    /// The job, whether it runs or has ended.
+    pub(crate) async fn job(&self, id: &str) -> Result<Option<Job>, Error> {
+        // In this order, because a job's end is stored before its state is deleted.
+        let running = self.get(&self.path(id, "state")).await?;
+        Ok(self.get(&self.ended.clone().join(id)).await?.or(running))
+    }
+
+    pub(crate) async fn input(&self, id: &str) -> Result<Option<JobInput>, Error> {
+        self.get(&self.path(id, "input")).await
+    }
+
+    pub(crate) async fn decision(&self, id: &str) -> Result<Option<Decision>, Error> {
+        Ok(self.get::<JobDecision>(&self.path(id, "decision")).await?.and_then(|stored| stored.decision))
+    }
+
+    /// Stores a decision unless the job has one, and returns the decision that the job has then.
+    pub(crate) async fn decide(&self, id: &str, decision: Decision) -> Result<Decision, Error> {
+        let stored = self.create_once(&self.path(id, "decision"), JobDecision { decision: Some(decision) }).await?;
+        stored.decision.ok_or_else(|| Error::new(ErrorKind::Corrupt, format!("job {id} has an empty decision")))
+    }
+
+    /// Whether this process, which draws `random`, is the first to claim an attempt.
+    pub(crate) async fn claim(&self, id: &str, attempt: u32, random: u64) -> Result<bool, Error> {
+        Ok(self.create_once(&self.path(id, &format!("attempt-{attempt}")), random).await? == random)
+    }
+
+    /// Where a load keeps the rows that it has to put.
+    pub(crate) fn rows_path(&self, id: &str) -> Path {
+        self.path(id, "rows")
+    }
+
+    /// Stores the end of a job unless it has one, and returns the end that the job has then.
+    pub(crate) async fn end(&self, job: Job) -> Result<Job, Error> {
+        self.create_once(&self.ended.clone().join(job.id.as_str()), job).await
+    }
+
+    /// Deletes what a job has needed while it ran, and the oldest jobs beyond [`ENDED_MAX`].
+    pub(crate) async fn clean_up(&self, id: &str) -> Result<(), Error> {
+        for object in self.running().await?.remove(id).unwrap_or_default().0.values() {
+            self.delete(&object.location).await?;
+        }
+        for id in self.ended_ids().await?.iter().skip(ENDED_MAX) {
+            self.delete(&self.ended.clone().join(id.as_str())).await?;
+        }
+        Ok(())
+    }
+
+    /// The objects of the running jobs by id, and of jobs that have ended and were not cleaned up.
+    pub(crate) async fn running(&self) -> Result<BTreeMap<String, JobObjects>, Error> {
+        let mut jobs = BTreeMap::<String, JobObjects>::new();
+        for object in self.list(&self.running).await? {
+            if let Some((id, extension)) = object.location.filename().and_then(|name| name.split_once('.')) {
+                jobs.entry(id.to_owned()).or_default().0.insert(extension.to_owned(), object.clone());
+            }
+        }
+        Ok(jobs)
+    }
+
+    /// The newest first.
+    pub(crate) async fn ended_ids(&self) -> Result<Vec<String>, Error> {
+        let listed = self.list(&self.ended).await?;
+        let mut ids: Vec<String> =
+            listed.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect();
+        ids.sort_unstable_by(|one, other| other.cmp(one));
+        Ok(ids)
+    }
+
+    /// Erases the values of records from the jobs of a group: the rows that a load has yet to put, the examples of reverts,
+    /// and the invalid rows of loads. Other texts are erased if `mentions` finds an identifier in them, or is `None`.
+    pub(crate) async fn erase_records(&self, group: &str, mentions: Option<&Mentions>) -> Result<(), Error> {
+        let is_of_group = |job: &Job| job.feature_group.eq_ignore_ascii_case(group);
+        for (id, objects) in self.running().await? {
+            if objects.0.contains_key("rows") && self.job(&id).await?.is_none_or(|job| is_of_group(&job)) {
+                self.delete(&self.rows_path(&id)).await?;
+            }
+        }
+        for id in self.ended_ids().await? {
+            let path = self.ended.clone().join(id);
+            let Some(job) = self.get(&path).await?.filter(is_of_group) else { continue };
+            let erased = without_records(job.clone(), mentions);
+            if erased != job {
+                self.put(&path, &erased).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self, id: &str, extension: &str) -> Path {
+        self.running.clone().join(format!("{id}.{extension}"))
+    }
+
+    async fn list(&self, directory: &Path) -> Result<Vec<ObjectMeta>, Error> {
+        self.objects.list(Some(directory)).try_collect().await.map_err(typed)
+    }
+
+    async fn get<M: Message + Default>(&self, path: &Path) -> Result<Option<M>, Error> {
+        let read = async { self.objects.get(path).await?.bytes().await };
+        let bytes: Bytes = match read.await {
+            Err(object_store::Error::NotFound { .. }) => return Ok(None),
+            read => read.map_err(typed)?,
+        };
+        M::decode(bytes).map(Some).map_err(|error| Error::new(ErrorKind::Corrupt, format!("decode {path}: {error}")))
+    }
+
+    async fn put(&self, path: &Path, message: &impl Message) -> Result<(), Error> {
+        self.objects.put(path, message.encode_to_vec().into()).await.map(drop).map_err(typed)
+    }
+
+    /// Creates an object unless it exists, and returns the content that it has then.
+    async fn create_once<M: Message + Default>(&self, path: &Path, message: M) -> Result<M, Error> {
+        match self.objects.put_opts(path, message.encode_to_vec().into(), PutMode::Create.into()).await {
+            Ok(_) => Ok(message),
+            Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
+                let gone = || Error::new(ErrorKind::Unavailable, format!("{path} is being written or deleted"));
+                self.get(path).await?.ok_or_else(gone)
+            }
+            Err(error) => Err(typed(error)),
+        }
+    }
+
+    async fn delete(&self, path: &Path) -> Result<(), Error> {
+        match self.objects.delete(path).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(typed(error)),
+        }
+    }
+}
+
+fn without_records(mut job: Job, mentions: Option<&Mentions>) -> Job {
+    let mut texts: Vec<&mut String> = job.error.iter_mut().map(|error| &mut error.message).collect();
+    match &mut job.outcome {
+        Some(Outcome::Load(load)) => load.first_invalid_rows.clear(),
+        Some(Outcome::Revert(revert)) => {
+            revert.examples.clear();
+            revert.unrestored_examples.clear();
+            revert.examples_beyond_retention.clear();
+        }
+        Some(Outcome::Purge(receipt)) => texts.extend(&mut receipt.not_reached),
+        Some(Outcome::Drop(_) | Outcome::Optimize(_) | Outcome::Vacuum(_)) | None => {}
+    }
+    for text in texts.into_iter().filter(|text| mentions.is_none_or(|mentions| mentions.are_in(text))) {
+        ERASED.clone_into(text);
+    }
+    job
+}
+
+fn typed(error: object_store::Error) -> Error {
+    crate::Error::from(error).into()
+}

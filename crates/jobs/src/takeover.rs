@@ -1,0 +1,120 @@
+//! Takes over the jobs of processes that have died.
+//!
+//! Every process watches the objects of the running jobs. If the objects of a job have not changed for a lease, by the
+//! watcher's own clock, the first process to claim the next attempt runs the job's request again. All operations can be
+//! repeated, also while a process that was only paused continues until its next heartbeat.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use granary_auth::Caller;
+use granary_proto::internal::JobInput;
+use granary_proto::internal::job_decision::Decision;
+use granary_proto::internal::job_input::Request;
+use granary_proto::v1::{Job, JobState};
+use granary_types::{Error, ErrorKind};
+
+use crate::job::reason_to_stop;
+use crate::operation::Operation;
+use crate::retry::with_retries;
+use crate::runner::{Attempt, Runner, begin_audit, ended};
+use crate::store::{JobObjects, JobStore};
+
+/// For how long a job may be without a heartbeat.
+const LEASE: Duration = Duration::from_secs(15);
+/// How often the running jobs are listed while other processes have some, and while they have none.
+const BUSY_INTERVAL: Duration = Duration::from_secs(2);
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+/// A job that ends its process, by using all memory for example, must not end all processes in turn for ever.
+const ATTEMPTS_MAX: u32 = 10;
+
+/// Watches the jobs of other processes until this process stops.
+pub(crate) async fn watch_jobs(runner: Arc<Runner>) {
+    let (runtime, mut seen) = (runner.context.runtime.clone(), BTreeMap::new());
+    loop {
+        let listed = async { runner.store()?.running().await }.await;
+        let listed =
+            listed.inspect_err(|error| tracing::debug!(%error, "cannot list the running jobs")).unwrap_or_default();
+        let before = std::mem::take(&mut seen);
+        for (id, objects) in listed.into_iter().filter(|(id, _)| runner.own_job(id).is_none()) {
+            let unchanged = before.get(&id).filter(|(earlier, _)| *earlier == objects);
+            let since = unchanged.map_or(runtime.instant(), |(_, since)| *since);
+            if runtime.instant() >= since + LEASE
+                && let Err(error) = take_over(&runner, &id, &objects).await
+            {
+                tracing::warn!(job = id, %error, "cannot take the job over, which is tried again");
+            }
+            seen.insert(id, (objects, since));
+        }
+        runtime.sleep(if seen.is_empty() { IDLE_INTERVAL } else { BUSY_INTERVAL }).await;
+    }
+}
+
+async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Result<(), Error> {
+    let (store, runtime) = (runner.store()?, &runner.context.runtime);
+    let running = store.job(id).await?.filter(|job| job.state() == JobState::Running);
+    let Some((job, input)) = running.zip(store.input(id).await?) else {
+        // Its process died before the job's start, or after its end.
+        return store.clean_up(id).await;
+    };
+    // No attempt is used up while the cluster is away.
+    runner.context.query.sync_catalog().await?;
+    let (permit, attempts) = (runner.permit()?, objects.attempts() + 1);
+    if !store.claim(id, attempts, runtime.random_id() as u64).await? {
+        return Ok(());
+    }
+    runner.metrics.takeovers.inc();
+    tracing::info!(job = id, kind = job.kind().word(), attempts, "taking over a job whose process has died");
+    let decision = decision_of(&store, id, &input).await?;
+    let job = Job { attempts, is_cancellable: decision.is_none(), progress: None, ..job };
+    let prepared = with_retries(runtime, || async {
+        let (caller, operation) = prepare(runner, &job, &input, decision.as_ref()).await?;
+        Ok((begin_audit(&caller, &job, &operation)?, caller, operation))
+    });
+    match prepared.await {
+        Ok((audit, caller, operation)) => {
+            drop(runner.run(Attempt { job, decision, caller, store, audit, permit }, operation))
+        }
+        Err(error) => {
+            let message = format!("the job's process has died, and the job must be repeated: {}", error.message);
+            let error = decision.as_ref().and_then(reason_to_stop).unwrap_or(Error { message, ..error });
+            runner.end(&store, ended(job, Err(error), decision.as_ref())).await;
+        }
+    }
+    Ok(())
+}
+
+/// A load that has not begun its commit is stopped, because only its client has the rows.
+async fn decision_of(store: &JobStore, id: &str, input: &JobInput) -> Result<Option<Decision>, Error> {
+    let Some(Request::Load(_)) = input.request else { return store.decision(id).await };
+    let message = "nothing was loaded, because the job's process has died before the commit: repeat the load";
+    store.decide(id, Decision::Stop(Error::new(ErrorKind::Unavailable, message).into())).await.map(Some)
+}
+
+/// Checks the request and the permissions again.
+async fn prepare(
+    runner: &Runner,
+    job: &Job,
+    input: &JobInput,
+    decision: Option<&Decision>,
+) -> Result<(Caller, Operation), Error> {
+    if job.attempts > ATTEMPTS_MAX {
+        return Err(Error::new(ErrorKind::Internal, format!("{ATTEMPTS_MAX} processes have died while they ran it")));
+    }
+    let (context, ids) = (Arc::clone(&runner.context), &input.feature_group_ids);
+    let caller = context.access.restore_caller(&input.caller)?;
+    let request = input.request.clone().ok_or_else(|| Error::new(ErrorKind::Corrupt, "it has no request"))?;
+    let operation = match request {
+        Request::Load(options) => context.resume_load(&caller, options, decision.cloned()).await?,
+        Request::Purge(request) => context.purge(&caller, request).await?,
+        Request::Drop(request) => context.resume_drop(request, ids),
+        Request::Revert(request) => context.revert(&caller, request).await?,
+        Request::Optimize(request) => context.optimize(&caller, request).await?,
+        Request::Vacuum(request) => context.vacuum(&caller, request).await?,
+    };
+    if !operation.groups.iter().all(|group| ids.contains(&group.id.0)) {
+        return Err(Error::new(ErrorKind::Conflict, "another feature group has got the name meanwhile"));
+    }
+    Ok((caller, operation))
+}

@@ -1,0 +1,42 @@
+"""Jobs from Python: reverts and the maintenance of tables, and the calls that follow a job."""
+
+import datetime as dt
+from pathlib import Path
+
+import pytest
+
+import granary_client as granary
+
+
+def now() -> dt.datetime:
+    return dt.datetime.now(dt.timezone.utc)
+
+
+def test_a_revert_is_planned_applied_and_listed(store: granary.DevStore, users: granary.FeatureGroup) -> None:
+    users.put({"user_id": "7", "updated": "2024-01-01T00:00:00Z", "trips": 1})
+    since = now()
+    users.put({"user_id": "7", "updated": "2024-01-02T00:00:00Z", "trips": 666})
+    planned = users.revert(since, now())
+    assert planned.outcome and planned.outcome["examples"][0]["values"] == [
+        {"feature": "trips", "present": "666", "restored": "1"}
+    ]
+    started = users.revert(since, now(), apply=True, detach=True)
+    assert store.wait_for_job(started.id).state == "succeeded" and users.get("7", ["trips"]) == {"trips": 1}
+    assert [job.id for job in store.jobs(users.name)] == [started.id, planned.id]
+    with pytest.raises(granary.Conflict, match="has succeeded"):
+        store.cancel_job(started.id)
+    with pytest.raises(granary.InvalidRequest, match="time zone"):
+        users.revert(dt.datetime(2024, 1, 1), now())
+
+
+def test_a_table_is_optimized_and_vacuumed(store: granary.DevStore, users: granary.FeatureGroup, tmp_path: Path) -> None:
+    for trips in (1, 2):
+        (tmp_path / f"{trips}.csv").write_text(f"user_id,updated,trips\n7,2024-01-01T00:00:00Z,{trips}")
+        users.load(tmp_path / f"{trips}.csv")
+    optimized, vacuumed = users.optimize().outcome, users.vacuum(grace=dt.timedelta()).outcome
+    assert optimized and vacuumed and (optimized["removed_files"], optimized["added_files"], vacuumed["files"]) == (2, 1, 2)
+
+    failed = store.wait_for_job(users.vacuum(grace=dt.timedelta(days=30), detach=True).id)
+    assert failed.state == "failed" and isinstance(failed.error, granary.InvalidRequest)
+    with pytest.raises(granary.NotFound):
+        store.job("0" * 20)
