@@ -20,7 +20,7 @@ def guarded(tmp_path_factory):
     keys = directory / "access-keys"
     keys.write_text(f"# rotated\n{KEY} {SECRET}\n{' '.join(OTHER)}\n")
     with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log, settings={"sagemaker.access_keys": f"file:{keys}"})
+        server = Server(directory / "data", log, settings={"auth.access_keys": f"file:{keys}"})
         try:
             yield server.start()
         finally:

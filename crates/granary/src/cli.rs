@@ -43,7 +43,7 @@ use granary_runtime::{Background, Runtime};
 use tokio::runtime::Builder;
 
 use crate::client::{Client, Options};
-use crate::config::{Config, Loaded};
+use crate::config::Config;
 use crate::output::{Output, OutputFormat};
 use crate::{controller, demo, errors, roles, telemetry};
 
@@ -73,11 +73,6 @@ impl Context {
 pub(crate) fn main() -> ExitCode {
     // On a usage error the process exits here with code 2, after help and version with 0.
     let cli = Cli::parse();
-    if let Some((old, new)) = cli.command.renamed() {
-        print_error(&format!(
-            "warning: `granary {old}` is now `granary {new}`; the next version will not accept the old name"
-        ));
-    }
     let json = cli.global.output == OutputFormat::Json;
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,
@@ -101,7 +96,7 @@ const DEMO_FILTER: &str = "error,openraft=error,audit=off,granary::cli::settings
 const DEV_FILTER: &str = "info,openraft=error";
 
 fn start(cli: Cli) -> anyhow::Result<()> {
-    let Loaded { config, renamed } = settings::load(&cli.global, &cli.command)?;
+    let config = settings::load(&cli.global, &cli.command)?;
     // By default, log lines do not interrupt progress bars and results.
     let is_default = config.log.filter == Config::default().log.filter;
     let filter = match &cli.command {
@@ -111,7 +106,6 @@ fn start(cli: Cli) -> anyhow::Result<()> {
         _ => config.log.filter.as_str(),
     };
     telemetry::init(filter, config.log.format)?;
-    settings::warn_about_old_names(&renamed);
     let tokio_runtime = Builder::new_multi_thread().enable_all().build()?;
     if !(serves(&cli.command) || matches!(cli.command, Command::Demo(_))) {
         return tokio_runtime.block_on(run(cli, config, Runtime::system()));
@@ -181,7 +175,7 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::FeatureGroup(FeatureGroupCommand::Revert(args)) => {
             revert::run(&Context::for_long_calls(&global)?, args, &runtime).await
         }
-        Command::TrainingSet(args) | Command::Join(args) => {
+        Command::TrainingSet(args) => {
             Box::pin(training_set::run(&Context::for_long_calls(&global)?, args, &config, global.timeout)).await
         }
         command => {

@@ -15,7 +15,7 @@ pub(crate) mod units;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use layers::{Loaded, Mistakes, Sources, load};
+pub(crate) use layers::{Mistakes, Sources, load};
 pub(crate) use reference::{print, reference};
 pub(crate) use setting::{Engine, LogFormat, SecretRef};
 pub(crate) use units::ByteCount;

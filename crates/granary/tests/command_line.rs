@@ -462,39 +462,3 @@ fn config_prints_the_configuration_in_effect() {
     assert_eq!(code(&run(&["--help"])), 0);
     assert_eq!(code(&run(&["--version"])), 0);
 }
-
-#[test]
-fn old_names_of_configuration_keys_are_accepted_with_a_warning() {
-    let mut command = granary(&["config", "--output", "json", "--set", "router.deadline=3s"]);
-    let output = command.env("GRANARY__NODE__ENGINE", "memory").output().expect("the binary runs");
-    let config: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
-    assert_eq!(
-        (&config["node"]["storage_engine"], &config["router"]["request_timeout"]),
-        (&"memory".into(), &"3s".into())
-    );
-    for new_name in ["node.storage_engine", "router.request_timeout"] {
-        assert!(text(&output.stderr).contains(new_name), "{output:?}");
-    }
-}
-
-#[test]
-fn old_names_of_commands_are_accepted_with_a_warning() {
-    let join = ["--spine", "SELECT 1", "--cut-off", "at", "--with", "users"];
-    for (old, new, arguments) in [
-        (&["join"][..], &["training-set"][..], &join[..]),
-        (&["offline", "give-up"], &["offline", "accept-data-loss"], &["users"]),
-    ] {
-        // Both commands try to connect, and fail in the same way.
-        let run_as = |name: &[&str]| run(&[name, arguments, &["--endpoint", "http://127.0.0.1:1"]].concat());
-        let (old_output, new_output) = (run_as(old), run_as(new));
-        assert_eq!((code(&old_output), code(&new_output)), (4, 4), "{old_output:?} {new_output:?}");
-        let (warning, error) = text(&old_output.stderr).split_once('\n').expect("a warning and an error");
-        let names = format!("`granary {}` is now `granary {}`", old.join(" "), new.join(" "));
-        assert!(warning.starts_with("warning: ") && warning.contains(&names), "{warning}");
-        assert_eq!(error, text(&new_output.stderr));
-    }
-    for (arguments, old) in [(&["--help"][..], "join"), (&["offline", "--help"], "give-up")] {
-        let help = run(arguments);
-        assert!(!text(&help.stdout).contains(&format!("  {old} ")), "{help:?}");
-    }
-}

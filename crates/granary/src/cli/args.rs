@@ -150,9 +150,6 @@ pub(crate) enum Command {
     Sql(SqlArgs),
     /// Build a training set: join features to the rows of a query or a file, as they were at each row's cut-off
     TrainingSet(TrainingSetArgs),
-    /// The old name of `training-set`
-    #[command(hide = true)]
-    Join(TrainingSetArgs),
     /// Inspect, maintain and repair the tables of the offline store
     #[command(subcommand)]
     Offline(OfflineCommand),
@@ -170,17 +167,6 @@ pub(crate) enum Command {
     Access(AccessCommand),
     /// Show the configuration in effect
     Config(ConfigArgs),
-}
-
-impl Command {
-    /// The old and the new name, if the command was called by an old one. The next version will not accept old names.
-    pub(crate) fn renamed(&self) -> Option<(&'static str, &'static str)> {
-        match self {
-            Self::Join(_) => Some(("join", "training-set")),
-            Self::Offline(OfflineCommand::GiveUp(_)) => Some(("offline give-up", "offline accept-data-loss")),
-            _ => None,
-        }
-    }
 }
 
 #[derive(Debug, Args)]
@@ -694,9 +680,6 @@ Example:
     },
     /// Continue to write to a table that lost history. The missing history cannot be restored later
     AcceptDataLoss(AcceptDataLossArgs),
-    /// The old name of `accept-data-loss`
-    #[command(hide = true)]
-    GiveUp(AcceptDataLossArgs),
 }
 
 #[derive(Debug, Args)]

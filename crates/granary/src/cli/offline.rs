@@ -52,9 +52,7 @@ pub(super) async fn run(
         OfflineCommand::Catalog { catalog_version, .. } => {
             stored_catalog::show(&*roles::warehouse(config, runtime).await?, catalog_version, output).await
         }
-        OfflineCommand::AcceptDataLoss(args) | OfflineCommand::GiveUp(args) => {
-            accept_data_loss(&args, config, runtime, global).await
-        }
+        OfflineCommand::AcceptDataLoss(args) => accept_data_loss(&args, config, runtime, global).await,
     }
 }
 

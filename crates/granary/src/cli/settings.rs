@@ -3,14 +3,14 @@
 use anyhow::anyhow;
 
 use super::args::{AcceptDataLossArgs, Command, ConfigArgs, DEFAULT_ENDPOINT, Global, OfflineCommand, SizeArgs};
-use crate::config::{self, Config, Loaded, Mistakes, Sources};
+use crate::config::{self, Config, Mistakes, Sources};
 use crate::output::Output;
 
 /// The configuration in effect for `command`.
 ///
 /// # Errors
 /// All mistakes at once.
-pub(super) fn load(global: &Global, command: &Command) -> Result<Loaded, Mistakes> {
+pub(super) fn load(global: &Global, command: &Command) -> Result<Config, Mistakes> {
     let mut sources = Sources { file: global.config.clone(), environment: environment(), ..Sources::default() };
     let mut malformed = Vec::new();
     for set in &global.set {
@@ -22,7 +22,7 @@ pub(super) fn load(global: &Global, command: &Command) -> Result<Loaded, Mistake
     sources.flag("--insecure", "auth.insecure", global.insecure.then_some(true));
     role_flags(command, &mut sources);
     match config::load(&sources) {
-        Ok(loaded) if malformed.is_empty() => Ok(loaded),
+        Ok(config) if malformed.is_empty() => Ok(config),
         Ok(_) => Err(Mistakes(malformed)),
         Err(Mistakes(mistakes)) => Err(Mistakes(malformed.into_iter().chain(mistakes).collect())),
     }
@@ -37,13 +37,6 @@ pub(super) fn seeds<'a>(flag: &'a [String], config: &'a Config, global: &'a Glob
         [] if is_configured => &config.cluster.seeds,
         [] => std::slice::from_ref(&global.endpoint),
         seeds => seeds,
-    }
-}
-
-/// Logs a warning for each key that was set by its old name.
-pub(super) fn warn_about_old_names(renamed: &[(&str, &str)]) {
-    for (old, new) in renamed {
-        tracing::warn!(old, new, "a configuration key was renamed, the next version will not accept the old name");
     }
 }
 
@@ -90,10 +83,7 @@ fn role_flags(command: &Command, sources: &mut Sources) {
             sources.flag("--data-dir", "node.data_dir", data_dir.as_ref().map(|dir| dir.display()));
             sources.flag("--object-store", "object_store.url", objects.object_store.as_ref());
         }
-        Command::Offline(
-            OfflineCommand::AcceptDataLoss(AcceptDataLossArgs { table: args, .. })
-            | OfflineCommand::GiveUp(AcceptDataLossArgs { table: args, .. }),
-        ) => {
+        Command::Offline(OfflineCommand::AcceptDataLoss(AcceptDataLossArgs { table: args, .. })) => {
             sources.flag("--data-dir", "node.data_dir", args.data_dir.as_ref().map(|dir| dir.display()));
             sources.flag("--object-store", "object_store.url", args.objects.object_store.as_ref());
         }

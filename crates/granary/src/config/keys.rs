@@ -229,25 +229,6 @@ keys! {
          them on its own port.",
 }
 
-/// Keys that had another name in the last version. The old names are accepted, with a warning, until the next version.
-pub(super) const RENAMED_KEYS: [(&str, &str); 15] = [
-    ("cluster.advertise", "node.advertise"),
-    ("node.engine", "node.storage_engine"),
-    ("node.memory_table_bytes", "node.memtable_bytes"),
-    ("node.seal_interval", "node.change_log_seal_interval"),
-    ("node.seal_bytes", "node.change_log_seal_bytes"),
-    ("node.raft_heartbeat", "node.raft_heartbeat_interval"),
-    ("node.raft_election_min", "node.raft_election_timeout_min"),
-    ("node.raft_election_max", "node.raft_election_timeout_max"),
-    ("router.deadline", "router.request_timeout"),
-    ("router.retry_percent", "router.retry_budget_percent"),
-    ("compactor.poll", "compactor.poll_interval"),
-    ("compactor.foreign_files_interval", "compactor.external_files_scan_interval"),
-    ("query.spill_bytes", "query.spill_limit"),
-    ("athena.queue_max", "athena.max_queued"),
-    ("sagemaker.access_keys", "auth.access_keys"),
-];
-
 /// The environment variable that sets the key at `path`.
 pub(super) fn variable(path: &str) -> String {
     format!("GRANARY__{}", path.replace('.', "__").to_ascii_uppercase())

@@ -1,12 +1,11 @@
 //! Loads the configuration: applies file, environment and flags over the defaults, and collects every mistake.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use toml::{Table, Value};
 
-use super::keys::{KEYS, Key, RENAMED_KEYS, variable};
+use super::keys::{KEYS, Key, variable};
 use super::{Config, rules};
 
 /// Where the configuration comes from, in addition to the defaults.
@@ -45,26 +44,16 @@ impl fmt::Display for Mistakes {
 
 impl std::error::Error for Mistakes {}
 
-/// A configuration that has no mistakes.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Loaded {
-    pub(crate) config: Config,
-    /// Keys that were set by a name of the last version: the old name and the new one.
-    pub(crate) renamed: Vec<(&'static str, &'static str)>,
-}
-
 /// Loads the effective configuration.
 ///
 /// # Errors
 /// Every mistake of every layer: unknown keys, values of the wrong type, values that contradict each other.
-pub(crate) fn load(sources: &Sources) -> Result<Loaded, Mistakes> {
+pub(crate) fn load(sources: &Sources) -> Result<Config, Mistakes> {
     let mut loader = Loader::default();
     if let Some(path) = &sources.file {
         loader.apply_file(path);
     }
-    loader.layer = 1;
     loader.apply_environment(&sources.environment);
-    loader.layer = 2;
     loader.apply_flags(&sources.flags);
     loader.finish()
 }
@@ -73,22 +62,9 @@ pub(crate) fn load(sources: &Sources) -> Result<Loaded, Mistakes> {
 struct Loader {
     config: Config,
     mistakes: Vec<String>,
-    /// The layer that is being applied, counted from the file.
-    layer: u8,
-    /// The paths of the keys that were set, by the names that were used, with their layers.
-    used: BTreeSet<(u8, String)>,
 }
 
 impl Loader {
-    /// Finds a key by its path, or by the path that it had in the last version.
-    fn find(&mut self, path: &str) -> Option<&'static Key> {
-        let renamed = RENAMED_KEYS.iter().find(|(old, _)| *old == path);
-        let current = renamed.map_or(path, |(_, new)| *new);
-        let key = KEYS.iter().find(|key| key.path() == current)?;
-        self.used.insert((self.layer, path.to_owned()));
-        Some(key)
-    }
-
     fn apply_file(&mut self, path: &Path) {
         let name = path.display();
         let table =
@@ -110,8 +86,7 @@ impl Loader {
                 continue;
             }
             for (entry, value) in entries {
-                let set = self
-                    .find(&format!("{section}.{entry}"))
+                let set = find(&format!("{section}.{entry}"))
                     .ok_or_else(|| format!("unknown key{}", suggest(entry, names(section))))
                     .and_then(|key| (key.set_toml)(&mut self.config, value));
                 self.mistakes.extend(set.err().map(|mistake| format!("{name}: {section}.{entry}: {mistake}")));
@@ -123,8 +98,9 @@ impl Loader {
         let mut ours: Vec<_> = environment.iter().filter(|(name, _)| name.starts_with("GRANARY__")).collect();
         ours.sort();
         for (name, value) in ours {
-            let set = path_of(name)
-                .and_then(|path| self.find(&path))
+            let set = KEYS
+                .iter()
+                .find(|key| variable(&key.path()) == *name)
                 .ok_or_else(|| "no configuration key has this variable".to_owned())
                 .and_then(|key| (key.set_text)(&mut self.config, value));
             self.mistakes.extend(set.err().map(|mistake| format!("{name}: {mistake}")));
@@ -133,38 +109,22 @@ impl Loader {
 
     fn apply_flags(&mut self, flags: &[(String, String, String)]) {
         for (flag, path, value) in flags {
-            let set = self.find(path).ok_or_else(|| format!("unknown key {path}")).and_then(|key| {
+            let set = find(path).ok_or_else(|| format!("unknown key {path}")).and_then(|key| {
                 (key.set_text)(&mut self.config, value).map_err(|mistake| format!("{path}: {mistake}"))
             });
             self.mistakes.extend(set.err().map(|mistake| format!("{flag}: {mistake}")));
         }
     }
 
-    fn finish(mut self) -> Result<Loaded, Mistakes> {
-        let renamed: Vec<_> =
-            RENAMED_KEYS.into_iter().filter(|(old, _)| self.used.iter().any(|(_, path)| path == old)).collect();
-        // In different layers the later one wins, as with equal names.
-        let in_one_layer = |(old, new): &&(&str, &str)| {
-            (0..=2).any(|layer| [old, new].iter().all(|path| self.used.contains(&(layer, (**path).to_string()))))
-        };
-        for (old, new) in renamed.iter().filter(in_one_layer) {
-            self.mistakes.push(format!("{old} and {new} are both set: {old} is the old name of {new}, remove it"));
-        }
+    fn finish(mut self) -> Result<Config, Mistakes> {
         // Refused values were replaced by their defaults, so the rules report no mistake twice.
         self.mistakes.extend(rules::broken(&self.config));
-        if self.mistakes.is_empty() {
-            Ok(Loaded { config: self.config, renamed })
-        } else {
-            Err(Mistakes(self.mistakes))
-        }
+        if self.mistakes.is_empty() { Ok(self.config) } else { Err(Mistakes(self.mistakes)) }
     }
 }
 
-/// The path of the key that an environment variable sets, by its current or its old name.
-fn path_of(name: &str) -> Option<String> {
-    let current = KEYS.iter().map(Key::path);
-    let old = RENAMED_KEYS.iter().map(|(old, _)| (*old).to_owned());
-    current.chain(old).find(|path| variable(path) == name)
+fn find(path: &str) -> Option<&'static Key> {
+    KEYS.iter().find(|key| key.path() == path)
 }
 
 fn sections() -> impl Iterator<Item = &'static str> {
@@ -218,13 +178,9 @@ mod tests {
         Sources { file: Some(file.path().to_owned()), ..Sources::default() }
     }
 
-    fn config(sources: &Sources) -> Result<Config, Mistakes> {
-        load(sources).map(|loaded| loaded.config)
-    }
-
     #[test]
     fn defaults_are_valid() {
-        assert_eq!(config(&Sources::default()), Ok(Config::default()));
+        assert_eq!(load(&Sources::default()), Ok(Config::default()));
     }
 
     #[test]
@@ -241,7 +197,7 @@ mod tests {
         ];
         sources.flag("--timeout", "router.request_timeout", Some("4s"));
         sources.flag("--listen", "router.listen", None::<String>);
-        let config = config(&sources).expect("no mistakes");
+        let config = load(&sources).expect("no mistakes");
         assert_eq!(config.node.storage_engine, Engine::Memory);
         assert_eq!(config.node.memtable_bytes, Some(ByteCount::mib(16)));
         assert_eq!(config.node.row_cache_bytes, Some(ByteCount(4096)));
@@ -276,41 +232,6 @@ mod tests {
             assert!(mistakes.iter().any(|mistake| mistake.contains(part)), "{part:?} is missing in {mistakes:#?}");
         }
         assert_eq!(mistakes.len(), 9, "{mistakes:#?}");
-    }
-
-    #[test]
-    fn old_names_of_keys_are_accepted_and_reported() {
-        let file = file("[node]\nmemory_table_bytes = '8MiB'\n[cluster]\nadvertise = 'a:1'\n");
-        let mut sources = sources(&file);
-        sources.environment = vec![("GRANARY__ROUTER__DEADLINE".to_owned(), "3s".to_owned())];
-        sources.flag("--set", "node.engine", Some("memory"));
-        let Loaded { config, renamed } = load(&sources).expect("no mistakes");
-        assert_eq!((config.node.memtable_bytes, config.node.storage_engine), (Some(ByteCount::mib(8)), Engine::Memory));
-        assert_eq!((config.node.advertise.as_deref(), config.router.request_timeout.as_secs()), (Some("a:1"), 3));
-        let new_names: Vec<_> = renamed.iter().map(|(_, new)| *new).collect();
-        let expected = ["node.advertise", "node.storage_engine", "node.memtable_bytes", "router.request_timeout"];
-        assert_eq!(new_names, expected);
-    }
-
-    #[test]
-    fn the_old_and_the_new_name_of_a_key_exclude_each_other() {
-        let shared = file("[router]\ndeadline = '3s'\n");
-        let mut overridden = sources(&shared);
-        overridden.flag("--set", "router.request_timeout", Some("4s"));
-        assert_eq!(load(&overridden).expect("a flag overrides the file").config.router.request_timeout.as_secs(), 4);
-        let both = file("[router]\ndeadline = '3s'\nrequest_timeout = '4s'\n");
-        let sources = sources(&both);
-        let mistakes = load(&sources).expect_err("two names of one key").0;
-        assert_eq!(mistakes.len(), 1, "{mistakes:?}");
-        assert!(mistakes[0].starts_with("router.deadline and router.request_timeout are both set"), "{mistakes:?}");
-    }
-
-    #[test]
-    fn old_names_lead_to_keys_that_exist() {
-        for (old, new) in RENAMED_KEYS {
-            assert!(KEYS.iter().any(|key| key.path() == new), "{new}");
-            assert!(KEYS.iter().all(|key| key.path() != old), "{old}");
-        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use toml::Value;
 
 use super::Config;
-use super::keys::{KEYS, Key, RENAMED_KEYS, variable};
+use super::keys::{KEYS, Key, variable};
 
 /// The effective configuration as a TOML file. Keys that are not set are comments in it.
 pub(crate) fn print(config: &Config) -> String {
@@ -50,13 +50,6 @@ pub(crate) fn reference() -> String {
     }
     let example = &KEYS[KEYS.len() - 1];
     append(&mut text, format_args!("\nFor example, `{}` sets `{}`.\n", variable(&example.path()), example.path()));
-    text.push_str(
-        "\n## Old names\n\nThis version still accepts them, with a warning. The next one will not.\n\n\
-         | old name | new name |\n|---|---|\n",
-    );
-    for (old, new) in RENAMED_KEYS {
-        append(&mut text, format_args!("| `{old}` | `{new}` |\n"));
-    }
     text
 }
 
@@ -89,7 +82,7 @@ mod tests {
         let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
         file.write_all(print(&config).as_bytes()).expect("written");
         let sources = Sources { file: Some(file.path().to_owned()), ..Sources::default() };
-        assert_eq!(load(&sources).map(|loaded| loaded.config), Ok(config));
+        assert_eq!(load(&sources), Ok(config));
     }
 
     #[test]
