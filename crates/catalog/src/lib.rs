@@ -26,9 +26,7 @@ pub mod watch;
 use granary_types::ErrorKind;
 
 pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
-pub use membership::{
-    ACCESS_CONTROL_VERSION, CLUSTER_VERSION, DATA_QUALITY_VERSION, ERASURE_VERSION, Membership, RaftGroup, ReplicaMove,
-};
+pub use membership::{CLUSTER_VERSION, Membership, RaftGroup, ReplicaMove};
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};
 pub use services::{FeatureService, ServiceSelection, ServiceVersion};

@@ -18,15 +18,6 @@ use crate::{Error, ReplicaEntry};
 /// | 4 | expectations; conditional puts and deletes |
 pub const CLUSTER_VERSION: u32 = 4;
 
-/// The cluster version from which on there are expectations and reverts.
-pub const DATA_QUALITY_VERSION: u32 = 4;
-
-/// The cluster version from which on records can be erased.
-pub const ERASURE_VERSION: u32 = 3;
-
-/// The cluster version from which on there are policies, and writes have a principal.
-pub const ACCESS_CONTROL_VERSION: u32 = 2;
-
 /// The changes of a cluster that are requested or in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {

@@ -14,7 +14,6 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, Int64Type, TimestampMicrosecondType};
 use futures::TryStreamExt;
 use granary_auth::{Action, Caller, Resource};
-use granary_catalog::DATA_QUALITY_VERSION;
 use granary_ingest::LocalZone;
 use granary_ingest::columns::values_of;
 use granary_offline_store::{
@@ -57,7 +56,6 @@ impl Context {
         if request.written_from_us >= request.written_until_us {
             return Err(Refusal::invalid("the period of a revert must begin before it ends").into());
         }
-        self.router.for_caller(caller.clone()).catalog_of_version(DATA_QUALITY_VERSION, "reverts").await?;
         // What is written from now on is no part of it, however long it takes.
         let request =
             RevertRequest { written_until_us: request.written_until_us.min(self.runtime.now_micros()), ..request };

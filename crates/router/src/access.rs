@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use granary_auth::{Action, AuditEntry, Caller, HiddenFeatures, Resource};
-use granary_catalog::{ACCESS_CONTROL_VERSION, CatalogView};
+use granary_catalog::CatalogView;
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroup};
 use serde_json::Value;
@@ -108,10 +108,9 @@ impl Router {
         Ok(visible)
     }
 
-    /// The name that the caller's writes carry. Replicas of older builds would drop it, and so diverge.
+    /// The name that the caller's writes carry.
     pub(crate) fn writer(&self) -> Option<Arc<str>> {
-        let name = self.caller.principal()?.name();
-        (self.context.catalog.borrow().membership().cluster_version >= ACCESS_CONTROL_VERSION).then(|| Arc::clone(name))
+        self.caller.principal().map(|principal| Arc::clone(principal.name()))
     }
 }
 

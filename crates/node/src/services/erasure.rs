@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
 
-use granary_catalog::{CatalogView, ERASURE_VERSION};
 use granary_proto::convert::status_of;
 use granary_proto::internal::erasure_server::Erasure;
 use granary_proto::internal::shard_command::Command;
@@ -15,7 +14,6 @@ use granary_proto::internal::{
 use granary_runtime::Runtime;
 use granary_types::{Error, FeatureGroupId, ShardId};
 use prost::Message;
-use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use super::meta::MetaService;
@@ -29,7 +27,6 @@ use crate::replica::registry::Replicas;
 #[derive(Debug)]
 pub(crate) struct ErasureService {
     runtime: Runtime,
-    catalog: watch::Receiver<Arc<CatalogView>>,
     replicas: Arc<Replicas>,
     reclaimer: Arc<Reclaimer>,
 }
@@ -38,9 +35,6 @@ pub(crate) struct ErasureService {
 impl Erasure for ErasureService {
     async fn erase(&self, request: Request<EraseRequest>) -> Result<Response<EraseResponse>, Status> {
         let EraseRequest { shard, keys } = request.into_inner();
-        if self.catalog.borrow().membership().cluster_version < ERASURE_VERSION {
-            return Err(status_of(&unavailable("erase records", "not all nodes run a build that can")));
-        }
         let replica = self.replicas.get(ShardId(shard)).ok_or_else(|| no_replica(&self.replicas, ShardId(shard)))?;
         let command =
             ShardCommand { command: Some(Command::Erase(EraseRecords { stamp: self.runtime.now_nanos(), keys })) };
@@ -77,12 +71,7 @@ impl Erasure for ErasureService {
 
 impl ErasureService {
     pub(crate) fn new(meta: &MetaService, reclaimer: Arc<Reclaimer>) -> Self {
-        Self {
-            runtime: meta.runtime.clone(),
-            catalog: meta.catalog.watch(),
-            replicas: Arc::clone(&meta.replicas),
-            reclaimer,
-        }
+        Self { runtime: meta.runtime.clone(), replicas: Arc::clone(&meta.replicas), reclaimer }
     }
 
     async fn compact_replicas(&self, request: &RemoveTracesRequest) -> Result<(), Error> {

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use granary_auth::{Action, AuditEntry, Resource};
+use granary_catalog::CatalogView;
 use granary_catalog::search::{SearchPage, search};
-use granary_catalog::{CatalogView, DATA_QUALITY_VERSION};
 use granary_proto::convert::feature_group_from_wire;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Reply;
@@ -40,11 +40,6 @@ impl Router {
             Some(change) => json!({ "change": format!("{change:?}") }),
         };
         let audit = self.authorize_change(Action::UpdateFeatureGroup, &name, details).await?;
-        if matches!(request.change, Some(Change::Expectations(_)))
-            && let Err(error) = self.catalog_of_version(DATA_QUALITY_VERSION, "expectations").await
-        {
-            return audit.finish(Err(error));
-        }
         // An earlier attempt of this call, whose response was lost, may have added the features.
         let find_applied = move |view: &CatalogView| {
             let group = view.group(&name)?;
@@ -129,20 +124,6 @@ impl Router {
         });
         let found = found.await;
         found.map_err(|error| Error::new(ErrorKind::Internal, format!("search: {error}")))?
-    }
-
-    /// The current catalog, if all nodes support the cluster version that `what` need.
-    ///
-    /// # Errors
-    /// `Unavailable`.
-    pub async fn catalog_of_version(&self, version: u32, what: &str) -> Result<Arc<CatalogView>, Error> {
-        self.sync_catalog(None).await?;
-        let view = self.context.view();
-        if view.membership().cluster_version < version {
-            let message = format!("{what} need cluster version {version}: finish the upgrade of all nodes");
-            return Err(Error::new(ErrorKind::Unavailable, message));
-        }
-        Ok(view)
     }
 
     /// Sends a change to the meta group, and waits until this router's catalog shows it. `decode` converts the reply.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use granary_auth::{Action, Resource, policy};
-use granary_catalog::{ACCESS_CONTROL_VERSION, CatalogView, Policies};
+use granary_catalog::{CatalogView, Policies};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::v1;
 use granary_types::feature_group::check_name;
@@ -17,13 +17,13 @@ impl Router {
     /// Validates a policy, and creates or replaces it.
     ///
     /// # Errors
-    /// `Invalid` with the mistake; `LimitExceeded`; `Unavailable` while nodes of an older build are in the cluster;
-    /// `Unavailable` or `Unknown` if the meta group did not respond.
+    /// `Invalid` with the mistake; `LimitExceeded`; `Unavailable` or `Unknown` if the meta group did not respond.
     pub async fn put_policy(&self, request: v1::PutPolicyRequest) -> Result<(), Error> {
         let v1::PutPolicyRequest { name, text, allow_unknown, dry_run } = request;
         self.caller.authorize(Action::ChangePolicies, Resource::Cluster)?;
         check_name("policy", &name)?;
-        let view = self.catalog_of_version(ACCESS_CONTROL_VERSION, "policies").await?;
+        self.sync_catalog(None).await?;
+        let view = self.context.view();
         let updated_by = self.caller.principal().map(|principal| principal.name().to_string()).unwrap_or_default();
         let stored = v1::Policy { name, text, updated_by, updated_at_ms: self.context.runtime.now_millis() };
         let validate =
@@ -45,7 +45,8 @@ impl Router {
     /// `NotFound`; otherwise as [`Router::put_policy`].
     pub async fn delete_policy(&self, name: &str) -> Result<(), Error> {
         self.caller.authorize(Action::ChangePolicies, Resource::Cluster)?;
-        let view = self.catalog_of_version(ACCESS_CONTROL_VERSION, "policies").await?;
+        self.sync_catalog(None).await?;
+        let view = self.context.view();
         let details = json!({ "delete": name, "text": view.policies().get(name)?.text });
         let audit = self.caller.authorize_change(Action::ChangePolicies, Resource::Cluster, details)?;
         let find_applied = |view: &CatalogView| view.policies().get(name).is_err().then_some(());
