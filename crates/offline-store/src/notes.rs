@@ -1,5 +1,8 @@
 //! Small JSON documents below a table, which say what a vacuum must keep and what it may delete: pins of versions, and
 //! lists of the files of other programs that a rewrite has replaced.
+//!
+//! A vacuum announces the files that it will delete, and then reads the pins. A pin is written, and then reads these
+//! announcements. So one of the two always sees the other.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -16,6 +19,9 @@ use crate::{AsOf, Error, OfflineTable};
 
 const PINS: &str = "_granary/pins";
 const REPLACED: &str = "_granary/replaced";
+const VACUUMS: &str = "_granary/vacuums";
+/// An older announcement is that of a vacuum that was killed.
+const VACUUM_AGE_MAX_MS: i64 = 7 * 86_400_000;
 
 /// A file of another program whose rows were copied. It is Granary's to delete once it has left the table.
 #[derive(Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -44,18 +50,43 @@ impl OfflineTable {
     /// Keeps the files and the log of these versions until [`Self::unpin`] or an erasure. Replaces a pin of this name.
     ///
     /// # Errors
-    /// Those of [`Self::as_of`] if a version cannot be read any more. Nothing is pinned then.
+    /// Those of [`Self::as_of`] if a version cannot be read any more, or a vacuum is deleting one of its files.
+    /// Nothing is pinned then.
     pub fn pin<'a>(&'a self, name: &'a str, versions: &'a [u64]) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.put_note(PINS, name, &versions).await?;
+            let announced = self.notes::<Vec<u64>>(VACUUMS).await?;
+            let doomed: HashSet<u64> = announced.into_iter().flat_map(|(_, hashes)| hashes).collect();
             for version in versions {
-                match self.as_of(AsOf::Version(*version)).await {
+                match self.check_version_stays(*version, &doomed).await {
                     Err(error) if error.kind() == ErrorKind::NotFound => return self.unpin(name).await.and(Err(error)),
-                    readable => drop(readable?),
+                    checked => checked?,
                 }
             }
             Ok(())
         })
+    }
+
+    /// `doomed` has the hashes of the paths that vacuums are deleting.
+    async fn check_version_stays(&self, version: u64, doomed: &HashSet<u64>) -> Result<(), Error> {
+        let files = self.as_of(AsOf::Version(version)).await?.files()?;
+        match files.into_iter().find(|file| doomed.contains(&hash_of(&file.location))) {
+            Some(file) => Err(Error::VersionLostFile { version, file: file.path, newest: self.version() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Announces that a vacuum will delete these files, unless they are pinned by now. Returns the announcements that the
+    /// vacuum must delete at its end. They have hashes, because a path may contain a record identifier.
+    pub(crate) async fn announce_vacuum(&self, files: &[ObjectMeta]) -> Result<Vec<Path>, Error> {
+        let runtime = self.warehouse.runtime();
+        let name = format!("{:032x}", runtime.random_id());
+        self.put_note(VACUUMS, &name, &files.iter().map(|file| hash_of(&file.location)).collect::<Vec<_>>()).await?;
+        let listed: Vec<ObjectMeta> = self.delta.object_store().list(Some(&Path::from(VACUUMS))).try_collect().await?;
+        let is_stale = |note: &ObjectMeta| {
+            note.last_modified.timestamp_millis() < runtime.now_millis().cast_signed() - VACUUM_AGE_MAX_MS
+        };
+        Ok(listed.into_iter().filter(is_stale).map(|note| note.location).chain([note_path(VACUUMS, &name)]).collect())
     }
 
     /// Removes a pin, if it exists.
@@ -107,6 +138,10 @@ impl OfflineTable {
         }
         Ok(notes)
     }
+}
+
+fn hash_of(path: &Path) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(path.as_ref().as_bytes())
 }
 
 fn note_path(directory: &str, name: &str) -> Path {

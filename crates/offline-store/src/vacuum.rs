@@ -100,13 +100,17 @@ impl OfflineTable {
         Box::pin(async move {
             // The newest Iceberg document must not name the files.
             self.publish_iceberg().await?;
+            let mut announcements = Vec::new();
             if !plan.files.is_empty() {
+                announcements = self.announce_vacuum(&plan.files).await?;
                 // A version may have been pinned since the plan was made.
                 self.refresh().await?;
                 let pinned = self.pinned_files().await?;
                 plan.files.retain(|file| !pinned.contains(&file.location));
             }
-            self.delete_all(plan.files.into_iter().map(|file| file.location).chain(plan.obsolete_notes).collect()).await
+            self.delete_all(plan.files.into_iter().map(|file| file.location).chain(plan.obsolete_notes).collect())
+                .await?;
+            self.delete_all(announcements).await
         })
     }
 

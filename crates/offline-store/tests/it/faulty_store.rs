@@ -33,6 +33,8 @@ pub(crate) struct Faults {
     pub(crate) stale_listing: Mutex<Vec<ObjectMeta>>,
     /// Whether every put succeeds and overwrites, as in a store without conditional puts.
     pub(crate) ignore_conditions: std::sync::atomic::AtomicBool,
+    /// Whether every deletion fails.
+    pub(crate) fail_deletes: std::sync::atomic::AtomicBool,
 }
 
 impl Faults {
@@ -102,6 +104,9 @@ impl ObjectStore for FaultyStore {
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
+        if self.faults.fail_deletes.load(Ordering::SeqCst) {
+            return locations.map(|_| Err(broken())).boxed();
+        }
         self.inner.delete_stream(locations)
     }
 

@@ -10,6 +10,7 @@ mod iceberg;
 mod import_stamps;
 mod log;
 mod owner;
+mod pins;
 mod removed_files;
 mod rewrite;
 mod statistics;
