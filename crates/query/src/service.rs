@@ -45,6 +45,7 @@ use response_sender::{Disconnected, ResponseItem, ResponseSender};
 
 mod flight;
 mod handle;
+mod missing_file;
 mod offline_status;
 mod offline_wait;
 mod profile;
@@ -371,6 +372,7 @@ impl Inner {
             inner.metrics.calls.with_label_values(&[method, outcome_label(&result)]).inc();
             if let Err(error) = result {
                 tracing::debug!(method, %error, "query failed");
+                let error = Box::pin(inner.explain_missing_file(error)).await;
                 // Fails if the client has disconnected.
                 let _ = sender.send(to_item(error)).await;
             }

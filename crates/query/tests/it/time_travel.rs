@@ -1,10 +1,16 @@
 //! `FOR VERSION AS OF`, `FOR TIMESTAMP AS OF` and `"t$history"`, in both dialects.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use futures::{StreamExt, TryStreamExt};
+use granary_auth::Caller;
+use granary_offline_store::RewriteScope;
 use granary_proto::convert::status_of;
-use granary_proto::v1::PointInTimeJoinRequest;
-use tonic::{Code, Status};
+use granary_proto::v1::query_server::Query;
+use granary_proto::v1::{PointInTimeJoinRequest, SqlRequest};
+use granary_query::Settings;
+use tonic::{Code, Request, Status};
 
 use crate::fixture::{Fixture, Imported, joined, put, texts};
 use crate::trino::first_row;
@@ -227,4 +233,34 @@ async fn imported_rows_must_be_read_as_they_were_or_not_at_all() {
     std::fs::remove_file(&file).expect("removed");
     assert_refused(&mut fixture, "VERSION AS OF 3", Code::NotFound, "file=part-1.parquet").await;
     assert_eq!(count(&mut fixture, "VERSION AS OF 2").await.expect("all its files"), "2");
+}
+
+#[tokio::test]
+async fn a_query_whose_files_are_vacuumed_must_not_report_a_loss() {
+    let settings = Settings { partitions: 1, message_bytes_max: 1, messages_waiting_max: 1, ..Settings::default() };
+    let mut fixture = Fixture::with(settings, Default::default()).await;
+    for _ in 0..6 {
+        let event = || put(&[("id", "a"), ("age", "1"), ("event_time", "2023-01-01T00:00:00Z")]);
+        fixture.append("customers", std::iter::repeat_with(event).take(9_000).collect()).await;
+    }
+    let start = async |fixture: &Fixture| {
+        let mut request = Request::new(SqlRequest { sql: "SELECT age FROM customers".to_owned() });
+        request.extensions_mut().insert(Caller::trusted());
+        fixture.service.sql(request).await.expect("started").into_inner()
+    };
+    let mut slow = start(&fixture).await;
+    slow.next().await.expect("a message").expect("the first rows");
+
+    let mut table = fixture.table("customers").await;
+    let plan = table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan");
+    table.rewrite(&plan, &|_| true).await.expect("rewritten");
+    let plan = table.plan_vacuum(Some(Duration::ZERO)).await.expect("a plan");
+    table.vacuum(plan).await.expect("vacuumed");
+    let failed = slow.try_collect::<Vec<_>>().await.expect_err("its files are gone");
+    assert!(failed.code() == Code::Unavailable && failed.message().contains("repeat the query"), "{failed}");
+
+    let (file, _) = table.file_sizes().expect("files").remove(0);
+    std::fs::remove_file(directory(&fixture).await.join(file)).expect("deleted");
+    let failed = start(&fixture).await.try_collect::<Vec<_>>().await.expect_err("the table has lost a file");
+    assert_eq!(failed.code(), Code::DataLoss, "{failed}");
 }
