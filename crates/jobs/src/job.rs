@@ -1,6 +1,7 @@
 //! A job that this process runs, as its operation sees it.
 
-use std::sync::Arc;
+use std::collections::HashSet;
+use std::sync::{Arc, OnceLock};
 
 use granary_auth::{Action, Caller, Resource};
 use granary_proto::internal::job_decision::Decision;
@@ -23,6 +24,8 @@ pub(crate) struct RunningJob {
     pub(crate) state: watch::Sender<Job>,
     /// The stored decision, as soon as this process knows it.
     pub(crate) decision: watch::Sender<Option<Decision>>,
+    /// The ids of the jobs that had ended at [`Self::watch_purges`].
+    pub(crate) ended_earlier: OnceLock<HashSet<String>>,
 }
 
 impl RunningJob {

@@ -16,6 +16,7 @@ mod load;
 mod maintenance;
 mod metrics;
 mod operation;
+mod overlap;
 mod purge;
 mod retry;
 mod revert;

@@ -173,6 +173,7 @@ impl Context {
         let mut response = LoadResponse { online_records: rows.newest_count() as u64, ..response };
         job.step("write the files");
         let prepared = async {
+            job.watch_purges().await?;
             match &call.plan.earlier {
                 Some(earlier) => {
                     call.table.refresh().await?;
@@ -181,7 +182,7 @@ impl Context {
                 None => rows.write_older(job, &mut load).await?,
             }
             rows.spool_newest(&self.query)?.upload(&*job.store.objects, &job.store.rows_path(&job.id)).await?;
-            Ok(job.begin_commit_of_load(response.clone()).await?)
+            Ok(job.begin_writes(response.clone()).await?)
         };
         if let Err(error) = prepared.await {
             load.abort().await;

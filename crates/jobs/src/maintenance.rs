@@ -28,8 +28,14 @@ impl Context {
         let work = work(move |job| async move {
             let bytes = self.warehouse.settings().rewrite_memory_bytes.min(self.query.memory_bytes_max() / 8 * 3);
             let _memory = self.reserve_memory(&job, if dry_run { 0 } else { bytes }).await?;
+            job.watch_purges().await?;
             let table = self.table_to_maintain(&group).await?;
-            optimize_table(&job, table, dry_run).await.map(Outcome::Optimize)
+            let optimized = optimize_table(&job, table, dry_run).await;
+            if optimized.is_err() {
+                // A purge deletes files at once, which is no damage of the table.
+                job.check_no_purge().await?;
+            }
+            optimized.map(Outcome::Optimize)
         });
         Ok(Operation {
             request: Request::Optimize(request),

@@ -51,7 +51,7 @@ const NOT_REACHED: [&str; 11] = [
     "names, descriptions, tags, expectations and policies that people wrote",
     "backups, snapshots of volumes, and older versions of objects in a bucket with versioning",
     "disks of nodes that have left the cluster, and free blocks of file systems",
-    "logs, temporary files, the memory of processes, and jobs that ran at the same time",
+    "logs, temporary files, and the memory of processes",
 ];
 
 /// A feature group that has or had the name, with those of the identifiers that its records can have.
@@ -68,6 +68,7 @@ impl Context {
         let record_hashes: Vec<_> = canonical.iter().map(|record| hash(&feature_group, record)).collect();
         let details = json!({ "record_hashes": record_hashes });
         let work = work(move |job| async move {
+            job.wait_for_writing_jobs(&self.runtime).await?;
             job.begin_change().await?;
             let receipt = self.erase(&job, &targets).await.map_err(|error| unfinished("purge", error))?;
             Ok(Outcome::Purge(PurgeReceipt { feature_group, record_hashes, ..receipt }))

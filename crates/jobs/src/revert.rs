@@ -22,7 +22,7 @@ use granary_offline_store::{
 };
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
-use granary_proto::v1::{RevertRequest, RevertResponse};
+use granary_proto::v1::{JobKind, RevertRequest, RevertResponse};
 use granary_query::{SELECTED, authorize_files};
 use granary_types::record::RawValue;
 use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, RecordIdentifier, Version, WriteStamp};
@@ -80,6 +80,13 @@ impl Context {
         group: &Arc<FeatureGroup>,
         request: &RevertRequest,
     ) -> Result<RevertResponse, Error> {
+        if !job.has_begun_change()
+            && let Some(load) = job.writing_job(&[JobKind::Load]).await?
+        {
+            let message = format!("a load of the group is still writing: repeat the revert after job {}", load.id);
+            return Err(Refusal::new(ErrorKind::Conflict, message).into());
+        }
+        job.watch_purges().await?;
         let first = self.revert_round(job, group, request, request.apply).await?;
         if !request.apply {
             return Ok(first);

@@ -1,7 +1,7 @@
 //! Runs operations as jobs: gives each an id, stores its state at every heartbeat, audits it, and stores its end.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use granary_auth::{AuditEntry, Caller, Resource};
@@ -91,7 +91,7 @@ impl Runner {
         let (Attempt { job, decision, caller, store, audit, permit }, runner) = (attempt, Arc::clone(self));
         let Operation { action, groups, work, .. } = operation;
         let (id, state, decision) = (job.id.clone(), watch::Sender::new(job), watch::Sender::new(decision));
-        let job = Arc::new(RunningJob { id, caller, store, action, groups, state, decision });
+        let job = Arc::new(RunningJob { id, caller, store, action, groups, state, decision, ended_earlier: OnceLock::new() });
         self.own_jobs.lock().insert(job.id.clone(), Arc::clone(&job));
         self.metrics.running.inc();
         let own = Arc::clone(&job);

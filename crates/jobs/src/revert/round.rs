@@ -102,7 +102,7 @@ impl<'a> Round<'a> {
         };
         let writes: Vec<_> = records.iter().zip(states).map(|(record, online)| self.plan(record, online)).collect();
         if writes.iter().any(|writes| !writes.is_empty()) {
-            self.job.begin_change().await?;
+            self.job.begin_writes(Default::default()).await?;
         }
         let writes: Vec<_> = writes.into_iter().map(|writes| write_record(router, writes)).collect();
         stream::iter(writes).buffer_unordered(RECORDS_IN_FLIGHT).try_collect::<()>().await?;

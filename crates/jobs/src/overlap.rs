@@ -1,0 +1,79 @@
+//! Keeps the writes of loads and reverts apart from purges, because these writes could bring an erased record back.
+//!
+//! A purge is stored first, and then waits for the jobs that have decided to write. A load or a revert stores its decision
+//! first, and then fails if it finds a purge. So at least one of the two sees the other, and only the purge waits.
+
+use std::time::Duration;
+
+use granary_proto::internal::job_decision::Decision;
+use granary_proto::v1::{Job, JobKind, JobState, LoadResponse};
+use granary_runtime::Runtime;
+use granary_types::{Error, ErrorKind};
+
+use crate::job::RunningJob;
+use crate::retry::with_retries;
+
+/// How often a purge looks whether the job that it waits for has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+impl RunningJob {
+    /// Makes [`Self::check_no_purge`] also find the purges that end from now on.
+    pub(crate) async fn watch_purges(&self) -> Result<(), Error> {
+        let ended = self.store.ended_ids().await?;
+        self.ended_earlier.get_or_init(|| ended.into_iter().collect());
+        Ok(())
+    }
+
+    /// As [`Self::begin_commit_of_load`], for a job that writes through the router what it has read since
+    /// [`Self::watch_purges`]. No purge of the group erases anything from now until the end of this job.
+    pub(crate) async fn begin_writes(&self, load: LoadResponse) -> Result<(), Error> {
+        let has_begun = self.has_begun_change();
+        self.begin_commit_of_load(load).await?;
+        if has_begun { Ok(()) } else { self.check_no_purge().await }
+    }
+
+    /// # Errors
+    /// `Conflict` if a purge of the group runs, or has ended since [`Self::watch_purges`].
+    pub(crate) async fn check_no_purge(&self) -> Result<(), Error> {
+        // In this order, because a job's end is stored before its state is deleted.
+        let mut ids: Vec<String> = self.store.running().await?.into_keys().collect();
+        ids.extend(self.store.ended_ids().await?);
+        ids.retain(|id| self.ended_earlier.get().is_none_or(|ended| !ended.contains(id)));
+        for id in ids {
+            if self.other_job_of_group(&id).await?.is_some_and(|job| job.kind() == JobKind::Purge) {
+                let message = format!("a purge of the group ran at the same time: repeat this job after job {id}");
+                return Err(Error::new(ErrorKind::Conflict, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until no load or revert of the group writes, including those that wait for their takeover.
+    pub(crate) async fn wait_for_writing_jobs(&self, runtime: &Runtime) -> Result<(), Error> {
+        while let Some(job) = with_retries(runtime, || self.writing_job(&[JobKind::Load, JobKind::Revert])).await? {
+            self.step(&format!("wait for the {} of job {}", job.kind().word(), job.id));
+            self.check_not_stopped()?;
+            runtime.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// A running job of the same group and of one of these kinds that has begun its change.
+    pub(crate) async fn writing_job(&self, kinds: &[JobKind]) -> Result<Option<Job>, Error> {
+        for (id, _) in self.store.running().await?.into_iter().filter(|(_, objects)| objects.has_decision()) {
+            if let Some(job) = self.other_job_of_group(&id).await?
+                && job.state() == JobState::Running
+                && kinds.contains(&job.kind())
+                && let Some(Decision::Complete(_)) = self.store.decision(&id).await?
+            {
+                return Ok(Some(job));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn other_job_of_group(&self, id: &str) -> Result<Option<Job>, Error> {
+        let group = self.state.borrow().feature_group.clone();
+        Ok(self.store.job(id).await?.filter(|job| job.id != self.id && job.feature_group.eq_ignore_ascii_case(&group)))
+    }
+}
