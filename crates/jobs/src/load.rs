@@ -96,8 +96,9 @@ impl Context {
             };
             let mut table = self.intact_table(&job.groups[0]).await?;
             let Some(load) = table.load_history().await?.find(&id).cloned() else {
-                let message = "the job's process has died before the commit: repeat the load";
-                return Err(Refusal::new(ErrorKind::Unavailable, message).into());
+                let message = "the job's process has stopped during the commit, which it may still make if it was only \
+                               paused: repeat the load, which skips the files that were loaded";
+                return Err(Refusal::new(ErrorKind::Unknown, message).into());
             };
             if load.state == LoadState::PutsPending {
                 check_resumable(&load, load.fingerprint, table.last_erasure().await?)?;

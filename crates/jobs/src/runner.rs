@@ -1,7 +1,10 @@
 //! Runs operations as jobs: gives each an id, stores its state at every heartbeat, audits it, and stores its end.
 
 use std::collections::HashMap;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
+use std::task::Poll;
 use std::time::Duration;
 
 use granary_auth::{AuditEntry, Caller, Resource};
@@ -10,10 +13,11 @@ use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{Job, JobKind, JobState};
-use granary_runtime::TaskKind;
+use granary_runtime::{Runtime, TaskKind};
 use granary_types::{Error, ErrorKind};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::time::Instant;
 
 use crate::Context;
 use crate::job::RunningJob;
@@ -26,6 +30,8 @@ use crate::store::JobStore;
 const JOBS_MAX: usize = 16;
 /// How often a job stores its state, and looks whether it was cancelled or taken over.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// For how long after a heartbeat the work goes on. Other processes wait longer before they take the job over.
+const WORK_LEASE: Duration = Duration::from_secs(10);
 
 /// Runs the jobs of one process.
 #[derive(Debug)]
@@ -78,25 +84,27 @@ impl Runner {
         let input =
             JobInput { caller: caller.to_stored(), feature_group_ids, request: Some(operation.request.clone()) };
         let audit = begin_audit(&caller, &job, &operation)?;
+        let leased_at = runtime.instant();
         store.create(&job, &input).await.map_err(|error| {
             let message =
                 format!("job {} may have been stored, and then runs within a minute: {}", job.id, error.message);
             Error::new(ErrorKind::Unknown, message)
         })?;
-        Ok(self.run(Attempt { job, decision: None, caller, store, audit, permit }, operation))
+        Ok(self.run(Attempt { job, decision: None, caller, store, audit, permit, leased_at }, operation))
     }
 
     /// Runs an attempt at a job that is stored.
     pub(crate) fn run(self: &Arc<Self>, attempt: Attempt, operation: Operation) -> Arc<RunningJob> {
-        let (Attempt { job, decision, caller, store, audit, permit }, runner) = (attempt, Arc::clone(self));
+        let (Attempt { job, decision, caller, store, audit, permit, leased_at }, runner) = (attempt, Arc::clone(self));
         let Operation { action, groups, work, .. } = operation;
         let (id, state, decision) = (job.id.clone(), watch::Sender::new(job), watch::Sender::new(decision));
-        let job = Arc::new(RunningJob { id, caller, store, action, groups, state, decision, ended_earlier: OnceLock::new() });
+        let job =
+            Arc::new(RunningJob { id, caller, store, action, groups, state, decision, ended_earlier: OnceLock::new() });
         self.own_jobs.lock().insert(job.id.clone(), Arc::clone(&job));
         self.metrics.running.inc();
         let own = Arc::clone(&job);
         self.context.runtime.spawn_until_shutdown("job supervisor", async move {
-            if let Some(result) = runner.supervise(&own, work).await {
+            if let Some(result) = runner.supervise(&own, work, leased_at).await {
                 let (state, decision) = (own.state.borrow().clone(), own.decision.borrow().clone());
                 let job = ended(state, result, decision.as_ref());
                 finish_audit(audit, &job);
@@ -113,8 +121,10 @@ impl Runner {
 
     /// Runs the work on the threads for long computations, so that it cannot delay the heartbeats. `None` if another process
     /// has taken the job over. The work is dropped with this future.
-    async fn supervise(&self, job: &Arc<RunningJob>, work: Work) -> Option<Result<Outcome, Error>> {
+    async fn supervise(&self, job: &Arc<RunningJob>, work: Work, leased_at: Instant) -> Option<Result<Outcome, Error>> {
         let (work, (mut sender, result)) = (work(Arc::clone(job)), oneshot::channel());
+        let (lease, lease_end) = watch::channel(leased_at + WORK_LEASE);
+        let work = while_leased(self.context.runtime.clone(), lease_end, work);
         self.context.query.runtime().spawn(TaskKind::Request, "job", async move {
             tokio::select! {
                 result = work => drop(sender.send(result.map_err(Error::from))),
@@ -124,8 +134,9 @@ impl Runner {
         let heartbeats = async {
             loop {
                 self.context.runtime.sleep(HEARTBEAT_INTERVAL).await;
+                let begun = self.context.runtime.instant();
                 match self.heartbeat(job).await {
-                    Ok(true) => {}
+                    Ok(true) => lease.send_modify(|end| *end = begun + WORK_LEASE),
                     Ok(false) => return tracing::warn!(job = job.id, "another process has taken the job over"),
                     Err(error) => tracing::debug!(job = job.id, %error, "cannot store the state of the job"),
                 }
@@ -171,6 +182,27 @@ impl Runner {
     }
 }
 
+/// Suspends `work` while its lease is over. So a process that was paused learns of a takeover before it does anything more.
+async fn while_leased<T>(
+    runtime: Runtime,
+    mut lease_end: watch::Receiver<Instant>,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = pin!(work);
+    loop {
+        let leased = poll_fn(|task| match runtime.instant() < *lease_end.borrow() {
+            true => work.as_mut().poll(task).map(Some),
+            false => Poll::Ready(None),
+        });
+        if let Some(result) = leased.await {
+            return result;
+        }
+        if lease_end.changed().await.is_err() {
+            return pending().await;
+        }
+    }
+}
+
 /// What an attempt at a job begins with.
 pub(crate) struct Attempt {
     pub(crate) job: Job,
@@ -179,6 +211,8 @@ pub(crate) struct Attempt {
     pub(crate) store: JobStore,
     pub(crate) audit: Vec<AuditEntry>,
     pub(crate) permit: OwnedSemaphorePermit,
+    /// A time before the attempt was stored, from which its first lease counts.
+    pub(crate) leased_at: Instant,
 }
 
 fn kind_and_group(request: &Request) -> (JobKind, &str) {
@@ -235,4 +269,21 @@ pub(crate) fn ended(job: Job, result: Result<Outcome, Error>, decision: Option<&
     };
     let progress = job.progress.filter(|_| error.is_some());
     Job { state: state.into(), is_cancellable: false, progress, error: error.map(Into::into), outcome, ..job }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn work_is_suspended_until_its_lease_is_renewed() {
+        let runtime = Runtime::system();
+        let (lease, lease_end) = watch::channel(runtime.instant());
+        let mut work = pin!(while_leased(runtime.clone(), lease_end, async { "done" }));
+        assert_eq!(work.as_mut().now_or_never(), None);
+        lease.send_replace(runtime.instant() + Duration::from_hours(1));
+        assert_eq!(work.await, "done");
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every process watches the objects of the running jobs. If the objects of a job have not changed for a lease, by the
 //! watcher's own clock, the first process to claim the next attempt runs the job's request again. All operations can be
-//! repeated, also while a process that was only paused continues until its next heartbeat.
+//! repeated. A process that was only paused completes the requests that it has sent, and does nothing more.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
     };
     // No attempt is used up while the cluster is away.
     runner.context.query.sync_catalog().await?;
-    let (permit, attempts) = (runner.permit()?, objects.attempts() + 1);
+    let (permit, attempts, leased_at) = (runner.permit()?, objects.attempts() + 1, runtime.instant());
     if !store.claim(id, attempts, runtime.random_id() as u64).await? {
         return Ok(());
     }
@@ -74,7 +74,7 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
     });
     match prepared.await {
         Ok((audit, caller, operation)) => {
-            drop(runner.run(Attempt { job, decision, caller, store, audit, permit }, operation))
+            drop(runner.run(Attempt { job, decision, caller, store, audit, permit, leased_at }, operation))
         }
         Err(error) => {
             let message = format!("the job's process has died, and the job must be repeated: {}", error.message);
