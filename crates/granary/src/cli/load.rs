@@ -80,7 +80,11 @@ pub(super) async fn run(context: &Context, args: LoadArgs, config: &Config, runt
     let loader = Loader { context, runtime, inputs: inputs.into(), csv: args.read.csv(), options };
     let plan = loader.plan().await?;
     let mut report = Report::new(&loader.options, &loader.inputs, &plan);
-    let calls = calls(&loader.options, &plan);
+    let mut calls = calls(&loader.options, &plan);
+    if calls.is_empty() && args.job.detach {
+        // A script expects the id of a job, also if that job skips all files.
+        calls.push((loader.options.load_id.clone(), (0..loader.inputs.len()).collect()));
+    }
     for (index, (id, files)) in calls.iter().enumerate() {
         // Loads that were interrupted must end before the next load begins.
         let job = DetachArgs { detach: args.job.detach && index + 1 == calls.len() };
