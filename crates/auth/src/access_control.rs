@@ -17,10 +17,12 @@ use prometheus::{IntCounter, IntGauge, Registry};
 use tokio::sync::watch;
 
 use crate::access_keys::{AccessKey, AccessKeys};
-use crate::audit;
+use crate::action::Action;
+use crate::audit::{self, AuditEntry};
 use crate::authorizer::Authorizer;
 use crate::browsers::{AllowedHosts, host_of, is_cross_origin};
 use crate::caller::{Caller, StoredCaller};
+use crate::entities::Resource;
 use crate::issuer::{self, Issuer};
 use crate::principal::{ADMIN, CLUSTER, Credential, Principal};
 use crate::refusals::Refusals;
@@ -260,6 +262,22 @@ impl AccessControl {
             }
         };
         Ok(Caller::new(&self.0.authorizer, credential, &ConnectionInfo { source_ip, is_tls, identity: None }))
+    }
+
+    /// Begins an entry of the audit log for a job that cannot be taken over, in the name of the caller from
+    /// [`Caller::to_stored`]. It checks no permission, because that caller may have lost all.
+    pub fn audit_of_stored_caller(
+        &self,
+        stored: &str,
+        action: Action,
+        resource: Resource<'_>,
+        details: serde_json::Value,
+    ) -> AuditEntry {
+        let change = |caller: StoredCaller| audit::Change {
+            principal: caller.principal.map(|(name, _)| name),
+            ..self.0.authorizer.change(caller.source_ip, action, resource, details)
+        };
+        AuditEntry(serde_json::from_str(stored).ok().map(change).map(Box::new))
     }
 
     /// Checks that a caller is one of Granary's own processes.

@@ -271,15 +271,8 @@ impl Caller {
     ) -> Result<AuditEntry, Error> {
         self.authorize(action, resource)?;
         let change = |caller: &Arc<Authenticated>| Change {
-            file: caller.authorizer.audit_log.clone(),
-            time: entities::time_text(caller.authorizer.runtime.now_millis()),
             principal: self.principal().map(|principal| principal.name().to_string()),
-            source_ip: caller.connection.source_ip,
-            action: action.name(),
-            resource: resource.to_string(),
-            details,
-            outcome: "unknown",
-            error: None,
+            ..caller.authorizer.change(caller.connection.source_ip, action, resource, details)
         };
         Ok(AuditEntry(self.0.as_ref().map(change).map(Box::new)))
     }
@@ -312,5 +305,22 @@ impl Caller {
         let context = || entities::context(connection, authorizer.runtime.now_millis());
         let (verdict, hidden) = policies.decide(&credential.principal, action, resource, context);
         Ok((Decision::ByPolicies(verdict), hidden))
+    }
+}
+
+impl Authorizer {
+    /// An entry of the audit log, without a principal and with an unknown outcome.
+    pub(crate) fn change(&self, source_ip: IpAddr, action: Action, resource: Resource<'_>, details: Value) -> Change {
+        Change {
+            file: self.audit_log.clone(),
+            time: entities::time_text(self.runtime.now_millis()),
+            principal: None,
+            source_ip,
+            action: action.name(),
+            resource: resource.to_string(),
+            details,
+            outcome: "unknown",
+            error: None,
+        }
     }
 }

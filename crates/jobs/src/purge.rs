@@ -62,8 +62,24 @@ struct Target {
 
 impl Context {
     pub(crate) async fn purge(self: Arc<Self>, caller: &Caller, request: PurgeRequest) -> Result<Operation, Error> {
+        let groups = self.groups_to_purge(caller, &request.feature_group).await?;
+        self.purge_operation(request, groups)
+    }
+
+    /// Purges the groups with these ids, also if they were deleted meanwhile, and no group that has got the name since.
+    pub(crate) fn resume_purge(self: Arc<Self>, request: PurgeRequest, ids: &[u32]) -> Result<Operation, Error> {
+        let catalog = Arc::clone(&self.catalog.borrow());
+        let with_id = |id: &u32| catalog.groups_with_deleted().find(|group| group.id.0 == *id).cloned();
+        self.purge_operation(request, ids.iter().filter_map(with_id).collect())
+    }
+
+    fn purge_operation(
+        self: Arc<Self>,
+        request: PurgeRequest,
+        groups: Vec<Arc<FeatureGroup>>,
+    ) -> Result<Operation, Error> {
+        check_not_dropping(&groups)?;
         let feature_group = request.feature_group.clone();
-        let groups = self.groups_to_purge(caller, &feature_group).await?;
         let (targets, canonical) = targets(&groups, &request.records)?;
         let record_hashes: Vec<_> = canonical.iter().map(|record| hash(&feature_group, record)).collect();
         let details = json!({ "record_hashes": record_hashes });
@@ -86,11 +102,6 @@ impl Context {
         }
         groups.extend(catalog.groups().filter(|group| group.name.eq_ignore_ascii_case(name)).cloned());
         groups.iter().try_for_each(|group| caller.authorize(Action::PurgeRecord, Resource::Group(group)))?;
-        if let Some(group) = groups.iter().find(|group| group.status == FeatureGroupStatus::Dropping) {
-            let message =
-                format!("repeat the drop of the deleted group {name:?} first, which is not complete: id={}", group.id);
-            return Err(Refusal::new(ErrorKind::Conflict, message).into());
-        }
         Ok(groups)
     }
 
@@ -285,6 +296,13 @@ impl Context {
         }
         Ok(())
     }
+}
+
+fn check_not_dropping(groups: &[Arc<FeatureGroup>]) -> Result<(), Refusal> {
+    let Some(group) = groups.iter().find(|group| group.status == FeatureGroupStatus::Dropping) else { return Ok(()) };
+    let message =
+        format!("repeat the drop of the deleted group {:?} first, which is not complete: id={}", group.name, group.id);
+    Err(Refusal::new(ErrorKind::Conflict, message))
 }
 
 /// Groups of one name may have identifiers of different types. An identifier that fits none of them is

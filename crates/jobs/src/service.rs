@@ -252,10 +252,13 @@ async fn find_job(runner: &Runner, caller: &Caller, id: &str) -> Result<Job, Err
 }
 
 async fn read_job(runner: &Runner, id: &str) -> Result<Option<Job>, Error> {
-    match runner.own_job(id) {
-        Some(own) => Ok(Some(own.state.borrow().clone())),
-        None => runner.store()?.job(id).await,
+    if let Some(own) = runner.own_job(id) {
+        return Ok(Some(own.state.borrow().clone()));
     }
+    let store = runner.store()?;
+    let Some(job) = store.job(id).await? else { return Ok(None) };
+    // The decision may be newer than the last heartbeat.
+    Ok(Some(Job { is_cancellable: job.is_cancellable && store.decision(id).await?.is_none(), ..job }))
 }
 
 fn may_see(caller: &Caller, job: Option<&Job>) -> Result<bool, Error> {

@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_auth::Caller;
+use granary_auth::{Action, Caller, Resource};
 use granary_proto::internal::JobInput;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::job_input::Request;
-use granary_proto::v1::{Job, JobState};
+use granary_proto::v1::{Job, JobKind, JobState};
 use granary_types::{Error, ErrorKind};
+use serde_json::json;
 
 use crate::job::reason_to_stop;
 use crate::operation::Operation;
@@ -79,10 +80,23 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
         Err(error) => {
             let message = format!("the job's process has died, and the job must be repeated: {}", error.message);
             let error = decision.as_ref().and_then(reason_to_stop).unwrap_or(Error { message, ..error });
+            audit_failure(runner, &job, &input, &error);
             runner.end(&store, ended(job, Err(error), decision.as_ref())).await;
         }
     }
     Ok(())
+}
+
+/// Earlier attempts may have changed something, and their processes have written no entry.
+fn audit_failure(runner: &Runner, job: &Job, input: &JobInput, error: &Error) {
+    let action = match job.kind() {
+        JobKind::Purge | JobKind::Vacuum => Action::PurgeRecord,
+        JobKind::Drop => Action::DropFeatureGroup,
+        JobKind::Load | JobKind::Revert | JobKind::Optimize | JobKind::Unspecified => Action::WriteHistory,
+    };
+    let details = json!({ "job": job.id, "job_kind": job.kind().word() });
+    let group = Resource::group_named(&job.feature_group);
+    runner.context.access.audit_of_stored_caller(&input.caller, action, group, details).failed(error);
 }
 
 /// A load that has not begun its commit is stopped, because only its client has the rows.
@@ -107,7 +121,7 @@ async fn prepare(
     let request = input.request.clone().ok_or_else(|| Error::new(ErrorKind::Corrupt, "it has no request"))?;
     let operation = match request {
         Request::Load(options) => context.resume_load(&caller, options, decision.cloned()).await?,
-        Request::Purge(request) => context.purge(&caller, request).await?,
+        Request::Purge(request) => context.resume_purge(request, ids)?,
         Request::Drop(request) => context.resume_drop(request, ids),
         Request::Revert(request) => context.revert(&caller, request).await?,
         Request::Optimize(request) => context.optimize(&caller, request).await?,
