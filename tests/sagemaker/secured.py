@@ -419,7 +419,8 @@ class Cluster(contextlib.ExitStack):
         self.wait_for_key(identity, is_known=False)
 
     def wait_for_key(self, identity, is_known):
-        for client in [process.client(identity, process.probes) for process in self.processes if process.process]:
+        running = [process for process in self.processes if process.process and process.process.poll() is None]
+        for client in [process.client(identity, process.probes) for process in running]:
             wait_until(lambda: (client.http("GET", "/")[0] != 401) == is_known, 30, "the keys are reloaded")
 
 

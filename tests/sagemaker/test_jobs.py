@@ -74,8 +74,8 @@ def test_a_detached_job_is_listed_awaited_and_audited(cluster, name, tmp_path):
     alice, bob = (cluster.query.client(cluster.add_key(user, "loaders")) for user in ("alice", "bob"))
     (tmp_path / "rows.csv").write_text(rows(range(100), 5))
     started = job(alice, "load", name, tmp_path / "rows.csv", "--online", "--detach")
-    ended = job(cluster.victim.client(alice.identity), "job", "wait", started["id"])
-    assert (ended["state"], ended["created_by"], ended["outcome"]["online_records"]) == ("succeeded", "alice", 100)
+    end = job(cluster.victim.client(alice.identity), "job", "wait", started["id"])
+    assert (end["state"], end["created_by"], end["outcome"]["online_records"]) == ("succeeded", "alice", 100)
     assert online(cluster, name, [99]) == [5] and audited(cluster, started["id"]) == [("alice", "WriteHistory", "ok")]
     assert cluster.query.metric("granary_router_requests_total") > 0
     assert cluster.query.metric('granary_jobs_ended_total{kind="load",state="succeeded"}') == 1
@@ -118,6 +118,60 @@ def test_a_purge_erases_the_values_in_the_outcomes_of_earlier_jobs(cluster, name
     assert files_with(cluster.directory / "lake", str(record)) == []
 
 
+def putting_load(cluster, client, group, tmp_path):
+    """Starts a load of two rows for each of `RECORDS` records, and returns its job after the first put."""
+    (tmp_path / "rows.csv").write_text(rows(range(RECORDS), 1) + rows(range(RECORDS), 2).split("\n", 1)[1])
+    load = job(client, "load", group, tmp_path / "rows.csv", "--online", "--detach")
+    wait_until(lambda: online(cluster, group, [0]) == [2], 60, "the first put")
+    return load
+
+
+@contextlib.contextmanager
+def paused(process):
+    process.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        process.process.send_signal(signal.SIGCONT)
+
+
+def ended(cluster, started):
+    return cluster.history.ended(cluster.history.call("GetJob", id=started["id"]))
+
+
+def test_a_purge_waits_for_the_puts_of_a_load_and_a_revert_is_refused(cluster, name, tmp_path):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    since, load = now(), putting_load(cluster, cluster.victim.client(cluster.admin), name, tmp_path)
+    with paused(cluster.victim):
+        purge = job(cluster.history, "purge", name, "--record", str(RECORDS - 1), "--detach")
+        revert = ("feature-group", "revert", name, "--written-between", since, "now", "--apply")
+        assert f"repeat the revert after job {load['id']}" in cluster.history.granary(*revert, code=8)
+    assert [ended(cluster, it)["state"] for it in (load, purge)] == ["JOB_STATE_SUCCEEDED"] * 2
+    assert online(cluster, name, [RECORDS - 2, RECORDS - 1]) == [2, None] and count(cluster, name) == 2 * RECORDS - 2
+    skipped = job(cluster.history, "load", name, tmp_path / "rows.csv", "--online", "--detach")
+    assert ended(cluster, skipped)["load"]["already_loaded"]
+
+
+def test_a_load_does_not_begin_its_puts_during_a_purge(cluster, name, tmp_path):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    (tmp_path / "rows.csv").write_text(rows([1], 5))
+    with paused(*cluster.of("compactor")):
+        put(cluster.good, name, 1, 1, 1)
+        purge = job(cluster.history, "purge", name, "--record=1", "--detach")
+        assert purge["id"] in cluster.history.granary("load", name, tmp_path / "rows.csv", "--online", code=8)
+    assert ended(cluster, purge)["state"] == "JOB_STATE_SUCCEEDED"
+    assert online(cluster, name, [1]) == [None] and count(cluster, name) == 0
+
+
+def test_a_load_puts_nothing_into_a_new_group_of_the_same_name(cluster, name, tmp_path):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    load = putting_load(cluster, cluster.victim.client(cluster.admin), name, tmp_path)
+    with paused(cluster.victim):
+        cluster.good.call("DeleteFeatureGroup", name=name)
+        cluster.good.call("CreateFeatureGroup", **definition(name))
+    assert ended(cluster, load)["state"] == "JOB_STATE_FAILED" and count(cluster, name) == 0
+
+
 def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, name, tmp_path):
     """Four jobs wait for the same lease: a load among its puts, a load before its commit, a revert and a purge."""
     loaded, unloaded, reverted, purged = groups = [f"{name}-{what}" for what in ("a", "b", "c", "d")]
@@ -128,30 +182,30 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
     put(cluster.good, reverted, 1, 2, 666)
     put(cluster.good, purged, erased, 1, 1)
     victim, dana = cluster.victim.client(cluster.admin), cluster.victim.client(cluster.add_key("dana", "loaders"))
-    (tmp_path / "rows.csv").write_text(rows(range(RECORDS), 1) + rows(range(RECORDS), 2).split("\n", 1)[1])
+    erin = cluster.add_key("erin", "loaders")
 
     # Without the compactor, the revert and the purge wait half way.
-    compactor.process.send_signal(signal.SIGSTOP)
-    try:
+    with paused(compactor):
         put(cluster.good, purged, 1, 1, 1)
         revert = job(victim, "feature-group", "revert", reverted, "--written-between", since, "now", "--apply", "--detach")
         purge = job(victim, "purge", purged, "--record", str(erased), "--detach")
         wait_until(lambda: online(cluster, purged, [erased]) == [None], 30, "the erasure from the online store")
         assert "must complete" in cluster.history.granary("job", "cancel", purge["id"], code=8)
-        with open_load(cluster, victim, unloaded) as unsent:
-            load = job(dana, "load", loaded, tmp_path / "rows.csv", "--online", "--detach")
-            wait_until(lambda: online(cluster, loaded, [0]) == [2], 60, "the first put")
+        with open_load(cluster, cluster.victim.client(erin), unloaded) as unsent:
+            load = putting_load(cluster, dana, loaded, tmp_path)
             cluster.victim.stop()
-    finally:
-        compactor.process.send_signal(signal.SIGCONT)
+    cluster.remove_key(erin)
+    cluster.good.call("DeleteFeatureGroup", name=purged)
+    cluster.good.call("CreateFeatureGroup", **definition(purged))
     assert online(cluster, loaded, [RECORDS - 1]) == [None]
 
     for started in (load, revert, purge):
-        ended = cluster.history.ended(cluster.history.call("GetJob", id=started["id"]))
-        assert (ended["state"], ended["attempts"]) == ("JOB_STATE_SUCCEEDED", 2), ended
+        end = ended(cluster, started)
+        assert (end["state"], end["attempts"]) == ("JOB_STATE_SUCCEEDED", 2), end
     assert online(cluster, loaded, [RECORDS - 1]) == [2] and count(cluster, loaded) == 2 * RECORDS
     assert audited(cluster, load["id"]) == [("dana", "WriteHistory", "ok")]
     assert (online(cluster, reverted, [1]), trained(cluster, reverted, [1], [3])) == ([10], [[10]])
     assert "repeat the load" in cluster.history.ended(unsent)["error"]["message"] and count(cluster, unloaded) == 0
+    assert audited(cluster, unsent["id"]) == [("erin", "WriteHistory", "failed")]
     assert files_with(cluster.directory / "lake", str(erased)) == []
     assert list((cluster.directory / "lake").glob("_granary/jobs/running/*")) == []
