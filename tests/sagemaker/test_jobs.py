@@ -152,15 +152,19 @@ def test_a_purge_waits_for_the_puts_of_a_load_and_a_revert_is_refused(cluster, n
     assert ended(cluster, skipped)["load"]["already_loaded"]
 
 
-def test_a_load_does_not_begin_its_puts_during_a_purge(cluster, name, tmp_path):
+def test_a_load_and_a_revert_do_not_begin_to_write_during_a_purge(cluster, name, tmp_path):
     cluster.good.call("CreateFeatureGroup", **definition(name))
     (tmp_path / "rows.csv").write_text(rows([1], 5))
     with paused(*cluster.of("compactor")):
+        since = now()
         put(cluster.good, name, 1, 1, 1)
+        put(cluster.good, name, 2, 1, 666)
+        revert = job(cluster.history, "feature-group", "revert", name, "--written-between", since, "now", "--apply", "--detach")
         purge = job(cluster.history, "purge", name, "--record=1", "--detach")
         assert purge["id"] in cluster.history.granary("load", name, tmp_path / "rows.csv", "--online", code=8)
+    assert purge["id"] in ended(cluster, revert)["error"]["message"]
     assert ended(cluster, purge)["state"] == "JOB_STATE_SUCCEEDED"
-    assert online(cluster, name, [1]) == [None] and count(cluster, name) == 0
+    assert online(cluster, name, [1, 2]) == [None, 666] and count(cluster, name) == 1
 
 
 def test_a_load_puts_nothing_into_a_new_group_of_the_same_name(cluster, name, tmp_path):
