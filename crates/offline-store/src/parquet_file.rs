@@ -80,6 +80,17 @@ pub fn is_written_by_granary(footer: &ParquetMetaData) -> bool {
     footer.file_metadata().created_by().is_some_and(|creator| creator.starts_with(CREATOR))
 }
 
+/// Whether Granary wrote the file with this footer for the table of `group`, and not for a table from which it was copied.
+pub(crate) fn is_written_for(group: &FeatureGroup, footer: &ParquetMetaData) -> bool {
+    let creator = footer.file_metadata().created_by();
+    is_written_by_granary(footer) && creator.is_some_and(|creator| creator.ends_with(&table_mark(group)))
+}
+
+/// The end of the `created_by` of a table's files. Groups of different clusters may have the same id.
+fn table_mark(group: &FeatureGroup) -> String {
+    format!("(table {}-{})", group.id.0, group.created_at_ms)
+}
+
 /// Writes `rows` into files below the table. `store` is the table's store.
 pub(crate) async fn write(
     group: &Arc<FeatureGroup>,
@@ -197,7 +208,7 @@ pub(crate) fn writer_properties(
 ) -> Result<WriterPropertiesBuilder, Error> {
     let mut properties = WriterProperties::builder()
         .set_compression(Compression::ZSTD(ZstdLevel::try_new(compression_level)?))
-        .set_created_by(format!("{CREATOR}{}", env!("CARGO_PKG_VERSION")))
+        .set_created_by(format!("{CREATOR}{} {}", env!("CARGO_PKG_VERSION"), table_mark(group)))
         .set_sorting_columns(Some(sort_columns(group)?.into_iter().map(ascending).collect()));
     for name in distinct_columns(first, rows)? {
         properties = properties.set_column_dictionary_enabled(ColumnPath::from(name), false);

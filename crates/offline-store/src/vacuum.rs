@@ -13,7 +13,7 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 
 use crate::notes::ReplacedImports;
-use crate::parquet_file::is_written_by_granary;
+use crate::parquet_file::is_written_for;
 use crate::parquet_reader::{ReadError, read_footer};
 use crate::rewrite::replacement::UNCOMMITTED_AGE_MAX;
 use crate::table::layout::is_granary_file_path;
@@ -170,14 +170,14 @@ impl OfflineTable {
         Ok((unnamed, imports))
     }
 
-    /// Leaves out the files of other programs. SageMaker gives its files names of the same form.
+    /// Leaves out the files of other programs and other tables. SageMaker gives its files names of the same form.
     async fn written_by_granary(&self, files: Vec<ObjectMeta>) -> Result<Vec<ObjectMeta>, Error> {
         let store = self.delta.object_store();
         let checks = files.into_iter().map(|file| {
             let store = Arc::clone(&store);
             async move {
                 match read_footer(&store, &file).await {
-                    Ok(footer) => Ok(is_written_by_granary(&footer).then_some(file)),
+                    Ok(footer) => Ok(is_written_for(&self.group, &footer).then_some(file)),
                     Err(ReadError::Invalid(_) | ReadError::Changed) => Ok(None),
                     Err(ReadError::Store(error)) => Err(error),
                 }

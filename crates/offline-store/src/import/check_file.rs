@@ -19,7 +19,7 @@ use super::check_rows::{TimeLimits, check_int96_years, check_rows, example_event
 use super::fingerprint::content_crc32;
 use super::rejection::Rejection;
 use super::scan::is_data_file;
-use crate::parquet_file::is_written_by_granary;
+use crate::parquet_file::{is_written_by_granary, is_written_for};
 use crate::parquet_reader::read_footer;
 use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, arrow_schema};
 
@@ -64,8 +64,11 @@ pub(super) async fn check_file(
         return Err(Rejection::Refused("only Parquet files whose names end in .parquet are imported".to_owned()));
     }
     let footer = Arc::new(read_footer(store, meta).await?);
-    if is_own_file(&footer) {
+    if is_written_for(group, &footer) {
         return Err(Rejection::OwnFile);
+    }
+    if is_copy(&footer) {
+        return Err(Rejection::copy());
     }
     let metadata = ArrowReaderMetadata::try_new(footer, ArrowReaderOptions::new())?;
     if let Err(reason) = check_columns(metadata.schema(), group) {
@@ -97,9 +100,9 @@ pub(super) async fn check_file(
     })
 }
 
-/// Whether the footer says that rows have Granary's sequence numbers. If it does not say, the rows themselves are
+/// Whether the footer says that the rows come from a table of Granary. If it does not say, the rows themselves are
 /// checked.
-fn is_own_file(footer: &ParquetMetaData) -> bool {
+fn is_copy(footer: &ParquetMetaData) -> bool {
     // Files of loads have no sequence numbers.
     if is_written_by_granary(footer) {
         return true;

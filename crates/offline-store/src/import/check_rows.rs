@@ -208,7 +208,7 @@ fn check_provenance(batch: &RecordBatch) -> Result<(), Rejection> {
     let has_values =
         |name: &str| batch.column_by_name(name).is_some_and(|column| column.logical_null_count() < column.len());
     if has_values(SEQUENCE) {
-        return Err(Rejection::OwnFile);
+        return Err(Rejection::copy());
     }
     match schema.fields().iter().map(|field| field.name()).find(|name| is_reserved(name) && has_values(name)) {
         Some(name) => Err(Rejection::Refused(format!("column {name:?} has values, which only Granary may give it"))),

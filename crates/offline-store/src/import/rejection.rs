@@ -8,7 +8,7 @@ use crate::parquet_reader::ReadError;
 /// The reason why a file is not imported.
 #[derive(Debug)]
 pub(super) enum Rejection {
-    /// Its rows have Granary's provenance: other files hold them, or they are never committed.
+    /// Granary wrote it for this table: other files hold its rows, or they are never committed.
     OwnFile,
     /// It cannot be read as rows of this table, for this reason.
     Refused(String),
@@ -17,6 +17,15 @@ pub(super) enum Rejection {
     NotYet,
     /// It could not be read.
     Unreadable(Error),
+}
+
+impl Rejection {
+    /// For rows that have the provenance of a table. They would pass for events of this table's change log.
+    pub(super) fn copy() -> Self {
+        let reason = "the file is a copy of rows of a Granary table: to import them, write a file without the columns \
+                      that begin with granary_";
+        Self::Refused(reason.to_owned())
+    }
 }
 
 impl From<ReadError> for Rejection {

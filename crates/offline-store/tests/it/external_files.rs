@@ -13,6 +13,7 @@ use deltalake_core::datafusion::prelude::{col, lit};
 use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
 use granary_offline_store::{Error, ImportSummary, OfflineTable, Options, RejectedFiles, TableState, Warehouse};
+use granary_types::FeatureGroup;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
@@ -108,6 +109,20 @@ async fn orphans_of_granary_are_not_imported() {
     table.write_files(vec![simple(&group, stream(1), 1, "orphan", 8)]).await.expect("files");
     assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await, ImportSummary::default());
     assert!(query(&mut table, "SELECT id FROM t").await.iter().all(|batch| batch.num_rows() == 0));
+}
+
+#[tokio::test]
+async fn a_file_that_was_copied_from_another_table_is_refused() {
+    let other = FeatureGroup { created_at_ms: 2_000, ..group() };
+    let mut source = memory_warehouse().await.table(&other).await.expect("a table");
+    append(&mut source, 0, vec![simple(&other, stream(1), 1, "copied", 8)]).await.expect("a commit");
+    source.refresh().await.expect("newest");
+    let path = added(&source).await.remove(0);
+    let file = source.delta().object_store().get(&Path::from(path.as_str())).await.expect("a file");
+    let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
+    put(&table, &path, file.bytes().await.expect("bytes")).await;
+    let summary = import_files(&mut table, &mut RejectedFiles::default()).await;
+    assert!(matches!(&summary.refused[..], [(_, reason)] if reason.contains("is a copy")), "{summary:?}");
 }
 
 #[tokio::test]
@@ -243,11 +258,13 @@ async fn files_with_values_in_provenance_columns_are_not_imported() {
     let warehouse = memory_warehouse().await;
     let mut table = warehouse.table(&group()).await.expect("a table");
     put(&table, "theirs.parquet", with_provenance(None, None)).await;
-    put(&table, "ours.parquet", with_provenance(Some(7), Some("00"))).await;
+    put(&table, "copied.parquet", with_provenance(Some(7), Some("00"))).await;
     put(&table, "pretended.parquet", with_provenance(None, Some("00"))).await;
-    let summary = import_files(&mut table, &mut RejectedFiles::default()).await;
+    let mut summary = import_files(&mut table, &mut RejectedFiles::default()).await;
     assert_eq!(summary.files, ["theirs.parquet"]);
-    let [(path, why)] = summary.refused.as_slice() else { panic!("one is refused: {summary:?}") };
+    summary.refused.sort_unstable();
+    let [(_, copied), (path, why)] = summary.refused.as_slice() else { panic!("two are refused: {summary:?}") };
+    assert!(copied.contains("is a copy"), "{copied}");
     assert!(path == "pretended.parquet" && why.contains("granary_write_id"), "{path} {why}");
     assert_eq!(ages(&mut table).await, [30]);
 }
