@@ -114,8 +114,10 @@ impl Run {
         cluster.record_replica_states();
         self.recorder.record(EventKind::Mark(Mark::Final));
         self.final_reads(cluster, &shared)?;
-        self.wait_for(cluster, "expired records are removed", Cluster::has_no_expired_records)?;
-        self.wait_for(cluster, "every event reaches the offline store", Cluster::is_offline_complete)?;
+        // Both at the same moment, because a put that the network has delayed may arrive in between.
+        self.wait_for(cluster, "expired records are removed, and every event reaches the offline store", |cluster| {
+            cluster.has_no_expired_records().and_then(|()| cluster.is_offline_complete())
+        })?;
         self.recorder.record(EventKind::Mark(Mark::OfflineComplete));
         self.read_tables(cluster)
     }
