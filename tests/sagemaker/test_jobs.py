@@ -182,7 +182,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
     for group in groups:
         cluster.good.call("CreateFeatureGroup", **definition(group))
     put(cluster.good, reverted, 1, 1, 10)
-    since, erased, [compactor] = now(), 9_876_543_210, cluster.of("compactor")
+    since, erased, [compactor] = now(), 7_364_019_258_147, cluster.of("compactor")
     put(cluster.good, reverted, 1, 2, 666)
     put(cluster.good, purged, erased, 1, 1)
     victim, dana = cluster.victim.client(cluster.admin), cluster.victim.client(cluster.add_key("dana", "loaders"))
