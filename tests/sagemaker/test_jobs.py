@@ -143,9 +143,11 @@ def test_a_purge_waits_for_the_puts_of_a_load_and_a_revert_is_refused(cluster, n
     cluster.good.call("CreateFeatureGroup", **definition(name))
     since, load = now(), putting_load(cluster, cluster.victim.client(cluster.admin), name, tmp_path)
     with paused(cluster.victim):
-        purge = job(cluster.history, "purge", name, "--record", str(RECORDS - 1), "--detach")
         revert = ("feature-group", "revert", name, "--written-between", since, "now", "--apply")
         assert f"repeat the revert after job {load['id']}" in cluster.history.granary(*revert, code=8)
+        purge = job(cluster.history, "purge", name, "--record", str(RECORDS - 1), "--detach")
+        step = lambda: cluster.history.call("GetJob", id=purge["id"]).get("progress", {}).get("step")
+        wait_until(lambda: step() == f"wait for the load of job {load['id']}", 30, "the purge waits")
     assert [ended(cluster, it)["state"] for it in (load, purge)] == ["JOB_STATE_SUCCEEDED"] * 2
     assert online(cluster, name, [RECORDS - 2, RECORDS - 1]) == [2, None] and count(cluster, name) == 2 * RECORDS - 2
     skipped = job(cluster.history, "load", name, tmp_path / "rows.csv", "--online", "--detach")

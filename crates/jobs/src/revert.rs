@@ -65,7 +65,12 @@ impl Context {
         });
         let (groups, stored) = (vec![Arc::clone(&group)], Request::Revert(request.clone()));
         let work = work(move |job| async move {
+            job.watch_purges().await?;
             let reverted = job.unless_stopped(Box::pin(self.revert_rounds(&job, &group, &request))).await;
+            if reverted.is_err() && !job.has_begun_change() {
+                // A purge deletes the files that the revert is reading.
+                job.check_no_purge().await?;
+            }
             let reverted =
                 reverted.map_err(|error| if job.has_begun_change() { unfinished("revert", error) } else { error })?;
             Ok(Outcome::Revert(RevertResponse { applied: apply, with_updates, ..reverted }))
@@ -86,7 +91,6 @@ impl Context {
             let message = format!("a load of the group is still writing: repeat the revert after job {}", load.id);
             return Err(Refusal::new(ErrorKind::Conflict, message).into());
         }
-        job.watch_purges().await?;
         let first = self.revert_round(job, group, request, request.apply).await?;
         if !request.apply {
             return Ok(first);
