@@ -119,9 +119,9 @@ fn resolve_data_catalog(
 /// `Invalid`.
 pub fn check_table_name(name: &str) -> Result<(), Error> {
     let folded = fold_case(name);
-    if folded.contains('@') || ["$history", "$statistics"].iter().any(|suffix| folded.ends_with(suffix)) {
+    if folded.contains('@') || ["$history", "$raw", "$statistics"].iter().any(|suffix| folded.ends_with(suffix)) {
         return Err(Error::invalid(format!(
-            "a table's name has no @, and does not end in $history or $statistics: {name:?}"
+            "a table's name has no @, and does not end in $history, $raw or $statistics: {name:?}"
         )));
     }
     Ok(())

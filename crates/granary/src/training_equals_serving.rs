@@ -269,10 +269,27 @@ impl Store {
         joined
     }
 
+    /// What a query for the latest row finds at a cut-off, if it leaves out the puts that have expired.
+    async fn latest_rows(&self, cut_off: u64) -> Vec<Option<i64>> {
+        let sql = format!(
+            "SELECT id, value FROM (SELECT *, row_number() OVER (PARTITION BY id \
+               ORDER BY granary_event_time DESC, granary_event_nanos DESC, write_time DESC) AS n \
+               FROM {} WHERE CAST(granary_event_time AS bigint) * 1000 + granary_event_nanos <= {cut_off}) \
+             WHERE n = 1 AND NOT is_deleted AND id <= {RECORDS} \
+               AND coalesce(CAST(granary_expires_at AS bigint) * 1000 + granary_event_nanos > {cut_off}, true)",
+            self.name
+        );
+        let (rows, mut values) = (self.client.sql(&sql).await.expect("rows"), vec![None; RECORDS as usize + 1]);
+        for (record, value) in integers(&rows, "id").into_iter().zip(integers(&rows, "value")) {
+            values[record.expect("an identifier") as usize] = value;
+        }
+        values
+    }
+
     /// Waits until the history has more markers of expiries than `known`, and returns their number.
     async fn wait_for_expiry(&self, known: i64) -> i64 {
-        let (sql, began) =
-            (format!("SELECT count(*) AS n FROM {} WHERE granary_operation = 'expire'", self.name), Instant::now());
+        let sql = format!("SELECT count(*) AS n FROM \"{}$raw\" WHERE granary_operation = 'expire'", self.name);
+        let began = Instant::now();
         loop {
             let markers = integers(&self.client.sql(&sql).await.expect("a count"), "n")[0].expect("a number");
             if markers > known {
@@ -429,6 +446,9 @@ async fn a_training_set_has_what_the_online_store_serves() {
         assert!(served.iter().flatten().flatten().flatten().count() > 1_000, "few reads have found a record");
         for (cut_off, (joined, served)) in cut_offs.iter().zip(joined.iter().zip(&served)) {
             round.assert_equal("against the oracle", *cut_off, joined, served, |_| true);
+        }
+        for (cut_off, served) in cut_offs.iter().zip(&served).step_by(23) {
+            assert_eq!(subject.latest_rows(*cut_off).await, served[0], "SQL at {}", text(*cut_off));
         }
 
         let times: Vec<u64> = round.served.iter().map(|(time, _)| *time).collect();

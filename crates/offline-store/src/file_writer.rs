@@ -154,6 +154,7 @@ impl OfflineTable {
             earliest: file.earliest,
             latest: file.latest,
             latest_stamp: file.latest_stamp,
+            markers: file.markers,
             stats: file.statistics.to_json(),
             written_at_ms: runtime.now_millis(),
         };

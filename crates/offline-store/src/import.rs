@@ -365,6 +365,7 @@ impl ExternalFile {
             ttl_seconds: ttl_seconds.or(Some(0)),
             content_crc32: Some(self.content_crc32),
             e_tag_crc32: e_tag_crc32(&self.meta),
+            markers: None,
         };
         Add {
             path: self.path().to_owned(),

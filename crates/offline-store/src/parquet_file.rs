@@ -22,6 +22,7 @@ use parquet::schema::types::ColumnPath;
 
 use crate::blocking::run_blocking;
 use crate::iceberg::{day_directory, schema_with_field_ids};
+use crate::markers::Markers;
 use crate::record_batch::{record_batch, sort_rows};
 use crate::statistics::Statistics;
 use crate::table::file_tags::FileTags;
@@ -53,6 +54,8 @@ pub struct WrittenFile {
     pub latest: EventTime,
     /// The latest write stamp.
     pub latest_stamp: WriteStamp,
+    /// The markers among the rows.
+    pub markers: Markers,
     /// Statistics by which readers skip files, as JSON for Delta's log.
     pub stats: String,
     /// When it was written, in milliseconds since the Unix epoch.
@@ -62,6 +65,8 @@ pub struct WrittenFile {
 impl WrittenFile {
     /// The file as an `add` action of a table commit.
     pub(crate) fn to_add(&self) -> Add {
+        let tags =
+            FileTags { latest_stamp: Some(self.latest_stamp), markers: Some(self.markers), ..FileTags::default() };
         Add {
             path: self.path.clone(),
             partition_values: HashMap::new(),
@@ -69,7 +74,7 @@ impl WrittenFile {
             modification_time: i64::try_from(self.written_at_ms).unwrap_or(i64::MAX),
             data_change: true,
             stats: Some(self.stats.clone()),
-            tags: Some(FileTags { latest_stamp: Some(self.latest_stamp), ..FileTags::default() }.to_map()),
+            tags: Some(tags.to_map()),
             ..Add::default()
         }
     }
@@ -110,7 +115,8 @@ pub(crate) async fn write(
         .map(|(directory, indexes)| async move {
             let (earliest, latest) = event_times(rows, &indexes);
             let latest_stamp = indexes.iter().map(|index| rows[*index].stamp).max().expect("a file has rows");
-            let count = indexes.len();
+            let markers = indexes.iter().map(|index| Markers::of_operation(rows[*index].operation));
+            let (markers, count) = (markers.fold(Markers::default(), Markers::merge), indexes.len());
             let random = runtime.random_id();
             let path = file_path(group, &directory, &file_name(latest, random), random);
             let (group, rows) = (group.clone(), Arc::clone(rows));
@@ -122,6 +128,7 @@ pub(crate) async fn write(
                 earliest,
                 latest,
                 latest_stamp,
+                markers,
                 stats: statistics.to_json(),
                 written_at_ms: runtime.now_millis(),
             };

@@ -15,6 +15,7 @@ use parquet::schema::types::ColumnPath;
 
 use crate::Error;
 use crate::blocking::run_blocking;
+use crate::markers::Markers;
 use crate::parquet_file::{BATCH_ROWS, SAMPLE_ROWS, file_schema, writer_properties};
 use crate::statistics::Statistics;
 use crate::table::file_tags::latest_stamp_of;
@@ -35,6 +36,7 @@ pub(crate) struct SortedFile {
     pub(crate) earliest: EventTime,
     pub(crate) latest: EventTime,
     pub(crate) latest_stamp: WriteStamp,
+    pub(crate) markers: Markers,
     pub(crate) statistics: Statistics,
 }
 
@@ -162,7 +164,9 @@ pub(crate) async fn encode_sorted(
         })
     };
     let mut encoded = stream::iter(0..keys.len().div_ceil(ROW_GROUP_ROWS)).map(encode).buffered(ROW_GROUPS_IN_FLIGHT);
-    while let Some(chunks) = encoded.try_next().await? {
+    let mut markers = Markers::default();
+    while let Some((chunks, of_row_group)) = encoded.try_next().await? {
+        markers = markers.merge(of_row_group);
         let mut row_group = writer.next_row_group()?;
         chunks.into_iter().try_for_each(|chunk| chunk.append_to_row_group(&mut row_group))?;
         row_group.close()?;
@@ -175,7 +179,7 @@ pub(crate) async fn encode_sorted(
         time.map_err(|error| Error::TableMismatch { group: group.id, reason: error.message })
     });
     let (latest_stamp, statistics) = (latest_stamp_of(&footer)?, Statistics::of_own_file(group, &footer)?);
-    Ok(SortedFile { bytes, rows: keys.len(), earliest: earliest?, latest: latest?, latest_stamp, statistics })
+    Ok(SortedFile { bytes, rows: keys.len(), earliest: earliest?, latest: latest?, latest_stamp, markers, statistics })
 }
 
 fn encode_row_group(
@@ -183,16 +187,18 @@ fn encode_row_group(
     keys: &[RowKey],
     schema: &SchemaRef,
     mut writers: Vec<ArrowColumnWriter>,
-) -> Result<Vec<ArrowColumnChunk>, Error> {
+) -> Result<(Vec<ArrowColumnChunk>, Markers), Error> {
+    let mut markers = Markers::default();
     for keys in keys.chunks(BATCH_ROWS) {
-        let mut writers = writers.iter_mut();
-        for (field, column) in schema.fields().iter().zip(rows.gather(keys)?.columns()) {
+        let (batch, mut writers) = (rows.gather(keys)?, writers.iter_mut());
+        markers = markers.merge(Markers::of_batch(&batch)?);
+        for (field, column) in schema.fields().iter().zip(batch.columns()) {
             for leaf in compute_leaves(field, column)? {
                 writers.next().expect("each leaf has a writer").write(&leaf)?;
             }
         }
     }
-    Ok(writers.into_iter().map(ArrowColumnWriter::close).collect::<Result<_, _>>()?)
+    Ok((writers.into_iter().map(ArrowColumnWriter::close).collect::<Result<_, _>>()?, markers))
 }
 
 fn sort(group: &FeatureGroup, batches: &[RecordBatch], keys: &mut [RowKey]) -> Result<(), Error> {

@@ -86,7 +86,7 @@ async fn history(
         Value::Fractional(number) => format!("{number:e}"),
         _ => format!("'{}'", identifier.replace('\'', "''")),
     };
-    let rest = format!("FROM \"{}\" WHERE \"{}\" = {literal} {ORDER}", group.name, key.name);
+    let rest = format!("FROM \"{}$raw\" WHERE \"{}\" = {literal} {ORDER}", group.name, key.name);
     let columns: String = features.iter().map(|feature| format!(", \"{}\"", feature.name)).collect();
     Ok((
         run(visit, &format!("SELECT {PROVENANCE}{columns} {rest} LIMIT {EVENTS_MAX}"), EVENTS_MAX).await?,

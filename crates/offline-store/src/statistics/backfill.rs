@@ -16,11 +16,12 @@ use parquet::errors::ParquetError;
 use serde_json::Value;
 
 use crate::import::only_counts;
+use crate::markers::Markers;
 use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{open_committed, read_columns};
 use crate::statistics::{PROPERTY, Statistics, column_list, covers, indexed_columns};
 use crate::table::file_tags::{FileTags, latest_stamp_of, modified_at};
-use crate::table::schema::EVENT_TIME;
+use crate::table::schema::{EVENT_TIME, OPERATION, REVERTED_STAMP};
 use crate::{Error, OfflineTable};
 
 /// The most files that are read in one call.
@@ -187,7 +188,11 @@ async fn measure(
         _ => FileTags { latest_import: import_stamp, latest_stamp: Some(latest_stamp.max(modified_at(file))), ..tags },
     };
     let ttl_seconds = import_stamp.map(|_| tags.ttl_seconds.or(group.ttl_seconds()).unwrap_or(0));
-    let tags = FileTags { ttl_seconds: ttl_seconds.filter(|_| !is_own), ..tags };
+    let markers = match read_markers(store, &meta, footer.clone()).await {
+        Err(ParquetError::External(error)) => return Err(ParquetError::External(error).into()),
+        markers => markers.ok(),
+    };
+    let tags = FileTags { ttl_seconds: ttl_seconds.filter(|_| !is_own), markers, ..tags };
     if indexed_columns(group).iter().all(|(column, _)| covers(&stats, column)) {
         return Ok(Some(FileStatistics { size: file.size(), stats: file.stats().unwrap_or_default(), tags }));
     }
@@ -219,6 +224,20 @@ async fn read_statistics(
         statistics.add(&batch)?;
     }
     Ok(statistics)
+}
+
+/// Another Delta writer may have copied Granary's markers into its file.
+async fn read_markers(
+    store: &ObjectStoreRef,
+    meta: &ObjectMeta,
+    footer: ArrowReaderMetadata,
+) -> Result<Markers, ParquetError> {
+    let mut batches = read_columns(store, meta, footer, |name| [OPERATION, REVERTED_STAMP].contains(&name))?;
+    let mut markers = Markers::default();
+    while let Some(batch) = batches.try_next().await? {
+        markers = markers.merge(Markers::of_batch(&batch)?);
+    }
+    Ok(markers)
 }
 
 /// Makes import stamps unique. Modification times in the log are whole milliseconds, so files may share one.

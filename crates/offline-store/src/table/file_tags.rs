@@ -1,5 +1,5 @@
-//! Tags of the `add` actions in a table's log: the latest write stamp in each file, and the import stamp of files that
-//! other programs wrote.
+//! Tags of the `add` actions in a table's log: the latest write stamp and the markers in each file, and the import stamp
+//! of files that other programs wrote.
 //!
 //! Rows of other programs have no write stamp. They count as written when their file was imported, so the `add` action
 //! of an imported file has that time as a tag, the import stamp. Delta keeps tags in checkpoints, and readers that do
@@ -20,6 +20,7 @@ use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use serde_json::Value;
 
+use crate::markers::Markers;
 use crate::parquet_reader::open_committed;
 use crate::table::layout::{is_granary_file_name, name_of};
 use crate::table::schema::{EVENT_TIME, WRITE_STAMP, WRITE_TIME, timestamp};
@@ -36,6 +37,10 @@ const TTL_SECONDS: &str = "granary.ttlSeconds";
 /// The checksums of an imported file's content, and of the ETag that the file had when it was last read.
 const CONTENT_CRC32: &str = "granary.contentCrc32";
 const E_TAG_CRC32: &str = "granary.eTagCrc32";
+/// The parts of [`Markers`]. The first is 0 or 1, and is missing if the markers are not known.
+const HAS_EXPIRIES: &str = "granary.hasExpiries";
+const FIRST_REVERTED_STAMP: &str = "granary.firstRevertedStamp";
+const LAST_REVERTED_STAMP: &str = "granary.lastRevertedStamp";
 /// The number of footers that are read at the same time.
 const FOOTERS_IN_FLIGHT: usize = 16;
 
@@ -52,11 +57,16 @@ pub(crate) struct FileTags {
     /// For imported files: the checksums that tell whether the file was overwritten.
     pub(crate) content_crc32: Option<u32>,
     pub(crate) e_tag_crc32: Option<u32>,
+    /// Not for imported files, which have no markers.
+    pub(crate) markers: Option<Markers>,
 }
 
 impl FileTags {
     pub(crate) fn to_map(self) -> HashMap<String, Option<String>> {
+        let (first_reverted, last_reverted) = self.markers.and_then(|markers| markers.reverted_stamps).unzip();
         let stamps = [
+            (FIRST_REVERTED_STAMP, first_reverted),
+            (LAST_REVERTED_STAMP, last_reverted),
             (IMPORTED_AT, self.imported_at),
             (LATEST_WRITE_STAMP, self.latest_stamp),
             (LATEST_IMPORT, self.latest_import),
@@ -64,14 +74,19 @@ impl FileTags {
         let tags = stamps.map(|(name, stamp)| (name, stamp.map(|stamp| stamp.0)));
         let checksums = [(CONTENT_CRC32, self.content_crc32), (E_TAG_CRC32, self.e_tag_crc32)];
         let checksums = checksums.map(|(name, checksum)| (name, checksum.map(u64::from)));
-        let tags = tags.into_iter().chain([(TTL_SECONDS, self.ttl_seconds)]).chain(checksums);
+        let has_expiries = self.markers.map(|markers| markers.has_expiries.into());
+        let tags =
+            tags.into_iter().chain([(TTL_SECONDS, self.ttl_seconds), (HAS_EXPIRIES, has_expiries)]).chain(checksums);
         tags.filter_map(|(name, number)| Some((name.to_owned(), Some(number?.to_string())))).collect()
     }
 
     pub(crate) fn from_map(tags: &HashMap<String, Option<String>>) -> Self {
         let number = |name: &str| tags.get(name)?.as_deref()?.parse::<u64>().ok();
         let checksum = |name: &str| number(name)?.try_into().ok();
+        let reverted_stamps =
+            number(FIRST_REVERTED_STAMP).map(WriteStamp).zip(number(LAST_REVERTED_STAMP).map(WriteStamp));
         Self {
+            markers: number(HAS_EXPIRIES).map(|flag| Markers { has_expiries: flag > 0, reverted_stamps }),
             imported_at: number(IMPORTED_AT).map(WriteStamp),
             latest_stamp: number(LATEST_WRITE_STAMP).map(WriteStamp),
             latest_import: number(LATEST_IMPORT).map(WriteStamp),
@@ -145,6 +160,18 @@ impl OfflineTable {
             Some((file.path().into_owned(), import_ttl(FileTags::of(&file).ttl_seconds, &self.group)?))
         };
         Ok(imported.filter_map(with_ttl).collect())
+    }
+
+    /// The markers that the files of the loaded version may have, one summary for each file that may have any. A file that
+    /// another program has committed may have any markers until the next scan has read the file.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn markers(&self) -> Result<Vec<Markers>, Error> {
+        let files = self.delta.snapshot()?.log_data();
+        let tags = files.iter().map(|file| FileTags::of(&file)).filter(|tags| tags.imported_at.is_none());
+        let markers = tags.map(|tags| tags.markers.unwrap_or(Markers::ANY));
+        Ok(markers.filter(|markers| *markers != Markers::default()).collect())
     }
 
     /// The latest write stamp in the loaded version. Reads the footers of files without tags, once for each handle.
@@ -241,6 +268,7 @@ mod tests {
     fn tags_survive_a_round_trip() {
         for tags in [
             FileTags::default(),
+            FileTags { markers: Some(Markers::default()), ..FileTags::default() },
             FileTags { latest_stamp: Some(WriteStamp(1)), ..FileTags::default() },
             FileTags { latest_import: Some(WriteStamp(2)), latest_stamp: Some(WriteStamp(3)), ..FileTags::default() },
             FileTags {
@@ -250,6 +278,7 @@ mod tests {
                 ttl_seconds: Some(0),
                 content_crc32: Some(u32::MAX),
                 e_tag_crc32: Some(0),
+                markers: Some(Markers::ANY),
             },
         ] {
             assert_eq!(FileTags::from_map(&tags.to_map()), tags);

@@ -3,6 +3,7 @@
 //! DataFusion looks up a table in the [`catalog`]. Its provider comes from [`open_tables`], which keeps each table at
 //! one version during a query. [`imported_rows`] and [`file_columns`] add columns to what the offline store has.
 //! [`information_schema`] lists tables and columns. [`permitted_columns`] removes what a caller may not read.
+//! [`valid_rows`] leaves out reverted events and outdated markers.
 //! [`table_name`] names earlier versions of a table, and [`version_list`] lists them.
 
 pub(crate) mod catalog;
@@ -14,4 +15,5 @@ pub(crate) mod open_tables;
 mod permitted_columns;
 mod statistics;
 pub(crate) mod table_name;
+mod valid_rows;
 mod version_list;

@@ -24,7 +24,7 @@ use granary_proto::v1::{
 use granary_query::{QueryService, Settings};
 use granary_runtime::Runtime;
 use granary_types::record::RawValue;
-use granary_types::{ClusterId, EventTime, Record, SchemaVersion, ShardId, StreamId, WriteId, WriteStamp};
+use granary_types::{ClusterId, EventTime, Record, SchemaVersion, ShardId, StreamId, Ttl, WriteId, WriteStamp};
 use parquet::arrow::ArrowWriter;
 use tokio::runtime::Runtime as TokioRuntime;
 use tokio::sync::watch;
@@ -61,6 +61,7 @@ impl Drop for Fixture {
 pub(crate) struct Event {
     pub(crate) operation: Operation,
     pub(crate) stamp: u64,
+    pub(crate) ttl: Option<Ttl>,
     pub(crate) values: Vec<(&'static str, String)>,
 }
 
@@ -94,7 +95,7 @@ pub(crate) fn put(values: &[(&'static str, &str)]) -> Event {
     let time = values.iter().find(|(name, _)| *name == "event_time").expect("every event has one");
     let time = EventTime::parse_iso(&time.1).expect("an instant");
     let stamp = u64::try_from(time.nanos()).expect("after 1970") + 1_000_000_000;
-    Event { operation: Operation::Put, stamp, values }
+    Event { operation: Operation::Put, stamp, ttl: None, values }
 }
 
 impl Fixture {
@@ -173,7 +174,7 @@ impl Fixture {
         let rows = events.into_iter().map(|event| {
             self.sequence += 1;
             let values = event.values.into_iter().map(|(name, text)| (name.to_owned(), RawValue::Text(text)));
-            let record = Record::parse(&group, values, None).expect("a record");
+            let record = Record::parse(&group, values, event.ttl).expect("a record");
             OfflineRow {
                 stream,
                 sequence: self.sequence,

@@ -13,3 +13,4 @@ mod time_travel;
 mod training_set;
 mod trino;
 mod unix_seconds;
+mod valid_rows;

@@ -25,7 +25,7 @@ use super::imported_rows::{self, ImportTimes};
 use super::permitted_columns::PermittedColumns;
 use super::statistics::StatisticsTable;
 use super::table_name::{Content, TableName};
-use super::version_list;
+use super::{valid_rows, version_list};
 use crate::sql::type_erased::TypeErased;
 use crate::{Error, GroupAccess, authorize_files};
 
@@ -215,17 +215,12 @@ impl QueryTables {
         self.with_file_columns.store(may_use_file_columns(sql), Ordering::Relaxed);
     }
 
-    /// Opens the group's table, without the features that are hidden from the caller, at the version that `as_of` selects
-    /// or the newest. It has the columns that the table had then, and the caller's present permissions apply.
+    /// Opens all rows of the group's table, without the features that are hidden from the caller, at the version that `as_of`
+    /// selects or the newest. It has the columns that the table had then, and the caller's present permissions apply.
     ///
     /// # Errors
     /// `Forbidden`; `Invalid` for a group without an offline store or a future time; `NotFound` for a version that does not
     /// exist or cannot be read any more; the errors of opening a table.
-    pub(crate) fn open_as_of<'a>(&'a self, group: &'a Arc<FeatureGroup>, as_of: Option<AsOf>) -> TableFuture<'a> {
-        Box::pin(async move { Ok(self.open_scannable(group, as_of).await?.provider) })
-    }
-
-    /// Like [`Self::open_as_of`], and also returns the table.
     pub(crate) fn open_scannable<'a>(
         &'a self,
         group: &'a Arc<FeatureGroup>,
@@ -234,7 +229,7 @@ impl QueryTables {
         Box::pin(async move {
             let (caller, hidden) = (self.access.caller(), self.authorize(group)?);
             let (mut opened, key) =
-                (self.opened.lock().await, TableKey { group: group.id, as_of, content: Content::Rows });
+                (self.opened.lock().await, TableKey { group: group.id, as_of, content: Content::RawRows });
             if let Some(table) = look_up(&opened, key)? {
                 return Ok(table);
             }
@@ -275,33 +270,49 @@ impl QueryTables {
     /// statistics.
     ///
     /// # Errors
-    /// Those of [`Self::open_as_of`].
+    /// Those of [`Self::open_scannable`].
     pub(crate) fn open_named<'a>(&'a self, group: &'a Arc<FeatureGroup>, name: TableName<'_>) -> TableFuture<'a> {
         let TableName { content, as_of, .. } = name;
-        if content == Content::Rows {
-            return self.open_as_of(group, as_of);
-        }
         Box::pin(async move {
-            let hidden = self.authorize(group)?;
             match (content, as_of) {
-                (Content::Statistics, Some(_)) => return Err(Refusal::invalid("statistics have no versions").into()),
-                (Content::Statistics, None) => {
-                    let store = StatisticsStore::new(&self.tables.warehouse, group)?;
-                    if let Some(table) = self.tables.warehouse.existing_table(group).await? {
-                        update_statistics(&store, table).await?;
-                    }
-                    return Ok(Arc::new(StatisticsTable::new(store, group, &hidden)) as _);
+                (Content::Rows, _) => {
+                    let Scannable { provider, table } = self.open_scannable(group, as_of).await?;
+                    let markers = table.as_ref().map(OfflineTable::markers).transpose()?.unwrap_or_default();
+                    Ok(valid_rows::provider(provider, group, &markers)?)
                 }
-                (Content::Rows | Content::Versions, _) => {}
+                (Content::RawRows, _) => Ok(self.open_scannable(group, as_of).await?.provider),
+                (Content::Versions, _) => self.open_versions(group, as_of).await,
+                (Content::Statistics, None) => self.open_statistics(group).await,
+                (Content::Statistics, Some(_)) => {
+                    self.authorize(group)?;
+                    Err(Refusal::invalid("statistics have no versions").into())
+                }
             }
-            let (mut opened, key) = (self.opened.lock().await, TableKey { group: group.id, as_of, content });
-            if let Some(table) = look_up(&opened, key)? {
-                return Ok(table.provider);
-            }
-            let table = version_list::provider(&self.tables.versions(group, as_of, self.access.visible()).await?)?;
-            opened.insert(key, Scannable { provider: Arc::clone(&table), table: None });
-            Ok(table)
         })
+    }
+
+    async fn open_statistics(&self, group: &Arc<FeatureGroup>) -> Result<Arc<dyn TableProvider>, Error> {
+        let (hidden, store) = (self.authorize(group)?, StatisticsStore::new(&self.tables.warehouse, group)?);
+        if let Some(table) = self.tables.warehouse.existing_table(group).await? {
+            update_statistics(&store, table).await?;
+        }
+        Ok(Arc::new(StatisticsTable::new(store, group, &hidden)))
+    }
+
+    async fn open_versions(
+        &self,
+        group: &Arc<FeatureGroup>,
+        as_of: Option<AsOf>,
+    ) -> Result<Arc<dyn TableProvider>, Error> {
+        self.authorize(group)?;
+        let (mut opened, key) =
+            (self.opened.lock().await, TableKey { group: group.id, as_of, content: Content::Versions });
+        if let Some(table) = look_up(&opened, key)? {
+            return Ok(table.provider);
+        }
+        let table = version_list::provider(&self.tables.versions(group, as_of, self.access.visible()).await?)?;
+        opened.insert(key, Scannable { provider: Arc::clone(&table), table: None });
+        Ok(table)
     }
 
     /// Checks that the caller may read the group's history, and that it has one.

@@ -1,0 +1,148 @@
+//! The view through which SQL reads a table with markers: it leaves out the rows that no longer count.
+//!
+//! * A reverted event counts as never written, so the view has neither the event nor its marker.
+//! * The marker of an expiry says that the record ended at that moment. An event that arrived later may have kept the record
+//!   alive, and the view then leaves the marker out. Otherwise a query for the latest row would miss a record that is served.
+//!
+//! Both steps sort, and do not join, because only a sort can spill. They sort only rows that may be affected.
+//! `"<name>$raw"` has all rows, and point-in-time joins and jobs read those.
+
+use std::sync::Arc;
+
+use arrow::datatypes::DataType;
+use datafusion::catalog::TableProvider;
+use datafusion::common::ScalarValue;
+use datafusion::datasource::{ViewTable, provider_as_source};
+use datafusion::error::Result;
+use datafusion::functions::core::expr_fn::coalesce;
+use datafusion::functions_aggregate::first_last::last_value_udaf;
+use datafusion::functions_aggregate::min_max::max_udaf;
+use datafusion::logical_expr::expr::{NullTreatment, WindowFunction};
+use datafusion::logical_expr::{
+    AggregateUDF, Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder, WindowFrame, cast, ident, lit, when,
+};
+use granary_offline_store::{
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, Markers, OPERATION, Operation, REVERTED_STAMP, WRITE_STAMP,
+};
+use granary_types::{FeatureGroup, WriteStamp};
+
+/// The most ranges of reverted stamps in a filter. More are joined, and the rows between them are sorted needlessly.
+const RANGES_MAX: usize = 16;
+/// The column of a window function's result. No feature may have this name.
+const RUNNING: &str = "granary_running";
+
+/// The rows of `table` that count. `markers` are those of its files.
+pub(super) fn provider(
+    table: Arc<dyn TableProvider>,
+    group: &FeatureGroup,
+    markers: &[Markers],
+) -> Result<Arc<dyn TableProvider>> {
+    if markers.is_empty() {
+        return Ok(table);
+    }
+    let mut rows = LogicalPlanBuilder::scan("raw", provider_as_source(table), None)?.build()?;
+    let ranges = join_ranges(markers.iter().filter_map(|markers| markers.reverted_stamps).collect());
+    let is_in = |(first, last): (WriteStamp, WriteStamp)| {
+        ident(WRITE_STAMP).between(lit(first.0.cast_signed()), lit(last.0.cast_signed()))
+    };
+    if let Some(may_be_reverted) = ranges.into_iter().map(is_in).reduce(Expr::or) {
+        rows = without_reverts(rows, group, may_be_reverted)?;
+    }
+    if markers.iter().any(|markers| markers.has_expiries) {
+        rows = without_outdated_expiries(rows, group)?;
+    }
+    Ok(Arc::new(ViewTable::new(rows, None)))
+}
+
+/// At most [`RANGES_MAX`] ranges that cover `ranges`. The widest gaps are kept.
+fn join_ranges(mut ranges: Vec<(WriteStamp, WriteStamp)>) -> Vec<(WriteStamp, WriteStamp)> {
+    ranges.sort_unstable();
+    let Some(&(first, mut last)) = ranges.first() else { return Vec::new() };
+    let mut gaps = Vec::new();
+    for (from, to) in ranges {
+        gaps.extend((from > last).then_some((last, from)));
+        last = last.max(to);
+    }
+    gaps.sort_unstable_by_key(|(from, to)| std::cmp::Reverse(to.0 - from.0));
+    gaps.truncate(RANGES_MAX - 1);
+    gaps.sort_unstable();
+    let starts = [first].into_iter().chain(gaps.iter().map(|gap| gap.1));
+    starts.zip(gaps.iter().map(|gap| gap.0).chain([last])).collect()
+}
+
+/// Sorts each marker of a revert directly before the events that it names, and leaves out both.
+fn without_reverts(rows: LogicalPlan, group: &FeatureGroup, may_be_reverted: Expr) -> Result<LogicalPlan> {
+    let columns: Vec<Expr> = rows.schema().fields().iter().map(|field| ident(field.name())).collect();
+    let (reverted, stamp) = (ident(REVERTED_STAMP), ident(WRITE_STAMP));
+    let order = [coalesce(vec![reverted.clone(), stamp.clone()]), reverted.clone()];
+    let staying = LogicalPlanBuilder::new(rows.clone())
+        .filter(reverted.clone().is_not_null().or(may_be_reverted.clone()))?
+        .window([running(max_udaf(), reverted.clone(), group, order)?])?
+        .filter(reverted.clone().is_null().and(ident(RUNNING).eq(stamp).is_not_true()))?
+        .project(columns)?;
+    let others = LogicalPlanBuilder::new(rows).filter(reverted.is_null().and(may_be_reverted.is_not_true()))?;
+    others.union(staying.build()?)?.build()
+}
+
+/// Leaves out the marker of an expiry if the newest event up to the marker's time is a put that is still alive then.
+fn without_outdated_expiries(rows: LogicalPlan, group: &FeatureGroup) -> Result<LogicalPlan> {
+    let is_marker = ident(OPERATION).eq(lit(Operation::Expire.as_str()));
+    let exact = DataType::Decimal128(38, 0);
+    let number = |value: i64| lit(ScalarValue::Decimal128(Some(value.into()), 38, 0));
+    let nanos = |micros: Expr| {
+        cast(cast(micros, DataType::Int64), exact.clone()) * number(1_000) + cast(ident(EVENT_NANOS), exact.clone())
+    };
+    let never = nanos(lit(i64::MAX));
+    let alive_until = when(ident(IS_DELETED).is_not_true(), coalesce(vec![nanos(ident(EXPIRES_AT)), never]))
+        .when(is_marker.clone().is_not_true(), nanos(ident(EVENT_TIME)))
+        .end()?;
+    let order = [ident(EVENT_TIME), ident(EVENT_NANOS), is_marker.clone(), ident(WRITE_STAMP), ident(IS_DELETED)];
+    // With constants, the sort needs no features, and `WHERE NOT is_deleted` needs no sort.
+    let has_no_value = |name: &str| {
+        let feature = group.schema.by_name(name);
+        feature.is_some_and(|feature| ![group.record_identifier, group.event_time].contains(&feature.ordinal))
+    };
+    let columns = rows.schema().fields().iter().map(|field| match field.name().as_str() {
+        IS_DELETED => Ok(lit(true).alias(IS_DELETED)),
+        name if has_no_value(name) => Ok(lit(ScalarValue::try_from(field.data_type())?).alias(name)),
+        name => Ok(ident(name)),
+    });
+    let markers = LogicalPlanBuilder::new(rows.clone())
+        .window([running(last_value_udaf(), alive_until, group, order)?])?
+        .filter(is_marker.clone().and(ident(RUNNING).gt(nanos(ident(EVENT_TIME))).is_not_true()))?
+        .project(columns.collect::<Result<Vec<_>>>()?)?;
+    LogicalPlanBuilder::new(rows).filter(is_marker.is_not_true())?.union(markers.build()?)?.build()
+}
+
+/// The column [`RUNNING`]: an aggregate of the values that are not null in a record's rows up to the current row.
+fn running(
+    aggregate: Arc<AggregateUDF>,
+    value: Expr,
+    group: &FeatureGroup,
+    order: impl IntoIterator<Item = Expr>,
+) -> Result<Expr> {
+    let function = Expr::from(WindowFunction::new(aggregate, vec![value]))
+        .partition_by(vec![ident(&group.record_identifier_feature().name)])
+        .order_by(order.into_iter().map(|key| key.sort(true, false)).collect())
+        .window_frame(WindowFrame::new(Some(true)))
+        .null_treatment(NullTreatment::IgnoreNulls);
+    Ok(function.build()?.alias(RUNNING))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn joined(ranges: impl IntoIterator<Item = (u64, u64)>) -> Vec<(u64, u64)> {
+        let ranges = ranges.into_iter().map(|(first, last)| (WriteStamp(first), WriteStamp(last))).collect();
+        join_ranges(ranges).into_iter().map(|(first, last)| (first.0, last.0)).collect()
+    }
+
+    #[test]
+    fn ranges_are_joined_where_they_overlap_or_are_closest() {
+        assert_eq!(joined([]), []);
+        assert_eq!(joined([(20, 20), (1, 9), (2, 3), (9, 12)]), [(1, 12), (20, 20)]);
+        let squares = joined((0..18).map(|number| (number * number, number * number)));
+        assert_eq!((squares.len(), squares[0], squares[1], squares[15]), (RANGES_MAX, (0, 4), (9, 9), (289, 289)));
+    }
+}

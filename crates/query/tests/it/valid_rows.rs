@@ -1,0 +1,81 @@
+//! SQL leaves out reverted events, and the markers of expiries that a late event has outdated.
+
+use granary_offline_store::{Operation, RejectedFiles};
+use granary_types::{Ttl, TtlUnit, WriteStamp};
+
+use crate::fixture::{Event, Fixture, Imported, put};
+
+/// A put at an hour of January 1, with a time to live in hours unless that is 0.
+fn event(stamp: u64, id: &str, hour: u32, ttl_hours: u32) -> Event {
+    let (age, time) = (stamp.to_string(), format!("2024-01-01T{hour:02}:00:00Z"));
+    let ttl = (ttl_hours > 0).then_some(Ttl { unit: TtlUnit::Hours, value: ttl_hours });
+    Event { stamp: stamp * 1_000, ttl, ..put(&[("id", id), ("age", &age), ("event_time", &time)]) }
+}
+
+fn expiry(stamp: u64, id: &str, hour: u32) -> Event {
+    Event { operation: Operation::Expire, ..event(stamp, id, hour, 0) }
+}
+
+fn revert(stamp: u64, id: &str, hour: u32, reverted: u64) -> Event {
+    let operation = Operation::Revert { stamp: WriteStamp(reverted * 1_000), is_deleted: true };
+    Event { operation, ..event(stamp, id, hour, 0) }
+}
+
+/// The rows of a table as `<identifier><hour><first letter of the operation>`.
+async fn rows(fixture: &mut Fixture, from: &str) -> String {
+    let row = "id || substr(event_time, 12, 2) || left(granary_operation, 1)";
+    fixture.sql(&format!("SELECT {row} AS row FROM {from} ORDER BY row")).await.expect(from).concat().join(" ")
+}
+
+#[tokio::test]
+async fn the_marker_of_an_expiry_is_left_out_if_a_late_event_has_kept_its_record_alive() {
+    let mut fixture = Fixture::new().await;
+    let expired = ["a", "b", "c", "d", "e", "f"].into_iter().flat_map(|id| [event(1, id, 2, 4), expiry(2, id, 6)]);
+    fixture.append("customers", expired.collect()).await;
+    let late = vec![
+        // Older than the put that has expired, so its longer life does not matter.
+        event(3, "a", 1, 0),
+        // Expires in turn, and is then outlived too.
+        event(3, "b", 3, 4),
+        expiry(4, "b", 7),
+        event(5, "b", 4, 4),
+        // Ends at the same moment as the first put.
+        event(3, "c", 5, 1),
+        event(3, "d", 7, 4),
+        event(3, "e", 3, 0),
+        revert(4, "e", 3, 3),
+    ];
+    fixture.append("customers", late).await;
+    let imported = Imported { id: "f", time: "2024-01-01T06:00:00Z", ..Imported::default() };
+    fixture.import("customers", "late.parquet", &[imported]).await;
+    let expected = "a01p a02p a06e b02p b03p b04p c02p c05p c06e d02p d06e d07p e02p e06e f02p f06p";
+    assert_eq!(rows(&mut fixture, "customers").await, expected);
+    assert_eq!(rows(&mut fixture, "customers WHERE is_deleted AND age IS NULL").await, "a06e c06e d06e e06e");
+    assert_eq!(rows(&mut fixture, "customers WHERE event_time LIKE '%T06%' AND id < 'c'").await, "a06e");
+    assert_eq!(rows(&mut fixture, r#""customers$raw" WHERE id = 'b'"#).await, "b02p b03p b04p b06e b07e");
+
+    let plan = fixture.sql("EXPLAIN SELECT * FROM customers WHERE NOT is_deleted AND age > 0").await.expect("a plan");
+    assert_eq!(plan.concat().concat().matches("last_value").count(), 0, "live rows need no search for markers");
+}
+
+#[tokio::test]
+async fn reverted_events_and_their_markers_are_left_out_whoever_rewrites_the_files() {
+    let mut fixture = Fixture::new().await;
+    let events = vec![event(1, "a", 1, 0), event(2, "a", 5, 0), event(2, "b", 5, 0), event(3, "a", 6, 0)];
+    fixture.append("customers", events).await;
+    fixture.append("customers", vec![event(4, "a", 7, 0), revert(5, "a", 5, 2), revert(6, "a", 7, 4)]).await;
+    fixture.append("customers", vec![event(7, "a", 3, 0)]).await;
+    let expected = "a01p a03p a06p b05p";
+    assert_eq!(rows(&mut fixture, "customers").await, expected);
+    assert_eq!(fixture.sql("SELECT count(*), sum(age) FROM customers").await.expect("a row"), [["4", "13"]]);
+    assert_eq!(rows(&mut fixture, "customers FOR VERSION AS OF 1").await, "a01p a05p a06p b05p");
+    assert_eq!(rows(&mut fixture, r#""customers$raw""#).await, "a01p a03p a05p a05r a06p a07p a07r b05p");
+
+    fixture.compact_by_delta("customers").await;
+    assert_eq!(rows(&mut fixture, "customers").await, expected);
+    let mut table = fixture.table("customers").await;
+    table.import_external_files(&mut RejectedFiles::default()).await.expect("a scan");
+    let stamps: Vec<_> = table.markers().expect("markers").iter().map(|it| it.reverted_stamps).collect();
+    assert_eq!(stamps, [Some((WriteStamp(2_000), WriteStamp(4_000)))]);
+    assert_eq!(rows(&mut fixture, "customers").await, expected);
+}
