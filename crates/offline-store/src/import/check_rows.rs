@@ -1,5 +1,6 @@
 //! Checks the rows of a file of another program before it is imported. A point-in-time join needs the identifier and
-//! event time of each row. A single row without them would make every join of its record fail.
+//! event time of each row. A single row without them would make every join of its record fail. Other values
+//! must be such that a put could have had them, or training would see what no model can be served.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -7,14 +8,16 @@ use std::time::Duration;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray};
 use arrow::compute::{cast, max, min};
-use arrow::datatypes::{DataType, Float32Type, Int64Type, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType};
+use arrow::datatypes::{
+    DataType, Float32Type, Float64Type, Int64Type, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType,
+};
 use arrow::error::ArrowError;
 use chrono::{DateTime, SecondsFormat};
 use deltalake_core::logstore::ObjectStoreRef;
 use futures::StreamExt;
 use granary_types::feature_group::RESERVED_FEATURE_PREFIX;
 use granary_types::identifier::FLOAT32_INEXACT_FROM;
-use granary_types::{EventTime, FeatureGroup, FeatureType, RecordIdentifier, WriteStamp};
+use granary_types::{EventTime, Feature, FeatureGroup, FeatureType, FeatureValue, RecordIdentifier, WriteStamp};
 use object_store::ObjectMeta;
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 
@@ -66,8 +69,8 @@ pub(super) struct RowChecker {
     pub(super) statistics: Statistics,
 }
 
-/// Checks that every row has an identifier and a valid event time, and that none has provenance. Reads these columns
-/// and the timestamps, one row group at a time.
+/// Checks that every row has an identifier and a valid event time, that its values are valid, and that none has
+/// provenance. Reads the columns that this takes, one row group at a time.
 ///
 /// # Errors
 /// The first row that keeps the file from being imported.
@@ -79,7 +82,12 @@ pub(super) async fn check_rows(
     times: TimeLimits,
 ) -> Result<RowChecker, Rejection> {
     let needed = [group.record_identifier_feature().name.as_str(), group.event_time_feature().name.as_str()];
-    let is_wanted = |name: &str| needed.contains(&name) || TIMESTAMP_COLUMNS.contains(&name) || is_reserved(name);
+    let is_wanted = |name: &str| {
+        needed.contains(&name)
+            || TIMESTAMP_COLUMNS.contains(&name)
+            || is_reserved(name)
+            || group.schema.by_name(name).is_some_and(has_invalid_values)
+    };
     let mut batches = read_columns(store, meta, metadata, is_wanted)?;
     let statistics = Statistics::new(group);
     let mut checker = RowChecker { group: group.clone(), times, rows: 0, write_times: None, statistics };
@@ -141,6 +149,12 @@ impl RowChecker {
         for name in TIMESTAMP_COLUMNS {
             self.check_timestamps(batch, name, identifiers.as_string::<i32>())?;
         }
+        for feature in group.schema.features().iter().filter(|feature| has_invalid_values(feature)) {
+            let Some(values) = batch.column_by_name(&feature.name) else { continue };
+            if let Some((index, why)) = first_invalid_value(feature, values).map_err(refused)? {
+                return Err(wrong_row(self.rows + index + 1, identifiers.as_string::<i32>().value(index), &why));
+            }
+        }
         self.statistics.add(batch).map_err(refused)?;
         self.rows += batch.num_rows();
         Ok(())
@@ -187,6 +201,26 @@ impl RowChecker {
         self.write_times = self.write_times.take().into_iter().chain(period).reduce(covering);
         Ok(())
     }
+}
+
+/// Whether the column type of a feature has values that the feature does not take.
+fn has_invalid_values(feature: &Feature) -> bool {
+    feature.collection.is_some() || feature.kind == FeatureType::Fractional
+}
+
+/// The index of the first value that a put would refuse, and why. NaN is allowed: to frames it is a missing value.
+fn first_invalid_value(feature: &Feature, values: &ArrayRef) -> Result<Option<(usize, String)>, ArrowError> {
+    let values = cast(values, &feature_type(feature))?;
+    let Some(lists) = values.as_list_opt::<i32>() else {
+        let index = values.as_primitive::<Float64Type>().iter().position(|value| value.is_some_and(f64::is_infinite));
+        return Ok(index.map(|index| (index, format!("feature {:?} is infinite", feature.name))));
+    };
+    let why_invalid =
+        |elements: ArrayRef| match elements.as_string::<i32>().iter().map(|text| text.map(str::to_owned)).collect() {
+            Some(texts) => FeatureValue::parse_collection(feature, texts).err().map(|error| error.message),
+            None => Some(format!("feature {:?} has a null element", feature.name)),
+        };
+    Ok(lists.iter().enumerate().find_map(|(index, elements)| Some((index, why_invalid(elements?)?))))
 }
 
 fn wrong_row(row: usize, identifier: &str, why: &str) -> Rejection {

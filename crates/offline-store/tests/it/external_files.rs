@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arrow::array::{
-    ArrayRef, AsArray, DictionaryArray, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray,
-    StringViewArray, TimestampNanosecondArray,
+    ArrayRef, AsArray, DictionaryArray, Float64Array, Int32Array, Int64Array, ListBuilder, RecordBatch, StringArray,
+    StringBuilder, StringViewArray, TimestampNanosecondArray,
 };
 use arrow::datatypes::{DataType, Field, Int32Type, Int64Type, Schema};
 use bytes::Bytes;
@@ -13,14 +13,14 @@ use deltalake_core::datafusion::prelude::{col, lit};
 use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
 use granary_offline_store::{Error, ImportSummary, OfflineTable, Options, RejectedFiles, TableState, Warehouse};
-use granary_types::FeatureGroup;
+use granary_types::{FeatureGroup, FeatureType};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 use parquet::arrow::ArrowWriter;
 
 use crate::faulty_store::{Faults, FaultyStore};
-use crate::support::{append, group, memory_warehouse, query, simple, stream, warehouse};
+use crate::support::{append, group, group_of, memory_warehouse, query, simple, stream, warehouse};
 
 pub(crate) fn parquet(columns: Vec<(&str, ArrayRef)>) -> Bytes {
     written(&RecordBatch::try_from_iter(columns).expect("a batch"))
@@ -306,6 +306,33 @@ async fn rows_without_a_valid_identifier_or_event_time_are_refused() {
     for (path, _, _, wanted) in cases {
         let (_, why) = summary.refused.iter().find(|(refused, _)| refused == path).expect("refused");
         assert!(why.starts_with(wanted), "{path}: {why}");
+    }
+}
+
+#[tokio::test]
+async fn values_that_a_put_would_refuse_are_refused() {
+    use FeatureType::{Fractional, Integral, String};
+    let features = [("id", String, false), ("at", String, false), ("x", Fractional, false), ("ns", Integral, true)];
+    let mut table = memory_warehouse().await.table(&group_of(1, &features)).await.expect("a table");
+    let file = |x: f64, element: Option<&str>| {
+        let mut lists = ListBuilder::new(StringBuilder::new());
+        lists.extend([None, Some([Some("7"), element])]);
+        parquet(vec![
+            ("id", text(&["a", "b"])),
+            ("at", text(&["2024-01-31T08:00:00Z"; 2])),
+            ("x", Arc::new(Float64Array::from(vec![1.0, x]))),
+            ("ns", Arc::new(lists.finish())),
+        ])
+    };
+    put(&table, "good.parquet", file(f64::NAN, Some("-8"))).await;
+    put(&table, "1.parquet", file(f64::NEG_INFINITY, Some("8"))).await;
+    put(&table, "2.parquet", file(2.0, Some("8.5"))).await;
+    put(&table, "3.parquet", file(2.0, None)).await;
+    let ImportSummary { files, mut refused, .. } = import_files(&mut table, &mut RejectedFiles::default()).await;
+    refused.sort();
+    assert_eq!((files, refused.len()), (vec!["good.parquet".to_owned()], 3));
+    for ((_, why), word) in refused.iter().zip(["is infinite", "8.5", "null element"]) {
+        assert!(why.starts_with("row 2, of record \"b\"") && why.contains(word), "{why}");
     }
 }
 
