@@ -26,7 +26,7 @@ use parquet::errors::ParquetError;
 
 use crate::blocking::run_blocking;
 use crate::notes::ReplacedImports;
-use crate::parquet_file::is_written_by_granary;
+use crate::parquet_file::is_written_for;
 use crate::parquet_reader::{open_committed, read_columns};
 use crate::table::layout::is_granary_file_path;
 use crate::table::log::list_log;
@@ -68,7 +68,8 @@ struct ErasedRecords {
 /// What a search has found in a file.
 struct Matches {
     rows: u64,
-    is_written_by_granary: bool,
+    /// Whether Granary wrote the file for this table.
+    is_own: bool,
 }
 
 impl OfflineTable {
@@ -188,10 +189,8 @@ impl OfflineTable {
         for (file, matches) in files.into_iter().zip(found) {
             match matches {
                 Ok(None | Some(Matches { rows: 0, .. })) => {}
-                // A file at another path may belong to a table whose location is below this one.
-                Ok(Some(Matches { is_written_by_granary: true, .. }))
-                    if is_granary_file_path(&self.group, file.location.as_ref()) =>
-                {
+                // At another path the file is somebody's copy.
+                Ok(Some(Matches { is_own: true, .. })) if is_granary_file_path(&self.group, file.location.as_ref()) => {
                     deletable.push(file.location)
                 }
                 Err(error @ (Error::ObjectStore(_) | Error::Parquet(ParquetError::External(_)))) => return Err(error),
@@ -215,7 +214,7 @@ impl OfflineTable {
                 Ok(_) => Err(Error::TableMismatch { group: self.group.id, reason }),
             };
         };
-        let mut matches = Matches { rows: 0, is_written_by_granary: is_written_by_granary(footer.metadata()) };
+        let mut matches = Matches { rows: 0, is_own: is_written_for(&self.group, footer.metadata()) };
         let wanted = [identifier, SEQUENCE, WRITE_STAMP];
         let mut batches = read_columns(&store, &meta, footer, |name| wanted.contains(&name))?;
         while let Some(batch) = batches.try_next().await? {

@@ -12,8 +12,10 @@ use bytes::Bytes;
 use deltalake_core::datafusion::prelude::{col, lit};
 use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
-use granary_offline_store::{Error, ImportSummary, OfflineTable, Options, RejectedFiles, TableState, Warehouse};
-use granary_types::{FeatureGroup, FeatureType};
+use granary_offline_store::{
+    Error, ImportSummary, OfflineTable, Options, RejectedFiles, RemainingFile, TableState, Warehouse,
+};
+use granary_types::{FeatureGroup, FeatureType, WriteStamp};
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
@@ -112,7 +114,7 @@ async fn orphans_of_granary_are_not_imported() {
 }
 
 #[tokio::test]
-async fn a_file_that_was_copied_from_another_table_is_refused() {
+async fn a_file_that_was_copied_from_another_table_is_refused_and_not_deleted() {
     let other = FeatureGroup { created_at_ms: 2_000, ..group() };
     let mut source = memory_warehouse().await.table(&other).await.expect("a table");
     append(&mut source, 0, vec![simple(&other, stream(1), 1, "copied", 8)]).await.expect("a commit");
@@ -123,6 +125,9 @@ async fn a_file_that_was_copied_from_another_table_is_refused() {
     put(&table, &path, file.bytes().await.expect("bytes")).await;
     let summary = import_files(&mut table, &mut RejectedFiles::default()).await;
     assert!(matches!(&summary.refused[..], [(_, reason)] if reason.contains("is a copy")), "{summary:?}");
+
+    let erased = table.erase(&[("copied".to_owned(), WriteStamp(u64::MAX))]).await.expect("an erasure");
+    assert_eq!((erased.deleted_files, erased.remaining_files), (0, vec![(path, RemainingFile::HasRows)]));
 }
 
 #[tokio::test]
