@@ -243,8 +243,11 @@ def test_a_file_with_a_name_of_sagemaker_is_not_taken_for_granarys_own(server, n
         wait_until(lambda: "7" in found(record), 60, f"the row of {record}")
     shutil.copy(path, path.with_name(".old"))
     os.utime(path.with_name(".old"), (0, 0))
+    shutil.copy2(path.with_name(".old"), path.with_name(".other"))
     path.with_name(".old").rename(path.with_name(file(2)))
-    wait_until(lambda: status(server, name)["refused_files"] == 1, 60, "the report of the old file")
+    path.with_name(".other").rename(path.with_name("old.parquet"))
+    wait_until(lambda: status(server, name)["refused_files"] == 2, 60, "the report of the old files")
+    assert all("so old" in file["reason"] for file in status(server, name)["refused"])
 
 
 def test_a_purge_leaves_the_files_of_a_table_below_its_own(server, name):

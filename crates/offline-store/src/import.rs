@@ -86,7 +86,7 @@ pub struct ImportSummary {
 
 impl OfflineTable {
     /// Scans the table's directory, and commits the Parquet files of other programs. Imports at most 1,000 files in one
-    /// call. Reads each of them once, and its identifiers and times a second time.
+    /// call. Reads each of them once, and the columns that need a check a second time.
     ///
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Table`], [`Error::Busy`]. The next call finds the files that were not
@@ -205,6 +205,19 @@ impl OfflineTable {
         .await
     }
 
+    /// The files that are too old to be imported, with the reason. A file that a rewrite has replaced is not refused, because
+    /// the table has its rows.
+    async fn refuse_old_files(&self, scan: &mut ScanResult) -> Result<Vec<(ObjectMeta, String)>, Error> {
+        if scan.too_old.is_empty() {
+            return Ok(Vec::new());
+        }
+        let notes = self.replaced_imports().await?;
+        let (replaced, others): (Vec<_>, Vec<_>) =
+            scan.too_old.drain(..).partition(|it| notes.noted_at_ms(it).is_some());
+        scan.rejected.extend(replaced.iter().map(|meta| (file_version(meta), None)));
+        Ok(others.into_iter().map(|meta| (meta, TOO_OLD.to_owned())).collect())
+    }
+
     /// Reads the candidates of a scan. Returns those that can be imported, and paths and reasons of those that are
     /// refused.
     async fn check_candidates(
@@ -221,7 +234,7 @@ impl OfflineTable {
             async move { (check_file(&store, &meta, &group, times).await, meta) }
         });
         let mut checks = stream::iter(checks).buffered(FILES_IN_FLIGHT);
-        let (mut checked_files, mut refused) = (Vec::new(), Vec::new());
+        let (mut checked_files, mut refused) = (Vec::new(), self.refuse_old_files(scan).await?);
         while let Some((checked, meta)) = checks.next().await {
             match checked {
                 Ok(file)

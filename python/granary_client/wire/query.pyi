@@ -222,7 +222,7 @@ class OfflineStatusResponse(_message.Message):
     def __init__(self, tables: _Optional[_Iterable[_Union[OfflineTableStatus, _Mapping]]] = ..., deleted: _Optional[_Iterable[_Union[DeletedFeatureGroup, _Mapping]]] = ...) -> None: ...
 
 class OfflineTableStatus(_message.Message):
-    __slots__ = ("feature_group", "location", "error", "imported_files", "imported_rows", "imported", "suspended", "waiting_files", "old_files", "refused_files", "refused", "removed", "version", "files", "bytes", "rows", "small_files", "rewritten_files", "retention_seconds")
+    __slots__ = ("feature_group", "location", "error", "imported_files", "imported_rows", "imported", "suspended", "waiting_files", "refused_files", "refused", "removed", "version", "files", "bytes", "rows", "small_files", "rewritten_files", "retention_seconds")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -231,7 +231,6 @@ class OfflineTableStatus(_message.Message):
     IMPORTED_FIELD_NUMBER: _ClassVar[int]
     SUSPENDED_FIELD_NUMBER: _ClassVar[int]
     WAITING_FILES_FIELD_NUMBER: _ClassVar[int]
-    OLD_FILES_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FILES_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
@@ -250,7 +249,6 @@ class OfflineTableStatus(_message.Message):
     imported: _containers.RepeatedCompositeFieldContainer[ImportedFile]
     suspended: str
     waiting_files: int
-    old_files: int
     refused_files: int
     refused: _containers.RepeatedCompositeFieldContainer[OutsideFile]
     removed: _containers.RepeatedCompositeFieldContainer[OutsideFile]
@@ -261,7 +259,7 @@ class OfflineTableStatus(_message.Message):
     small_files: int
     rewritten_files: int
     retention_seconds: int
-    def __init__(self, feature_group: _Optional[str] = ..., location: _Optional[str] = ..., error: _Optional[str] = ..., imported_files: _Optional[int] = ..., imported_rows: _Optional[int] = ..., imported: _Optional[_Iterable[_Union[ImportedFile, _Mapping]]] = ..., suspended: _Optional[str] = ..., waiting_files: _Optional[int] = ..., old_files: _Optional[int] = ..., refused_files: _Optional[int] = ..., refused: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., version: _Optional[int] = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., rows: _Optional[int] = ..., small_files: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., retention_seconds: _Optional[int] = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., location: _Optional[str] = ..., error: _Optional[str] = ..., imported_files: _Optional[int] = ..., imported_rows: _Optional[int] = ..., imported: _Optional[_Iterable[_Union[ImportedFile, _Mapping]]] = ..., suspended: _Optional[str] = ..., waiting_files: _Optional[int] = ..., refused_files: _Optional[int] = ..., refused: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., version: _Optional[int] = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., rows: _Optional[int] = ..., small_files: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., retention_seconds: _Optional[int] = ...) -> None: ...
 
 class ImportedFile(_message.Message):
     __slots__ = ("path", "rows", "imported_at_ms")

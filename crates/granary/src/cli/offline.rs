@@ -103,13 +103,6 @@ fn status_text(table: &OfflineTableStatus) -> String {
     if !table.suspended.is_empty() {
         text += &format!("imports are suspended, {} files wait: {}\n", table.waiting_files, table.suspended);
     }
-    if table.old_files > 0 {
-        text += &format!(
-            "{} files are so old that they may have been removed from the table before; \
-             to import them, copy them to new names, unless a rewrite has replaced them\n",
-            table.old_files
-        );
-    }
     let imported = table.imported.iter();
     let imported = imported.map(|file| vec![file.path.clone(), file.rows.to_string(), time_text(file.imported_at_ms)]);
     let outside = |files: &[OutsideFile]| -> Vec<Vec<String>> {
@@ -150,7 +143,6 @@ fn status_json(table: &OfflineTableStatus) -> serde_json::Value {
         "imported": table.imported.iter().map(imported).collect::<Vec<_>>(),
         "suspended": some(&table.suspended),
         "waiting_files": table.waiting_files,
-        "old_files": table.old_files,
         "refused_files": table.refused_files,
         "refused": outside(&table.refused, "refused_at_ms"),
         "removed": outside(&table.removed, "removed_at_ms"),

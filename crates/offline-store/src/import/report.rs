@@ -53,8 +53,6 @@ pub struct ImportReport {
     pub suspended: Option<String>,
     /// The number of files that wait for this to change.
     pub waiting_files: u64,
-    /// The number of files that are too old to be distinguished from files that were removed from the table.
-    pub old_files: u64,
     /// The number of refused files.
     pub refused_files: u64,
     /// The refused files, at most a thousand.
@@ -121,7 +119,6 @@ impl OfflineTable {
         let mut report = ImportReport {
             suspended: scan.suspended.clone(),
             waiting_files: scan.waiting,
-            old_files: scan.old,
             refused: refused.collect(),
             removed,
             ..ImportReport::default()

@@ -27,7 +27,7 @@ const LOOKUPS_IN_FLIGHT: usize = 16;
 const WRITTEN_AGAIN: &str = "a file of this name and size has left the table: if these rows are new, use another name";
 
 pub(super) const TOO_OLD: &str = "the file is so old that it may have been removed from the table before: to import it, copy \
-                                  it to a new name, unless a rewrite has replaced it";
+                                  it to a new name";
 
 /// A file as it was listed: its path, size and modification time.
 pub(super) type FileVersion = (String, u64, DateTime<Utc>);
@@ -45,10 +45,10 @@ pub(super) struct ScanResult {
     pub(super) outdated: BTreeMap<String, CommittedFile>,
     /// Files that are not imported, with the reason if one was refused.
     pub(super) rejected: BTreeMap<FileVersion, Option<String>>,
-    /// The number of files that are new or were removed long ago. Which of the two is not known.
-    pub(super) old: u64,
-    /// A file with an earlier modification time is such a file.
+    /// A file with an earlier modification time is new or was removed long ago. Which of the two is not known.
     pub(super) oldest_ms: i64,
+    /// Such files, which need not be read.
+    pub(super) too_old: Vec<ObjectMeta>,
     /// The reason if no new file can be imported.
     pub(super) suspended: Option<String>,
     /// The number of files that wait for that to change.
@@ -94,11 +94,6 @@ impl OfflineTable {
                 Some(_) => continue,
                 // An empty object may stand for a directory.
                 None if is_hidden(path) || (meta.size == 0 && !is_data_file(path)) => continue,
-                // Only its footer tells a file of SageMaker from an orphan, so it is a candidate.
-                None if meta.last_modified.timestamp_millis() < oldest && !is_granary_file_name(name_of(path)) => {
-                    scan.old += 1;
-                    continue;
-                }
                 // Checked before the candidates are counted, because removed files could otherwise fill every scan.
                 None if self.is_removed(path, meta.size, rejected.scanned_version, &mut removed).await? => {
                     let is_written_again = !is_granary_file_name(name_of(path))
@@ -108,6 +103,11 @@ impl OfflineTable {
                 }
                 None if scan.suspended.is_some() => {
                     scan.waiting += u64::from(!is_granary_file_name(name_of(path)));
+                    continue;
+                }
+                // Only its footer tells a file of SageMaker from an orphan, so such a name is a candidate.
+                None if meta.last_modified.timestamp_millis() < oldest && !is_granary_file_name(name_of(path)) => {
+                    scan.too_old.push(meta);
                     continue;
                 }
                 None => {}

@@ -118,8 +118,7 @@ async fn table_status(warehouse: &Warehouse, caller: &Caller, group: &Arc<Featur
 
 async fn status_of_table(table: &OfflineTable) -> Result<OfflineTableStatus, granary_offline_store::Error> {
     let mut imported = table.imported_files()?;
-    let ImportReport { suspended, waiting_files, old_files, refused_files, refused, removed } =
-        table.import_report().await?;
+    let ImportReport { suspended, waiting_files, refused_files, refused, removed } = table.import_report().await?;
     let (imported_files, imported_rows) = (imported.len() as u64, imported.iter().map(|file| file.rows).sum());
     imported.sort_by_key(|file| std::cmp::Reverse(file.imported_at));
     imported.truncate(FILES_MAX);
@@ -138,7 +137,6 @@ async fn status_of_table(table: &OfflineTable) -> Result<OfflineTableStatus, gra
         imported: imported.into_iter().map(imported_file).collect(),
         suspended: suspended.unwrap_or_default(),
         waiting_files,
-        old_files,
         refused_files,
         refused: refused.into_iter().map(outside_file).collect(),
         removed: removed.into_iter().map(outside_file).collect(),
