@@ -11,7 +11,7 @@ use granary_offline_store::{Mentions, Warehouse};
 use granary_query::{MemoryReservation, QueryHandle};
 use granary_router::GuardedRouter;
 use granary_runtime::Runtime;
-use granary_types::Error as Refusal;
+use granary_types::ApiError;
 use object_store::path::Path;
 use tokio::sync::watch;
 
@@ -41,7 +41,7 @@ pub struct Context {
 
 impl Context {
     /// Reserves some of the memory that jobs share with queries, and waits while they have it.
-    pub(crate) async fn reserve_memory(&self, job: &RunningJob, bytes: usize) -> Result<MemoryReservation, Refusal> {
+    pub(crate) async fn reserve_memory(&self, job: &RunningJob, bytes: usize) -> Result<MemoryReservation, ApiError> {
         let memory = self.query.reserve_memory("job");
         while memory.try_resize(bytes).is_err() {
             job.step("wait for memory");
@@ -55,7 +55,7 @@ impl Context {
 /// Erases records from the documents that another service keeps in the warehouse.
 pub trait DocumentEraser: Debug + Send + Sync {
     /// Erases the texts of the queries that name a record.
-    fn erase_queries<'a>(&'a self, mentions: &'a Mentions) -> BoxFuture<'a, Result<ErasedDocuments, Refusal>>;
+    fn erase_queries<'a>(&'a self, mentions: &'a Mentions) -> BoxFuture<'a, Result<ErasedDocuments, ApiError>>;
 
     /// Deletes what is stored about those objects below `directory` that no longer exist. `mentions` is `None` if the
     /// whole directory is gone.
@@ -63,7 +63,7 @@ pub trait DocumentEraser: Debug + Send + Sync {
         &'a self,
         directory: &'a Path,
         mentions: Option<Arc<Mentions>>,
-    ) -> BoxFuture<'a, Result<(), Refusal>>;
+    ) -> BoxFuture<'a, Result<(), ApiError>>;
 }
 
 /// The result of [`DocumentEraser::erase_queries`].

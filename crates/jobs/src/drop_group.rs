@@ -11,7 +11,7 @@ use granary_proto::internal::{ErasurePoint, RemoveTracesRequest};
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{DropFeatureGroupRequest, DropFeatureGroupResponse};
 use granary_statistics::StatisticsStore;
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use serde_json::json;
 
 use crate::Context;
@@ -36,7 +36,7 @@ impl Context {
             let with_id = if *id == 0 { String::new() } else { format!(" with the id {id}") };
             let message =
                 format!("there is no deleted feature group {name:?}{with_id}; only a deleted group can be dropped");
-            return Err(Refusal::new(ErrorKind::NotFound, message).into());
+            return Err(ApiError::new(ErrorKind::NotFound, message).into());
         }
         Ok(self.drop_operation(request, groups))
     }

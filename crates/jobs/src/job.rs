@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use granary_auth::{Action, Caller, Resource};
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::v1::{Job, JobProgress, LoadResponse};
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use tokio::sync::watch;
 
 use crate::Error;
@@ -49,12 +49,12 @@ impl RunningJob {
     ///
     /// # Errors
     /// If the job was cancelled, or its caller has lost the permission. It must then end without the change.
-    pub(crate) async fn begin_change(&self) -> Result<(), Refusal> {
+    pub(crate) async fn begin_change(&self) -> Result<(), ApiError> {
         self.begin_commit_of_load(LoadResponse::default()).await
     }
 
     /// As [`Self::begin_change`], with the outcome of a load, which another process could not compute.
-    pub(crate) async fn begin_commit_of_load(&self, load: LoadResponse) -> Result<(), Refusal> {
+    pub(crate) async fn begin_commit_of_load(&self, load: LoadResponse) -> Result<(), ApiError> {
         if self.decision.borrow().is_none() {
             self.check_permission()?;
             self.decide(Decision::Complete(load)).await?;
@@ -66,12 +66,12 @@ impl RunningJob {
         matches!(*self.decision.borrow(), Some(Decision::Complete(_)))
     }
 
-    pub(crate) fn check_permission(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_permission(&self) -> Result<(), ApiError> {
         self.groups.iter().try_for_each(|group| self.caller.authorize(self.action, Resource::Group(group)))
     }
 
     /// Stores a decision, unless the job has one.
-    pub(crate) async fn decide(&self, decision: Decision) -> Result<(), Refusal> {
+    pub(crate) async fn decide(&self, decision: Decision) -> Result<(), ApiError> {
         self.learn(self.store.decide(&self.id, decision).await?);
         Ok(())
     }
@@ -84,7 +84,7 @@ impl RunningJob {
 
     /// # Errors
     /// The reason why the job must stop, if it must.
-    pub(crate) fn check_not_stopped(&self) -> Result<(), Refusal> {
+    pub(crate) fn check_not_stopped(&self) -> Result<(), ApiError> {
         self.decision.borrow().as_ref().and_then(reason_to_stop).map_or(Ok(()), Err)
     }
 
@@ -108,8 +108,8 @@ impl RunningJob {
 }
 
 /// The error with which a decision ends a job; `None` if the job completes.
-pub(crate) fn reason_to_stop(decision: &Decision) -> Option<Refusal> {
-    let cancelled = |by: String| Refusal::new(ErrorKind::Conflict, format!("the job was cancelled{by}"));
+pub(crate) fn reason_to_stop(decision: &Decision) -> Option<ApiError> {
+    let cancelled = |by: String| ApiError::new(ErrorKind::Conflict, format!("the job was cancelled{by}"));
     match decision {
         Decision::Stop(error) => Some(error.clone().into()),
         Decision::CancelledBy(name) if name.is_empty() => Some(cancelled(String::new())),

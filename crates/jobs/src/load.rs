@@ -20,7 +20,7 @@ use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::load_request::Part;
 use granary_proto::v1::{KnownFileState, LoadOptions, LoadRequest, LoadResponse};
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tonic::Streaming;
@@ -66,7 +66,7 @@ impl Context {
         mut stream: Streaming<LoadRequest>,
     ) -> Result<(Operation, oneshot::Receiver<()>), Error> {
         let Part::Options(options) = next_part(&mut stream).await? else {
-            return Err(Refusal::invalid("the first message of a load must have its options").into());
+            return Err(ApiError::invalid("the first message of a load must have its options").into());
         };
         let call = Box::pin(self.begin_call(caller, options, false)).await?;
         let (options, group) =
@@ -98,7 +98,7 @@ impl Context {
             let Some(load) = table.load_history().await?.find(&id).cloned() else {
                 let message = "the job's process has stopped during the commit, which it may still make if it was only \
                                paused: repeat the load, which skips the files that were loaded";
-                return Err(Refusal::new(ErrorKind::Unknown, message).into());
+                return Err(ApiError::new(ErrorKind::Unknown, message).into());
             };
             if load.state == LoadState::PutsPending {
                 check_resumable(&load, load.fingerprint, table.last_erasure().await?)?;
@@ -133,7 +133,9 @@ impl Context {
         let group = self.group_to_load(caller, &options).await?;
         if options.files.len() > LoadHistory::FILES_MAX {
             let (most, files) = (LoadHistory::FILES_MAX, options.files.len());
-            return Err(Refusal::invalid(format!("a load has at most {most} files, so split it: files={files}")).into());
+            return Err(
+                ApiError::invalid(format!("a load has at most {most} files, so split it: files={files}")).into()
+            );
         }
         let files = options.files.iter().map(|file| ListedFile::parse(file, &group)).collect::<Result<Vec<_>, _>>()?;
         let (zone, mut table) = (LocalZone::parse(&options.time_zone)?, self.intact_table(&group).await?);
@@ -155,7 +157,7 @@ impl Context {
             (_, None) if options.online => "online",
             _ => return Ok(group),
         };
-        Err(Refusal::invalid(format!("feature group {:?} has no {missing} store to load into", group.name)).into())
+        Err(ApiError::invalid(format!("feature group {:?} has no {missing} store to load into", group.name)).into())
     }
 
     async fn load_online(
@@ -258,10 +260,10 @@ impl Call {
     }
 
     /// Refuses a call without files that has the id of an earlier load, and other rows.
-    fn check_same_rows(&self, received: &Received) -> Result<(), Refusal> {
+    fn check_same_rows(&self, received: &Received) -> Result<(), ApiError> {
         match self.plan.earlier.as_ref().filter(|earlier| self.files.is_empty() && earlier.files != received.files) {
             Some(PastLoad { id, .. }) => {
-                Err(Refusal::new(ErrorKind::InUse, format!("load {id} was made with other rows: use another id")))
+                Err(ApiError::new(ErrorKind::InUse, format!("load {id} was made with other rows: use another id")))
             }
             None => Ok(()),
         }
@@ -302,7 +304,7 @@ impl Call {
         if !self.has_nothing_to_load() {
             let message =
                 "nothing was loaded, because another call has loaded some of the files meanwhile: repeat the load";
-            return Err(Refusal::new(ErrorKind::Unavailable, message).into());
+            return Err(ApiError::new(ErrorKind::Unavailable, message).into());
         }
         self.check_same_rows(received)?;
         Ok(LoadResponse { already_loaded: true, ..LoadResponse::default() })
@@ -310,7 +312,7 @@ impl Call {
 }
 
 /// Checks that a call may make the remaining puts of an interrupted load.
-fn check_resumable(earlier: &PastLoad, fingerprint: Option<u32>, last_erasure: Option<u64>) -> Result<(), Refusal> {
+fn check_resumable(earlier: &PastLoad, fingerprint: Option<u32>, last_erasure: Option<u64>) -> Result<(), ApiError> {
     let reason = if earlier.fingerprint != fingerprint {
         "was begun with other rows, in another order, or with other options"
     } else if earlier.last_erasure != last_erasure {
@@ -318,5 +320,5 @@ fn check_resumable(earlier: &PastLoad, fingerprint: Option<u32>, last_erasure: O
     } else {
         return Ok(());
     };
-    Err(Refusal::new(ErrorKind::InUse, format!("load {} {reason}; `again` starts anew", earlier.id)))
+    Err(ApiError::new(ErrorKind::InUse, format!("load {} {reason}; `again` starts anew", earlier.id)))
 }

@@ -8,7 +8,7 @@ use granary_offline_store::{OfflineTable, RewriteScope, RewriteSummary};
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{OptimizeRequest, OptimizeResponse, VacuumRequest, VacuumResponse};
-use granary_types::{Error as Refusal, FeatureGroup};
+use granary_types::{ApiError, FeatureGroup};
 use serde_json::json;
 
 use crate::job::RunningJob;
@@ -61,7 +61,7 @@ impl Context {
 
     async fn table_to_maintain(&self, group: &FeatureGroup) -> Result<OfflineTable, Error> {
         if group.offline.is_none() {
-            return Err(Refusal::invalid(format!("feature group {:?} has no offline store", group.name)).into());
+            return Err(ApiError::invalid(format!("feature group {:?} has no offline store", group.name)).into());
         }
         self.intact_table(group).await
     }

@@ -18,9 +18,7 @@ use granary_runtime::Backoff;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, not_leader};
 use granary_statistics::StatisticsStore;
 use granary_transport::{Channel, ChannelPool};
-use granary_types::{
-    Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupStatus, RecordIdentifier, ShardId, WriteStamp,
-};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupStatus, RecordIdentifier, ShardId, WriteStamp};
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 
@@ -166,9 +164,9 @@ impl Context {
             let Some(mut table) = self.table_to_purge(group).await? else { return Ok(None) };
             Ok::<_, Error>(Some((table.erase(records).await?, table.url().clone())))
         };
-        let erased = erased.await.map_err(Refusal::from).map_err(|error| match group.status {
+        let erased = erased.await.map_err(ApiError::from).map_err(|error| match group.status {
             FeatureGroupStatus::Created => error,
-            _ => Refusal {
+            _ => ApiError {
                 message: format!("the kept table of id {}, which can also be dropped: {}", group.id, error.message),
                 ..error
             },
@@ -220,7 +218,7 @@ impl Context {
         shard: ShardId,
         group: &FeatureGroup,
         records: &[&str],
-    ) -> Result<ErasurePoint, Refusal> {
+    ) -> Result<ErasurePoint, ApiError> {
         let key = |record: &&str| RecordKey {
             slot: slot_of(record.as_bytes()).0.into(),
             feature_group: group.id.0,
@@ -232,7 +230,7 @@ impl Context {
             match ErasureClient::new(channel).erase(request.clone()).await?.into_inner().result {
                 Some(erase_response::Result::Erased(erasure)) => Ok(erasure),
                 Some(erase_response::Result::NotLeader(other)) => Err(not_leader(other.leader_node)),
-                None => Err(ReplicaCallError::Lost(Refusal::new(ErrorKind::Internal, "the node's response is empty"))),
+                None => Err(ReplicaCallError::Lost(ApiError::new(ErrorKind::Internal, "the node's response is empty"))),
             }
         };
         let deadline = Deadline(self.runtime.instant() + SHARD_TIMEOUT);
@@ -244,7 +242,7 @@ impl Context {
                     self.runtime.sleep(backoff.next_pause(&self.runtime)).await
                 }
                 Err(failed) => {
-                    return Err(Refusal::new(
+                    return Err(ApiError::new(
                         ErrorKind::Unavailable,
                         format!("shard {shard}: {}", failed.error.into_error()),
                     ));
@@ -260,7 +258,7 @@ impl Context {
         job: &RunningJob,
         before: &CatalogView,
         request: RemoveTracesRequest,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         job.counted_step("rewrite the files of nodes", before.nodes().len(), "nodes");
         for node in before.nodes() {
             self.remove_traces_from(node, request.clone()).await?;
@@ -269,9 +267,9 @@ impl Context {
         self.check_no_replica_moved(before, &request.erasures).await
     }
 
-    async fn remove_traces_from(&self, node: &NodeEntry, request: RemoveTracesRequest) -> Result<(), Refusal> {
+    async fn remove_traces_from(&self, node: &NodeEntry, request: RemoveTracesRequest) -> Result<(), ApiError> {
         let failed =
-            |why: &str| Refusal::new(ErrorKind::Unavailable, format!("node {} at {}: {why}", node.id, node.address));
+            |why: &str| ApiError::new(ErrorKind::Unavailable, format!("node {} at {}: {why}", node.id, node.address));
         let channel = ChannelPool::new(
             &self.runtime,
             granary_transport::Settings::default(),
@@ -284,34 +282,34 @@ impl Context {
     }
 
     /// A replica that was copied meanwhile may have got the records after its node had removed them.
-    async fn check_no_replica_moved(&self, before: &CatalogView, erasures: &[ErasurePoint]) -> Result<(), Refusal> {
+    async fn check_no_replica_moved(&self, before: &CatalogView, erasures: &[ErasurePoint]) -> Result<(), ApiError> {
         self.query.sync_catalog().await?;
         let now = Arc::clone(&self.catalog.borrow());
         for shard in erasures.iter().map(|erasure| ShardId(erasure.shard)) {
             let is_moving = [before, &now].iter().any(|catalog| catalog.membership().moves.contains_key(&shard));
             let [then, now] = [before, &now].map(|catalog| catalog.shard(shard).map(|shard| &shard.replicas));
             if is_moving || then != now {
-                return Err(Refusal::new(ErrorKind::Unavailable, format!("a replica of shard {shard} was moving")));
+                return Err(ApiError::new(ErrorKind::Unavailable, format!("a replica of shard {shard} was moving")));
             }
         }
         Ok(())
     }
 }
 
-fn check_not_dropping(groups: &[Arc<FeatureGroup>]) -> Result<(), Refusal> {
+fn check_not_dropping(groups: &[Arc<FeatureGroup>]) -> Result<(), ApiError> {
     let Some(group) = groups.iter().find(|group| group.status == FeatureGroupStatus::Dropping) else { return Ok(()) };
     let message =
         format!("repeat the drop of the deleted group {:?} first, which is not complete: id={}", group.name, group.id);
-    Err(Refusal::new(ErrorKind::Conflict, message))
+    Err(ApiError::new(ErrorKind::Conflict, message))
 }
 
 /// Groups of one name may have identifiers of different types. An identifier that fits none of them is
 /// refused. Also returns the canonical text of each identifier in the newest group that it fits.
-fn targets(groups: &[Arc<FeatureGroup>], records: &[String]) -> Result<(Vec<Target>, Vec<String>), Refusal> {
+fn targets(groups: &[Arc<FeatureGroup>], records: &[String]) -> Result<(Vec<Target>, Vec<String>), ApiError> {
     let (count, bytes) = (records.len(), records.iter().map(String::len).sum::<usize>());
     if !(1..=RECORDS_MAX).contains(&count) || bytes > IDENTIFIER_BYTES_MAX {
         let limit = format!("a purge takes 1 to {RECORDS_MAX} identifiers with at most {IDENTIFIER_BYTES_MAX} bytes");
-        return Err(Refusal::invalid(format!("{limit}: records={count} bytes={bytes}")));
+        return Err(ApiError::invalid(format!("{limit}: records={count} bytes={bytes}")));
     }
     let mut targets: Vec<_> =
         groups.iter().map(|group| Target { group: Arc::clone(group), records: Vec::new() }).collect();
@@ -320,7 +318,7 @@ fn targets(groups: &[Arc<FeatureGroup>], records: &[String]) -> Result<(Vec<Targ
         let add = |target: &mut Target| {
             let text = RecordIdentifier::parse(target.group.record_identifier_feature(), record.clone())?.text();
             target.records.push(text.clone());
-            Ok::<_, Refusal>(text)
+            Ok::<_, ApiError>(text)
         };
         canonical.extend(targets.iter_mut().rev().map(add).reduce(Result::or).transpose()?);
     }
@@ -328,10 +326,10 @@ fn targets(groups: &[Arc<FeatureGroup>], records: &[String]) -> Result<(Vec<Targ
     Ok((targets, canonical))
 }
 
-fn by_shard<'a>(catalog: &CatalogView, records: &'a [String]) -> Result<BTreeMap<ShardId, Vec<&'a str>>, Refusal> {
+fn by_shard<'a>(catalog: &CatalogView, records: &'a [String]) -> Result<BTreeMap<ShardId, Vec<&'a str>>, ApiError> {
     let mut by_shard: BTreeMap<ShardId, Vec<&str>> = BTreeMap::new();
     for record in records {
-        let no_shards = || Refusal::new(ErrorKind::Unavailable, "the cluster has no shards yet");
+        let no_shards = || ApiError::new(ErrorKind::Unavailable, "the cluster has no shards yet");
         let (shard, _) = catalog.shard_of(slot_of(record.as_bytes())).ok_or_else(no_shards)?;
         by_shard.entry(shard).or_default().push(record);
     }

@@ -25,7 +25,7 @@ use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{JobKind, RevertRequest, RevertResponse};
 use granary_query::{SELECTED, authorize_files};
 use granary_types::record::RawValue;
-use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, RecordIdentifier, Version, WriteStamp};
+use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup, RecordIdentifier, Version, WriteStamp};
 use serde_json::json;
 
 use self::plan::Event;
@@ -54,7 +54,7 @@ impl Context {
             caller.authorize(action, Resource::Group(&group))?;
         }
         if request.written_from_us >= request.written_until_us {
-            return Err(Refusal::invalid("the period of a revert must begin before it ends").into());
+            return Err(ApiError::invalid("the period of a revert must begin before it ends").into());
         }
         // What is written from now on is no part of it, however long it takes.
         let request =
@@ -89,7 +89,7 @@ impl Context {
             && let Some(load) = job.writing_job(&[JobKind::Load]).await?
         {
             let message = format!("a load of the group is still writing: repeat the revert after job {}", load.id);
-            return Err(Refusal::new(ErrorKind::Conflict, message).into());
+            return Err(ApiError::new(ErrorKind::Conflict, message).into());
         }
         let first = self.revert_round(job, group, request, request.apply).await?;
         if !request.apply {
@@ -145,7 +145,7 @@ impl Context {
                 let (identifier, events) = record.get_or_insert_with(|| (identifier, Vec::new()));
                 if events.len() * event.values.len() > RECORD_VALUES_MAX {
                     let message = format!("the history of record {identifier:?} is too long for a revert");
-                    return Err(Refusal::new(ErrorKind::LimitExceeded, message).into());
+                    return Err(ApiError::new(ErrorKind::LimitExceeded, message).into());
                 }
                 let stamp = imports.get(&event.version.stamp).filter(|_| event.is_selected && !event.is_logged);
                 selected_imports.extend(stamp.copied());
@@ -193,7 +193,12 @@ fn events_of(group: &FeatureGroup, batch: &RecordBatch) -> Result<Vec<(String, E
     (0..batch.num_rows()).map(event).collect()
 }
 
-fn event_of(batch: &RecordBatch, row: usize, operation: &str, values: Vec<Option<RawValue>>) -> Result<Event, Refusal> {
+fn event_of(
+    batch: &RecordBatch,
+    row: usize,
+    operation: &str,
+    values: Vec<Option<RawValue>>,
+) -> Result<Event, ApiError> {
     let valid = |name: &str| batch.column_by_name(name).filter(|column| column.is_valid(row));
     let micros = |name| Some(valid(name)?.as_primitive::<TimestampMicrosecondType>().value(row));
     let stamp = |name| Some(WriteStamp(valid(name)?.as_primitive::<Int64Type>().value(row).cast_unsigned()));
@@ -219,6 +224,6 @@ fn event_of(batch: &RecordBatch, row: usize, operation: &str, values: Vec<Option
     })
 }
 
-fn damaged() -> Refusal {
-    Refusal::new(ErrorKind::Corrupt, "a row of the history has no identifier or no valid event time")
+fn damaged() -> ApiError {
+    ApiError::new(ErrorKind::Corrupt, "a row of the history has no identifier or no valid event time")
 }

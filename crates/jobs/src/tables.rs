@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
 use granary_offline_store::OfflineTable;
 use granary_proto::v1::{SetRetentionRequest, SetRetentionResponse};
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use serde_json::json;
 
 use crate::Context;
@@ -34,7 +34,7 @@ impl Context {
             }
         }
         let message = "the table has lost acknowledged events: restore it, or see `granary offline accept-data-loss`";
-        Err(Refusal::new(ErrorKind::Corrupt, message).into())
+        Err(ApiError::new(ErrorKind::Corrupt, message).into())
     }
 
     pub(crate) fn set_retention(
@@ -46,7 +46,7 @@ impl Context {
             let group = self.query.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
             let retention = Duration::from_secs(request.retention_seconds);
             if !retention.is_zero() && retention < RETENTION_MIN {
-                return Err(Refusal::invalid(format!(
+                return Err(ApiError::invalid(format!(
                     "a retention is at least an hour: seconds={}",
                     retention.as_secs()
                 ))
@@ -55,7 +55,7 @@ impl Context {
             let details = json!({ "retention_seconds": request.retention_seconds });
             let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
             let set = async { Ok::<_, Error>(self.intact_table(&group).await?.set_retention(retention).await?) };
-            audit.finish(set.await.map_err(Refusal::from))?;
+            audit.finish(set.await.map_err(ApiError::from))?;
             Ok(SetRetentionResponse {})
         })
     }

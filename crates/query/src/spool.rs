@@ -27,7 +27,7 @@ use futures::TryStreamExt;
 use granary_ingest::columns::count_rows;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::kind_of_status;
-use granary_types::{Error as Refusal, ErrorKind};
+use granary_types::{ApiError, ErrorKind};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
 use tokio::time::timeout;
@@ -67,7 +67,7 @@ impl Spool {
     }
 
     /// Refuses rows whose columns have other names or types than those of the first rows.
-    pub(crate) fn check_schema(&self, schema: &Schema) -> Result<(), Refusal> {
+    pub(crate) fn check_schema(&self, schema: &Schema) -> Result<(), ApiError> {
         let describe = |field: &Arc<Field>| format!("column {:?} of type {}", field.name(), field.data_type());
         let [first, next] =
             [&*self.sent, schema].map(|schema| schema.fields().iter().map(describe).collect::<Vec<_>>());
@@ -76,7 +76,7 @@ impl Spool {
         }
         let same = first.iter().zip(&next).take_while(|(first, next)| first == next).count();
         let [first, next] = [first, next].map(|columns| columns.get(same).cloned().unwrap_or("no column".to_owned()));
-        Err(Refusal::invalid(format!("all rows of a spine must have the same columns: {next} follows {first}")))
+        Err(ApiError::invalid(format!("all rows of a spine must have the same columns: {next} follows {first}")))
     }
 
     /// Adds rows.
@@ -198,36 +198,36 @@ impl PartitionStream for ReceivedPartition {
 ///
 /// # Errors
 /// If the client has failed, or sends nothing for 30 s.
-pub async fn next_message<T>(messages: &mut Streaming<T>, what: &str) -> Result<Option<T>, Refusal> {
+pub async fn next_message<T>(messages: &mut Streaming<T>, what: &str) -> Result<Option<T>, ApiError> {
     let message = timeout(ROWS_TIMEOUT, messages.message()).await.unwrap_or_else(|_| {
         let message = format!("no rows of {what} arrived for {} s", ROWS_TIMEOUT.as_secs());
         Err(tonic::Status::deadline_exceeded(message))
     });
-    message.map_err(|status| Refusal::new(kind_of_status(&status), status.message()))
+    message.map_err(|status| ApiError::new(kind_of_status(&status), status.message()))
 }
 
 /// Decodes an Arrow stream from a client.
 ///
 /// # Errors
 /// `Invalid` for bytes that are no complete stream.
-pub fn decode(stream: Bytes, of: &str) -> Result<(SchemaRef, Vec<RecordBatch>), Refusal> {
+pub fn decode(stream: Bytes, of: &str) -> Result<(SchemaRef, Vec<RecordBatch>), ApiError> {
     let len = stream.len();
     let rows = count_rows(&stream)
-        .map_err(|error| Refusal::invalid(error.message.replacen("stream", &format!("stream of {of}"), 1)))?;
+        .map_err(|error| ApiError::invalid(error.message.replacen("stream", &format!("stream of {of}"), 1)))?;
     // Columns of nulls take no bytes, so a stream could state any number of rows.
     if rows > 8 * len {
-        return Err(Refusal::invalid(format!("the Arrow stream of {of} has more rows than bits: rows={rows}")));
+        return Err(ApiError::invalid(format!("the Arrow stream of {of} has more rows than bits: rows={rows}")));
     }
     // Up to version 59, Arrow panics for some invalid streams (apache/arrow-rs#10647).
     let decoded = catch_unwind(AssertUnwindSafe(|| decode_batches(stream)))
         .unwrap_or_else(|_| Err(ArrowError::IpcError("it is damaged".to_owned())));
     let (schema, batches) =
-        decoded.map_err(|error| Refusal::invalid(format!("the Arrow stream of {of} cannot be read: {error}")))?;
+        decoded.map_err(|error| ApiError::invalid(format!("the Arrow stream of {of} cannot be read: {error}")))?;
     // If columns had bytes in common, a small stream could need any amount of memory later. Up to twice the length is
     // allowed, because the decoder adds some bytes to empty columns.
     let bytes_of = |batch: &RecordBatch| batch.columns().iter().map(|column| buffer_bytes(&column.to_data())).sum();
     if batches.iter().map(bytes_of).any(|bytes: usize| bytes > 2 * len) {
-        return Err(Refusal::invalid(format!(
+        return Err(ApiError::invalid(format!(
             "the Arrow stream of {of} cannot be read: its columns have bytes in common"
         )));
     }
@@ -249,10 +249,10 @@ fn buffer_bytes(data: &ArrayData) -> usize {
     children + data.buffers().iter().map(Buffer::len).sum::<usize>()
 }
 
-fn plain_field(field: &Field) -> Result<Field, Refusal> {
+fn plain_field(field: &Field) -> Result<Field, ApiError> {
     let kind = plain_type(field.data_type()).ok_or_else(|| {
         let (name, kind) = (field.name(), field.data_type());
-        Refusal::invalid(format!(
+        ApiError::invalid(format!(
             "column {name:?} of the spine has type {kind}, which is not supported: leave it out or convert it"
         ))
     })?;
@@ -272,14 +272,14 @@ fn plain(column: &ArrayRef, field: &Field) -> Result<ArrayRef, Error> {
         let bytes = sum(cast(&lengths, &DataType::Int64)?.as_primitive::<Int64Type>()).unwrap_or(0);
         if usize::try_from(bytes).is_ok_and(|bytes| bytes > MESSAGE_LEN_MAX) {
             let message = format!("the texts of column {:?} of the spine are too long", field.name());
-            return Err(Refusal::invalid(format!("{message}: bytes={bytes} rows={}", column.len())).into());
+            return Err(ApiError::invalid(format!("{message}: bytes={bytes} rows={}", column.len())).into());
         }
     }
     Ok(cast(column, field.data_type())?)
 }
 
-fn no_space(error: &ArrowError) -> Refusal {
+fn no_space(error: &ArrowError) -> ApiError {
     tracing::warn!(%error, "cannot write a spine to its temporary file");
     let message = "the rows do not fit in the space for temporary files of all queries (query.spill_limit)";
-    Refusal::new(ErrorKind::Overloaded, message)
+    ApiError::new(ErrorKind::Overloaded, message)
 }

@@ -23,6 +23,8 @@ pub mod value;
 pub mod version;
 pub mod write;
 
+/// The name of [`Error`] in crates that have an `Error` of their own.
+pub use error::Error as ApiError;
 pub use error::{Error, ErrorKind, Subject, with_causes};
 pub use event_time::EventTime;
 pub use expectation::Expectations;

@@ -21,7 +21,7 @@ use granary_statistics::observed;
 use granary_types::identifier::FLOAT64_INEXACT_FROM;
 use granary_types::record::{RECORD_LEN_MAX, RawValue, check_len};
 use granary_types::{
-    Error as Refusal, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue, NumberText, RecordIdentifier, Value,
+    ApiError, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue, NumberText, RecordIdentifier, Value,
 };
 
 use crate::Error;
@@ -47,7 +47,7 @@ pub(super) struct RowChecker {
 impl RowChecker {
     /// # Errors
     /// `Invalid` for a column that is no feature or has a type that none takes, and for a missing one that is needed.
-    pub(super) fn check_columns(&self, schema: &SchemaRef) -> Result<(), Refusal> {
+    pub(super) fn check_columns(&self, schema: &SchemaRef) -> Result<(), ApiError> {
         features_of(&self.group, &schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>())?;
         values_of(&self.group, &RecordBatch::new_empty(Arc::clone(schema)), self.zone).map(drop)
     }
@@ -104,7 +104,7 @@ impl RowChecker {
             let mut bytes = 0;
             let alone = |row| {
                 let too_long = || {
-                    Err(Refusal::invalid("with the rows before it, its texts have more bytes than a message may have"))
+                    Err(ApiError::invalid("with the rows before it, its texts have more bytes than a message may have"))
                 };
                 let value = note(
                     invalid,
@@ -151,12 +151,12 @@ impl RowChecker {
 }
 
 /// Records the reason why a row is invalid, unless it has one.
-fn note<T>(invalid: &mut InvalidRows, row: usize, result: Result<T, Refusal>) -> Option<T> {
+fn note<T>(invalid: &mut InvalidRows, row: usize, result: Result<T, ApiError>) -> Option<T> {
     result.map_err(|error| _ = invalid.entry(row).or_insert(error.message)).ok()
 }
 
-fn missing(feature: &Feature) -> Refusal {
-    Refusal::invalid(format!("the record lacks feature {:?}, which every record must have", feature.name))
+fn missing(feature: &Feature) -> ApiError {
+    ApiError::invalid(format!("the record lacks feature {:?}, which every record must have", feature.name))
 }
 
 /// The column in the table's type, if all its values are valid as they are.

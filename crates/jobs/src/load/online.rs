@@ -11,7 +11,7 @@ use granary_ingest::columns::put_columns;
 use granary_offline_store::{Load, arrow_schema};
 use granary_query::{MemoryReservation, QueryHandle};
 use granary_router::{PutRecordsCommand, Router};
-use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup, WriteId, WriteStamp};
+use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup, WriteId, WriteStamp};
 use ring::digest::{SHA256, digest};
 
 use super::check::CheckedRows;
@@ -87,7 +87,7 @@ impl NewestRows {
         }
         self.rows += event_times.len();
         let message = "the load has too many records for the memory of queries: split it, or raise query.memory_limit";
-        self.memory.try_grow(new_bytes).map_err(|_| Refusal::new(ErrorKind::Overloaded, message))?;
+        self.memory.try_grow(new_bytes).map_err(|_| ApiError::new(ErrorKind::Overloaded, message))?;
         let nanos = Decimal128Array::from_iter_values(event_times.iter().map(|time| time.nanos()));
         features.push(Arc::new(nanos.with_precision_and_scale(38, 0)?));
         Ok(self.file.write(&RecordBatch::try_new(Arc::clone(&self.schema), features)?)?)
@@ -256,14 +256,14 @@ impl Context {
         group: &FeatureGroup,
         rows: &RecordBatch,
         first_id: WriteId,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ApiError> {
         let columns = put_columns(rows, group)?;
         let command =
             PutRecordsCommand { group: group.name.clone(), columns, write_id: Some(first_id), ..Default::default() };
         let put = || async {
             // The router finds the group by its name, which another group may have got.
             if self.catalog.borrow().group(&group.name).is_none_or(|named| named.id != group.id) {
-                return Err(Refusal::new(ErrorKind::NotFound, format!("feature group {:?} was deleted", group.name)));
+                return Err(ApiError::new(ErrorKind::NotFound, format!("feature group {:?} was deleted", group.name)));
             }
             router.put_records(command.clone()).await?.into_iter().try_for_each(|ack| ack.map(drop))
         };

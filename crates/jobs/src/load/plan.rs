@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use granary_ingest::PartitionValues;
 use granary_offline_store::{LoadHistory, LoadState, LoadedFile, PastLoad};
 use granary_proto::v1::{KnownFile, KnownFileState, LoadFile, LoadOptions};
-use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// The longest path of a file, in bytes.
@@ -35,11 +35,11 @@ pub(super) struct Plan {
 impl ListedFile {
     /// # Errors
     /// `Invalid` for a malformed entry, and for partition values that do not fit the group.
-    pub(super) fn parse(file: &LoadFile, group: &FeatureGroup) -> Result<Self, Refusal> {
+    pub(super) fn parse(file: &LoadFile, group: &FeatureGroup) -> Result<Self, ApiError> {
         let LoadFile { path, directory, sha256, modified_at_ms } = file;
         if sha256.len() != 32 || path.len() > PATH_LEN_MAX {
             let message = format!("a file of a load has a SHA-256 of 32 bytes, and a path of at most {PATH_LEN_MAX}");
-            return Err(Refusal::invalid(message));
+            return Err(ApiError::invalid(message));
         }
         let partition = PartitionValues::of_features(path, directory, group).map_err(|error| in_file(path, error))?;
         let entry = LoadedFile {
@@ -75,8 +75,8 @@ fn partition_hash(partition: &PartitionValues, group: &FeatureGroup, features: u
 }
 
 /// Puts the path of a file before an error's message.
-pub(super) fn in_file(path: &str, error: Refusal) -> Refusal {
-    if path.is_empty() { error } else { Refusal { message: format!("{path}: {}", error.message), ..error } }
+pub(super) fn in_file(path: &str, error: ApiError) -> ApiError {
+    if path.is_empty() { error } else { ApiError { message: format!("{path}: {}", error.message), ..error } }
 }
 
 /// Plans a call. A preview reports the files of interrupted loads, which a call that loads is refused for.
@@ -89,7 +89,7 @@ pub(super) fn plan(
     options: &LoadOptions,
     files: &[ListedFile],
     is_preview: bool,
-) -> Result<Plan, Refusal> {
+) -> Result<Plan, ApiError> {
     let planner = Planner::new(history, group, options);
     let mut plan = Plan { earlier: history.find(&options.load_id).cloned(), ..Plan::default() };
     // Of equal files the last is loaded, because its rows would win.
@@ -149,7 +149,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Refuses a call that has the id of an earlier load, and another `online` or other files.
-    fn check_repetition(&self, earlier: &PastLoad, files: &[&ListedFile]) -> Result<(), Refusal> {
+    fn check_repetition(&self, earlier: &PastLoad, files: &[&ListedFile]) -> Result<(), ApiError> {
         let id = &earlier.id;
         if self.options.online != (earlier.state != LoadState::CompleteOffline) {
             let how = if self.options.online { "without" } else { "with" };
@@ -174,7 +174,7 @@ impl<'a> Planner<'a> {
     }
 
     /// What is to be said about a file; `None` if it is simply loaded.
-    fn judge(&self, file: &ListedFile, is_repetition: bool, is_preview: bool) -> Result<Option<KnownFile>, Refusal> {
+    fn judge(&self, file: &ListedFile, is_repetition: bool, is_preview: bool) -> Result<Option<KnownFile>, ApiError> {
         if self.options.again && !is_repetition {
             return Ok(None);
         }
@@ -203,7 +203,7 @@ impl<'a> Planner<'a> {
         Ok(Some(self.known(index, state)))
     }
 
-    fn judge_unknown(&self, file: &ListedFile) -> Result<Option<KnownFile>, Refusal> {
+    fn judge_unknown(&self, file: &ListedFile) -> Result<Option<KnownFile>, ApiError> {
         if (1..=self.history.forgotten_until_ms).contains(&file.modified_at_ms) {
             return Err(in_use(format!(
                 "may have been loaded before, because the group no longer remembers its loads up to {}: leave the file \
@@ -227,8 +227,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-fn in_use(message: String) -> Refusal {
-    Refusal::new(ErrorKind::InUse, message)
+fn in_use(message: String) -> ApiError {
+    ApiError::new(ErrorKind::InUse, message)
 }
 
 fn time_of(ms: u64) -> EventTime {

@@ -6,7 +6,7 @@ use granary_ingest::{CsvEscape, CsvOptions, TextDecoder};
 use granary_offline_store::{Load, LoadedFile};
 use granary_proto::v1::load_request::Part;
 use granary_proto::v1::{self, InvalidRow, LoadOptions, LoadRequest, LoadResponse};
-use granary_types::Error as Refusal;
+use granary_types::ApiError;
 use ring::digest::{Context, SHA256};
 use tonic::Streaming;
 
@@ -116,7 +116,7 @@ impl<'a> Receiver<'a> {
         let first = self.file.map_or(0, |index| index + 1);
         let left_out = self.is_loaded.get(first..next).ok_or_else(out_of_order)?;
         if let Some(missing) = left_out.iter().position(|is_loaded| *is_loaded) {
-            let refusal = Refusal::invalid("the file is listed, but was not sent, so nothing was loaded");
+            let refusal = ApiError::invalid("the file is listed, but was not sent, so nothing was loaded");
             return Err(in_file(&self.listed[first + missing].path, refusal).into());
         }
         (self.file, self.file_rows) = (Some(next), 0);
@@ -211,10 +211,10 @@ impl<'a> Receiver<'a> {
 
 fn out_of_order() -> Error {
     let message = "the messages of a load are options, the index and the rows of each listed file in turn, and commit";
-    Refusal::invalid(message).into()
+    ApiError::invalid(message).into()
 }
 
-pub(super) async fn next_part(messages: &mut Streaming<LoadRequest>) -> Result<Part, Refusal> {
+pub(super) async fn next_part(messages: &mut Streaming<LoadRequest>) -> Result<Part, ApiError> {
     let part = next_message(messages, "the load").await?.and_then(|message| message.part);
-    part.ok_or_else(|| Refusal::invalid("the load ended without the message `commit`, so nothing was loaded"))
+    part.ok_or_else(|| ApiError::invalid("the load ended without the message `commit`, so nothing was loaded"))
 }

@@ -7,7 +7,7 @@ use granary_offline_store::{Operation, RemovedHistory};
 use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse, ValueChange};
 use granary_router::{OnlineState, RevertTarget, RevertWrite, Router};
 use granary_types::record::RawValue;
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, WriteId, WriteKind};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, WriteId, WriteKind};
 
 use super::plan::{Event, History, Marker};
 use crate::job::RunningJob;
@@ -75,7 +75,7 @@ impl<'a> Round<'a> {
     }
 
     /// Adds all events of a record, in any order, each with the value of its event time feature.
-    pub(super) async fn add(&mut self, identifier: String, mut events: Vec<(Event, RawValue)>) -> Result<(), Refusal> {
+    pub(super) async fn add(&mut self, identifier: String, mut events: Vec<(Event, RawValue)>) -> Result<(), ApiError> {
         events.sort_by(|(one, _), (other, _)| one.compare(other));
         self.pending_values += events.len() * self.group.schema.features().len();
         let (events, times) = events.into_iter().unzip();
@@ -87,12 +87,12 @@ impl<'a> Round<'a> {
     }
 
     /// Returns what the round has written, or would have.
-    pub(super) async fn finish(mut self) -> Result<RevertResponse, Refusal> {
+    pub(super) async fn finish(mut self) -> Result<RevertResponse, ApiError> {
         self.flush().await?;
         Ok(self.response)
     }
 
-    async fn flush(&mut self) -> Result<(), Refusal> {
+    async fn flush(&mut self) -> Result<(), ApiError> {
         let (records, router) = (std::mem::take(&mut self.pending), self.router);
         self.pending_values = 0;
         let identifiers: Vec<String> = records.iter().map(|record| record.identifier.clone()).collect();
@@ -200,7 +200,7 @@ impl<'a> Round<'a> {
 }
 
 /// Makes the writes of a record one after the other. If the online record has changed, it is left to the next round.
-async fn write_record(router: &Router, writes: Vec<RevertWrite>) -> Result<(), Refusal> {
+async fn write_record(router: &Router, writes: Vec<RevertWrite>) -> Result<(), ApiError> {
     for write in writes {
         match with_retries(router.runtime(), || router.write_revert(write.clone())).await {
             Err(error) if error.kind != ErrorKind::Conflict => return Err(error),

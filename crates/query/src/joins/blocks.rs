@@ -11,7 +11,7 @@ use arrow::datatypes::{DataType, Schema};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder};
 use futures::StreamExt;
-use granary_types::{Error as Refusal, ErrorKind, EventTime, with_causes};
+use granary_types::{ApiError, ErrorKind, EventTime, with_causes};
 
 use super::finished_groups::FinishedGroups;
 use super::group_join::GroupJoin;
@@ -106,7 +106,7 @@ impl<'a> BlockJoin<'a> {
     ///
     /// # Errors
     /// `Overloaded`.
-    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), Refusal> {
+    pub(super) fn reserve(&mut self, bytes: usize) -> Result<(), ApiError> {
         self.memory.try_resize(bytes, 0)
     }
 
@@ -163,7 +163,7 @@ struct JoinMemory {
 impl JoinMemory {
     /// Reserves `needed_bytes` and `spillable_bytes` in all. Fails with `Overloaded` above the budget, and if other queries
     /// have the memory.
-    fn try_resize(&mut self, needed_bytes: usize, spillable_bytes: usize) -> Result<(), Refusal> {
+    fn try_resize(&mut self, needed_bytes: usize, spillable_bytes: usize) -> Result<(), ApiError> {
         let bytes = needed_bytes + spillable_bytes;
         if bytes > self.budget_bytes || self.reservation.try_resize(bytes).is_err() {
             let message = format!(
@@ -171,7 +171,7 @@ impl JoinMemory {
                  queries run or raise query.memory_limit: needed_bytes={bytes} budget_bytes={}",
                 self.budget_bytes
             );
-            return Err(Refusal::new(ErrorKind::Overloaded, message));
+            return Err(ApiError::new(ErrorKind::Overloaded, message));
         }
         self.peak_bytes = self.peak_bytes.max(if self.may_spill { needed_bytes } else { bytes });
         Ok(())

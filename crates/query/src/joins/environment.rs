@@ -1,7 +1,7 @@
 //! What all joins of a query service share: their limits, their workers and their metrics.
 
 use granary_runtime::Runtime;
-use granary_types::{Error as Refusal, EventTime};
+use granary_types::{ApiError, EventTime};
 
 use super::distributed::Workers;
 use crate::Settings;
@@ -38,7 +38,7 @@ impl JoinEnvironment {
         }
     }
 
-    pub(super) fn now(&self) -> Result<EventTime, Refusal> {
+    pub(super) fn now(&self) -> Result<EventTime, ApiError> {
         EventTime::from_nanos(self.runtime.now_nanos().into())
     }
 }

@@ -13,7 +13,7 @@ use datafusion::execution::TryEmitter;
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::physical_plan::metrics::{Count, ExecutionPlanMetricsSet, MetricBuilder};
 use futures::TryStreamExt;
-use granary_types::{Error as Refusal, ErrorKind};
+use granary_types::{ApiError, ErrorKind};
 
 use super::blocks::{BlockJoin, estimated_feature_bytes};
 use super::history::History;
@@ -109,7 +109,7 @@ impl<'a> Execution<'a> {
     /// Joins and emits the next chunk. If memory or temporary files do not suffice, it returns the rows to the spine and
     /// `false`.
     async fn join_chunk(&mut self) -> Result<bool, Error> {
-        let give_up = |error: Refusal| {
+        let give_up = |error: ApiError| {
             tracing::warn!(%error, "cannot sort the spine of a join, reading the histories once for each block");
             Ok(false)
         };

@@ -7,7 +7,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use datafusion::execution::SpillFile;
-use granary_types::{Error as Refusal, ErrorKind};
+use granary_types::{ApiError, ErrorKind};
 
 use super::group_join::JoinedFeatures;
 use super::spill::{ends_early, open};
@@ -50,7 +50,7 @@ impl FinishedGroups {
             bytes += batch_bytes(&batch);
             if bytes > bytes_max {
                 let message = format!("the features are too large for a temporary file: bytes_max={bytes_max}");
-                return Err(Refusal::new(ErrorKind::Overloaded, message).into());
+                return Err(ApiError::new(ErrorKind::Overloaded, message).into());
             }
             writer.write(&batch)?;
         }

@@ -17,7 +17,7 @@ use datafusion::execution::memory_pool::MemoryReservation;
 use futures::StreamExt;
 use granary_offline_store::{AsOf, OfflineTable};
 use granary_proto::internal::PartialJoin;
-use granary_types::{Error as Refusal, ErrorKind, EventTime, FeatureGroupId};
+use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroupId};
 
 use super::group_join::GroupJoin;
 use super::history::History;
@@ -62,7 +62,7 @@ pub(crate) async fn run_partial(
 ) -> Result<Vec<RecordBatch>, Error> {
     let group = session.access().visible().group_by_id(FeatureGroupId(join.feature_group)).cloned();
     let group =
-        group.ok_or_else(|| Refusal::new(ErrorKind::Unavailable, "the worker does not know the feature group"))?;
+        group.ok_or_else(|| ApiError::new(ErrorKind::Unavailable, "the worker does not know the feature group"))?;
     let as_is = |name: &str| JoinedFeature { feature: name.to_owned(), output: name.to_owned() };
     let spec = JoinSpec {
         key_column: KEY.to_owned(),

@@ -6,7 +6,7 @@ use granary_auth::{Action, Caller};
 use granary_catalog::CatalogView;
 use granary_offline_store::AsOf;
 use granary_proto::v1::{FeatureSelection, JoinedFeatureGroup, TrainingSetOptions, joined_feature_group};
-use granary_types::Error as Refusal;
+use granary_types::ApiError;
 
 use super::{JoinSpec, JoinedFeature, JoinedGroup};
 use crate::GroupAccess;
@@ -16,17 +16,17 @@ pub(crate) fn joins_of(
     caller: &Caller,
     catalog: &CatalogView,
     options: &TrainingSetOptions,
-) -> Result<(u32, Vec<JoinedFeatureGroup>), Refusal> {
+) -> Result<(u32, Vec<JoinedFeatureGroup>), ApiError> {
     let (service, version) = (&options.feature_service, options.feature_service_version);
     match (service.is_empty(), options.joins.is_empty()) {
-        (true, _) if version > 0 => Err(Refusal::invalid(format!("version {version} of which feature service?"))),
+        (true, _) if version > 0 => Err(ApiError::invalid(format!("version {version} of which feature service?"))),
         (true, _) => Ok((0, options.joins.clone())),
-        (false, false) => Err(Refusal::invalid("a training set names a feature service or joins, not both")),
+        (false, false) => Err(ApiError::invalid("a training set names a feature service or joins, not both")),
         (false, true) => {
             if !caller.is_unrestricted() {
                 // The catalog's message names other services.
                 let unknown =
-                    |error| Refusal { message: format!("feature service {service:?} does not exist"), ..error };
+                    |error| ApiError { message: format!("feature service {service:?} does not exist"), ..error };
                 catalog.service(service).map_err(unknown)?;
             }
             let (version, selections) = catalog.selections(service, version)?;
@@ -52,10 +52,10 @@ pub(crate) fn joined_groups(
     joins: &[JoinedFeatureGroup],
     only_written_by_cut_off: bool,
     joins_max: usize,
-) -> Result<Vec<JoinedGroup>, Refusal> {
+) -> Result<Vec<JoinedGroup>, ApiError> {
     if joins.is_empty() || joins.len() > joins_max {
         let message = format!("a join takes 1 to {joins_max} feature groups, got {}", joins.len());
-        return Err(Refusal::invalid(message));
+        return Err(ApiError::invalid(message));
     }
     joins.iter().map(|join| joined_group(access, join, only_written_by_cut_off)).collect()
 }
@@ -64,12 +64,12 @@ fn joined_group(
     access: &GroupAccess,
     join: &JoinedFeatureGroup,
     only_written_by_cut_off: bool,
-) -> Result<JoinedGroup, Refusal> {
+) -> Result<JoinedGroup, ApiError> {
     let name = &join.feature_group;
     let group = access.group(Action::ReadHistory, name)?;
     let hidden = access.caller().authorize_read(Action::ReadHistory, group)?;
     let identifier = group.record_identifier_feature().name.clone();
-    let feature = |name: &String| -> Result<JoinedFeature, Refusal> {
+    let feature = |name: &String| -> Result<JoinedFeature, ApiError> {
         let feature = group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name))?;
         access.caller().authorize_features(group, &hidden, [feature.ordinal])?;
         Ok(JoinedFeature { feature: feature.name.clone(), output: feature.name.clone() })

@@ -14,7 +14,7 @@ use arrow::ipc::reader::{FileReader, StreamReader};
 use arrow::ipc::writer::{FileWriter, StreamWriter};
 use datafusion::execution::{SpillFile, SpillWriter};
 use futures::{StreamExt, stream};
-use granary_types::{Error as Refusal, ErrorKind, with_causes};
+use granary_types::{ApiError, ErrorKind, with_causes};
 
 use super::spine_reader::Batches;
 use crate::Error;
@@ -29,14 +29,14 @@ pub(super) struct SequentialWriter {
 }
 
 impl SequentialWriter {
-    pub(super) fn create(session: &Session, schema: &Schema) -> Result<Self, Refusal> {
+    pub(super) fn create(session: &Session, schema: &Schema) -> Result<Self, ApiError> {
         let (file, output) = create(session)?;
         let mut writer = StreamWriter::try_new(output, schema).map_err(cannot_write)?;
         writer.flush().map_err(cannot_write)?;
         Ok(Self { writer, written: SequentialFile { file, batches: 0, rows: 0 } })
     }
 
-    pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<(), Refusal> {
+    pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<(), ApiError> {
         self.writer.write(batch).and_then(|()| self.writer.flush()).map_err(cannot_write)?;
         self.written.batches += 1;
         self.written.rows += batch.num_rows();
@@ -73,13 +73,13 @@ pub(super) struct IndexedWriter {
 
 impl IndexedWriter {
     /// The file is given up when it has more than `bytes_max`.
-    pub(super) fn create(session: &Session, schema: &Schema, bytes_max: usize) -> Result<Self, Refusal> {
+    pub(super) fn create(session: &Session, schema: &Schema, bytes_max: usize) -> Result<Self, ApiError> {
         let (file, output) = create(session)?;
         Ok(Self { file, writer: FileWriter::try_new(output, schema).map_err(cannot_write)?, batches: 0, bytes_max })
     }
 
     /// Returns the index of the batch.
-    pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<usize, Refusal> {
+    pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<usize, ApiError> {
         self.writer.write(batch).map_err(cannot_write)?;
         if size(self.file.as_ref()) > self.bytes_max {
             return Err(cannot_write(format!("it is too large: bytes_max={}", self.bytes_max)));
@@ -138,7 +138,7 @@ fn read_each<Reader: Send + 'static>(
     stream::iter(indexes).then(after_yield).map(move |index| read(&mut reader, index)).boxed()
 }
 
-fn create(session: &Session) -> Result<(Arc<dyn SpillFile>, Output), Refusal> {
+fn create(session: &Session) -> Result<(Arc<dyn SpillFile>, Output), ApiError> {
     let file = session.temporary_file().map_err(|error| cannot_write(with_causes(&error)))?;
     let output = BufWriter::new(file.open_writer().map_err(cannot_write)?);
     Ok((file, output))
@@ -148,6 +148,6 @@ fn size(file: &dyn SpillFile) -> usize {
     usize::try_from(file.size().unwrap_or(0)).unwrap_or(usize::MAX)
 }
 
-fn cannot_write(reason: impl Display) -> Refusal {
-    Refusal::new(ErrorKind::Overloaded, format!("cannot write a temporary file: {reason}"))
+fn cannot_write(reason: impl Display) -> ApiError {
+    ApiError::new(ErrorKind::Overloaded, format!("cannot write a temporary file: {reason}"))
 }

@@ -16,7 +16,7 @@ use datafusion::execution::context::QueryPlanner;
 use datafusion::execution::session_state::SessionState;
 use datafusion::sql::parser::Statement;
 use futures::future::BoxFuture;
-use granary_types::Error as Refusal;
+use granary_types::ApiError;
 
 use self::node::{CallPlanner, JoinQueryPlanner};
 use super::environment::JoinEnvironment;
@@ -52,7 +52,7 @@ impl SqlExtension for JoinFunction {
                 let (_, joins) = joins_of(access.caller(), access.visible(), &options)?;
                 group_count += joins.len();
                 if group_count > groups_max {
-                    return Err(Refusal::invalid(format!("a query joins at most {groups_max} feature groups")).into());
+                    return Err(ApiError::invalid(format!("a query joins at most {groups_max} feature groups")).into());
                 }
                 let groups = joined_groups(access, &joins, options.only_written_by_cut_off, groups_max)?;
                 let mut plan =

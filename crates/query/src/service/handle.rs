@@ -12,7 +12,7 @@ use granary_proto::v1::WaitForOfflineRequest;
 use granary_runtime::Runtime;
 use granary_shard_client::ReplicaClient;
 use granary_statistics::ProfileOptions;
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId, StreamId};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, StreamId};
 use object_store::path::Path;
 
 use super::Inner;
@@ -40,12 +40,12 @@ impl QueryHandle {
     }
 
     /// Checks that the nodes and the warehouse belong to the cluster of this process's catalog (ID-1).
-    pub fn check_cluster(&self) -> Result<(), Refusal> {
+    pub fn check_cluster(&self) -> Result<(), ApiError> {
         self.0.check_cluster()
     }
 
     /// Brings this process's catalog up to date.
-    pub async fn sync_catalog(&self) -> Result<(), Refusal> {
+    pub async fn sync_catalog(&self) -> Result<(), ApiError> {
         self.0.catalog_sync.run(self.0.settings.node_call_timeout).await
     }
 
@@ -55,14 +55,14 @@ impl QueryHandle {
     }
 
     /// Waits until the offline tables have every event that was acknowledged.
-    pub async fn wait_until_flushed(&self) -> Result<(), Refusal> {
+    pub async fn wait_until_flushed(&self) -> Result<(), ApiError> {
         let waited = self.0.offline_waiter.wait(&Caller::trusted(), &WaitForOfflineRequest::default(), None).await?;
         let message = || format!("the offline store is behind, see `granary status`: events={}", waited.pending_events);
-        if waited.caught_up { Ok(()) } else { Err(Refusal::new(ErrorKind::Unavailable, message())) }
+        if waited.caught_up { Ok(()) } else { Err(ApiError::new(ErrorKind::Unavailable, message())) }
     }
 
     /// The last trimmed event of a group in each stream that has one. The group's table must have reached them.
-    pub async fn trimmed_events(&self, group: FeatureGroupId) -> Result<Vec<(StreamId, u64)>, Refusal> {
+    pub async fn trimmed_events(&self, group: FeatureGroupId) -> Result<Vec<(StreamId, u64)>, ApiError> {
         self.0.offline_waiter.trimmed_events(group).await
     }
 

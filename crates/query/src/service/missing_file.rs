@@ -1,6 +1,6 @@
 //! Tells a file that a table has lost from a file that has left the table while a query read an earlier version.
 
-use granary_types::{Error as Refusal, ErrorKind};
+use granary_types::{ApiError, ErrorKind};
 
 use super::Inner;
 use crate::Error;
@@ -12,7 +12,7 @@ impl Inner {
         if !matches!(error, Error::Query(_)) {
             return error;
         }
-        let error = Refusal::from(error);
+        let error = ApiError::from(error);
         // DataFusion and delta-rs pass on the object store's error only as a text.
         if !error.message.contains("not found") {
             return error.into();
@@ -27,7 +27,7 @@ impl Inner {
                     "a vacuum or a purge of {} has deleted a file of the version that the query was reading: repeat the query",
                     group.name
                 );
-                return Refusal::new(ErrorKind::Unavailable, message).into();
+                return ApiError::new(ErrorKind::Unavailable, message).into();
             }
         }
         error.into()

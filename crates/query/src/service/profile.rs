@@ -7,7 +7,7 @@ use granary_auth::{Action, Caller};
 use granary_proto::internal::{BaselineSample, JoinSample};
 use granary_proto::v1::{FeatureGroupProfile, ProfileRequest, SavedTrainingSet};
 use granary_statistics::{ProfileOptions, StatisticsStore};
-use granary_types::{Error as Refusal, FeatureGroup, FeatureOrdinal};
+use granary_types::{ApiError, FeatureGroup, FeatureOrdinal};
 
 use super::Inner;
 use crate::Error;
@@ -54,8 +54,8 @@ impl Inner {
             let sample = BaselineSample { training_set: set.name.clone(), created_at_us, joins };
             let stored = async { StatisticsStore::new(&self.warehouse, &group)?.put_baseline(sample).await };
             stored.await.map_err(|error| {
-                let error = Refusal::from(error);
-                Refusal {
+                let error = ApiError::from(error);
+                ApiError {
                     message: format!("the training set is saved without its statistics: {}", error.message),
                     ..error
                 }
@@ -74,7 +74,7 @@ pub fn restrict_profile(
     profile: &mut FeatureGroupProfile,
     group: &Arc<FeatureGroup>,
     caller: &Caller,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let hidden = caller.authorize_read(Action::ReadHistory, group)?;
     if caller.may_read(Action::GetRecord, group)?.is_none() {
         profile.features.iter_mut().for_each(|feature| (feature.served, feature.served_drift) = (None, None));

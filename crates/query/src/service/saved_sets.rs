@@ -16,7 +16,7 @@ use granary_proto::v1::{
 };
 use granary_statistics::StatisticsStore;
 use granary_types::names::{check_path_name, other_case_exists};
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode};
 use prost::Message;
@@ -54,7 +54,7 @@ impl Inner {
         }
         if paths.len() >= SETS_MAX {
             let message = format!("there are {SETS_MAX} saved training sets: delete some");
-            return Err(Refusal::new(ErrorKind::LimitExceeded, message).into());
+            return Err(ApiError::new(ErrorKind::LimitExceeded, message).into());
         }
         Ok(())
     }
@@ -70,7 +70,7 @@ impl Inner {
         let Some(save) = &options.save else { return Ok(None) };
         // Of several versions of a table, the last one stays in the map.
         label_tables.sort_unstable_by_key(|(_, version)| std::cmp::Reverse(*version));
-        let no_table = || Refusal::invalid("a training set can only be saved if all its feature groups have history");
+        let no_table = || ApiError::invalid("a training set can only be saved if all its feature groups have history");
         let sources = join.sources().collect::<Option<Vec<_>>>().ok_or_else(no_table)?;
         let set = SavedTrainingSet {
             id: format!("{:032x}", self.runtime.random_id()),
@@ -89,7 +89,7 @@ impl Inner {
             ..SavedTrainingSet::default()
         };
         if set.encoded_len() > SET_BYTES_MAX {
-            return Err(Refusal::invalid(format!(
+            return Err(ApiError::invalid(format!(
                 "the names in a saved training set have at most {SET_BYTES_MAX} bytes"
             ))
             .into());
@@ -184,7 +184,7 @@ impl Inner {
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
         let Some(reason) = self.why_lost(&session, set).await? else { return Ok(()) };
         self.delete_set(set.clone()).await?;
-        Err(Refusal::new(ErrorKind::Conflict, format!("the training set is not saved, because {reason}; repeat it"))
+        Err(ApiError::new(ErrorKind::Conflict, format!("the training set is not saved, because {reason}; repeat it"))
             .into())
     }
 
@@ -293,7 +293,7 @@ impl Inner {
     async fn check_not_lost(&self, set: &SavedTrainingSet) -> Result<(), Error> {
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
         let Some(reason) = self.why_lost(&session, set).await? else { return Ok(()) };
-        Err(Refusal::new(ErrorKind::NotFound, format!("training set {:?} cannot be rebuilt: {reason}", set.name))
+        Err(ApiError::new(ErrorKind::NotFound, format!("training set {:?} cannot be rebuilt: {reason}", set.name))
             .into())
     }
 
@@ -350,7 +350,7 @@ impl Inner {
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
             found => found?.bytes().await?,
         };
-        let damaged = |error| Refusal::new(ErrorKind::Corrupt, format!("decode training set: {error} path={path}"));
+        let damaged = |error| ApiError::new(ErrorKind::Corrupt, format!("decode training set: {error} path={path}"));
         Ok(Some(SavedTrainingSet::decode(bytes).map_err(damaged)?))
     }
 
@@ -387,18 +387,18 @@ fn principal_of(caller: &Caller) -> &str {
     caller.principal().map_or("", |principal| principal.name())
 }
 
-fn is_owner(caller: &Caller, set: &SavedTrainingSet) -> Result<bool, Refusal> {
+fn is_owner(caller: &Caller, set: &SavedTrainingSet) -> Result<bool, ApiError> {
     Ok(set.created_by == principal_of(caller) || caller.may(Action::ChangePolicies, Resource::Cluster)?)
 }
 
 fn no_such_set(name: &str) -> Error {
-    Refusal::new(ErrorKind::NotFound, format!("training set {name:?} does not exist")).into()
+    ApiError::new(ErrorKind::NotFound, format!("training set {name:?} does not exist")).into()
 }
 
 fn name_in_use(name: &str, existing: &SavedTrainingSet) -> Error {
     if existing.name != name {
         return other_case_exists("training set", name, &existing.name).into();
     }
-    Refusal::new(ErrorKind::InUse, format!("training set {name:?} exists: rebuild it, delete it, or use another name"))
+    ApiError::new(ErrorKind::InUse, format!("training set {name:?} exists: rebuild it, delete it, or use another name"))
         .into()
 }

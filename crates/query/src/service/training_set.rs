@@ -9,7 +9,7 @@ use granary_auth::Caller;
 use granary_catalog::CatalogView;
 use granary_proto::v1::training_set_request::Part;
 use granary_proto::v1::{PointInTimeJoinRequest, SaveOptions, TrainingSetOptions, TrainingSetRequest};
-use granary_types::Error as Refusal;
+use granary_types::ApiError;
 use tonic::Streaming;
 
 use super::{Inner, Outcome, QueryFuture, ResponseSender};
@@ -84,7 +84,7 @@ impl Inner {
     ) -> QueryFuture {
         Box::pin(async move {
             let Some(Part::Options(options)) = next_part(&mut messages).await? else {
-                return Err(Refusal::invalid("the first message of a training set must have its options").into());
+                return Err(ApiError::invalid("the first message of a training set must have its options").into());
             };
             let join = self.prepare_join("training_set", &caller, options, cancellation).await?;
             let labels = self.receive_spine(&mut messages, &join).await?;
@@ -168,7 +168,7 @@ impl Inner {
         let mut received: Option<Spool> = None;
         while let Some(part) = next_part(messages).await? {
             let Part::Ipc(stream) = part else {
-                return Err(Refusal::invalid("only the first message of a training set may have options").into());
+                return Err(ApiError::invalid("only the first message of a training set may have options").into());
             };
             let (schema, batches) = decode(stream, "the spine")?;
             let file = match &mut received {
@@ -185,14 +185,15 @@ impl Inner {
                 file.write(rows)?;
             }
         }
-        let missing = || Refusal::invalid("a training set needs a spine: send an Arrow stream, which may have no rows");
+        let missing =
+            || ApiError::invalid("a training set needs a spine: send an Arrow stream, which may have no rows");
         received.ok_or_else(missing)?.finish()
     }
 }
 
-async fn next_part(messages: &mut Streaming<TrainingSetRequest>) -> Result<Option<Part>, Refusal> {
+async fn next_part(messages: &mut Streaming<TrainingSetRequest>) -> Result<Option<Part>, ApiError> {
     match next_message(messages, "the training set").await? {
-        Some(TrainingSetRequest { part: None }) => Err(Refusal::invalid("a message has either options or rows")),
+        Some(TrainingSetRequest { part: None }) => Err(ApiError::invalid("a message has either options or rows")),
         message => Ok(message.and_then(|message| message.part)),
     }
 }

@@ -10,7 +10,7 @@ use granary_catalog::watch::own_cluster;
 use granary_proto::convert::status_of;
 use granary_proto::internal::PartialJoin;
 use granary_transport::ClusterCheck;
-use granary_types::{Error as Refusal, ErrorKind};
+use granary_types::{ApiError, ErrorKind};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
@@ -49,7 +49,7 @@ impl PartialJoinRunner for QueryService {
         let permit = match self.inner.try_acquire_permit(METHOD) {
             Ok(permit) => permit,
             Err(status) => {
-                return stream::iter([Err(Refusal::new(ErrorKind::Overloaded, status.message()).into())]).boxed();
+                return stream::iter([Err(ApiError::new(ErrorKind::Overloaded, status.message()).into())]).boxed();
             }
         };
         let (inner, cancellation) = (Arc::clone(&self.inner), Cancellation::default());

@@ -15,7 +15,7 @@ use arrow_flight::sql::{
 use granary_auth::{Action, Caller};
 use granary_catalog::CatalogView;
 use granary_offline_store::arrow_schema;
-use granary_types::Error as Refusal;
+use granary_types::ApiError;
 
 use crate::sql::{CATALOG, SCHEMA};
 use crate::{Error, GroupAccess};
@@ -51,7 +51,9 @@ impl Listing {
             Self::Catalogs | Self::TableTypes => (0, Vec::new()),
         };
         if filters > FILTERS_MAX {
-            return Err(Refusal::invalid(format!("a list has at most {FILTERS_MAX} filters: filters={filters}")).into());
+            return Err(
+                ApiError::invalid(format!("a list has at most {FILTERS_MAX} filters: filters={filters}")).into()
+            );
         }
         Ok(self.build(&tables).map_err(|error| ArrowError::ExternalError(Box::new(error)))?)
     }
@@ -87,7 +89,7 @@ impl Listing {
 }
 
 /// The tables of the groups that a caller sees, with the columns that `SELECT *` returns to it.
-fn tables(caller: &Caller, catalog: Arc<CatalogView>) -> Result<Vec<Table>, Refusal> {
+fn tables(caller: &Caller, catalog: Arc<CatalogView>) -> Result<Vec<Table>, ApiError> {
     let (access, mut tables) = (GroupAccess::new(caller, catalog)?, Vec::new());
     for group in access.visible().groups() {
         let Some(offline) = &group.offline else { continue };

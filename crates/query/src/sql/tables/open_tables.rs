@@ -16,7 +16,7 @@ use granary_auth::{Action, HiddenFeatures, Resource};
 use granary_catalog::CatalogView;
 use granary_offline_store::{AsOf, OfflineTable, TableVersion, Warehouse, arrow_schema};
 use granary_statistics::{StatisticsStore, update_statistics};
-use granary_types::{Error as Refusal, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, with_causes};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, with_causes};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard};
 
@@ -285,7 +285,7 @@ impl QueryTables {
                 (Content::Statistics, None) => self.open_statistics(group).await,
                 (Content::Statistics, Some(_)) => {
                     self.authorize(group)?;
-                    Err(Refusal::invalid("statistics have no versions").into())
+                    Err(ApiError::invalid("statistics have no versions").into())
                 }
             }
         })
@@ -316,16 +316,16 @@ impl QueryTables {
     }
 
     /// Checks that the caller may read the group's history, and that it has one.
-    fn authorize(&self, group: &Arc<FeatureGroup>) -> Result<HiddenFeatures, Refusal> {
+    fn authorize(&self, group: &Arc<FeatureGroup>) -> Result<HiddenFeatures, ApiError> {
         let hidden = self.access.caller().authorize_read(Action::ReadHistory, group)?;
         if group.offline.is_none() {
-            return Err(Refusal::invalid(format!("feature group {:?} has no offline store to query", group.name)));
+            return Err(ApiError::invalid(format!("feature group {:?} has no offline store to query", group.name)));
         }
         Ok(hidden)
     }
 
     /// Refuses `EXPLAIN` of a table that was opened without some columns: plans show the sizes and statistics of files.
-    pub(crate) fn check_plan(&self, plan: &LogicalPlan) -> Result<(), Refusal> {
+    pub(crate) fn check_plan(&self, plan: &LogicalPlan) -> Result<(), ApiError> {
         let restricted = self.restricted.lock();
         let (LogicalPlan::Explain(_) | LogicalPlan::Analyze(_), Some((group, _))) = (plan, restricted.first()) else {
             return Ok(());
@@ -355,21 +355,21 @@ impl QueryTables {
 ///
 /// # Errors
 /// `Invalid` if it has not, and may not open another version.
-fn look_up(opened: &Opened, key: TableKey) -> Result<Option<Scannable>, Refusal> {
+fn look_up(opened: &Opened, key: TableKey) -> Result<Option<Scannable>, ApiError> {
     let table = opened.get(&key).cloned();
     let versions = || opened.keys().filter(|key| key.as_of.is_some()).count();
     if table.is_none() && key.as_of.is_some() && versions() >= EARLIER_VERSIONS_MAX {
-        return Err(Refusal::invalid(format!("a query names at most {EARLIER_VERSIONS_MAX} versions of tables")));
+        return Err(ApiError::invalid(format!("a query names at most {EARLIER_VERSIONS_MAX} versions of tables")));
     }
     Ok(table)
 }
 
 fn no_versions(group: &FeatureGroup, as_of: AsOf) -> Error {
     let message = format!("the table has no version yet: {as_of} feature_group={}", group.name);
-    Refusal::new(ErrorKind::NotFound, message).into()
+    ApiError::new(ErrorKind::NotFound, message).into()
 }
 
 /// Adds the name of the group to an error, because a query may ask for versions of several tables.
 fn naming(group: &FeatureGroup, error: granary_offline_store::Error) -> Error {
-    Refusal::new(error.kind(), format!("{} feature_group={}", with_causes(&error), group.name)).into()
+    ApiError::new(error.kind(), format!("{} feature_group={}", with_causes(&error), group.name)).into()
 }
