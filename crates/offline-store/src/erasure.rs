@@ -25,9 +25,9 @@ use object_store::{ObjectMeta, ObjectStoreExt};
 use parquet::errors::ParquetError;
 
 use crate::blocking::run_blocking;
-use crate::notes::ReplacedImports;
 use crate::parquet_file::is_written_for;
 use crate::parquet_reader::{open_committed, read_columns};
+use crate::replaced_files::ReplacedImports;
 use crate::table::layout::is_granary_file_path;
 use crate::table::log::list_log;
 use crate::table::schema::{SEQUENCE, WRITE_STAMP, feature_type};

@@ -20,8 +20,8 @@ use granary_types::{EventTime, StampUnit, WriteStamp};
 
 use self::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
 use crate::file_writer::FileWriter;
+use crate::optimize::replacement::UNCOMMITTED_AGE_MAX;
 use crate::parquet_file::BATCH_ROWS;
-use crate::rewrite::replacement::UNCOMMITTED_AGE_MAX;
 use crate::sorted_file::Constants;
 use crate::table::schema::{
     IS_DELETED, MERGED_STAMP, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,

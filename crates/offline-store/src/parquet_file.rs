@@ -21,10 +21,10 @@ use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 use parquet::schema::types::ColumnPath;
 
 use crate::blocking::run_blocking;
+use crate::data_skipping::Statistics;
 use crate::iceberg::{day_directory, schema_with_field_ids};
 use crate::markers::Markers;
 use crate::record_batch::{record_batch, sort_rows};
-use crate::statistics::Statistics;
 use crate::table::file_tags::FileTags;
 use crate::table::layout::{file_name, file_path, time_directory};
 use crate::table::schema::{EVENT_NANOS, EVENT_TIME, WRITE_STAMP, arrow_schema};

@@ -15,9 +15,9 @@ use parquet::schema::types::ColumnPath;
 
 use crate::Error;
 use crate::blocking::run_blocking;
+use crate::data_skipping::Statistics;
 use crate::markers::Markers;
 use crate::parquet_file::{BATCH_ROWS, SAMPLE_ROWS, file_schema, writer_properties};
-use crate::statistics::Statistics;
 use crate::table::file_tags::latest_stamp_of;
 use crate::table::schema::{EVENT_NANOS, EVENT_TIME, WRITE_STAMP};
 

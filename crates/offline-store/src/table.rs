@@ -5,6 +5,7 @@ pub(crate) mod commit;
 pub(crate) mod file_tags;
 pub(crate) mod layout;
 pub(crate) mod log;
+pub(crate) mod notes;
 mod owner;
 pub(crate) mod schema;
 mod transactions;
@@ -34,7 +35,7 @@ use crate::table::owner::owner_properties;
 use crate::table::schema::{arrow_schema, delta_columns, evolved_columns};
 use crate::table::transactions::TransactionCache;
 use crate::warehouse::durable_local::sync_directory;
-use crate::{Error, OfflineRow, Warehouse, parquet_file, statistics};
+use crate::{Error, OfflineRow, Warehouse, data_skipping, parquet_file};
 
 /// The table property with the id of the feature group that the table belongs to.
 pub(crate) const GROUP_PROPERTY: &str = "granary.featureGroupId";
@@ -319,8 +320,9 @@ pub(crate) fn append_operation() -> DeltaOperation {
 
 /// Creates a group's table, which is version 0 of it.
 async fn create(group: &FeatureGroup, log_store: LogStoreRef, warehouse: &Warehouse) -> Result<(), Error> {
-    let (indexed, mut properties) = (statistics::indexed_columns(group), owner_properties(group, warehouse)?);
-    properties.push((statistics::PROPERTY.to_owned(), statistics::column_list(indexed.iter().map(|(name, _)| *name))));
+    let (indexed, mut properties) = (data_skipping::indexed_columns(group), owner_properties(group, warehouse)?);
+    properties
+        .push((data_skipping::PROPERTY.to_owned(), data_skipping::column_list(indexed.iter().map(|(name, _)| *name))));
     CreateBuilder::new()
         .with_log_store(log_store)
         .with_table_name(group.name.clone())

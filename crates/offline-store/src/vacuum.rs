@@ -12,10 +12,10 @@ use granary_types::ErrorKind;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 
-use crate::notes::ReplacedImports;
+use crate::optimize::replacement::UNCOMMITTED_AGE_MAX;
 use crate::parquet_file::is_written_for;
 use crate::parquet_reader::{ReadError, read_footer};
-use crate::rewrite::replacement::UNCOMMITTED_AGE_MAX;
+use crate::replaced_files::ReplacedImports;
 use crate::table::layout::is_granary_file_path;
 use crate::{AsOf, Error, OfflineTable};
 

@@ -23,8 +23,8 @@ use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 
 use super::rejection::Rejection;
 use crate::blocking::run_blocking;
+use crate::data_skipping::Statistics;
 use crate::parquet_reader::read_columns;
-use crate::statistics::Statistics;
 use crate::table::file_tags::stamp_of_micros;
 use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, feature_type, timestamp};
 

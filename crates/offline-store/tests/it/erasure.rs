@@ -8,7 +8,7 @@ use granary_offline_store::{
 };
 use granary_types::WriteStamp;
 
-use crate::rewrite::{flush, six_files};
+use crate::optimize::{flush, six_files};
 use crate::support::{append, at, group, memory_warehouse, sequences, simple, stream};
 
 /// The record of the events 3 and 4 in [`six_files`].

@@ -6,7 +6,7 @@ use futures::TryStreamExt;
 use granary_offline_store::{AsOf, Error, OfflineTable, Settings};
 use object_store::path::Path;
 
-use crate::rewrite::{flush, warehouse_with};
+use crate::optimize::{flush, warehouse_with};
 use crate::support::{group, sequences, stream};
 
 /// The versions of the log's files whose names end like this.

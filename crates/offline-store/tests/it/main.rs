@@ -3,17 +3,17 @@
 #![allow(clippy::disallowed_methods, reason = "tests run in real time")]
 
 mod commits;
+mod data_skipping;
 mod erasure;
 mod external_files;
 mod faulty_store;
 mod iceberg;
 mod import_stamps;
 mod log;
+mod optimize;
 mod owner;
 mod pins;
 mod removed_files;
-mod rewrite;
-mod statistics;
 mod support;
 mod tables;
 mod values;

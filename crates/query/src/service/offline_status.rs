@@ -122,15 +122,16 @@ async fn status_of_table(table: &OfflineTable) -> Result<OfflineTableStatus, gra
     let (imported_files, imported_rows) = (imported.len() as u64, imported.iter().map(|file| file.rows).sum());
     imported.sort_by_key(|file| std::cmp::Reverse(file.imported_at));
     imported.truncate(FILES_MAX);
-    let [own, foreign] = [RewriteScope::SmallFiles, RewriteScope::ImportedFiles].map(|scope| table.plan_rewrite(scope));
-    let (own, foreign) = (own?, foreign?);
+    let [own, external] =
+        [RewriteScope::SmallFiles, RewriteScope::ImportedFiles].map(|scope| table.plan_rewrite(scope));
+    let (own, external) = (own?, external?);
     Ok(OfflineTableStatus {
         version: table.version(),
         files: own.table_files as u64,
         bytes: own.table_bytes,
         rows: own.table_rows,
-        small_files: (own.small_files() + foreign.small_files()) as u64,
-        rewritten_files: (own.new_files() + foreign.new_files()) as u64,
+        small_files: (own.small_files() + external.small_files()) as u64,
+        rewritten_files: (own.new_files() + external.new_files()) as u64,
         retention_seconds: table.retention()?.unwrap_or_default().as_secs(),
         imported_files,
         imported_rows,

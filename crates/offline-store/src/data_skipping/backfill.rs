@@ -15,11 +15,11 @@ use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::errors::ParquetError;
 use serde_json::Value;
 
+use crate::data_skipping::{PROPERTY, Statistics, column_list, covers, indexed_columns};
 use crate::import::only_counts;
 use crate::markers::Markers;
 use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{open_committed, read_columns};
-use crate::statistics::{PROPERTY, Statistics, column_list, covers, indexed_columns};
 use crate::table::file_tags::{FileTags, latest_stamp_of, modified_at};
 use crate::table::schema::{EVENT_TIME, OPERATION, REVERTED_STAMP};
 use crate::{Error, OfflineTable};
