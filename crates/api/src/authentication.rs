@@ -27,8 +27,8 @@ use crate::aws::error::AwsError;
 use crate::aws::signature::{self, SignatureError};
 use crate::aws::{self, Call, Service};
 use crate::request_id::{REQUEST_ID, request_id};
-use crate::rest::is_record_operation;
 use crate::routes::is_grpc;
+use crate::sagemaker::is_record_operation;
 
 /// The path of the console. No bucket can have such a name.
 pub const CONSOLE_PATH: &str = "/-/console";

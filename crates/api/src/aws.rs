@@ -1,6 +1,6 @@
 //! AWS's services on the public port: finds the service that a request is for, and its handler.
 //!
-//! `crate::rest` handles SageMaker. Services that are built on this crate (Athena, Glue, S3) implement
+//! `crate::sagemaker` handles SageMaker. Services that are built on this crate (Athena, Glue, S3) implement
 //! [`AwsHandler`]. Every request has passed [`crate::Authenticated`] before.
 
 pub(crate) mod error;

@@ -2,7 +2,7 @@
 //! HTTP/2.
 //!
 //! This crate parses and checks requests and writes responses. `granary-types` defines what a record means,
-//! `granary-router` where it goes. Only `rest` knows SageMaker's shapes and error names, only [`grpc`] the public
+//! `granary-router` where it goes. Only `sagemaker` knows SageMaker's shapes and error names, only [`grpc`] the public
 //! protobuf, and only `feast` Feast's API.
 //!
 //! | request | handler |
@@ -24,8 +24,8 @@ mod json;
 mod metrics;
 mod oversized;
 mod request_id;
-mod rest;
 mod routes;
+mod sagemaker;
 mod server;
 
 use std::collections::BTreeMap;

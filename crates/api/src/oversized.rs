@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::rest::{AwsError, ErrorModel};
+use crate::sagemaker::{AwsError, ErrorModel};
 
 /// The longest URI that is read, in bytes.
 const URI_LEN_MAX: usize = u16::MAX as usize - 1;

@@ -3,11 +3,11 @@
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Request};
 
-use crate::{feast, rest};
+use crate::{feast, sagemaker};
 
 /// Whether a request reads or writes records, as nearly all requests do.
 pub(crate) fn is_record_request<B>(request: &Request<B>) -> bool {
-    rest::is_record_operation(request.method(), request.uri().path())
+    sagemaker::is_record_operation(request.method(), request.uri().path())
         || feast::Operation::of(request).is_some_and(feast::Operation::is_on_records)
 }
 

@@ -30,8 +30,8 @@ use crate::feast::{FeastApi, Operation};
 use crate::grpc::FeatureStoreService;
 use crate::metrics::Metrics;
 use crate::request_id::with_request_id;
-use crate::rest::{AwsError, SageMakerApi};
 use crate::routes::{is_grpc, is_record_request};
+use crate::sagemaker::{AwsError, SageMakerApi};
 use crate::{Readiness, Settings};
 
 /// The public API. It refuses every request unless it is served behind [`crate::Authenticated`].

@@ -9,7 +9,7 @@
 //! * `erasure` lets purges reach their documents.
 //!
 //! State that must survive a restart is in small JSON objects under [`Warehouse::private_directory`], so any process
-//! with this warehouse can serve requests about it; `docs/formats/lake.md` describes them. `granary-api` verifies
+//! with this warehouse can serve requests about it; `docs/formats/warehouse.md` describes them. `granary-api` verifies
 //! signatures before requests arrive here.
 
 mod access;
@@ -144,6 +144,6 @@ pub(crate) mod tests {
         let settings = granary_query::Settings::default();
         let query = QueryService::new(runtime.clone(), catalog, Arc::clone(&warehouse), settings, &Default::default());
         let settings = Settings { output_location: Some("s3://results/".to_owned()), ..Settings::default() };
-        AwsServices::new(runtime, query.expect("a service"), warehouse, settings).expect("a lake")
+        AwsServices::new(runtime, query.expect("a service"), warehouse, settings).expect("the services")
     }
 }

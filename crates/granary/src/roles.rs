@@ -204,11 +204,11 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let tokio_runtime = service_settings::query_runtime()?;
     let settings = parts.query(Some(tokio_runtime.handle().clone()));
     let service = QueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
-    let lake = parts.lake(&warehouse, false);
-    let lake = AwsServices::new(runtime.clone(), service.clone(), Arc::clone(&warehouse), lake)?;
+    let aws_compat = parts.aws_compat(&warehouse, false);
+    let aws_compat = AwsServices::new(runtime.clone(), service.clone(), Arc::clone(&warehouse), aws_compat)?;
     let router =
         GuardedRouter::new(granary_router::Router::new(runtime.clone(), catalog.clone(), parts.router(), &registry));
-    let (query, documents) = (service.handle(), lake.document_eraser());
+    let (query, documents) = (service.handle(), aws_compat.document_eraser());
     let jobs = granary_jobs::Context {
         access: security.access.clone(),
         runtime: runtime.clone(),
@@ -230,7 +230,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let flight = Routes::new(QueryService::flight_server(Arc::clone(&service))).add_service(jobs.server());
     let others = service.add_worker(flight, security.access.clone())?;
     let (health, grpc) = ports::grpc_service(QueryService::server(service), others).await?;
-    let port = ports::with_aws(grpc.merge(routes), lake, runtime.clone());
+    let port = ports::with_aws(grpc.merge(routes), aws_compat, runtime.clone());
     tracing::info!(listen = %listener.address, "the query service is serving");
     let server = serve(&runtime, listener, ClosesConnections::new(port, &signals));
     let stopped = wait_for_stop(&runtime).await;

@@ -177,9 +177,9 @@ impl Cluster {
         let queries = QueryThreads(Some(query_runtime()?));
         let settings = parts.with_part_of_memory(QUERY_MEMORY_PERCENT).query(queries.handle());
         let query = QueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
-        let lake = parts.lake(&warehouse, true);
-        let lake = AwsServices::new(runtime.clone(), query.clone(), Arc::clone(&warehouse), lake)?;
-        let (documents, lake): (_, Arc<dyn AwsHandler>) = (lake.document_eraser(), lake);
+        let aws_compat = parts.aws_compat(&warehouse, true);
+        let aws_compat = AwsServices::new(runtime.clone(), query.clone(), Arc::clone(&warehouse), aws_compat)?;
+        let (documents, aws_compat): (_, Arc<dyn AwsHandler>) = (aws_compat.document_eraser(), aws_compat);
         let query = Arc::new(query);
 
         // The nodes in this process refuse writes when it runs short of memory, but it should still answer reads.
@@ -213,7 +213,7 @@ impl Cluster {
             .with_grpc(QueryService::flight_server(Arc::clone(&query)))
             .with_grpc(QueryService::server(query))
             .with_grpc(jobs.server())
-            .with_aws(&granary_aws_compat::SERVICES, &lake)
+            .with_aws(&granary_aws_compat::SERVICES, &aws_compat)
             // For `granary status` against this port.
             .with_grpc(with_meta.meta_service(security.access.clone()))
             .into_service()

@@ -142,7 +142,7 @@ impl<'a> ServiceSettings<'a> {
     }
 
     /// AWS's services over `warehouse`. `single_process` means that no other process runs queries over it.
-    pub(crate) fn lake(&self, warehouse: &Warehouse, single_process: bool) -> granary_aws_compat::Settings {
+    pub(crate) fn aws_compat(&self, warehouse: &Warehouse, single_process: bool) -> granary_aws_compat::Settings {
         granary_aws_compat::Settings {
             account_id: self.config.sagemaker.account_id.clone(),
             region: self.config.sagemaker.region.clone(),
