@@ -583,7 +583,7 @@ class FeatureGroup:
         return job
 
     def optimize(self, *, dry_run: bool = False, detach: bool = False) -> Job:
-        """Combines the small files of the table, and the files of other programs, into large, sorted files.
+        """Combines the small files of the table, and the external files, into large, sorted files.
 
         Args:
             dry_run: Only counts the files, in the job's outcome.

@@ -39,7 +39,7 @@ pub(crate) struct Metrics {
     pub(crate) iceberg_waiting: IntGauge,
 }
 
-/// What happens to a file of another program.
+/// What happens to an external file.
 pub(crate) const EXTERNAL_FILE_OUTCOMES: [&str; 3] = ["imported", "refused", "removed"];
 
 impl Metrics {
@@ -53,7 +53,7 @@ impl Metrics {
             IntCounterVec::new(
                 Opts::new(
                     "granary_compactor_external_files_total",
-                    "Parquet files of other programs that were imported into a table, refused, or removed from it",
+                    "Parquet external files that were imported into a table, refused, or removed from it",
                 ),
                 &["outcome"],
             )?,

@@ -186,7 +186,7 @@ impl Context {
                 RemainingFile::NotSearched => "that is no part of the table, and cannot be searched",
                 RemainingFile::NamesRecord => "whose name, or the reason why it was refused, has an identifier",
             };
-            format!("{path} in {url}, a file of another program {why}")
+            format!("{path} in {url}, an external file {why}")
         }));
         Ok(())
     }

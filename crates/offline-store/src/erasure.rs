@@ -54,7 +54,7 @@ pub struct ErasureSummary {
     pub version: u64,
     /// The names of the pins of earlier versions.
     pub lost_pins: Vec<String>,
-    /// The files of other programs that stay, and may have a record. The paths are below the table.
+    /// The external files that stay, and may have a record. The paths are below the table.
     pub remaining_files: Vec<(String, RemainingFile)>,
 }
 

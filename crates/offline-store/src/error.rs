@@ -212,7 +212,7 @@ pub enum Error {
         /// Its path below the table.
         path: String,
     },
-    /// The log describes a file of another program that has been overwritten since its import.
+    /// The log describes an external file that has been overwritten since its import.
     #[error(
         "an imported file was overwritten or deleted: wait for the next scan, or, if the group is deleted, move the file \
          out of the table's directory path={path}"

@@ -10,14 +10,14 @@ use crate::{Error, OfflineTable};
 
 const REPLACED: &str = "_granary/replaced";
 
-/// A file of another program whose rows were copied. It is Granary's to delete once it has left the table.
+/// An external file whose rows were copied. It is Granary's to delete once it has left the table.
 #[derive(Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct ReplacedImport {
     pub(crate) path: String,
     size: u64,
 }
 
-/// The replaced files of other programs, by the document that lists them.
+/// The replaced external files, by the document that lists them.
 #[derive(Debug)]
 pub(crate) struct ReplacedImports {
     pub(crate) notes: Vec<(ObjectMeta, HashSet<ReplacedImport>)>,

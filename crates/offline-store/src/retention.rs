@@ -110,7 +110,7 @@ impl OfflineTable {
     }
 
     /// Removes the directories whose period ended longer ago than the retention, in one commit, and returns the number of
-    /// their files. Files of other programs are rewritten first, because they may span any period.
+    /// their files. External files are rewritten first, because they may span any period.
     ///
     /// # Errors
     /// Those of [`Self::rewrite`]; [`Error::TableMismatch`] if a file cannot be assigned to a directory.

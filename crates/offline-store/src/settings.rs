@@ -27,7 +27,7 @@ pub struct Settings {
     /// The number of snapshots of an Iceberg table that are kept. Older ones are deleted. The compactor writes at most
     /// one in five seconds, so 100 last at least eight minutes. Each adds about 500 bytes to every metadata document.
     pub iceberg_snapshots_max: usize,
-    /// How far ahead of the clock the event times in files of other programs may be.
+    /// How far ahead of the clock the event times in external files may be.
     pub event_time_ahead_max: Duration,
     /// The names of feature groups whose KMS key is not used. A key that S3 refuses would stop the change logs for good.
     pub kms_exempt_groups: Vec<String>,

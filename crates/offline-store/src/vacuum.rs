@@ -1,6 +1,6 @@
 //! Deletes files that are not part of their table, nor of a pinned version: replaced files, and orphans.
 //!
-//! Files of other programs are only deleted if a rewrite has replaced them. An orphan is kept much longer than its writer may take to commit it.
+//! External files are only deleted if a rewrite has replaced them. An orphan is kept much longer than its writer may take to commit it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const FOOTERS_IN_FLIGHT: usize = 16;
 #[derive(Debug)]
 pub struct VacuumPlan {
     files: Vec<ObjectMeta>,
-    /// Lists of replaced files of other programs, none of which exists any more.
+    /// Lists of replaced external files, none of which exists any more.
     obsolete_notes: Vec<Path>,
     /// The number of files that are not part of the table either, but too recent to be deleted.
     pub recent_files: usize,
@@ -170,7 +170,7 @@ impl OfflineTable {
         Ok((unnamed, imports))
     }
 
-    /// Leaves out the files of other programs and other tables. SageMaker gives its files names of the same form.
+    /// Leaves out the external files and other tables. SageMaker gives its files names of the same form.
     async fn written_by_granary(&self, files: Vec<ObjectMeta>) -> Result<Vec<ObjectMeta>, Error> {
         let store = self.delta.object_store();
         let checks = files.into_iter().map(|file| {

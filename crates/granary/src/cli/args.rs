@@ -609,7 +609,7 @@ pub(crate) struct StatusArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum OfflineCommand {
-    /// Show the files and sizes of the tables, also of deleted groups, and which files of other programs were imported
+    /// Show the files and sizes of the tables, also of deleted groups, and which external files were imported
     /// or refused
     #[command(after_help = "\
 Parquet files that other programs write into the directory of a feature group's table are imported into the table. Files

@@ -1,4 +1,4 @@
-//! `granary offline`: shows which files of other programs were imported into the offline tables, maintains
+//! `granary offline`: shows which external files were imported into the offline tables, maintains
 //! and drops tables, and lets an operator accept that one lost history.
 
 pub(super) mod deleted;
@@ -92,7 +92,7 @@ fn status_text(table: &OfflineTableStatus) -> String {
     if *small_files > 0 {
         text += &format!("`offline optimize` would replace {small_files} files by about {rewritten_files}\n");
     }
-    text += &format!("{} files of other programs", table.imported_files);
+    text += &format!("{} external files", table.imported_files);
     if table.imported_files > 0 {
         text += &format!(" with {} rows", table.imported_rows);
     }

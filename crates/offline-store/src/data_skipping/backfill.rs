@@ -202,7 +202,7 @@ async fn measure(
             Ok(statistics) => statistics,
             Err(ParquetError::External(error)) => return Err(ParquetError::External(error).into()),
             Err(error) => {
-                tracing::debug!(%error, path = %meta.location, "file of another program has no statistics");
+                tracing::debug!(%error, path = %meta.location, "external file has no statistics");
                 return Ok(None);
             }
         },

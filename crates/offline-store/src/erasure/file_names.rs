@@ -17,7 +17,7 @@ use crate::{Error, Mentions, OfflineTable};
 /// Granary's notes below a table.
 const NOTES_DIRECTORY: &str = "_granary/";
 
-/// Why a file of another program may still have an erased record.
+/// Why an external file may still have an erased record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RemainingFile {
     /// It is no part of the table, and has rows of the record.

@@ -1,4 +1,4 @@
-//! Checks whether a file of another program can be read as rows of the table.
+//! Checks whether an external file can be read as rows of the table.
 
 use std::collections::HashSet;
 use std::ops::RangeInclusive;

@@ -1,4 +1,4 @@
-//! Checks the rows of a file of another program before it is imported. A point-in-time join needs the identifier and
+//! Checks the rows of an external file before it is imported. A point-in-time join needs the identifier and
 //! event time of each row. A single row without them would make every join of its record fail. Other values
 //! must be such that a put could have had them, or training would see what no model can be served.
 

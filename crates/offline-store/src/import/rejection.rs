@@ -1,4 +1,4 @@
-//! Why a file of another program is not imported.
+//! Why an external file is not imported.
 
 use parquet::errors::ParquetError;
 

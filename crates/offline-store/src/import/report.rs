@@ -1,4 +1,4 @@
-//! The import report: which files of other programs are not part of a table, and why. Users see it without access to
+//! The import report: which external files are not part of a table, and why. Users see it without access to
 //! the compactor's log.
 //!
 //! Imported files are in the table's log. The others are listed in an object next to the data. The compactor writes it
@@ -23,7 +23,7 @@ const OBJECT: &str = "_granary/imports.json";
 /// The most refused files, and the most removed files, that are listed by name.
 const FILES_MAX: usize = 1_000;
 
-/// A file of another program that is part of the table.
+/// An external file that is part of the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImportedFile {
     /// The path below the table.
@@ -45,7 +45,7 @@ pub struct OutsideFile {
     pub found_at_ms: u64,
 }
 
-/// The files of other programs that are not part of the table.
+/// The external files that are not part of the table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ImportReport {

@@ -38,7 +38,7 @@ pub(crate) type Origins = HashMap<String, Arc<[Origin]>>;
 struct Rewrite {
     /// The requested files that it added.
     added: Vec<String>,
-    /// The files of other programs that it removed, and whether each has tags. An older rewrite may have made a file
+    /// The external files that it removed, and whether each has tags. An older rewrite may have made a file
     /// without tags.
     removed: Vec<(Origin, bool)>,
 }

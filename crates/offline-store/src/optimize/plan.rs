@@ -26,7 +26,7 @@ pub enum RewriteScope {
     /// Only where many of them have gathered, and none that is larger than all smaller ones together (size-tiered
     /// compaction). A row is then rewritten a few times, however often this runs.
     SizeTiered,
-    /// The files of other programs, of any size. Their rows are split by time directory.
+    /// The external files, of any size. Their rows are split by time directory.
     ImportedFiles,
 }
 
@@ -45,7 +45,7 @@ pub struct RewritePlan {
 /// Files that are replaced together.
 #[derive(Debug)]
 pub(super) struct FileGroup {
-    /// The time directory of all of them; `None` for files of other programs.
+    /// The time directory of all of them; `None` for external files.
     pub(super) directory: Option<String>,
     pub(super) files: Vec<TableFile>,
 }
@@ -107,7 +107,7 @@ impl OfflineTable {
         self.plan_rewrite_of_paths(&chosen.map(|view| view.path().into_owned()).collect())
     }
 
-    /// Plans a rewrite of these files of other programs.
+    /// Plans a rewrite of these external files.
     pub(crate) fn plan_rewrite_of_paths(&self, paths: &HashSet<String>) -> Result<RewritePlan, Error> {
         let mut plan = self.plan_rewrite(RewriteScope::ImportedFiles)?;
         plan.groups.iter_mut().for_each(|group| group.files.retain(|file| paths.contains(&file.path)));

@@ -26,13 +26,13 @@ use crate::table::layout::{is_granary_file_name, name_of};
 use crate::table::schema::{EVENT_TIME, WRITE_STAMP, WRITE_TIME, timestamp};
 use crate::{Error, OfflineTable};
 
-/// The import stamp of a file of another program.
+/// The import stamp of an external file.
 const IMPORTED_AT: &str = "granary.importedAt";
 /// The latest write stamp of a file's rows, including the import stamp.
 const LATEST_WRITE_STAMP: &str = "granary.latestWriteStamp";
 /// The latest import stamp among the files that another program rewrote into this one.
 const LATEST_IMPORT: &str = "granary.latestImport";
-/// The time to live of the group when a file of another program became part of the table, in seconds; 0 for none.
+/// The time to live of the group when an external file became part of the table, in seconds; 0 for none.
 const TTL_SECONDS: &str = "granary.ttlSeconds";
 /// The checksums of an imported file's content, and of the ETag that the file had when it was last read.
 const CONTENT_CRC32: &str = "granary.contentCrc32";
@@ -52,7 +52,7 @@ pub(crate) struct FileTags {
     pub(crate) latest_stamp: Option<WriteStamp>,
     /// Only for files that another program committed: the write stamp of their rows that have none.
     pub(crate) latest_import: Option<WriteStamp>,
-    /// For files of other programs: the time to live of their rows, where 0 is none.
+    /// For external files: the time to live of their rows, where 0 is none.
     pub(crate) ttl_seconds: Option<u64>,
     /// For imported files: the checksums that tell whether the file was overwritten.
     pub(crate) content_crc32: Option<u32>,

@@ -47,7 +47,7 @@ fn identified_by(kind: FeatureType) -> FeatureGroup {
     group_of(1, &[("id", kind, false), ("at", FeatureType::String, false)])
 }
 
-/// The statistics of the same rows in a file of Granary, and in a file of another program.
+/// The statistics of the same rows in a file of Granary, and in an external file.
 async fn both(group: &FeatureGroup, ids: &[String], column: ArrayRef, times: &[EventTime]) -> [Vec<String>; 2] {
     let ten_millennia = std::time::Duration::from_secs(10_000 * 366 * 24 * 3_600);
     let settings = Settings { event_time_ahead_max: ten_millennia, ..Settings::default() };

@@ -18,7 +18,7 @@ use super::{Error, HISTORY, provenance};
 pub(super) struct Event {
     pub(super) version: Version,
     pub(super) operation: Operation,
-    /// Whether the row was imported from a file of another program, so that it is in no change log.
+    /// Whether the row was imported from an external file, so that it is in no change log.
     pub(super) is_imported: bool,
     /// The time to live of a put in seconds, little endian; 0 for none. It fits into the padding, and a join keeps an
     /// event for each row of its block.

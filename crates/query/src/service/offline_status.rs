@@ -1,4 +1,4 @@
-//! `OfflineStatus`: the sizes of the offline tables, and which files of other programs were imported, refused or removed.
+//! `OfflineStatus`: the sizes of the offline tables, and which external files were imported, refused or removed.
 //! It also lists the deleted groups with their tables.
 //!
 //! The information is in the log of each table, and in the import report that the compactor stores next to it.

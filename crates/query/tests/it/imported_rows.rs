@@ -1,4 +1,4 @@
-//! Rows that were imported from files of other programs. SQL and joins must read them like Granary's own rows.
+//! Rows that were imported from external files. SQL and joins must read them like Granary's own rows.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -152,7 +152,7 @@ OFFLINE = [
     graph("Committed rows, busiest groups", "rowsps", f"topk(20, {rate(DELAY + '_count', 'feature_group')})"),
     graph("Flushes, p99", "s", quantile(0.99, "granary_compactor_flush_duration_seconds")),
     graph("Parquet written", "Bps", rate("granary_compactor_file_bytes_total")),
-    graph("Files of other programs", "ops", rate("granary_compactor_external_files_total", "outcome")),
+    graph("External files", "ops", rate("granary_compactor_external_files_total", "outcome")),
     graph("Queries", "reqps", rate("granary_query_requests_total", "method, outcome")),
     graph("Queries, p99", "s", quantile(0.99, "granary_query_request_duration_seconds", "method")),
     graph("Memory of queries", "percentunit", ratio("granary_query_memory_bytes", "granary_query_memory_budget_bytes")),

@@ -1,6 +1,6 @@
-//! Fills the missing columns of rows that were imported from files of other programs.
+//! Fills the missing columns of rows that were imported from external files.
 //!
-//! Files of other programs have the features and rarely more: `is_deleted`, `write_time` and the columns that
+//! External files have the features and rarely more: `is_deleted`, `write_time` and the columns that
 //! begin with `granary_` are null. Queries with `WHERE NOT is_deleted`, or that find the latest row by `write_time` or
 //! `granary_event_time`, would miss such rows without an error. So tables with imported rows are read through a view
 //! that fills these columns:
@@ -38,7 +38,7 @@ use super::computed_column::{FILE, derive, timestamp};
 use super::file_columns::FileMetadata;
 use crate::Error;
 
-/// The files of other programs in a table, by their URLs.
+/// The external files in a table, by their URLs.
 #[derive(Debug, Default)]
 pub(crate) struct ImportTimes(HashMap<String, Import>);
 
