@@ -12,6 +12,7 @@
 
 mod access;
 mod admin;
+mod admission;
 mod attempts;
 mod batching;
 mod catalog;
@@ -30,12 +31,12 @@ use std::time::Duration;
 use granary_auth::Caller;
 use granary_catalog::CatalogSync;
 use granary_proto::internal::ReadLevel;
-use granary_runtime::{MemoryPressure, Runtime};
+use granary_runtime::Runtime;
 use granary_shard_client::{Deadline, ReplicaClient};
 use granary_types::{Epoch, Error, ErrorKind, ShardId, Slot};
 use parking_lot::Mutex;
 use prometheus::Registry;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, watch};
+use tokio::sync::watch;
 
 pub use access::GuardedRouter;
 pub use granary_catalog::CatalogView;
@@ -57,6 +58,7 @@ pub use write::stream::{IngestItem, IngestOutcome, IngestWrite};
 pub use write::update::UpdateCommand;
 pub use write::{DeleteCommand, PutCommand, WriteAck};
 
+use admission::Admission;
 use batching::read_batcher::ReadBatcher;
 use batching::write_batcher::{NodeWriteLimits, WriteBatcher};
 use leader_check::PiggybackedLeaderCheck;
@@ -105,9 +107,7 @@ impl Router {
             ),
             leader_check: PiggybackedLeaderCheck::default(),
             metrics,
-            admission: Arc::new(Semaphore::new(settings.requests_in_flight_max)),
-            stream_writes: Semaphore::new(settings.requests_in_flight_max.div_ceil(2)),
-            slow_reads: Semaphore::new(settings.requests_in_flight_max.div_ceil(2)),
+            admission: Admission::new(settings.requests_in_flight_max),
             node_write_limits: NodeWriteLimits::default(),
             catalog_sync: CatalogSync::new(&runtime, catalog.clone()),
             runtime,
@@ -171,11 +171,7 @@ pub(crate) struct Context {
     pub(crate) replicas: ReplicaClient,
     pub(crate) leader_check: PiggybackedLeaderCheck,
     pub(crate) metrics: Metrics,
-    admission: Arc<Semaphore>,
-    /// Bounds the writes that all streams have in flight, so that they leave room for other requests.
-    stream_writes: Semaphore,
-    /// Bounds the reads that take long, so that shards which hang or have no leader leave room for the others.
-    slow_reads: Semaphore,
+    admission: Admission,
     node_write_limits: NodeWriteLimits,
 }
 
@@ -234,31 +230,5 @@ impl Context {
             // Both conditions are checked again, whatever ended the wait.
             tokio::time::timeout(left, leader_found).await.ok();
         }
-    }
-
-    /// Waits for a permit for a write of a stream, which bounds the writes of all streams together.
-    ///
-    /// # Errors
-    /// `Overloaded` if there is none by the deadline.
-    pub(crate) async fn admit_stream_write(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, Error> {
-        let full = || Error::new(ErrorKind::Overloaded, "too many writes of streams are in flight in the router");
-        tokio::time::timeout_at(deadline.0, self.stream_writes.acquire()).await.map_err(|_| full())?.map_err(|_| full())
-    }
-
-    /// Admission control: admits a request that counts as `permits` requests in flight, or as all of them if that is
-    /// more than there are.
-    ///
-    /// # Errors
-    /// `Overloaded` if too many requests are in flight, or the process is short of memory; `Unavailable` if the nodes
-    /// belong to another cluster.
-    pub(crate) fn admit(&self, permits: usize) -> Result<OwnedSemaphorePermit, Error> {
-        self.catalog.borrow().check_cluster()?;
-        if self.settings.memory.pressure() == MemoryPressure::Critical {
-            return Err(Error::new(ErrorKind::Overloaded, "the router is short of memory"));
-        }
-        let permits = u32::try_from(permits.min(self.settings.requests_in_flight_max)).unwrap_or(u32::MAX);
-        Arc::clone(&self.admission)
-            .try_acquire_many_owned(permits)
-            .map_err(|_| Error::new(ErrorKind::Overloaded, "too many requests are in flight in the router"))
     }
 }

@@ -24,7 +24,6 @@ use granary_types::identifier::canonical_key;
 use granary_types::{
     Epoch, Error, ErrorKind, FeatureGroup, FeatureOrdinal, FeatureType, RecordIdentifier, ShardId, Slot,
 };
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::refuse_if_all_forbidden;
 use crate::attempts::Attempts;
@@ -33,9 +32,6 @@ use crate::{OnlineRecord, Router, Session};
 
 /// Longer than nearly all reads take. After this time a read counts as slow.
 const SLOW_AFTER: Duration = Duration::from_millis(10);
-
-/// A read counts as one request in flight per this many keys.
-const KEYS_PER_PERMIT: usize = 100;
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -153,24 +149,12 @@ impl Router {
 
     async fn read(&self, action: Action, command: BatchGetCommand) -> Result<BatchGetResponse, Error> {
         let count = command.keys.iter().map(|entry| entry.identifiers.len()).sum();
-        let _permit = self.admit_keys(count)?;
+        let _permit = self.context.admit_keys(count)?;
         let mut batch = BatchRead::of_batch(self, action, &command).await;
         batch.run(self, command.timeout).await;
         let response = batch.into_response(self.context.runtime.now_nanos());
         refuse_if_all_forbidden(count, response.failures.iter().map(|failure| &failure.error))?;
         Ok(response)
-    }
-
-    /// Admits a read of `count` keys.
-    ///
-    /// # Errors
-    /// `Invalid` for no keys or too many; `Overloaded`.
-    pub(crate) fn admit_keys(&self, count: usize) -> Result<OwnedSemaphorePermit, Error> {
-        let max = self.context.settings.read_keys_max;
-        if count == 0 || count > max {
-            return Err(Error::invalid(format!("a read takes 1 to {max} keys, got {count}")));
-        }
-        self.context.admit(count.div_ceil(KEYS_PER_PERMIT))
     }
 }
 
@@ -343,7 +327,7 @@ impl BatchRead {
             if tokio::time::timeout(SLOW_AFTER, &mut reads).await.is_ok() {
                 return;
             }
-            if let Ok(_permit) = router.context.slow_reads.try_acquire() {
+            if let Some(_permit) = router.context.admit_slow_read() {
                 return reads.await;
             }
         }

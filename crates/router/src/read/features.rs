@@ -144,7 +144,7 @@ impl Router {
         keys: &[Vec<String>],
         lists: impl Iterator<Item = usize>,
     ) -> Result<OwnedSemaphorePermit, Error> {
-        self.admit_keys(lists.map(|list| keys.get(list).map_or(0, Vec::len)).sum())
+        self.context.admit_keys(lists.map(|list| keys.get(list).map_or(0, Vec::len)).sum())
     }
 
     async fn read_selected(

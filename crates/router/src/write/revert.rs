@@ -80,7 +80,7 @@ impl Router {
         identifiers: &[String],
     ) -> Result<Vec<OnlineState>, Error> {
         self.caller.authorize(Action::ReadHistory, Resource::Group(group))?;
-        let _permit = self.admit_keys(identifiers.len())?;
+        let _permit = self.context.admit_keys(identifiers.len())?;
         let mut batch = BatchRead::new(self, Consistency::Linearizable);
         let projection = Some(Projection { ordinals: vec![group.record_identifier.0.into()] });
         batch.add_entry(Some(GroupProjection { group: Arc::clone(group), projection }));
