@@ -50,9 +50,8 @@ mod offline_status;
 mod offline_wait;
 mod profile;
 mod response_sender;
-mod saved_sets;
 mod table_history;
-mod training_set;
+mod training_sets;
 mod worker;
 
 pub use handle::QueryHandle;

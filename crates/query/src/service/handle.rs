@@ -16,8 +16,8 @@ use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, StreamId}
 use object_store::path::Path;
 
 use super::Inner;
-use super::saved_sets::reads_group;
 use super::table_history::TableHistory;
+use super::training_sets::saved::reads_group;
 use crate::Error;
 use crate::spool::{Spool, SpooledRows};
 use crate::sql::Cancellation;

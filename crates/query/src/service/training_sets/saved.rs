@@ -21,9 +21,9 @@ use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode};
 use prost::Message;
 
-use super::{Inner, QueryFuture, ResponseSender};
 use crate::Error;
 use crate::joins::JoinPlan;
+use crate::service::{Inner, QueryFuture, ResponseSender};
 use crate::spool::SpooledRows;
 use crate::sql::{Cancellation, Session};
 
@@ -40,13 +40,13 @@ const READS_IN_FLIGHT: usize = 16;
 const ERASED_LABELS: &str = "(erased by a purge or a drop)";
 
 /// Whether a set has features or labels from a group.
-pub(super) fn reads_group(set: &SavedTrainingSet, group: &FeatureGroup) -> bool {
+pub(in crate::service) fn reads_group(set: &SavedTrainingSet, group: &FeatureGroup) -> bool {
     set.feature_group_ids.contains(&group.id.0) || set.label_versions.contains_key(&group.id.0)
 }
 
 impl Inner {
     /// Refuses a set that cannot be saved, before it is computed.
-    pub(super) async fn check_new_set(&self, save: &SaveOptions) -> Result<(), Error> {
+    pub(in crate::service) async fn check_new_set(&self, save: &SaveOptions) -> Result<(), Error> {
         check_path_name("the name of a training set", &save.name)?;
         let paths = self.set_paths().await?;
         if let Some(existing) = self.read_document(&self.set_path(&save.name)?).await? {
@@ -60,7 +60,7 @@ impl Inner {
     }
 
     /// The set that a join is to be saved as, if it is. `label_tables` are the versions that the labels were read from.
-    pub(super) fn new_set(
+    pub(in crate::service) fn new_set(
         &self,
         caller: &Caller,
         options: &TrainingSetOptions,
@@ -98,7 +98,12 @@ impl Inner {
     }
 
     /// Stores the labels, the set and then its pins. So whatever a failure leaves pinned can be listed and deleted.
-    pub(super) async fn save_set(&self, set: SavedTrainingSet, labels: &SpooledRows, rows: u64) -> Result<(), Error> {
+    pub(in crate::service) async fn save_set(
+        &self,
+        set: SavedTrainingSet,
+        labels: &SpooledRows,
+        rows: u64,
+    ) -> Result<(), Error> {
         let (store, unpinned) =
             (self.warehouse.object_store(), SavedTrainingSet { rows, pinned: false, ..set.clone() });
         labels.upload(&*store, &self.labels_path(&set)?).await?;
@@ -119,7 +124,7 @@ impl Inner {
     }
 
     /// The sets of [`Self::visible_sets`], which say whether they can be rebuilt.
-    pub(super) fn list_training_sets(
+    pub(in crate::service) fn list_training_sets(
         self: Arc<Self>,
         caller: Caller,
     ) -> BoxFuture<'static, Result<ListTrainingSetsResponse, Error>> {
@@ -136,7 +141,7 @@ impl Inner {
     }
 
     /// The sets that the caller created, and those of whose groups it may read the history, the newest first.
-    pub(super) async fn visible_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, Error> {
+    pub(in crate::service) async fn visible_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, Error> {
         let mut sets = Vec::new();
         for mut set in self.all_sets().await? {
             if !is_owner(caller, &set)? {
@@ -155,7 +160,7 @@ impl Inner {
 
     /// Deletes the labels of the sets that read a group and cannot be rebuilt. They are of no use, and have
     /// identifiers.
-    pub(super) async fn delete_labels_of_lost_sets(&self, group: &FeatureGroup) -> Result<(), Error> {
+    pub(in crate::service) async fn delete_labels_of_lost_sets(&self, group: &FeatureGroup) -> Result<(), Error> {
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
         for set in self.all_sets().await?.iter().filter(|set| reads_group(set, group)) {
             if self.why_lost(&session, set).await?.is_some() {
@@ -166,7 +171,7 @@ impl Inner {
     }
 
     /// Erases the descriptions of the labels of some sets, which are usually SQL. Returns their number.
-    pub(super) async fn erase_queries_of_sets(
+    pub(in crate::service) async fn erase_queries_of_sets(
         &self,
         is_affected: impl Fn(&SavedTrainingSet) -> bool + Send,
     ) -> Result<u64, Error> {
@@ -180,7 +185,7 @@ impl Inner {
     }
 
     /// Deletes a set that was just saved if a purge has come in between, which has not found it.
-    pub(super) async fn discard_if_lost(&self, set: &SavedTrainingSet) -> Result<(), Error> {
+    pub(in crate::service) async fn discard_if_lost(&self, set: &SavedTrainingSet) -> Result<(), Error> {
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
         let Some(reason) = self.why_lost(&session, set).await? else { return Ok(()) };
         self.delete_set(set.clone()).await?;
@@ -189,7 +194,7 @@ impl Inner {
     }
 
     /// Joins the stored labels with the stored versions. The caller's present permissions apply.
-    pub(super) fn rebuild(
+    pub(in crate::service) fn rebuild(
         self: Arc<Self>,
         caller: Caller,
         name: String,
@@ -212,7 +217,7 @@ impl Inner {
         })
     }
 
-    pub(super) fn pin_training_set(
+    pub(in crate::service) fn pin_training_set(
         self: Arc<Self>,
         caller: Caller,
         request: PinTrainingSetRequest,
@@ -226,7 +231,7 @@ impl Inner {
         })
     }
 
-    pub(super) fn delete_training_set(
+    pub(in crate::service) fn delete_training_set(
         self: Arc<Self>,
         caller: Caller,
         name: String,

@@ -1,5 +1,7 @@
 //! Training sets: point-in-time joins with a spine from SQL, or with one that the client sends.
 
+pub(super) mod saved;
+
 use std::sync::Arc;
 
 use datafusion::physical_plan::ExecutionPlan;
