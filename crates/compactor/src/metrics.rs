@@ -53,7 +53,7 @@ impl Metrics {
             IntCounterVec::new(
                 Opts::new(
                     "granary_compactor_external_files_total",
-                    "Parquet external files that were imported into a table, refused, or removed from it",
+                    "External Parquet files that were imported into a table, refused, or removed from it",
                 ),
                 &["outcome"],
             )?,

@@ -45,7 +45,7 @@ use tokio::runtime::Builder;
 use crate::client::{Client, Options};
 use crate::config::Config;
 use crate::output::{Output, OutputFormat};
-use crate::{controller, demo, errors, roles, telemetry};
+use crate::{demo, errors, roles, telemetry};
 
 /// What the client commands use.
 struct Context {
@@ -157,7 +157,9 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Compactor(_) => Box::pin(roles::compactor(config, runtime)).await,
         Command::Query(_) => Box::pin(roles::query(config, runtime)).await,
         Command::Controller { stateful_set } => Box::pin(roles::controller(config, stateful_set, runtime)).await,
-        Command::KubernetesZone { machine, label, file } => controller::write_zone(&machine, &label, &file).await,
+        Command::KubernetesZone { machine, label, file } => {
+            granary_controller::write_zone(&machine, &label, &file).await
+        }
         Command::Bench(args) => Box::pin(bench::run(*args, runtime, &global)).await,
         Command::Config(args) => settings::show(&args, &config, Output::new(global.output)),
         Command::Offline(command) => Box::pin(offline::run(command, &config, &runtime, &global)).await,

@@ -11,7 +11,6 @@ mod cli;
 mod client;
 mod cluster;
 mod config;
-mod controller;
 mod demo;
 mod errors;
 mod key_file;

@@ -11,6 +11,7 @@
 
 mod advertise;
 mod console;
+mod controller;
 pub(crate) mod dev;
 mod http;
 mod offline;
@@ -27,6 +28,7 @@ use granary_auth::AccessControl;
 use granary_aws_compat::AwsServices;
 use granary_catalog::CatalogView;
 use granary_compactor::Compactor;
+use granary_controller::Controller;
 use granary_jobs::JobService;
 use granary_node::Node;
 use granary_offline_store::Warehouse;
@@ -39,7 +41,6 @@ use tokio::sync::watch;
 use tonic::service::Routes;
 
 use crate::config::Config;
-use crate::controller::Controller;
 use crate::metrics::register_cluster_mismatch;
 use crate::telemetry;
 use offline::OfflineStore;
@@ -247,8 +248,9 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
 /// Runs the Kubernetes controller until the process is asked to stop.
 pub(crate) async fn controller(config: Config, stateful_set: String, runtime: Runtime) -> anyhow::Result<()> {
     let Process { runtime, signals, registry, security } = Process::start(&config, runtime).await?;
-    let (seeds, credentials) = (config.cluster.seeds.clone(), security.credentials.clone());
-    let controller = Arc::new(Controller::new(runtime.clone(), stateful_set, seeds.clone(), credentials, &registry)?);
+    let seeds = config.cluster.seeds.clone();
+    let nodes = Box::new(controller::NodeClient::new(seeds.clone(), security.credentials.clone()));
+    let controller = Arc::new(Controller::new(runtime.clone(), stateful_set, nodes, &registry)?);
     let (probes, ready) = (security.bind(&config.metrics.listen).await?, Arc::clone(&controller));
     let catalog = follow_catalog(&runtime, &seeds, &security, &registry)?;
     let readiness = signals

@@ -85,7 +85,7 @@ pub struct ImportSummary {
 }
 
 impl OfflineTable {
-    /// Scans the table's directory, and commits the Parquet external files. Imports at most 1,000 files in one
+    /// Scans the table's directory, and commits the external Parquet files. Imports at most 1,000 files in one
     /// call. Reads each of them once, and the columns that need a check a second time.
     ///
     /// # Errors

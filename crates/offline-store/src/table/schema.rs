@@ -44,7 +44,7 @@ pub(crate) fn timestamp() -> DataType {
 }
 
 fn text_list() -> DataType {
-    // The element has Delta's name, which Parquet external files use too.
+    // The element has Delta's name, which external Parquet files use too.
     DataType::List(Arc::new(Field::new("element", DataType::Utf8, true)))
 }
 

@@ -46,30 +46,36 @@ pub(super) enum Phase {
 
 /// The Granary cluster.
 #[derive(Debug)]
-pub(super) struct Cluster {
+pub struct Cluster {
     /// After the loss of a volume, two of them have the same ordinal.
-    pub(super) nodes: Vec<Node>,
-    pub(super) replicas_per_shard: usize,
-    pub(super) is_paused: bool,
+    pub nodes: Vec<Node>,
+    /// The replication factor.
+    pub replicas_per_shard: usize,
+    /// Whether an operator has paused the moves of replicas.
+    pub is_paused: bool,
     /// Whether moves of replicas run or are planned. `None` if the leader of the meta group did not respond.
-    pub(super) has_moves: Option<bool>,
+    pub has_moves: Option<bool>,
     /// The address of a node that responds.
-    pub(super) admin_address: String,
+    pub admin_address: String,
 }
 
 /// A node of the catalog that has the address of a pod of the StatefulSet.
 #[derive(Debug, Default)]
-pub(super) struct Node {
-    pub(super) id: u64,
-    pub(super) ordinal: u32,
-    pub(super) responds: bool,
+pub struct Node {
+    /// Its id in the catalog.
+    pub id: u64,
+    /// The number of its pod.
+    pub ordinal: u32,
+    /// Whether it has answered as this node.
+    pub responds: bool,
     /// Whether the cluster no longer waits for it.
-    pub(super) is_lost: bool,
-    pub(super) is_draining: bool,
+    pub is_lost: bool,
+    /// Whether its replicas are being moved away.
+    pub is_draining: bool,
     /// Includes replicas that are being copied to it.
-    pub(super) has_replicas: bool,
+    pub has_replicas: bool,
     /// The first objection of `can-stop`.
-    pub(super) reason_not_to_stop: Option<String>,
+    pub reason_not_to_stop: Option<String>,
 }
 
 impl Cluster {

@@ -1,16 +1,12 @@
-//! Reads the controller's [`State`] from Kubernetes and from the nodes.
+//! Reads the controller's [`State`] from Kubernetes.
 
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
-use granary_proto::internal::{DescribeClusterRequest, admin_client::AdminClient};
 use serde_json::Value;
 
 use super::kubernetes::{Kind, Kubernetes};
-use super::state::{Cluster, Node, Phase, Pod, State};
-use crate::client::{self, Options};
-use crate::cluster::{ClusterState, NodeReport, NodeStatus};
-use crate::config::units::ByteCount;
+use super::state::{Cluster, Phase, Pod, State};
 
 // Annotations of the StatefulSet that the chart sets.
 const NODE_COUNT: &str = "granary/node-count";
@@ -82,38 +78,6 @@ impl Objects {
     }
 }
 
-/// Asks all nodes, and the leader of the meta group if there is one.
-///
-/// # Errors
-/// When no node responds.
-pub(super) async fn cluster(stateful_set: &str, seeds: &[String], options: &Options) -> anyhow::Result<Cluster> {
-    let state = ClusterState::fetch(seeds, options).await?;
-    let responds = |node: &NodeStatus| matches!(node.report, NodeReport::Replicas(_));
-    let admin_address = state.nodes.iter().find(|node| responds(node)).context("no node responds")?.address.clone();
-    let mut admin = AdminClient::new(client::channel(&admin_address, options)?);
-    let description = admin.describe_cluster(DescribeClusterRequest {}).await.ok().map(tonic::Response::into_inner);
-    let node = |node: &NodeStatus| {
-        let described = description.iter().flat_map(|it| &it.nodes).find(|it| it.id == node.id);
-        Some(Node {
-            id: node.id,
-            ordinal: ordinal_of(stateful_set, node.address.split('.').next()?)?,
-            responds: responds(node),
-            is_lost: described.is_some_and(|it| it.state == "lost"),
-            is_draining: described.is_some_and(|it| it.draining),
-            has_replicas: described.map_or_else(|| state.has_replicas(node.id), |it| it.replicas > 0),
-            reason_not_to_stop: state.reasons_not_to_stop(node.id).into_iter().next(),
-        })
-    };
-    Ok(Cluster {
-        nodes: state.nodes.iter().filter_map(node).collect(),
-        // A shard that is moving lists one more.
-        replicas_per_shard: state.catalog.shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0),
-        is_paused: state.membership().paused,
-        has_moves: description.as_ref().map(|it| !it.moves.is_empty()),
-        admin_address,
-    })
-}
-
 fn phase_of(pod: &Value, min_ready: Duration, now_ms: u64) -> Phase {
     if !pod["metadata"]["deletionTimestamp"].is_null() {
         return Phase::Terminating;
@@ -128,13 +92,17 @@ fn phase_of(pod: &Value, min_ready: Duration, now_ms: u64) -> Phase {
     if since + min_ready <= UNIX_EPOCH + Duration::from_millis(now_ms) { Phase::Available } else { Phase::Ready }
 }
 
-fn ordinal_of(stateful_set: &str, pod: &str) -> Option<u32> {
+/// The number of a pod of a StatefulSet: 12 for `granary-node-12`. `None` for the name of another pod.
+pub fn ordinal_of(stateful_set: &str, pod: &str) -> Option<u32> {
     pod.strip_prefix(stateful_set)?.strip_prefix('-')?.parse().ok()
 }
 
 /// Parses a quantity in its canonical form, such as `20Gi`.
 fn bytes_of(quantity: &str) -> Option<u64> {
-    ByteCount::parse(&format!("{quantity}B")).ok().map(|count| count.0)
+    let (number, suffix) = quantity.split_at(quantity.bytes().take_while(u8::is_ascii_digit).count());
+    let (prefix, base) = suffix.strip_suffix('i').map_or((suffix, 1_000_u64), |prefix| (prefix, 1_024));
+    let power = (0..).zip(["", "k", "M", "G", "T"]).find(|(_, known)| known.eq_ignore_ascii_case(prefix))?.0;
+    number.parse::<u64>().ok()?.checked_mul(base.pow(power))
 }
 
 fn name_of(object: &Value) -> &str {

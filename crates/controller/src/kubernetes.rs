@@ -14,6 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 
 /// The API server, for the namespace of this pod.
+#[derive(Debug)]
 pub(super) struct Kubernetes {
     client: Client,
     server: String,

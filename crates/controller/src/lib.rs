@@ -1,46 +1,54 @@
 //! The Kubernetes controller of the nodes' StatefulSet: it adds, drains and restarts nodes (ADR 28).
 //!
-//! Each round observes Kubernetes and the cluster ([`observe`]), decides ([`plan`]), and applies the decision. It
+//! Each round observes Kubernetes and the cluster (`observe`), decides (`plan`), and applies the decision. It
 //! remembers nothing. Whatever stops a pod is conditional on what was observed, so two controllers may overlap.
+//!
+//! Errors are only logged before the next round, so they have no type of their own.
 
 mod kubernetes;
 mod observe;
 mod plan;
 mod state;
 
+use std::fmt::Debug;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
-use granary_proto::internal::change_cluster_request::Change;
-use granary_proto::internal::{ChangeClusterRequest, SetDraining, admin_client::AdminClient};
+use futures::future::BoxFuture;
 use granary_runtime::Runtime;
-use granary_transport::Credentials;
 use prometheus::{IntCounter, IntGauge, Registry};
 use serde_json::json;
 
-use crate::client::{self, Options};
-use crate::errors;
 use kubernetes::{Kind, Kubernetes};
+pub use observe::ordinal_of;
 use observe::{COMPLETED_REVISION, DRAINED_NODES, Objects, REVISION, STATUS, VOLUME_SIZE};
 use plan::{Plan, Restart};
 use state::State;
+pub use state::{Cluster, Node};
 
 /// The pause between two rounds.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long a node may take to respond.
-const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Ends a round that waits for the rest of a response from a machine that has died.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The calls to the nodes that the controller needs.
+pub trait Nodes: Debug + Send + Sync {
+    /// Asks all nodes, and the leader of the meta group if there is one. Fails if no node responds.
+    fn observe<'a>(&'a self, stateful_set: &'a str) -> BoxFuture<'a, anyhow::Result<Cluster>>;
+
+    /// Begins or ends the drain of a node, through the node at `address`.
+    fn set_draining<'a>(&'a self, address: &'a str, node: u64, draining: bool) -> BoxFuture<'a, anyhow::Result<()>>;
+}
+
 /// Controls one StatefulSet, and the disruption budget of the same name.
-pub(crate) struct Controller {
+#[derive(Debug)]
+pub struct Controller {
     runtime: Runtime,
     kubernetes: Kubernetes,
     name: String,
-    seeds: Vec<String>,
-    nodes: Options,
+    nodes: Box<dyn Nodes>,
     has_read_kubernetes: AtomicBool,
     is_settled: IntGauge,
     failures: IntCounter,
@@ -51,29 +59,26 @@ impl Controller {
     ///
     /// # Errors
     /// Outside of a pod with a service account.
-    pub(crate) fn new(
-        runtime: Runtime,
-        name: String,
-        seeds: Vec<String>,
-        credentials: Credentials,
-        registry: &Registry,
-    ) -> anyhow::Result<Self> {
+    pub fn new(runtime: Runtime, name: String, nodes: Box<dyn Nodes>, registry: &Registry) -> anyhow::Result<Self> {
         let is_settled = IntGauge::new("granary_controller_is_settled", "Whether the nodes are as requested.")?;
         let failures = IntCounter::new("granary_controller_failures_total", "Rounds in which a call failed.")?;
         registry.register(Box::new(is_settled.clone()))?;
         registry.register(Box::new(failures.clone()))?;
-        let (kubernetes, nodes) = (Kubernetes::of_pod()?, Options { credentials, timeout: NODE_TIMEOUT });
-        Ok(Self { runtime, kubernetes, name, seeds, nodes, has_read_kubernetes: false.into(), is_settled, failures })
+        let kubernetes = Kubernetes::of_pod()?;
+        Ok(Self { runtime, kubernetes, name, nodes, has_read_kubernetes: false.into(), is_settled, failures })
     }
 
     /// A new controller replaces the old one only if it can read its objects.
-    pub(crate) fn readiness(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// Says why the controller is not ready.
+    pub fn readiness(&self) -> Result<(), String> {
         let has_read = self.has_read_kubernetes.load(Ordering::Relaxed);
         if has_read { Ok(()) } else { Err("the StatefulSet has not been read yet".to_owned()) }
     }
 
     /// Runs until shutdown. It may be cancelled at any point.
-    pub(crate) async fn run(&self) {
+    pub async fn run(&self) {
         loop {
             let result = tokio::time::timeout(ROUND_TIMEOUT, Box::pin(self.round())).await;
             let result = result.context("the round did not end in time").and_then(|result| result);
@@ -92,7 +97,7 @@ impl Controller {
     async fn round(&self) -> anyhow::Result<bool> {
         let objects = Objects::read(&self.kubernetes, &self.name).await?;
         self.has_read_kubernetes.store(true, Ordering::Relaxed);
-        let cluster = Box::pin(observe::cluster(&self.name, &self.seeds, &self.nodes)).await;
+        let cluster = self.nodes.observe(&self.name).await;
         let state = objects.state(cluster.map_err(|error| format!("{error:#}")), self.runtime.now_millis())?;
         let plan = Plan::new(&state);
         self.update_budget(&objects, &plan).await?;
@@ -155,10 +160,7 @@ impl Controller {
 
     async fn set_draining(&self, state: &State, plan: &Plan) -> anyhow::Result<()> {
         let (Some((node, draining)), Ok(cluster)) = (plan.set_draining, &state.cluster) else { return Ok(()) };
-        let change = Some(Change::SetDraining(SetDraining { node, draining }));
-        let mut admin = AdminClient::new(client::channel(&cluster.admin_address, &self.nodes)?);
-        let response = admin.change_cluster(ChangeClusterRequest { dry_run: false, change }).await;
-        response.map_err(|status| errors::of_node_status(&cluster.admin_address, &status))?;
+        self.nodes.set_draining(&cluster.admin_address, node, draining).await?;
         tracing::info!(node, draining, "changed whether a node is drained");
         Ok(())
     }
@@ -178,7 +180,7 @@ impl Controller {
 ///
 /// # Errors
 /// When the machine cannot be read or lacks the label.
-pub(crate) async fn write_zone(machine: &str, label: &str, file: &Path) -> anyhow::Result<()> {
+pub async fn write_zone(machine: &str, label: &str, file: &Path) -> anyhow::Result<()> {
     let object = Kubernetes::of_pod()?.get(Kind::Machine, machine).await?;
     let zone = object["metadata"]["labels"][label].as_str();
     let zone = zone.with_context(|| format!("the machine has no zone: machine={machine} label={label}"))?;

@@ -1,0 +1,75 @@
+//! The calls to the nodes that the Kubernetes controller needs.
+
+use std::time::Duration;
+
+use anyhow::Context;
+use futures::future::BoxFuture;
+use granary_controller::{Cluster, Node, Nodes, ordinal_of};
+use granary_proto::internal::admin_client::AdminClient;
+use granary_proto::internal::change_cluster_request::Change;
+use granary_proto::internal::{ChangeClusterRequest, DescribeClusterRequest, SetDraining};
+use granary_transport::Credentials;
+
+use crate::client::{self, Options};
+use crate::cluster::{ClusterState, NodeReport, NodeStatus};
+use crate::errors;
+
+/// How long a node may take to respond.
+const NODE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Finds the nodes through the seeds.
+#[derive(Debug)]
+pub(super) struct NodeClient {
+    seeds: Vec<String>,
+    options: Options,
+}
+
+impl NodeClient {
+    pub(super) fn new(seeds: Vec<String>, credentials: Credentials) -> Self {
+        Self { seeds, options: Options { credentials, timeout: NODE_TIMEOUT } }
+    }
+}
+
+impl Nodes for NodeClient {
+    fn observe<'a>(&'a self, stateful_set: &'a str) -> BoxFuture<'a, anyhow::Result<Cluster>> {
+        Box::pin(observe(stateful_set, &self.seeds, &self.options))
+    }
+
+    fn set_draining<'a>(&'a self, address: &'a str, node: u64, draining: bool) -> BoxFuture<'a, anyhow::Result<()>> {
+        Box::pin(async move {
+            let change = Some(Change::SetDraining(SetDraining { node, draining }));
+            let mut admin = AdminClient::new(client::channel(address, &self.options)?);
+            let response = admin.change_cluster(ChangeClusterRequest { dry_run: false, change }).await;
+            response.map_err(|status| errors::of_node_status(address, &status))?;
+            Ok(())
+        })
+    }
+}
+
+async fn observe(stateful_set: &str, seeds: &[String], options: &Options) -> anyhow::Result<Cluster> {
+    let state = ClusterState::fetch(seeds, options).await?;
+    let responds = |node: &NodeStatus| matches!(node.report, NodeReport::Replicas(_));
+    let admin_address = state.nodes.iter().find(|node| responds(node)).context("no node responds")?.address.clone();
+    let mut admin = AdminClient::new(client::channel(&admin_address, options)?);
+    let description = admin.describe_cluster(DescribeClusterRequest {}).await.ok().map(tonic::Response::into_inner);
+    let node = |node: &NodeStatus| {
+        let described = description.iter().flat_map(|it| &it.nodes).find(|it| it.id == node.id);
+        Some(Node {
+            id: node.id,
+            ordinal: ordinal_of(stateful_set, node.address.split('.').next()?)?,
+            responds: responds(node),
+            is_lost: described.is_some_and(|it| it.state == "lost"),
+            is_draining: described.is_some_and(|it| it.draining),
+            has_replicas: described.map_or_else(|| state.has_replicas(node.id), |it| it.replicas > 0),
+            reason_not_to_stop: state.reasons_not_to_stop(node.id).into_iter().next(),
+        })
+    };
+    Ok(Cluster {
+        nodes: state.nodes.iter().filter_map(node).collect(),
+        // A shard that is moving lists one more.
+        replicas_per_shard: state.catalog.shards.iter().map(|shard| shard.replicas.len()).min().unwrap_or(0),
+        is_paused: state.membership().paused,
+        has_moves: description.as_ref().map(|it| !it.moves.is_empty()),
+        admin_address,
+    })
+}
