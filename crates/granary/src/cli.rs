@@ -15,6 +15,7 @@ mod feature_service;
 mod files;
 mod get;
 mod get_features;
+mod global;
 mod hex;
 mod ingest;
 mod job;
@@ -26,8 +27,10 @@ mod put;
 mod quality;
 mod record;
 mod revert;
+mod role_args;
 mod selection;
 mod settings;
+mod show_config;
 mod sql;
 mod statement;
 mod status;
@@ -37,8 +40,10 @@ mod ttl;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use args::{Cli, Command, FeatureGroupCommand, Global};
+use args::{Cli, Command};
 use clap::Parser;
+use feature_group::FeatureGroupCommand;
+use global::Global;
 use granary_runtime::{Background, Runtime};
 use tokio::runtime::Builder;
 
@@ -161,7 +166,7 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
             granary_controller::write_zone(&machine, &label, &file).await
         }
         Command::Bench(args) => Box::pin(bench::run(*args, runtime, &global)).await,
-        Command::Config(args) => settings::show(&args, &config, Output::new(global.output)),
+        Command::Config(args) => show_config::run(&args, &config, Output::new(global.output)),
         Command::Offline(command) => Box::pin(offline::run(command, &config, &runtime, &global)).await,
         Command::Status(args) => status::run(&args, &config, &global).await,
         Command::Cluster(args) => Box::pin(cluster::run(args, &config, &runtime, &global)).await,
@@ -210,7 +215,7 @@ fn time_text(ms: u64) -> String {
     time.map_or_else(|_| String::new(), |time| time.to_string())
 }
 
-async fn run_demo(args: args::DemoArgs, config: Config, runtime: Runtime, global: &Global) -> anyhow::Result<()> {
+async fn run_demo(args: role_args::DemoArgs, config: Config, runtime: Runtime, global: &Global) -> anyhow::Result<()> {
     let data = demo::find_data(args.data.as_deref())?;
     let summary = match args.against {
         Some(endpoint) => demo::run(&endpoint, &global.client, &data, runtime).await?,

@@ -1,11 +1,29 @@
 //! `granary batch-get`.
 
+use clap::Args;
 use granary_proto::v1::{BatchGetRecordRequest, BatchGetRecordResponse, RecordKeys};
 use granary_types::{Error, ErrorKind};
 use serde_json::json;
 
-use super::args::BatchGetArgs;
+use super::consistency::ConsistencyArg;
 use super::{Context, record};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  granary batch-get users 1 2 3 --features avg_trip_duration
+  granary batch-get users/1 users/2 drivers/77")]
+pub(crate) struct BatchGetArgs {
+    /// A feature group and record identifiers, or any number of GROUP/RECORD
+    #[arg(required = true, value_name = "GROUP RECORD… | GROUP/RECORD…")]
+    pub(crate) keys: Vec<String>,
+    /// Only these features, separated by commas
+    #[arg(long, value_delimiter = ',', value_name = "FEATURE,…")]
+    pub(crate) features: Vec<String>,
+    /// Consistency of the read: linearizable, session:TOKEN, bounded:TIME or eventual
+    #[arg(long, default_value = "linearizable")]
+    pub(crate) consistency: ConsistencyArg,
+}
 
 pub(super) async fn run(context: &Context, args: BatchGetArgs) -> anyhow::Result<()> {
     let keys = parse_keys(&args.keys, &args.features)?;

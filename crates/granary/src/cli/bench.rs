@@ -22,7 +22,7 @@ use report::Report;
 use serde_json::json;
 use setup::{Drive, OFFLINE_DEADLINE, Setup};
 
-use super::args::Global;
+use super::global::Global;
 use crate::client;
 use crate::output::Output;
 use crate::progress::{Progress, Step};

@@ -13,8 +13,8 @@ use granary_proto::internal::{
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
 
-use super::args::Global;
-use super::{print_error, settings};
+use super::global::{self, Global};
+use super::print_error;
 use crate::client::{self, Options};
 use crate::cluster::first_catalog;
 use crate::config::Config;
@@ -28,7 +28,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn run(args: ClusterArgs, config: &Config, runtime: &Runtime, global: &Global) -> anyhow::Result<()> {
-    let seeds = settings::seeds(&args.seeds, config, global);
+    let seeds = global::seeds(&args.seeds, config, global);
     let mut admin = Admin::find(seeds, runtime, &global.nodes).await?;
     let (change, dry_run) = (change_of(args.command), args.dry_run);
     let mut cluster = admin.call(change.map(|change| ChangeClusterRequest { dry_run, change: Some(change) })).await?;

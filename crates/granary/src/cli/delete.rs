@@ -1,11 +1,35 @@
 //! `granary delete`.
 
+use clap::Args;
 use granary_proto::v1::{DeleteRecordRequest, DeletionMode};
 use granary_runtime::Runtime;
 use serde_json::json;
 
-use super::args::DeleteArgs;
-use super::{Context, hex, put};
+use super::put::{self, TargetArg};
+use super::{Context, hex};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Without --hard the event time of the deletion is kept: a put with an older event time does not make the record visible
+again.
+
+Example:
+  granary delete users 42 --event-time 2026-01-02T00:00:00Z")]
+pub(crate) struct DeleteArgs {
+    /// Name of the feature group
+    pub(crate) group: String,
+    /// Record identifier
+    pub(crate) record: String,
+    /// Event time of the deletion
+    #[arg(long, value_name = "TIME")]
+    pub(crate) event_time: String,
+    /// Remove the event time, too, so that a later put may have an older one
+    #[arg(long)]
+    pub(crate) hard: bool,
+    /// Delete from this store only [default: all stores of the group]
+    #[arg(long, value_enum, value_name = "STORE")]
+    pub(crate) target: Option<TargetArg>,
+}
 
 pub(super) async fn run(context: &Context, args: DeleteArgs) -> anyhow::Result<()> {
     let group = args.group;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use clap::{Args, Subcommand, ValueEnum};
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_proto::v1::{
     CreateFeatureGroupRequest, DeleteFeatureGroupRequest, DescribeFeatureGroupRequest, Feature, FeatureAdditions,
@@ -12,11 +13,135 @@ use granary_proto::v1::{
 use granary_types::Error;
 use serde_json::json;
 
-use super::args::{CreateArgs, FeatureGroupCommand, GranularityArg, TagArgs, UpdateArgs};
 use super::assignment::Assignment;
-use super::feature::type_name;
+use super::feature::{FeatureArg, type_name};
+use super::quality::{CheckArgs, ExpectArgs};
+use super::revert::RevertArgs;
 use super::{Context, time_text};
 use crate::output;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum FeatureGroupCommand {
+    /// Create a feature group
+    Create(CreateArgs),
+    /// Describe a feature group
+    Describe {
+        /// Name of the feature group
+        name: String,
+    },
+    /// List feature groups
+    List {
+        /// Only names that contain this text
+        #[arg(long, value_name = "TEXT")]
+        contains: Option<String>,
+    },
+    /// Add features to a feature group, or change its time to live
+    Update(UpdateArgs),
+    /// Set and remove tags
+    Tag(TagArgs),
+    /// Set or list the expectations: rules that the data should satisfy
+    Expect(ExpectArgs),
+    /// Show the statistics of the features, and fail if one has drifted or an expectation has failed
+    Check(CheckArgs),
+    /// Take back a bad batch of writes, online and in the history
+    Revert(RevertArgs),
+    /// Delete a feature group. The nodes free its records; its table is kept until `granary offline drop`
+    Delete {
+        /// Name of the feature group
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Types: String, Integral, Fractional, and the collections List<T>, Set<T>, Vector<N> (N fractionals).
+The record identifier and the event time need no --feature if they are Strings.
+
+Example:
+  granary feature-group create users --record-identifier user_id --event-time event_time \\
+    --feature user_id:String --feature event_time:String --feature avg_trip_duration:Fractional --ttl 7d")]
+pub(crate) struct CreateArgs {
+    /// Name of the feature group
+    pub(crate) name: String,
+    /// Feature that identifies a record
+    #[arg(long, value_name = "FEATURE")]
+    pub(crate) record_identifier: String,
+    /// Feature that holds a record's event time
+    #[arg(long, value_name = "FEATURE")]
+    pub(crate) event_time: String,
+    /// A feature with its type; can be repeated, in the order of the columns
+    #[arg(long = "feature", value_name = "NAME:TYPE")]
+    pub(crate) features: Vec<FeatureArg>,
+    /// Store the latest values in the online store (the default)
+    #[arg(long, overrides_with = "no_online")]
+    pub(crate) online: bool,
+    /// Do not use the online store
+    #[arg(long, overrides_with = "online")]
+    pub(crate) no_online: bool,
+    /// Store the history in the offline store (the default)
+    #[arg(long, overrides_with = "no_offline")]
+    pub(crate) offline: bool,
+    /// Do not use the offline store
+    #[arg(long, overrides_with = "offline")]
+    pub(crate) no_offline: bool,
+    /// Range of event time per directory of the history; cannot be changed later
+    #[arg(long, value_enum, default_value_t)]
+    pub(crate) granularity: GranularityArg,
+    /// Location of the history, s3://bucket/prefix [default: sagemaker.default_s3_uri]
+    #[arg(long, value_name = "URI")]
+    pub(crate) s3_uri: Option<String>,
+    /// Time to live of a record after its event time, such as 30s, 12h, 7d, 2w
+    #[arg(long, value_name = "TIME")]
+    pub(crate) ttl: Option<super::ttl::TtlArg>,
+    /// Description
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    pub(crate) description: String,
+    /// A tag; can be repeated
+    #[arg(long = "tag", value_name = "KEY=VALUE")]
+    pub(crate) tags: Vec<Assignment>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
+pub(crate) enum GranularityArg {
+    /// year=/month=/day=/hour=, as SageMaker does: at least one file for each hour that has records
+    Hour,
+    /// year=/month=/day=
+    Day,
+    /// year=/month=: the fewest files, and the fastest queries
+    #[default]
+    Month,
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example:\n  granary feature-group update users --feature city:String --feature last_score:Fractional"
+)]
+pub(crate) struct UpdateArgs {
+    /// Name of the feature group
+    pub(crate) name: String,
+    /// A feature to add, with its type; can be repeated
+    #[arg(long = "feature", value_name = "NAME:TYPE", required_unless_present_any = ["ttl", "no_ttl"])]
+    pub(crate) features: Vec<FeatureArg>,
+    /// Time to live after the event time, for records that are put from now on
+    #[arg(long, value_name = "TIME", conflicts_with = "features")]
+    pub(crate) ttl: Option<super::ttl::TtlArg>,
+    /// Let records that are put from now on never expire
+    #[arg(long, conflicts_with_all = ["features", "ttl"])]
+    pub(crate) no_ttl: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  granary feature-group tag users --set team=growth --remove owner")]
+pub(crate) struct TagArgs {
+    /// Name of the feature group
+    pub(crate) name: String,
+    /// A tag to set; can be repeated
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub(crate) set: Vec<Assignment>,
+    /// The key of a tag to remove; can be repeated
+    #[arg(long, value_name = "KEY", required_unless_present = "set")]
+    pub(crate) remove: Vec<String>,
+}
 
 pub(super) async fn run(context: &Context, command: FeatureGroupCommand) -> anyhow::Result<()> {
     match command {

@@ -2,17 +2,72 @@
 
 use std::time::Duration;
 
+use clap::Subcommand;
 use granary_proto::v1::{
     CreateFeatureServiceRequest, DeleteFeatureServiceRequest, DescribeFeatureServiceRequest, FeatureSelection,
     FeatureService, ListFeatureServicesRequest, UpdateFeatureServiceRequest,
 };
 use serde_json::json;
 
-use super::args::FeatureServiceCommand;
-use super::selection::ServiceArg;
+use super::selection::{LookBackArgs, SelectionArg, ServiceArg};
 use super::{Context, time_text};
 use crate::config::units::show_duration;
 use crate::output;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum FeatureServiceCommand {
+    /// Create a feature service
+    #[command(
+        after_help = "Example:\n  granary feature-service create fraud --with users:trips,country --with merchants"
+    )]
+    Create {
+        /// Name of the feature service
+        name: String,
+        /// A feature group and the features to read (default: all that it has now but the identifier). KEYS names the list of record
+        /// identifiers to read them for (default: the name of the record identifier feature); can be repeated
+        #[arg(long, required = true, value_name = "[KEYS=]GROUP[:FEATURE,…]")]
+        with: Vec<SelectionArg>,
+        #[command(flatten)]
+        look_back: LookBackArgs,
+        /// Description
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        description: String,
+    },
+    /// Create the next version of a feature service; older versions can still be read
+    #[command(
+        after_help = "Example:\n  granary feature-service update fraud --with users:trips,country,age --with merchants"
+    )]
+    Update {
+        /// Name of the feature service
+        name: String,
+        /// The full new list of features, as for create
+        #[arg(long, required_unless_present = "description", value_name = "[KEYS=]GROUP[:FEATURE,…]")]
+        with: Vec<SelectionArg>,
+        #[command(flatten)]
+        look_back: LookBackArgs,
+        /// Description
+        #[arg(long, value_name = "TEXT")]
+        description: Option<String>,
+    },
+    /// Describe a version of a feature service, by default the newest
+    Describe {
+        /// Name of the feature service
+        #[arg(value_name = "NAME[@VERSION]")]
+        service: ServiceArg,
+    },
+    /// List feature services
+    List {
+        /// Only names that contain this text
+        #[arg(long, value_name = "TEXT")]
+        contains: Option<String>,
+    },
+    /// Delete a feature service, or one of its older versions
+    Delete {
+        /// Name of the feature service
+        #[arg(value_name = "NAME[@VERSION]")]
+        service: ServiceArg,
+    },
+}
 
 pub(super) async fn run(context: &Context, command: FeatureServiceCommand) -> anyhow::Result<()> {
     let mut store = context.client.store.clone();

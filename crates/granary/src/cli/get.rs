@@ -1,11 +1,27 @@
 //! `granary get`.
 
+use clap::Args;
 use granary_proto::v1::GetRecordRequest;
 use granary_types::{Error, ErrorKind};
 use serde_json::json;
 
-use super::args::GetArgs;
+use super::consistency::ConsistencyArg;
 use super::{Context, record};
+
+#[derive(Debug, Args)]
+#[command(after_help = super::consistency::HELP)]
+pub(crate) struct GetArgs {
+    /// Name of the feature group
+    pub(crate) group: String,
+    /// Record identifier
+    pub(crate) record: String,
+    /// Only these features, separated by commas
+    #[arg(long, value_delimiter = ',', value_name = "FEATURE,…")]
+    pub(crate) features: Vec<String>,
+    /// Consistency of the read: linearizable, session:TOKEN, bounded:TIME or eventual
+    #[arg(long, default_value = "linearizable")]
+    pub(crate) consistency: ConsistencyArg,
+}
 
 pub(super) async fn run(context: &Context, args: GetArgs) -> anyhow::Result<()> {
     let request = GetRecordRequest {

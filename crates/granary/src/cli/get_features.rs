@@ -3,15 +3,49 @@
 use anyhow::Context as _;
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Field, Schema};
+use clap::Args;
 use granary_proto::convert::kind_of_code;
 use granary_proto::v1::{EntityKeys, FeatureColumns, FeaturesFormat, GetFeaturesRequest};
 use granary_types::Error;
 use serde_json::{Value as Json, json};
 
-use super::args::GetFeaturesArgs;
 use super::assignment::{AssignedValue, Assignment, KeysArg};
+use super::consistency::ConsistencyArg;
+use super::selection::{LookBackArgs, SelectionArg, ServiceArg};
 use super::{Context, hex};
 use crate::client::arrow_batches;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Keys with the same name form one list, in their order. Several can be written as JSON after `:=`. A
+key that is empty or null has no record.
+
+Examples:
+  granary get-features --service fraud user_id=u1 user_id=u2 merchant_id=m7
+  granary get-features --service fraud@3 'user_id:=[\"u1\",\"u2\"]' merchant_id=m7
+  granary get-features --with buyer=users:trips --with seller=users:country buyer=u1 seller=u2")]
+pub(crate) struct GetFeaturesArgs {
+    /// Record identifiers, each with the name of its list
+    #[arg(required = true, value_name = "KEYS=RECORD")]
+    pub(crate) keys: Vec<KeysArg>,
+    /// Read the features of this feature service [default: its newest version]
+    #[arg(long, conflicts_with = "look_back", value_name = "NAME[@VERSION]")]
+    pub(crate) service: Option<ServiceArg>,
+    /// Read these features (default: all but the identifier) of a feature group for the list KEYS (default: the name of
+    /// the record identifier feature); can be repeated
+    #[arg(
+        long,
+        required_unless_present = "service",
+        conflicts_with = "service",
+        value_name = "[KEYS=]GROUP[:FEATURE,…]"
+    )]
+    pub(crate) with: Vec<SelectionArg>,
+    #[command(flatten)]
+    pub(crate) look_back: LookBackArgs,
+    /// Consistency of the read: linearizable, session:TOKEN, bounded:TIME or eventual
+    #[arg(long, default_value = "linearizable")]
+    pub(crate) consistency: ConsistencyArg,
+}
 
 pub(super) async fn run(context: &Context, args: GetFeaturesArgs) -> anyhow::Result<()> {
     let keys = group_keys(args.keys.into_iter().map(|KeysArg(keys)| keys).collect());

@@ -5,10 +5,12 @@ pub(super) mod deleted;
 pub(super) mod maintenance;
 mod stored_catalog;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use clap::{Args, Subcommand};
 use granary_catalog::CatalogView;
 use granary_compactor::{LostEvents, find_data_loss};
 use granary_offline_store::{Claim, Warehouse};
@@ -20,13 +22,132 @@ use granary_types::{Error, ErrorKind, FeatureGroup, with_causes};
 use indicatif::HumanBytes;
 use serde_json::json;
 
-use super::args::{AcceptDataLossArgs, Global, OfflineCommand, TableArgs};
+use super::global::Global;
+use super::job_wait::DetachArgs;
+use super::role_args::ObjectArgs;
 use super::time_text;
 use crate::client::Client;
 use crate::cluster::first_catalog;
 use crate::config::Config;
+use crate::config::units::parse_duration;
 use crate::output::{self, Output};
 use crate::roles;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum OfflineCommand {
+    /// Show the files and sizes of the tables, also of deleted groups, and which external files were imported
+    /// or refused
+    #[command(after_help = "\
+Parquet files that other programs write into the directory of a feature group's table are imported into the table. Files
+that cannot be imported are listed with the reason.
+
+Example:
+  granary offline status flights --output json")]
+    Status {
+        /// Feature group [default: all]
+        group: Option<String>,
+        /// Show only the deleted groups, whose tables are kept
+        #[arg(long)]
+        deleted: bool,
+    },
+    /// Erase all that is left of deleted feature groups: their tables, and their traces on the nodes
+    #[command(after_help = "\
+This cannot be undone. It deletes all files in the directories of the groups, also those of other programs, and
+every node rewrites its files. A group that has the name now is not touched. All nodes must be up; if the command fails,
+repeat it.
+
+Examples:
+  granary offline status --deleted
+  granary offline drop users")]
+    Drop {
+        /// The name that the deleted groups had
+        group: String,
+        /// Drop only the group with this id [default: all deleted groups of the name]
+        #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+        id: Option<u32>,
+        #[command(flatten)]
+        job: DetachArgs,
+    },
+    /// Set for how long after their event time rows stay in a table
+    #[command(after_help = "\
+The compactor removes a time directory when all of its period is older than that. Online values are not affected, so a
+record that has not changed for longer is missing from training sets.
+
+Examples:
+  granary offline retention users 400d
+  granary offline retention users forever")]
+    Retention {
+        /// Name of the feature group
+        group: String,
+        /// A time of at least an hour, or `forever`
+        #[arg(value_parser = parse_retention, value_name = "TIME")]
+        retention: Duration,
+    },
+    /// Combine the small files of a table, and those of other programs, into large, sorted ones
+    Optimize(maintenance::OptimizeArgs),
+    /// Delete replaced files and orphans
+    Vacuum(maintenance::VacuumArgs),
+    /// Show which cluster owns a warehouse, and the feature groups, services and policies that it has stored there
+    #[command(after_help = "\
+Reads only the object store, so it works after all nodes have lost their disks. With --output json it prints the whole
+definitions, and the texts of the policies.
+
+Example:
+  granary offline catalog --object-store s3://lake/granary --output json")]
+    Catalog {
+        /// Version of the catalog [default: the newest that is stored]
+        #[arg(long, value_name = "NUMBER")]
+        catalog_version: Option<u64>,
+        #[command(flatten)]
+        objects: ObjectArgs,
+        /// Data directory of `granary dev`, if the offline store is in it [default: ./granary-data]
+        #[arg(long, value_name = "DIR")]
+        data_dir: Option<PathBuf>,
+    },
+    /// Continue to write to a table that lost history. The missing history cannot be restored later
+    AcceptDataLoss(AcceptDataLossArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The compactor does not write to a table that was deleted, truncated, or replaced by an older copy; `granary status`
+names it. If you can, restore the table instead. Without --yes this command only shows what is missing. Move a damaged
+table away first.
+
+Example:
+  granary offline accept-data-loss users --object-store s3://lake/granary --yes")]
+pub(crate) struct AcceptDataLossArgs {
+    #[command(flatten)]
+    pub(crate) table: TableArgs,
+    /// Accept the loss
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+// How a command finds a table in the object store. A doc comment would replace the command's help.
+#[derive(Debug, Args)]
+pub(crate) struct TableArgs {
+    /// Name of the feature group
+    pub(crate) group: String,
+    /// Addresses of nodes, separated by commas [default: the endpoint]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    pub(crate) seeds: Vec<String>,
+    #[command(flatten)]
+    pub(crate) objects: ObjectArgs,
+    /// Data directory of `granary dev`, if the offline store is in it [default: ./granary-data]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+}
+
+/// Parses a retention. Zero stands for forever.
+fn parse_retention(text: &str) -> Result<Duration, String> {
+    if text == "forever" {
+        return Ok(Duration::ZERO);
+    }
+    Some(parse_duration(text)?)
+        .filter(|time| time.as_secs() > 0)
+        .ok_or_else(|| "write `forever` to keep all rows".to_owned())
+}
 
 pub(super) async fn run(
     command: OfflineCommand,

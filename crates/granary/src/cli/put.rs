@@ -1,11 +1,44 @@
 //! `granary put`.
 
+use clap::{Args, ValueEnum};
 use granary_proto::v1::{FeatureValue, PutRecordRequest, TargetStore};
 use granary_runtime::Runtime;
 use serde_json::json;
 
-use super::args::{PutArgs, TargetArg};
+use super::assignment::Assignment;
 use super::{Context, hex};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Values are stored as the given text. Write a collection as JSON after `:=`.
+
+Examples:
+  granary put users user_id=42 avg_trip_duration=12.5 event_time=2026-01-01T00:00:00Z
+  granary put users user_id=42 event_time=2026-01-01T00:00:00Z 'tags:=[\"a\",\"b\"]'")]
+pub(crate) struct PutArgs {
+    /// Name of the feature group
+    pub(crate) group: String,
+    /// The record's values; other features will have no value
+    #[arg(required = true, value_name = "FEATURE=VALUE")]
+    pub(crate) values: Vec<Assignment>,
+    /// Time to live of this record after its event time
+    #[arg(long, value_name = "TIME")]
+    pub(crate) ttl: Option<super::ttl::TtlArg>,
+    /// Write to this store only [default: all stores of the group]
+    #[arg(long, value_enum, value_name = "STORE")]
+    pub(crate) target: Option<TargetArg>,
+    /// Id of the write, 32 hex digits; retries with the same id are applied once
+    #[arg(long, value_name = "HEX", value_parser = super::hex::parse_write_id)]
+    pub(crate) write_id: Option<[u8; 16]>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TargetArg {
+    /// Only the online store
+    Online,
+    /// Only the offline store
+    Offline,
+}
 
 pub(super) async fn run(context: &Context, args: PutArgs) -> anyhow::Result<()> {
     // The id is part of the output, so that the user can retry a write whose outcome is unknown.

@@ -1,10 +1,10 @@
-//! Loads the configuration for a command, and implements `granary config`.
+//! Loads the configuration for a command.
 
-use anyhow::anyhow;
-
-use super::args::{AcceptDataLossArgs, Command, ConfigArgs, DEFAULT_ENDPOINT, Global, OfflineCommand, SizeArgs};
+use super::args::Command;
+use super::global::Global;
+use super::offline::{AcceptDataLossArgs, OfflineCommand};
+use super::role_args::SizeArgs;
 use crate::config::{self, Config, Mistakes, Sources};
-use crate::output::Output;
 
 /// The configuration in effect for `command`.
 ///
@@ -25,18 +25,6 @@ pub(super) fn load(global: &Global, command: &Command) -> Result<Config, Mistake
         Ok(config) if malformed.is_empty() => Ok(config),
         Ok(_) => Err(Mistakes(malformed)),
         Err(Mistakes(mistakes)) => Err(Mistakes(malformed.into_iter().chain(mistakes).collect())),
-    }
-}
-
-/// The addresses at which a command finds the nodes: those of its flag, the configured ones, or the endpoint.
-pub(super) fn seeds<'a>(flag: &'a [String], config: &'a Config, global: &'a Global) -> &'a [String] {
-    // The default seeds must not win over an endpoint that was given: they may belong to another cluster.
-    let has_only_a_file = global.config.is_some() && global.endpoint == DEFAULT_ENDPOINT;
-    let is_configured = has_only_a_file || config.cluster.seeds != Config::default().cluster.seeds;
-    match flag {
-        [] if is_configured => &config.cluster.seeds,
-        [] => std::slice::from_ref(&global.endpoint),
-        seeds => seeds,
     }
 }
 
@@ -93,19 +81,4 @@ fn role_flags(command: &Command, sources: &mut Sources) {
 
 fn size_flags(args: &SizeArgs, sources: &mut Sources) {
     sources.flag("--shards", "cluster.shards", args.shards);
-}
-
-/// `granary config`.
-pub(super) fn show(args: &ConfigArgs, config: &Config, output: Output) -> anyhow::Result<()> {
-    // `--print` is the default, so the flag changes nothing.
-    let _ = args.print;
-    if args.reference {
-        return output.line(&config::reference());
-    }
-    let printed = config::print(config);
-    if output.is_json() {
-        let table: serde_json::Value = toml::from_str(&printed).map_err(|error| anyhow!("print as JSON: {error}"))?;
-        return output.line(&table.to_string());
-    }
-    output.line(&printed)
 }

@@ -1,20 +1,34 @@
 //! `granary status`: shows what is wrong with a cluster and what to do, and then its nodes, shards and replicas.
 
+use clap::Args;
 use granary_proto::internal::ReplicaStatus;
 use granary_types::{Error, ErrorKind};
 use serde_json::json;
 
-use super::args::{Global, StatusArgs};
-use super::{hex, settings};
+use super::global::{self, Global};
+use super::hex;
 use crate::cluster::{ClusterState, NodeReport, NodeStatus};
 use crate::config::Config;
 use crate::output::{self, Output};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example, before a node is restarted:
+  granary status --seeds 127.0.0.1:7461 --can-stop 2")]
+pub(crate) struct StatusArgs {
+    /// Addresses of nodes, separated by commas [default: cluster.seeds if it is configured, otherwise the endpoint]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
+    pub(crate) seeds: Vec<String>,
+    /// Only check whether every shard would keep a majority without this node, and exit with 4 if not
+    #[arg(long, value_name = "NODE_ID")]
+    pub(crate) can_stop: Option<u64>,
+}
 
 /// An outage of a cluster with many shards causes a problem for each of them.
 const PROBLEMS_SHOWN_MAX: usize = 20;
 
 pub(super) async fn run(args: &StatusArgs, config: &Config, global: &Global) -> anyhow::Result<()> {
-    let seeds = settings::seeds(&args.seeds, config, global);
+    let seeds = global::seeds(&args.seeds, config, global);
     let state = ClusterState::fetch(seeds, &global.nodes).await?;
     let output = Output::new(global.output);
     match args.can_stop {

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 
-use super::super::args::Global;
+use super::super::global::Global;
 
 /// Slightly longer than `granary dev` itself waits for its shards.
 const READY_TIMEOUT: Duration = Duration::from_secs(150);

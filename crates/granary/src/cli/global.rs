@@ -1,0 +1,54 @@
+//! The flags of all commands.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::client::Options;
+use crate::config::Config;
+use crate::config::units::parse_duration;
+use crate::output::OutputFormat;
+
+const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:7460";
+
+/// Flags of all commands.
+#[derive(Debug, Args)]
+pub(crate) struct Global {
+    /// TOML file with the configuration of the roles (see `granary config --reference`)
+    #[arg(long, global = true, env = "GRANARY_CONFIG", value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// Set a configuration key, such as `--set node.storage_engine=memory`; can be repeated
+    #[arg(long = "set", global = true, value_name = "SECTION.KEY=VALUE")]
+    pub(crate) set: Vec<String>,
+    /// URL of a router, for the client commands
+    #[arg(long, global = true, env = "GRANARY_ENDPOINT", default_value = DEFAULT_ENDPOINT, value_name = "URL")]
+    pub(crate) endpoint: String,
+    /// Format of results and errors
+    #[arg(long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
+    pub(crate) output: OutputFormat,
+    /// Timeout of the client commands; `training-set` may take 30 minutes in any case, and jobs have no limit
+    #[arg(long, global = true, value_parser = parse_duration, default_value = "30s", value_name = "TIME")]
+    pub(crate) timeout: Duration,
+    /// Let a server listen on other addresses than loopback without authentication
+    #[arg(long, global = true)]
+    pub(crate) insecure: bool,
+    /// How the endpoint is called.
+    #[arg(skip)]
+    pub(crate) client: Options,
+    /// How nodes are called.
+    #[arg(skip)]
+    pub(crate) nodes: Options,
+}
+
+/// The addresses at which a command finds the nodes: those of its flag, the configured ones, or the endpoint.
+pub(super) fn seeds<'a>(flag: &'a [String], config: &'a Config, global: &'a Global) -> &'a [String] {
+    // The default seeds must not win over an endpoint that was given: they may belong to another cluster.
+    let has_only_a_file = global.config.is_some() && global.endpoint == DEFAULT_ENDPOINT;
+    let is_configured = has_only_a_file || config.cluster.seeds != Config::default().cluster.seeds;
+    match flag {
+        [] if is_configured => &config.cluster.seeds,
+        [] => std::slice::from_ref(&global.endpoint),
+        seeds => seeds,
+    }
+}
