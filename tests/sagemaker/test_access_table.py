@@ -96,6 +96,7 @@ GRPC = {
     "Revert": ("WriteHistory", {**GROUP, "written_until_us": 1, "apply": True}),
     "Purge": ("PurgeRecord", {**GROUP, "records": ["1"]}),
     "DropFeatureGroup": ("DropFeatureGroup", {"feature_group": "gone"}),
+    "AcceptDataLoss": ("PurgeRecord", {**GROUP, "dry_run": True}),
     "SetRetention": ("PurgeRecord", {**GROUP, "retention_seconds": 86_400}),
     "ChangeCluster": ("ChangeCluster", {"set_paused": True}),
     **dict.fromkeys(["DescribeCluster", "WatchCatalog", "Hello", "Status"], ("DescribeCluster", {})),

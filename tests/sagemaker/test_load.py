@@ -142,7 +142,7 @@ def test_a_table_that_has_lost_a_load_is_refused_until_the_loss_is_accepted(serv
     shutil.rmtree(Books(server, name).directory)
     for command in [["sql", f'SELECT * FROM "{name}"'], ["load", name, file]]:
         assert "has lost acknowledged loads" in server.run(*command).stderr
-    assert server.granary("offline", "accept-data-loss", name, "--yes", "--data-dir", server.data_dir)["has_lost_loads"]
+    assert server.granary("offline", "accept-data-loss", name, "--yes")["has_lost_loads"]
     assert server.granary("load", name, file)["rows"] == value(server, name) == 1
 
 

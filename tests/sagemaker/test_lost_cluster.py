@@ -121,10 +121,8 @@ def test_restarted_processes_do_not_use_the_warehouse(lost):
         assert (process.metric("granary_warehouse_refused"), process.metric("granary_cluster_mismatch")) == (1, 0)
     assert_history_is_refused(lost)
     wait_until(lambda: f"owner={lost.catalog()['cluster']}" in status(cluster), 30, "the owner in the status")
-    node = cluster.nodes[0].client(cluster.peer_key)
-    place = ["--seeds", f"127.0.0.1:{node.port}", "--object-store", lost.lake.as_uri()]
-    assert "belongs to another cluster" in node.granary("offline", "accept-data-loss", "people", *place, code=None)
-    assert "belongs to another cluster" in cluster.query.client(cluster.admin).granary("offline", "vacuum", "people", code=None)
+    for command in ("accept-data-loss", "vacuum"):
+        assert "belongs to another cluster" in cluster.query.client(cluster.admin).granary("offline", command, "people", code=None)
     assert [path for path in sorted(lost.lake.rglob("*")) if path not in before] == []
 
 

@@ -100,7 +100,7 @@ def test_a_table_that_lost_commits_is_left_alone(server, name):
     log = Books(server, name).directory / "data" / "_delta_log"
     for commit in sorted(log.glob("*.json"), reverse=True)[:-1]:
         commit.unlink()
-    wait_until(lambda: offline(server, "accept-data-loss", name, "--data-dir", server.data_dir)["lost"], 60, "the acknowledgement of the events")
+    wait_until(lambda: offline(server, "accept-data-loss", name)["lost"], 60, "the acknowledgement of the events")
     for command in ("optimize", "vacuum"):
         done = server.run("offline", command, name)
         assert done.returncode == 1 and "has lost acknowledged events" in done.stderr, done

@@ -21,7 +21,7 @@
 //!
 //! A table that was deleted, truncated, or replaced by an older copy must not silently start again. The shards know the
 //! last trimmed event of each feature group. A table whose offset is lower has lost data. It is not written to
-//! ([`Error::DataLoss`]) until it is restored, or an operator accepts the loss ([`accept_data_loss`]). Tables without
+//! ([`Error::DataLoss`]) until it is restored, or an operator accepts the loss (`granary-jobs`). Tables without
 //! new events are checked in turn.
 //!
 //! Other tasks run next to the rounds and do not delay them. They store the catalog, audit the tables, write
@@ -40,7 +40,6 @@ mod catalog_copies;
 mod change_log_consumer;
 mod change_log_reader;
 mod commit;
-mod data_loss;
 mod decode;
 mod error;
 mod external_files;
@@ -58,7 +57,6 @@ mod table_queue;
 mod tables;
 mod trim_watermarks;
 
-pub use data_loss::{LostEvents, accept_data_loss, find_data_loss};
 pub use error::Error;
 pub use failpoint::{Failpoint, FailpointHook};
 pub use run::Compactor;

@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use granary_catalog::CatalogView;
 use granary_offline_store::{OfflineTable, RewriteScope, Warehouse};
+use granary_proto::internal::ReadSegmentsRequest;
 use granary_runtime::Runtime;
 use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, Granularity, with_causes};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::audit::check_history;
-use crate::data_loss::read_watermarks;
+use crate::change_log_reader::ChangeLogReader;
 use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
 use crate::trim_watermarks::TrimWatermarks;
@@ -133,4 +134,25 @@ impl TableMaintainer {
         }
         expired.map(drop)
     }
+}
+
+/// Reads the watermarks from one replica of each shard. A replica that lags has lower watermarks.
+async fn read_watermarks(
+    runtime: &Runtime,
+    catalog: &Arc<CatalogView>,
+    call_timeout: Duration,
+) -> Result<TrimWatermarks, Error> {
+    let (_catalog, view) = watch::channel(Arc::clone(catalog));
+    let reader = ChangeLogReader::new(runtime, view, call_timeout);
+    let watermarks = TrimWatermarks::default();
+    for shard in catalog.shards() {
+        let stream = shard.stream;
+        // No sequence number is higher, so the response has no events.
+        let after_sequence = i64::MAX.cast_unsigned();
+        let request = ReadSegmentsRequest { shard: shard.id.0, after_sequence, ..Default::default() };
+        let response = reader.read_segments(request).await;
+        let response = response.map_err(|source| Error::ReadChangeLog { stream, source })?;
+        watermarks.record(stream, &response);
+    }
+    Ok(watermarks)
 }

@@ -2,6 +2,7 @@
 //!
 //! * `service` has the gRPC service ([`JobService`]).
 //! * `load`, `purge`, `drop_group`, `revert` and `maintenance` each check a request, and return an `Operation`.
+//! * `retention` and `data_loss` have the calls that are one commit, and no job.
 //! * `runner` runs an operation as a job, and `takeover` continues the jobs of processes that have died.
 //! * `job` is what an operation sees of its job: it reports progress there, and asks whether it may begin its change.
 //! * `store` keeps the jobs in the warehouse, so that every process knows all of them.
@@ -9,6 +10,7 @@
 //! Operations write through the router that they are given, and read through a handle of the query service.
 
 mod context;
+mod data_loss;
 mod drop_group;
 mod error;
 mod job;
@@ -18,12 +20,12 @@ mod metrics;
 mod operation;
 mod overlap;
 mod purge;
+mod retention;
 mod retry;
 mod revert;
 mod runner;
 mod service;
 mod store;
-mod tables;
 mod takeover;
 
 pub use context::{Context, DocumentEraser, ErasedDocuments};

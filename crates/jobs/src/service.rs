@@ -10,9 +10,9 @@ use granary_proto::convert::status_of;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::v1::jobs_server::{Jobs, JobsServer};
 use granary_proto::v1::{
-    CancelJobRequest, DropFeatureGroupRequest, GetJobRequest, Job, JobState, ListJobsRequest, ListJobsResponse,
-    LoadOptions, LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest, RevertRequest, SetRetentionRequest,
-    SetRetentionResponse, VacuumRequest,
+    AcceptDataLossRequest, AcceptDataLossResponse, CancelJobRequest, DropFeatureGroupRequest, GetJobRequest, Job,
+    JobState, ListJobsRequest, ListJobsResponse, LoadOptions, LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest,
+    RevertRequest, SetRetentionRequest, SetRetentionResponse, VacuumRequest,
 };
 use granary_runtime::TaskKind;
 use granary_types::{Error, ErrorKind};
@@ -154,6 +154,16 @@ impl Jobs for JobService {
     ) -> Result<Response<SetRetentionResponse>, Status> {
         self.call(request, |runner, caller, request| async move {
             Ok(Arc::clone(&runner.context).set_retention(caller, request).await?)
+        })
+        .await
+    }
+
+    async fn accept_data_loss(
+        &self,
+        request: Request<AcceptDataLossRequest>,
+    ) -> Result<Response<AcceptDataLossResponse>, Status> {
+        self.call(request, |runner, caller, request| async move {
+            Ok(Arc::clone(&runner.context).accept_data_loss(caller, request).await?)
         })
         .await
     }

@@ -346,6 +346,34 @@ class SetRetentionResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class AcceptDataLossRequest(_message.Message):
+    __slots__ = ("feature_group", "dry_run")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    dry_run: bool
+    def __init__(self, feature_group: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+
+class AcceptDataLossResponse(_message.Message):
+    __slots__ = ("accepted", "lost", "has_lost_loads")
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    LOST_FIELD_NUMBER: _ClassVar[int]
+    HAS_LOST_LOADS_FIELD_NUMBER: _ClassVar[int]
+    accepted: bool
+    lost: _containers.RepeatedCompositeFieldContainer[LostEvents]
+    has_lost_loads: bool
+    def __init__(self, accepted: bool = ..., lost: _Optional[_Iterable[_Union[LostEvents, _Mapping]]] = ..., has_lost_loads: bool = ...) -> None: ...
+
+class LostEvents(_message.Message):
+    __slots__ = ("stream", "after", "until")
+    STREAM_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_FIELD_NUMBER: _ClassVar[int]
+    stream: str
+    after: int
+    until: int
+    def __init__(self, stream: _Optional[str] = ..., after: _Optional[int] = ..., until: _Optional[int] = ...) -> None: ...
+
 class RevertRequest(_message.Message):
     __slots__ = ("feature_group", "written_from_us", "written_until_us", "principal", "apply", "with_updates")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]

@@ -2,12 +2,10 @@
 //! an operator accepts the loss.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use granary_compactor::{accept_data_loss, find_data_loss};
-use granary_runtime::Runtime;
+use granary_offline_store::{CommitOutcome, OffsetMove};
 use granary_types::FeatureGroup;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -185,15 +183,11 @@ async fn after_a_loss_is_accepted_later_events_are_written() {
         .wait_for_failing_tables(|tables| tables.iter().any(|table| table.contains("lost acknowledged events")))
         .await;
 
-    let (runtime, catalog) = (Runtime::system(), cluster.catalog.borrow().clone());
+    let catalog = cluster.catalog.borrow().clone();
     let customers = catalog.group("customers").expect("in the catalog");
-    let timeout = Duration::from_secs(5);
-    let lost = find_data_loss(&runtime, &catalog, &cluster.warehouse, customers, timeout).await.expect("found");
-    assert_eq!(lost.iter().map(|lost| (lost.stream, lost.after)).collect::<Vec<_>>(), [(stream(1), 0), (stream(2), 0)]);
-    accept_data_loss(&cluster.warehouse, customers, &lost).await.expect("accepted");
-    assert!(
-        find_data_loss(&runtime, &catalog, &cluster.warehouse, customers, timeout).await.expect("found").is_empty()
-    );
+    let lost = [1, 2].map(|shard| OffsetMove { stream: stream(shard), expected: 0, new: lost_until[&shard] });
+    let mut table = cluster.warehouse.table(customers).await.expect("a new table");
+    assert!(matches!(table.accept_data_loss(&lost).await, Ok(CommitOutcome::Committed(_))));
 
     cluster.wait_until_all_acknowledged().await;
     cluster.forget_events(|shard, sequence, id| id == customers.id && sequence <= lost_until[&shard]);

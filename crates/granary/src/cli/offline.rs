@@ -1,24 +1,19 @@
 //! `granary offline`: shows which external files were imported into the offline tables, maintains
 //! and drops tables, and lets an operator accept that one lost history.
 
+mod data_loss;
 pub(super) mod deleted;
 pub(super) mod maintenance;
 mod stored_catalog;
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
-use clap::{Args, Subcommand};
-use granary_catalog::CatalogView;
-use granary_compactor::{LostEvents, find_data_loss};
-use granary_offline_store::{Claim, Warehouse};
+use clap::Subcommand;
 use granary_proto::v1::{
     ImportedFile, OfflineStatusRequest, OfflineStatusResponse, OfflineTableStatus, OutsideFile, SetRetentionRequest,
 };
 use granary_runtime::Runtime;
-use granary_types::{Error, ErrorKind, FeatureGroup, with_causes};
 use indicatif::HumanBytes;
 use serde_json::json;
 
@@ -27,7 +22,6 @@ use super::job_wait::DetachArgs;
 use super::role_args::ObjectArgs;
 use super::time_text;
 use crate::client::Client;
-use crate::cluster::first_catalog;
 use crate::config::Config;
 use crate::config::units::parse_duration;
 use crate::output::{self, Output};
@@ -105,38 +99,7 @@ Example:
         data_dir: Option<PathBuf>,
     },
     /// Continue to write to a table that lost history. The missing history cannot be restored later
-    AcceptDataLoss(AcceptDataLossArgs),
-}
-
-#[derive(Debug, Args)]
-#[command(after_help = "\
-The compactor does not write to a table that was deleted, truncated, or replaced by an older copy; `granary status`
-names it. If you can, restore the table instead. Without --yes this command only shows what is missing. Move a damaged
-table away first.
-
-Example:
-  granary offline accept-data-loss users --object-store s3://lake/granary --yes")]
-pub(crate) struct AcceptDataLossArgs {
-    #[command(flatten)]
-    pub(crate) table: TableArgs,
-    /// Accept the loss
-    #[arg(long)]
-    pub(crate) yes: bool,
-}
-
-// How a command finds a table in the object store. A doc comment would replace the command's help.
-#[derive(Debug, Args)]
-pub(crate) struct TableArgs {
-    /// Name of the feature group
-    pub(crate) group: String,
-    /// Addresses of nodes, separated by commas [default: the endpoint]
-    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
-    pub(crate) seeds: Vec<String>,
-    #[command(flatten)]
-    pub(crate) objects: ObjectArgs,
-    /// Data directory of `granary dev`, if the offline store is in it [default: ./granary-data]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) data_dir: Option<PathBuf>,
+    AcceptDataLoss(data_loss::AcceptDataLossArgs),
 }
 
 /// Parses a retention. Zero stands for forever.
@@ -173,7 +136,7 @@ pub(super) async fn run(
         OfflineCommand::Catalog { catalog_version, .. } => {
             stored_catalog::show(&*roles::warehouse(config, runtime).await?, catalog_version, output).await
         }
-        OfflineCommand::AcceptDataLoss(args) => accept_data_loss(&args, config, runtime, global).await,
+        OfflineCommand::AcceptDataLoss(args) => data_loss::run(&super::Context::for_long_calls(global)?, args).await,
     }
 }
 
@@ -268,88 +231,4 @@ fn status_json(table: &OfflineTableStatus) -> serde_json::Value {
         "refused": outside(&table.refused, "refused_at_ms"),
         "removed": outside(&table.removed, "removed_at_ms"),
     })
-}
-
-/// Finds a feature group, its warehouse, and the events that its table has lost.
-async fn find_table(
-    args: &TableArgs,
-    config: &Config,
-    runtime: &Runtime,
-    global: &Global,
-) -> anyhow::Result<(Arc<FeatureGroup>, Arc<Warehouse>, Vec<LostEvents>)> {
-    let seeds = if args.seeds.is_empty() { std::slice::from_ref(&global.endpoint) } else { &args.seeds };
-    let catalog = first_catalog(seeds, &global.nodes, false).await?;
-    let runtime = &global.nodes.credentials.attach_to(runtime.clone());
-    let catalog = Arc::new(CatalogView::from_wire(&catalog).context("read the catalog")?);
-    let group = catalog.group(&args.group).ok_or_else(|| catalog.unknown_group(&args.group))?;
-    let warehouse = roles::warehouse(config, runtime).await?;
-    if warehouse.read_owner().await.map_err(typed)?.is_none() {
-        return Err(no_table(&args.group));
-    }
-    let warehouse = Arc::new(warehouse.for_cluster(catalog.cluster, Claim::Never).await.map_err(typed)?);
-    warehouse.owner().map_err(typed)?;
-    let lost = find_data_loss(runtime, &catalog, &warehouse, group, global.timeout).await?;
-    Ok((Arc::clone(group), warehouse, lost))
-}
-
-fn no_table(group: &str) -> anyhow::Error {
-    let message = format!("{group:?} has no table here: set --object-store or --data-dir, or put a record");
-    Error::new(ErrorKind::NotFound, message).into()
-}
-
-/// An error whose kind decides the exit code.
-fn typed(error: granary_offline_store::Error) -> Error {
-    Error::new(error.kind(), with_causes(&error))
-}
-
-async fn accept_data_loss(
-    args: &AcceptDataLossArgs,
-    config: &Config,
-    runtime: &Runtime,
-    global: &Global,
-) -> anyhow::Result<()> {
-    let (group, warehouse, lost) = find_table(&args.table, config, runtime, global).await?;
-    let has_lost_loads = match warehouse.check_loads(&group, None).await {
-        Err(granary_offline_store::Error::LoadsLost { .. }) => true,
-        checked => checked.map(|()| false).map_err(typed)?,
-    };
-    let accepted = args.yes && (has_lost_loads || !lost.is_empty());
-    if accepted && !lost.is_empty() {
-        granary_compactor::accept_data_loss(&warehouse, &group, &lost).await?;
-    }
-    if accepted && has_lost_loads {
-        warehouse.forget_loads(&group).await.map_err(typed)?;
-    }
-    Output::new(global.output).write_result(
-        || text(&args.table.group, &lost, has_lost_loads, accepted),
-        || {
-            let range =
-                |lost: &LostEvents| json!({"stream": lost.stream.to_string(), "after": lost.after, "until": lost.until});
-            let lost: Vec<_> = lost.iter().map(range).collect();
-            json!({"feature_group": args.table.group, "accepted": accepted, "lost": lost, "has_lost_loads": has_lost_loads})
-        },
-    )
-}
-
-fn text(group: &str, lost: &[LostEvents], has_lost_loads: bool, accepted: bool) -> String {
-    let loads = match (has_lost_loads, accepted) {
-        (false, _) => String::new(),
-        (true, false) => format!("{group}: loads are missing, accept their loss with --yes\n"),
-        (true, true) => format!("{group}: accepted the loss of loads; their files can be loaded again\n"),
-    };
-    if lost.is_empty() {
-        return if has_lost_loads {
-            loads
-        } else {
-            format!("{group}: no acknowledged history is missing from the table")
-        };
-    }
-    let row = |lost: &LostEvents| vec![lost.stream.to_string(), (lost.after + 1).to_string(), lost.until.to_string()];
-    let rows: Vec<Vec<String>> = lost.iter().map(row).collect();
-    let what = if accepted {
-        "accepted the loss of these events"
-    } else {
-        "these events are missing, accept their loss with --yes"
-    };
-    format!("{loads}{group}: {what}\n\n{}", output::table(&["stream", "first event", "last event"], &rows))
 }

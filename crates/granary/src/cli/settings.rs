@@ -2,7 +2,7 @@
 
 use super::args::Command;
 use super::global::Global;
-use super::offline::{AcceptDataLossArgs, OfflineCommand};
+use super::offline::OfflineCommand;
 use super::role_args::SizeArgs;
 use crate::config::{self, Config, Mistakes, Sources};
 
@@ -70,10 +70,6 @@ fn role_flags(command: &Command, sources: &mut Sources) {
         Command::Offline(OfflineCommand::Catalog { objects, data_dir, .. }) => {
             sources.flag("--data-dir", "node.data_dir", data_dir.as_ref().map(|dir| dir.display()));
             sources.flag("--object-store", "object_store.url", objects.object_store.as_ref());
-        }
-        Command::Offline(OfflineCommand::AcceptDataLoss(AcceptDataLossArgs { table: args, .. })) => {
-            sources.flag("--data-dir", "node.data_dir", args.data_dir.as_ref().map(|dir| dir.display()));
-            sources.flag("--object-store", "object_store.url", args.objects.object_store.as_ref());
         }
         _ => {}
     }

@@ -5,11 +5,10 @@ use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
 use granary_proto::convert::feature_group_to_wire;
 use granary_proto::internal::Catalog;
-use granary_types::{Error, ErrorKind, FeatureGroup};
+use granary_types::{Error, ErrorKind, FeatureGroup, with_causes};
 use prost::Message;
 use serde_json::{Value, json};
 
-use super::typed;
 use crate::cli::{access, feature_group, feature_service, time_text};
 use crate::output::{self, Output};
 
@@ -71,4 +70,9 @@ fn group_json(warehouse: &Warehouse, group: &FeatureGroup) -> Value {
 
 fn table_url(warehouse: &Warehouse, group: &FeatureGroup) -> Option<String> {
     warehouse.table_url(group).ok().map(String::from)
+}
+
+/// An error whose kind decides the exit code.
+fn typed(error: granary_offline_store::Error) -> Error {
+    Error::new(error.kind(), with_causes(&error))
 }

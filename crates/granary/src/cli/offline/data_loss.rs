@@ -1,0 +1,63 @@
+//! `granary offline accept-data-loss`.
+
+use clap::Args;
+use granary_proto::v1::{AcceptDataLossRequest, AcceptDataLossResponse, LostEvents};
+use serde_json::json;
+
+use crate::cli::Context;
+use crate::output;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+The compactor does not write to a table that was deleted, truncated, or replaced by an older copy; `granary status`
+names it. If you can, restore the table instead. Without --yes this command only shows what is missing. Move a damaged
+table away first.
+
+Example:
+  granary offline accept-data-loss users --yes")]
+pub(crate) struct AcceptDataLossArgs {
+    /// Name of the feature group
+    group: String,
+    /// Accept the loss
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(super) async fn run(
+    context: &Context,
+    AcceptDataLossArgs { group, yes }: AcceptDataLossArgs,
+) -> anyhow::Result<()> {
+    let request = AcceptDataLossRequest { feature_group: group.clone(), dry_run: !yes };
+    let response = context.client.jobs.clone().accept_data_loss(request).await;
+    let AcceptDataLossResponse { accepted, lost, has_lost_loads } =
+        response.map_err(|status| context.client.error(&status))?.into_inner();
+    let range = |lost: &LostEvents| json!({"stream": lost.stream, "after": lost.after, "until": lost.until});
+    let ranges: Vec<_> = lost.iter().map(range).collect();
+    context.output.write_result(
+        || text(&group, &lost, has_lost_loads, accepted),
+        || json!({"feature_group": group, "accepted": accepted, "lost": ranges, "has_lost_loads": has_lost_loads}),
+    )
+}
+
+fn text(group: &str, lost: &[LostEvents], has_lost_loads: bool, accepted: bool) -> String {
+    let loads = match (has_lost_loads, accepted) {
+        (false, _) => String::new(),
+        (true, false) => format!("{group}: loads are missing, accept their loss with --yes\n"),
+        (true, true) => format!("{group}: accepted the loss of loads; their files can be loaded again\n"),
+    };
+    if lost.is_empty() {
+        return if has_lost_loads {
+            loads
+        } else {
+            format!("{group}: no acknowledged history is missing from the table")
+        };
+    }
+    let row = |lost: &LostEvents| vec![lost.stream.clone(), (lost.after + 1).to_string(), lost.until.to_string()];
+    let rows: Vec<Vec<String>> = lost.iter().map(row).collect();
+    let what = if accepted {
+        "accepted the loss of these events"
+    } else {
+        "these events are missing, accept their loss with --yes"
+    };
+    format!("{loads}{group}: {what}\n\n{}", output::table(&["stream", "first event", "last event"], &rows))
+}

@@ -1,0 +1,94 @@
+//! Finds the history that a table has lost, and accepts the loss so that the table is written to again. An operator decides
+//! this, never the compactor (`docs/adr/0008-data-loss.md`).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use granary_auth::{Action, Caller, Resource};
+use granary_offline_store::{CommitOutcome, OfflineTable, OffsetMove};
+use granary_proto::v1::{AcceptDataLossRequest, AcceptDataLossResponse, LostEvents};
+use granary_types::{ApiError, ErrorKind, FeatureGroup};
+use serde_json::json;
+
+use crate::{Context, Error};
+
+impl Context {
+    /// Opens a group's table, and creates it if it never had one.
+    ///
+    /// # Errors
+    /// `Corrupt` if it has lost acknowledged events or loads: files that its log does not name may be their only copy.
+    pub(crate) async fn intact_table(&self, group: &FeatureGroup) -> Result<OfflineTable, Error> {
+        self.warehouse.check_loads(group, None).await?;
+        match self.find_lost_events(group).await? {
+            (_, lost) if !lost.is_empty() => {
+                let message =
+                    "the table has lost acknowledged events: restore it, or see `granary offline accept-data-loss`";
+                Err(ApiError::new(ErrorKind::Corrupt, message).into())
+            }
+            (Some(table), _) => Ok(table),
+            (None, _) => Ok(self.warehouse.table(group).await?),
+        }
+    }
+
+    /// Giving up history needs the permission to remove history.
+    pub(crate) fn accept_data_loss(
+        self: Arc<Self>,
+        caller: Caller,
+        request: AcceptDataLossRequest,
+    ) -> BoxFuture<'static, Result<AcceptDataLossResponse, Error>> {
+        Box::pin(async move {
+            let group = self.query.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
+            let (_, moves) = self.find_lost_events(&group).await?;
+            let has_lost_loads = match self.warehouse.check_loads(&group, None).await {
+                Err(granary_offline_store::Error::LoadsLost { .. }) => true,
+                checked => checked.map(|()| false)?,
+            };
+            let accepted = !request.dry_run && (has_lost_loads || !moves.is_empty());
+            if accepted {
+                let details = json!({ "lost_streams": moves.len(), "has_lost_loads": has_lost_loads });
+                let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
+                audit.finish(self.skip_lost_history(&group, &moves, has_lost_loads).await.map_err(ApiError::from))?;
+            }
+            let lost =
+                |it: &OffsetMove| LostEvents { stream: it.stream.to_string(), after: it.expected, until: it.new };
+            Ok(AcceptDataLossResponse { accepted, lost: moves.iter().map(lost).collect(), has_lost_loads })
+        })
+    }
+
+    /// The table if it exists, and the moves of its offsets past the events that it has lost. A replica that lags knows of
+    /// fewer events. The compactor then still refuses the table, and the loss has to be accepted again.
+    async fn find_lost_events(&self, group: &FeatureGroup) -> Result<(Option<OfflineTable>, Vec<OffsetMove>), Error> {
+        let trimmed = self.query.trimmed_events(group.id).await?;
+        let mut table = self.warehouse.existing_table(group).await?;
+        let offsets = match &mut table {
+            Some(table) => table.offsets(&trimmed.iter().map(|(stream, _)| *stream).collect::<Vec<_>>()).await?,
+            None => HashMap::new(),
+        };
+        let moves = trimmed.into_iter().map(|(stream, new)| OffsetMove {
+            stream,
+            expected: offsets.get(&stream).copied().unwrap_or(0),
+            new,
+        });
+        Ok((table, moves.filter(|lost| lost.expected < lost.new).collect()))
+    }
+
+    async fn skip_lost_history(
+        &self,
+        group: &FeatureGroup,
+        moves: &[OffsetMove],
+        has_lost_loads: bool,
+    ) -> Result<(), Error> {
+        if !moves.is_empty()
+            && self.warehouse.table(group).await?.accept_data_loss(moves).await? == CommitOutcome::Conflict
+        {
+            return Err(
+                ApiError::new(ErrorKind::Conflict, "the table has changed meanwhile: repeat the command").into()
+            );
+        }
+        if has_lost_loads {
+            self.warehouse.forget_loads(group).await?;
+        }
+        Ok(())
+    }
+}
