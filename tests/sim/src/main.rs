@@ -10,7 +10,6 @@
 
 mod cluster;
 mod disk;
-mod faulty_object_store;
 mod host;
 mod libc_overrides;
 mod many;
@@ -18,6 +17,7 @@ mod many;
 mod mutants;
 mod nemesis;
 mod net;
+mod object_store_faults;
 mod operator;
 mod rng;
 mod run;

@@ -10,8 +10,8 @@ use granary_history::model::{EventKind, Fault, FaultPhase, Installed};
 
 use crate::cluster::{Cluster, compactor_name};
 use crate::disk::DiskCondition;
-use crate::faulty_object_store::ErrorRates;
 use crate::net::NetworkConditions;
+use crate::object_store_faults::ErrorRates;
 use crate::rng::Rng;
 use crate::world::{CrashKind, MS, node_name};
 
@@ -99,7 +99,7 @@ impl Nemesis {
     pub(crate) fn heal(&mut self, cluster: &mut Cluster) {
         cluster.world.net.heal();
         cluster.world.net.set_conditions(NetworkConditions::NORMAL);
-        cluster.world.object_store.set(ErrorRates::default());
+        *cluster.world.object_store_errors.lock() = ErrorRates::default();
         for number in 1..=cluster.world.node_count() {
             let name = node_name(number);
             if let Some(disk) = cluster.world.disk(number) {
@@ -198,7 +198,7 @@ impl Nemesis {
             FaultKind::ObjectStoreErrors => {
                 let refused_per_mille = *self.rng.pick(&[0, 0, 100, 1_000]);
                 let lost_responses_per_mille = *self.rng.pick(&[0, 100, 300]);
-                cluster.world.object_store.set(ErrorRates { refused_per_mille, lost_responses_per_mille });
+                *cluster.world.object_store_errors.lock() = ErrorRates { refused_per_mille, lost_responses_per_mille };
                 let what = format!("{refused_per_mille} refused, {lost_responses_per_mille} unanswered in 1000");
                 self.record_fault("object store", &[], FaultPhase::Begin, &what);
             }

@@ -70,7 +70,7 @@ pub(crate) fn run(seed: u64, seconds: u64, file: Option<&Path>) -> anyhow::Resul
             None
         }
     };
-    let (net, object_store) = (cluster.world.net.counts(), cluster.world.object_store.faults());
+    let (net, object_store) = (cluster.world.net.counts(), *cluster.world.object_store.faults.borrow());
     let view = cluster.client_hosts[0].router.catalog();
     let moved = view.raft_groups().filter(|group| !group.has_first_voters).count();
     let summary = format!("network: {net:?}; object store faults: {object_store}; groups with moved replicas: {moved}");

@@ -17,16 +17,17 @@ use granary_node::{EngineKind, Node, Port, Simulated};
 use granary_online_store::Recovery;
 use granary_runtime::{Clock, Rng as PlatformRng, Runtime};
 use granary_store::memory::MemoryEngine;
+use granary_test_object_store::FaultyStore;
 use parking_lot::Mutex;
 use prometheus::Registry;
 use tokio::runtime::Runtime as TokioRuntime;
 use tokio::sync::watch;
 
 use crate::disk::SimulatedSyncTimes;
-use crate::faulty_object_store::FaultyObjectStore;
 use crate::host::Host;
 use crate::libc_overrides;
 use crate::net::Net;
+use crate::object_store_faults::{ErrorRates, faulty_store};
 use crate::rng::Rng;
 
 pub(crate) const MS: u64 = 1_000_000;
@@ -104,7 +105,8 @@ pub(crate) enum CrashKind {
 /// The whole simulated world.
 pub(crate) struct World {
     pub(crate) net: Net,
-    pub(crate) object_store: FaultyObjectStore,
+    pub(crate) object_store: FaultyStore,
+    pub(crate) object_store_errors: Arc<Mutex<ErrorRates>>,
     pub(crate) rng: Rng,
     pub(crate) now_ns: Arc<AtomicU64>,
     slots: BTreeMap<String, HostSlot>,
@@ -120,10 +122,11 @@ pub(crate) fn node_name(number: usize) -> String {
 impl World {
     /// Creates a world without hosts.
     pub(crate) fn new(seed: u64) -> anyhow::Result<Self> {
-        let rng = Rng::new(seed);
+        let (rng, object_store_errors) = (Rng::new(seed), Arc::default());
         Ok(Self {
             net: Net::new(rng.fork("net")),
-            object_store: FaultyObjectStore::new(rng.fork("bucket")),
+            object_store: faulty_store(rng.fork("bucket"), Arc::clone(&object_store_errors)),
+            object_store_errors,
             now_ns: Arc::default(),
             slots: BTreeMap::new(),
             real_runtime: start_real_runtime()?,

@@ -21,6 +21,7 @@ use granary_proto::internal::{
     ReadSegmentsResponse, ReplicaInfo, Segment, ShardInfo, TrimmedGroup, Write,
 };
 use granary_runtime::Runtime;
+use granary_test_object_store::FaultyStore;
 use granary_types::record::RawValue;
 use granary_types::{
     ClusterId, Feature, FeatureGroup, FeatureGroupId, FeatureGroupStatus, FeatureOrdinal, FeatureType, OfflineConfig,
@@ -34,8 +35,6 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
-
-use crate::faulty_store::{Faults, FaultyStore, take};
 
 pub(crate) const NODES: u64 = 3;
 const CLUSTER: ClusterId = ClusterId(0x77);
@@ -76,9 +75,7 @@ pub(crate) struct Cluster {
     pub(crate) refused_reads: AtomicUsize,
     /// Whether acknowledgements are accepted without a look at the tables, which takes long.
     pub(crate) trusts_acknowledgements: AtomicBool,
-    /// The faults of the object store.
-    pub(crate) faults: Arc<Faults>,
-    /// The object store, for tests that change objects directly.
+    /// The object store, for tests that inject faults or change objects directly.
     pub(crate) objects: Arc<FaultyStore>,
     /// The tables that the compactor reported as failing in its last read.
     failing: watch::Sender<Vec<String>>,
@@ -105,7 +102,6 @@ impl Cluster {
     pub(crate) async fn start(shards: u32, groups: &[FeatureGroup]) -> Arc<Self> {
         let root = "memory:///warehouse".parse().expect("a URL");
         let objects = Arc::new(FaultyStore::default());
-        let faults = objects.faults.clone();
         let warehouse = Warehouse::with_store(objects.clone(), root, Options::default()).await.expect("opens");
         let cluster = Arc::new(Self {
             logs: Mutex::new((1..=shards).map(|shard| (shard, Log::default())).collect()),
@@ -114,7 +110,6 @@ impl Cluster {
             damaged_reads: AtomicUsize::new(0),
             refused_reads: AtomicUsize::new(0),
             trusts_acknowledgements: AtomicBool::new(false),
-            faults,
             objects,
             failing: watch::Sender::default(),
             metrics: Mutex::default(),
@@ -537,4 +532,9 @@ pub(crate) fn group(id: u32, name: &str, version: u32) -> FeatureGroup {
         updated_at_ms: 1,
         status: FeatureGroupStatus::Created,
     }
+}
+
+/// Decrements a counter. Returns `false` if it was 0.
+fn take(counter: &AtomicUsize) -> bool {
+    counter.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
 }

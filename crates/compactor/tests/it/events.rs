@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use granary_test_object_store::{ALWAYS, Fault, Request, is_commit};
 use granary_types::FeatureGroupStatus;
 
 use crate::cluster::{Cluster, group};
@@ -101,7 +102,7 @@ async fn events_of_a_deleted_group_still_reach_its_table() {
 async fn events_of_a_dropped_group_are_skipped_also_if_its_table_fails() {
     let groups = [group(1, "customers", 1), group(2, "sellers", 1)];
     let cluster = Cluster::start(2, &groups).await;
-    cluster.faults.refused_sellers.store(usize::MAX, Ordering::SeqCst);
+    cluster.objects.inject(Fault::LoseRequest, is_put_of_sellers, ALWAYS);
     cluster.put_some(&groups, 5);
     let compactor = cluster.compactor(None);
     cluster.wait_for_failing_tables(|failing| !failing.is_empty()).await;
@@ -118,7 +119,7 @@ async fn events_of_a_dropped_group_are_skipped_also_if_its_table_fails() {
 async fn streams_wait_for_a_table_that_fails() {
     let groups = [group(1, "customers", 1), group(2, "sellers", 1)];
     let cluster = Cluster::start(2, &groups).await;
-    cluster.faults.refused_sellers.store(6, Ordering::SeqCst);
+    cluster.objects.inject(Fault::LoseRequest, is_put_of_sellers, 0..6);
     cluster.put_some(&groups, 5);
     let compactor = cluster.compactor(None);
     cluster.wait_until_all_acknowledged().await;
@@ -132,10 +133,15 @@ async fn commits_with_lost_responses_are_not_repeated() {
     let cluster = Cluster::start(2, &groups).await;
     let compactor = cluster.compactor(None);
     for _ in 0..3 {
-        cluster.faults.unanswered_commits.store(3, Ordering::SeqCst);
+        cluster.objects.heal();
+        cluster.objects.inject(Fault::LoseResponse, is_commit, 0..3);
         cluster.put_some(&groups, 5);
         cluster.wait_until_all_acknowledged().await;
     }
     cluster.check_exactly_once().await;
     compactor.abort();
+}
+
+fn is_put_of_sellers(request: Request, path: &str) -> bool {
+    request == Request::Put && path.contains("sellers")
 }

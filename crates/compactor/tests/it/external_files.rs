@@ -2,13 +2,13 @@
 //! compactor writes events.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use bytes::Bytes;
 use deltalake_core::parquet::arrow::ArrowWriter;
 use granary_compactor::Settings;
+use granary_test_object_store::{ALWAYS, Fault, Request};
 use granary_types::FeatureGroup;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
@@ -86,9 +86,13 @@ async fn a_slow_listing_does_not_delay_events() {
     cluster.put_some(&groups, 4);
     let compactor = start_importing(&cluster);
     cluster.wait_until_all_acknowledged().await;
-    cluster.faults.endless_listing.store(true, Ordering::SeqCst);
-    let mut listings = cluster.objects.listings.subscribe();
-    tokio::time::timeout(TEST_TIMEOUT, listings.changed()).await.expect("listed in time").expect("the store lives");
+    let mut faults = cluster.objects.faults.subscribe();
+    cluster.objects.inject(
+        Fault::Hang,
+        |request, path| request == Request::List && path.ends_with("goods/data"),
+        ALWAYS,
+    );
+    tokio::time::timeout(TEST_TIMEOUT, faults.changed()).await.expect("listed in time").expect("the store lives");
     cluster.put_some(&groups, 4);
     cluster.wait_until_all_acknowledged().await;
     cluster.check_exactly_once().await;

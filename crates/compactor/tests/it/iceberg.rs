@@ -1,7 +1,6 @@
 //! Iceberg metadata is published in time by any of several compactors, and does not delay events.
 
-use std::sync::atomic::Ordering;
-
+use granary_test_object_store::{ALWAYS, Fault, is_iceberg_put};
 use granary_types::FeatureGroup;
 
 use crate::cluster::{Cluster, TEST_TIMEOUT, group};
@@ -72,7 +71,7 @@ async fn failed_publications_delay_no_events_and_are_repeated() {
     let groups = [iceberg(1, "customers")];
     let cluster = Cluster::start(1, &groups).await;
     let compactor = cluster.compactor(None);
-    cluster.faults.refused_metadata.store(usize::MAX, Ordering::SeqCst);
+    cluster.objects.inject(Fault::LoseRequest, is_iceberg_put, ALWAYS);
     for _ in 0..3 {
         cluster.put_some(&groups, 5);
         cluster.wait_until_all_acknowledged().await;
@@ -80,7 +79,7 @@ async fn failed_publications_delay_no_events_and_are_repeated() {
     cluster.check_exactly_once().await;
     assert_eq!(cluster.warehouse.iceberg_metadata_location(&groups[0]).await.expect("listed"), None);
     // No more events are written, so the audit of the tables publishes the metadata.
-    cluster.faults.refused_metadata.store(0, Ordering::SeqCst);
+    cluster.objects.heal();
     wait_until_published(&cluster, &groups[0]).await;
     compactor.abort();
 }

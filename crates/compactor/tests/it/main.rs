@@ -8,7 +8,6 @@ mod crashes;
 mod data_loss;
 mod events;
 mod external_files;
-mod faulty_store;
 mod iceberg;
 mod node_failures;
 mod requests;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use granary_compactor::Settings;
 use granary_offline_store::{AsOf, RejectedFiles};
+use granary_test_object_store::Requests;
 use granary_types::FeatureGroup;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
 use crate::cluster::{Cluster, TEST_TIMEOUT, group};
-use crate::faulty_store::Requests;
 
 const NEVER: Duration = Duration::from_hours(1);
 

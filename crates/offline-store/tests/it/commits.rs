@@ -1,13 +1,11 @@
 //! Commits are made exactly once, whether they are repeated, concurrent, or lose their responses (CP-1, CP-2).
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use granary_offline_store::{CommitOutcome, Error, OffsetMove, Options, Warehouse};
-use object_store::memory::InMemory;
+use granary_test_object_store::{ALWAYS, Fault, FaultyStore, is_commit};
 use url::Url;
 
-use crate::faulty_store::{Faults, FaultyStore};
 use crate::support::{append, group, memory_warehouse, sequences, simple, stream, warehouse};
 
 #[tokio::test]
@@ -87,21 +85,20 @@ async fn streams_can_be_committed_independently() {
 
 #[tokio::test]
 async fn a_commit_with_a_lost_response_is_not_repeated() {
-    let faults = Arc::new(Faults::default());
-    let store = FaultyStore { inner: Arc::new(InMemory::new()), faults: faults.clone() };
-    let warehouse = warehouse(Arc::new(store)).await;
+    let store = FaultyStore::default();
+    let warehouse = warehouse(Arc::new(store.clone())).await;
     let group = group();
 
-    faults.lose_answer.store(1, Ordering::SeqCst);
+    store.inject(Fault::LoseResponse, is_commit, 0..1);
     let mut table = warehouse.table(&group).await.expect("a table, though the answer to its creation was lost");
     assert_eq!(table.version(), 0);
 
-    faults.lose_answer.store(1, Ordering::SeqCst);
+    store.inject(Fault::LoseResponse, is_commit, 0..1);
     let outcome = append(&mut table, 0, vec![simple(&group, stream(1), 1, "a", 8)]).await.expect("looked up");
     assert_eq!(outcome, CommitOutcome::AlreadyCommitted);
     assert_eq!(sequences(&mut table).await, [1]);
 
-    faults.lose_request.store(1, Ordering::SeqCst);
+    store.inject(Fault::LoseRequest, is_commit, 0..1);
     append(&mut table, 1, vec![simple(&group, stream(1), 2, "a", 8)]).await.expect_err("not made, and not said to be");
     assert_eq!(table.offsets(&[stream(1)]).await.expect("offsets")[&stream(1)], 1);
     let outcome = append(&mut table, 1, vec![simple(&group, stream(1), 2, "a", 8)]).await.expect("from the offsets");
@@ -111,9 +108,8 @@ async fn a_commit_with_a_lost_response_is_not_repeated() {
 
 #[tokio::test]
 async fn a_store_without_conditional_puts_is_refused() {
-    let faults = Arc::new(Faults::default());
-    faults.ignore_conditions.store(true, Ordering::SeqCst);
-    let store = FaultyStore { inner: Arc::new(InMemory::new()), faults };
+    let store = FaultyStore::default();
+    store.inject(Fault::IgnoreCondition, |_, _| true, ALWAYS);
     let root = Url::parse("memory:///warehouse").expect("a URL");
     let refused = Warehouse::with_store(Arc::new(store), root, Options::default()).await.expect_err("not safe");
     assert!(matches!(refused, Error::NoConditionalPut { .. }), "{refused}");

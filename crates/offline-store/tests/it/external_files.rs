@@ -1,7 +1,6 @@
 //! Importing files that other programs wrote into a table's directory.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use arrow::array::{
     ArrayRef, AsArray, DictionaryArray, Float64Array, Int32Array, Int64Array, ListBuilder, RecordBatch, StringArray,
@@ -15,13 +14,12 @@ use deltalake_core::logstore::get_actions;
 use granary_offline_store::{
     Error, ImportSummary, OfflineTable, Options, RejectedFiles, RemainingFile, TableState, Warehouse,
 };
+use granary_test_object_store::{Fault, FaultyStore, is_commit};
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
-use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 use parquet::arrow::ArrowWriter;
 
-use crate::faulty_store::{Faults, FaultyStore};
 use crate::support::{append, group, group_of, memory_warehouse, query, simple, stream, warehouse};
 
 pub(crate) fn parquet(columns: Vec<(&str, ArrayRef)>) -> Bytes {
@@ -196,23 +194,21 @@ async fn added(table: &OfflineTable) -> Vec<String> {
 
 #[tokio::test]
 async fn a_file_that_two_processes_import_at_once_is_committed_once() {
-    let faults = Arc::new(Faults::default());
-    let store = FaultyStore { inner: Arc::new(InMemory::new()), faults: faults.clone() };
-    let warehouse = warehouse(Arc::new(store)).await;
+    let store = FaultyStore::default();
+    let warehouse = warehouse(Arc::new(store.clone())).await;
     let mut table = warehouse.table(&group()).await.expect("a table");
     put(&table, "part-1.parquet", from_spark(&["a"])).await;
-    faults.twin_commits.store(1, Ordering::SeqCst);
+    store.inject(Fault::Twin, is_commit, 0..1);
     import_files(&mut table, &mut RejectedFiles::default()).await;
-    assert_eq!(faults.twin_commits.load(Ordering::SeqCst), 0);
+    assert_eq!(*store.faults.borrow(), 1);
     table.refresh().await.expect("newest");
     assert_eq!(added(&table).await, ["part-1.parquet"]);
 }
 
 #[tokio::test]
 async fn a_file_that_changed_since_it_was_listed_waits_for_the_next_scan() {
-    let faults = Arc::new(Faults::default());
-    let store = FaultyStore { inner: Arc::new(InMemory::new()), faults: faults.clone() };
-    let warehouse = warehouse(Arc::new(store)).await;
+    let store = FaultyStore::default();
+    let warehouse = warehouse(Arc::new(store.clone())).await;
     let mut table = warehouse.table(&group()).await.expect("a table");
     for path in ["growing.parquet", "whole.parquet"] {
         put(&table, path, from_spark(&["a"])).await;
@@ -225,12 +221,11 @@ async fn a_file_that_changed_since_it_was_listed_waits_for_the_next_scan() {
         e_tag: None,
         version: None,
     };
-    *faults.stale_listing.lock().expect("not poisoned") =
-        vec![listed("gone.parquet", 1_000), listed("growing.parquet", 100)];
+    store.list_stale(vec![listed("gone.parquet", 1_000), listed("growing.parquet", 100)]);
     let mut rejected = RejectedFiles::default();
     let summary = import_files(&mut table, &mut rejected).await;
     assert_eq!(summary, ImportSummary { files: vec!["whole.parquet".to_owned()], rows: 1, ..ImportSummary::default() });
-    faults.stale_listing.lock().expect("not poisoned").clear();
+    store.heal();
     assert_eq!(import_files(&mut table, &mut rejected).await.files, ["growing.parquet"]);
 }
 

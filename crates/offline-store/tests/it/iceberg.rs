@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use apache_avro::Reader;
 use apache_avro::types::Value as Avro;
@@ -12,6 +11,7 @@ use deltalake_core::kernel::{Action, Add};
 use deltalake_core::protocol::{DeltaOperation, SaveMode};
 use futures::TryStreamExt;
 use granary_offline_store::{Error, OfflineTable, Options, Settings, Warehouse, is_proposed_metadata};
+use granary_test_object_store::{Fault, FaultyStore, is_iceberg_put};
 use granary_types::{FeatureGroup, FeatureType};
 use object_store::memory::InMemory;
 use object_store::path::Path;
@@ -21,7 +21,6 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
 use url::Url;
 
-use crate::faulty_store::{Faults, FaultyStore};
 use crate::support::{append, group, group_of, put, simple, stream, warehouse};
 
 const ABOVE: &str = "warehouse/lake/features/123/sagemaker/eu/offline-store/customers-1";
@@ -246,20 +245,18 @@ async fn every_snapshot_shows_the_log_of_its_time() {
 #[tokio::test]
 async fn metadata_is_correct_whichever_put_fails_or_loses_its_response() {
     let group = iceberg(group());
-    for answered in [false, true] {
+    for kind in [Fault::LoseRequest, Fault::LoseResponse] {
         for fault in 0_usize.. {
-            let faults = Arc::new(Faults::default());
-            let store = Arc::new(FaultyStore { inner: Arc::new(InMemory::new()), faults: faults.clone() });
-            let (warehouse, reader) = (warehouse(store.clone()).await, MetadataReader(store));
+            let store = Arc::new(FaultyStore::default());
+            let (warehouse, reader) = (warehouse(store.clone()).await, MetadataReader(store.clone()));
             let mut table = warehouse.table(&group).await.expect("a table");
             append_one(&mut table, &group, 1).await;
             table.publish_iceberg().await.expect("published");
             append_one(&mut table, &group, 2).await;
-            let which = if answered { &faults.lose_metadata_answer } else { &faults.lose_metadata_request };
-            which.store(fault + 1, Ordering::SeqCst);
+            store.inject(kind, is_iceberg_put, fault..fault + 1);
             let failed = table.publish_iceberg().await.is_err();
-            assert_eq!(failed, which.load(Ordering::SeqCst) == 0, "a failure is returned");
-            which.store(0, Ordering::SeqCst);
+            assert_eq!(failed, *store.faults.borrow() == 1, "a failure is returned");
+            store.heal();
             // Another process publishes the metadata, with one more commit or without.
             let mut other = warehouse.table(&group).await.expect("the table");
             if fault % 2 == 0 {

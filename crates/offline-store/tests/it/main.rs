@@ -6,7 +6,6 @@ mod commits;
 mod data_skipping;
 mod erasure;
 mod external_files;
-mod faulty_store;
 mod iceberg;
 mod import_stamps;
 mod log;

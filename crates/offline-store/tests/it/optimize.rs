@@ -11,6 +11,7 @@ use granary_offline_store::{
     Error, OfflineTable, Options, RejectedFiles, RewriteScope, RewriteSummary, Settings, Warehouse, is_data_file,
 };
 use granary_runtime::{Clock, Rng, Runtime};
+use granary_test_object_store::{Fault, FaultyStore, is_commit};
 use granary_types::{FeatureGroup, FeatureType};
 use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
@@ -18,7 +19,6 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use url::Url;
 
 use crate::external_files::{self, from_spark, import_files, parquet, text};
-use crate::faulty_store::{Faults, FaultyStore};
 use crate::support::{
     append, group, group_of, memory_warehouse, put, query, sequences, set_property, simple, stream, warehouse,
 };
@@ -189,12 +189,11 @@ pub(crate) async fn rewrite_must_not_bring_back_rows_that_were_deleted_meanwhile
 
 #[tokio::test]
 async fn commit_with_a_lost_request_or_response_must_keep_each_event_once() {
-    for fault in 0..3 {
-        let faults = Arc::new(Faults::default());
-        let store = FaultyStore { inner: Arc::new(InMemory::new()), faults: faults.clone() };
-        let mut table = six_files(&warehouse(Arc::new(store)).await).await;
-        [&faults.lose_request, &faults.lose_answer, &faults.twin_commits][fault].store(1, Ordering::SeqCst);
-        assert_eq!(rewrite(&mut table).await.is_ok(), fault == 2);
+    for fault in [Fault::LoseRequest, Fault::LoseResponse, Fault::Twin] {
+        let store = FaultyStore::default();
+        let mut table = six_files(&warehouse(Arc::new(store.clone())).await).await;
+        store.inject(fault, is_commit, 0..1);
+        assert_eq!(rewrite(&mut table).await.is_ok(), fault == Fault::Twin);
         assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
         rewrite(&mut table).await.expect("a second rewrite");
         assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
