@@ -3,7 +3,8 @@
 //!
 //! Events that were written after the erasure in their shard stay, because they belong to a new record. So a flush never
 //! commits a file with an erased row. Rewrites and loads that are under way are fenced by a commit. After it, every file
-//! with such a row that is not in the table can be deleted.
+//! with such a row that is not in the table can be deleted. The files that a fenced writer leaves when it is killed are deleted
+//! by the next scan of the directory.
 
 mod file_names;
 
@@ -19,7 +20,7 @@ use deltalake_core::kernel::{Action, Transaction};
 use deltalake_core::protocol::DeltaOperation;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use granary_types::{FeatureGroup, FeatureType, WriteStamp};
+use granary_types::{ErrorKind, FeatureGroup, FeatureType, WriteStamp};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 use parquet::errors::ParquetError;
@@ -33,7 +34,7 @@ use crate::table::log::list_log;
 use crate::table::schema::{SEQUENCE, WRITE_STAMP, feature_type};
 use crate::table_file::TableFile;
 use crate::warehouse::durable_local::{remove_empty_directories, remove_staged_files};
-use crate::{Error, Mentions, OfflineTable};
+use crate::{AsOf, Error, Mentions, OfflineTable};
 pub use file_names::RemainingFile;
 
 /// The application transaction whose version is the table version of the last erasure.
@@ -128,6 +129,27 @@ impl OfflineTable {
     /// [`Error::Table`].
     pub fn last_erasure(&self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move { Ok(self.transaction_version(TRANSACTION).await?.map(i64::cast_unsigned)) })
+    }
+
+    /// Deletes the files of loads and rewrites that began before the last erasure and were not in the table then. They can
+    /// never be committed, and may have erased rows. `orphans` has each file with the version at which its writer began.
+    pub(crate) async fn delete_fenced_orphans(&self, orphans: &[(Path, u64)]) -> Result<(), Error> {
+        let Some(erasure) = self.last_erasure().await? else { return Ok(()) };
+        let fenced =
+            orphans.iter().filter(|(path, base)| *base < erasure && is_granary_file_path(&self.group, path.as_ref()));
+        let mut fenced: HashSet<Path> = fenced.map(|(path, _)| path.clone()).collect();
+        if fenced.is_empty() {
+            return Ok(());
+        }
+        let then = match self.as_of(AsOf::Version(erasure)).await {
+            // The erasure is so old that a vacuum has taken care of its orphans.
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+            then => then?,
+        };
+        for file in then.files()? {
+            fenced.remove(&file.location);
+        }
+        self.delete_all(fenced.into_iter().collect()).await
     }
 
     /// Replaces files until the loaded version has no erased row. Returns the files that are known to have none.

@@ -144,7 +144,8 @@ impl OfflineTable {
         rows: Arc<Rows>,
         keys: Vec<RowKey>,
     ) -> Result<WrittenFile, Error> {
-        let file = encode_sorted(&self.group, rows, keys, self.warehouse.settings().compression_level).await?;
+        let level = self.warehouse.settings().compression_level;
+        let file = encode_sorted(&self.group, rows, keys, level, self.version()).await?;
         let runtime = self.warehouse.runtime();
         let random = runtime.random_id();
         let written = WrittenFile {

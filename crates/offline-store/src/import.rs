@@ -60,6 +60,8 @@ pub struct RejectedFiles {
     scanned_version: Option<u64>,
     /// The number of features at the last scan. A file that was refused may fit once a feature is added.
     features: usize,
+    /// The last erasure at the last scan. After another erasure, orphans are looked at again.
+    last_erasure: Option<u64>,
     /// The report that was written last.
     report: Option<ImportReport>,
     /// The number of objects that the last scan listed, if it covered the whole directory.
@@ -101,10 +103,15 @@ impl OfflineTable {
             if std::mem::replace(&mut rejected.features, features) != features {
                 rejected.files.retain(|_, reason| reason.is_none());
             }
+            let last_erasure = self.last_erasure().await?;
+            if std::mem::replace(&mut rejected.last_erasure, last_erasure) != last_erasure {
+                rejected.files.retain(|_, reason| reason.is_some());
+            }
             let mut scan = self.scan_directory(rejected).await?;
             let unchanged = self.take_unchanged(&mut scan).await?;
             self.commit_unchanged(&unchanged).await?;
             let (files, refused) = self.check_candidates(&mut scan).await?;
+            self.delete_fenced_orphans(&scan.orphans).await?;
             self.commit_imports(&files, rejected.scanned_version).await?;
             self.commit_removals(&scan.outdated).await?;
             // The import is committed already, and the next scan tries these steps again.
@@ -249,7 +256,10 @@ impl OfflineTable {
                     scan.outdated.remove(meta.location.as_ref());
                     scan.is_partial = true;
                 }
-                Err(Rejection::OwnFile) => drop(scan.rejected.insert(file_version(&meta), None)),
+                Err(Rejection::OwnFile { base_version }) => {
+                    scan.rejected.insert(file_version(&meta), None);
+                    scan.orphans.extend(base_version.map(|version| (meta.location, version)));
+                }
                 Err(Rejection::Refused(reason)) => refused.push((meta, reason)),
             }
         }

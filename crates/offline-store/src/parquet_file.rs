@@ -38,6 +38,8 @@ pub(crate) const SAMPLE_ROWS: usize = 500;
 pub(crate) const HOUR_MICROS: i64 = 3_600_000_000;
 /// The `created_by` of every file begins with this.
 const CREATOR: &str = "granary ";
+/// The key in the footer of a file of a load or a rewrite, whose value is the table version at which that work began.
+pub(crate) const BASE_VERSION: &str = "granary.baseVersion";
 
 /// A file that is in the object store, and in no table version yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,6 +91,12 @@ pub fn is_written_by_granary(footer: &ParquetMetaData) -> bool {
 pub(crate) fn is_written_for(group: &FeatureGroup, footer: &ParquetMetaData) -> bool {
     let creator = footer.file_metadata().created_by();
     is_written_by_granary(footer) && creator.is_some_and(|creator| creator.ends_with(&table_mark(group)))
+}
+
+/// The [`BASE_VERSION`] of a file. Files of flushes have none.
+pub(crate) fn base_version(footer: &ParquetMetaData) -> Option<u64> {
+    let entry = footer.file_metadata().key_value_metadata()?.iter().find(|entry| entry.key == BASE_VERSION)?;
+    entry.value.as_deref()?.parse().ok()
 }
 
 /// The end of the `created_by` of a table's files. Groups of different clusters may have the same id.

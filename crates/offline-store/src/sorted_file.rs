@@ -11,13 +11,14 @@ use granary_types::{EventTime, FeatureGroup, WriteStamp};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::arrow::arrow_writer::{ArrowColumnChunk, ArrowColumnWriter, compute_leaves};
+use parquet::file::metadata::KeyValue;
 use parquet::schema::types::ColumnPath;
 
 use crate::Error;
 use crate::blocking::run_blocking;
 use crate::data_skipping::Statistics;
 use crate::markers::Markers;
-use crate::parquet_file::{BATCH_ROWS, SAMPLE_ROWS, file_schema, writer_properties};
+use crate::parquet_file::{BASE_VERSION, BATCH_ROWS, SAMPLE_ROWS, file_schema, writer_properties};
 use crate::table::file_tags::latest_stamp_of;
 use crate::table::schema::{EVENT_NANOS, EVENT_TIME, WRITE_STAMP};
 
@@ -144,12 +145,14 @@ pub(crate) async fn encode_sorted(
     rows: Arc<Rows>,
     mut keys: Vec<RowKey>,
     compression_level: i32,
+    base_version: u64,
 ) -> Result<SortedFile, Error> {
     let (own_group, own_rows) = (Arc::clone(group), Arc::clone(&rows));
     let keys = Arc::new(run_blocking(move || sort(&own_group, &own_rows.batches, &mut keys).map(|()| keys)).await?);
     let first = rows.gather(&keys[..keys.len().min(SAMPLE_ROWS)])?;
     let identifier = ColumnPath::from(group.record_identifier_feature().name.as_str());
     let properties = writer_properties(group, &first, keys.len(), compression_level)?
+        .set_key_value_metadata(Some(vec![KeyValue::new(BASE_VERSION.to_owned(), base_version.to_string())]))
         .set_column_bloom_filter_fpp(identifier.clone(), FALSE_POSITIVE_RATE)
         .set_column_bloom_filter_max_ndv(identifier, keys.len().min(ROW_GROUP_ROWS) as u64);
     let schema = file_schema(group, first.schema_ref());

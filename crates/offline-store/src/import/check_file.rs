@@ -19,7 +19,7 @@ use super::check_rows::{TimeLimits, check_int96_years, check_rows, example_event
 use super::fingerprint::content_crc32;
 use super::rejection::Rejection;
 use super::scan::is_data_file;
-use crate::parquet_file::{is_written_by_granary, is_written_for};
+use crate::parquet_file::{base_version, is_written_by_granary, is_written_for};
 use crate::parquet_reader::read_footer;
 use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, arrow_schema};
 
@@ -65,7 +65,7 @@ pub(super) async fn check_file(
     }
     let footer = Arc::new(read_footer(store, meta).await?);
     if is_written_for(group, &footer) {
-        return Err(Rejection::OwnFile);
+        return Err(Rejection::OwnFile { base_version: base_version(&footer) });
     }
     if is_copy(&footer) {
         return Err(Rejection::copy());

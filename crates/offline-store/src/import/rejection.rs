@@ -9,7 +9,10 @@ use crate::parquet_reader::ReadError;
 #[derive(Debug)]
 pub(super) enum Rejection {
     /// Granary wrote it for this table: other files hold its rows, or they are never committed.
-    OwnFile,
+    OwnFile {
+        /// The table version at which the load or the rewrite began that wrote the file.
+        base_version: Option<u64>,
+    },
     /// It cannot be read as rows of this table, for this reason.
     Refused(String),
     /// It has changed since it was listed, or has a `write_time` that the clock has not reached, with which it would win

@@ -6,6 +6,7 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::FeatureGroup;
+use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 use serde_json::Value;
 
@@ -49,6 +50,8 @@ pub(super) struct ScanResult {
     pub(super) oldest_ms: i64,
     /// Such files, which need not be read.
     pub(super) too_old: Vec<ObjectMeta>,
+    /// Files of loads and rewrites that are not in the table, each with the version at which that work began.
+    pub(super) orphans: Vec<(Path, u64)>,
     /// The reason if no new file can be imported.
     pub(super) suspended: Option<String>,
     /// The number of files that wait for that to change.

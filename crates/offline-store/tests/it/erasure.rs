@@ -1,15 +1,20 @@
 //! An erasure meets other writers of the table: flushes, rewrites and loads that began before it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, StringArray, new_null_array};
+use futures::TryStreamExt;
 use granary_offline_store::{
-    AsOf, Error, Load, LoadOutcome, LoadRecord, LoadState, LoadedFile, OfflineTable, RewriteScope,
+    AsOf, Error, Load, LoadOutcome, LoadRecord, LoadState, LoadedFile, OfflineTable, RejectedFiles, RewriteScope,
 };
+use granary_test_object_store::{ALWAYS, Fault, FaultyStore, Request, is_commit};
 use granary_types::WriteStamp;
+use object_store::ObjectStore;
 
+use crate::external_files::import_files;
 use crate::optimize::{flush, six_files};
-use crate::support::{append, at, group, memory_warehouse, sequences, simple, stream};
+use crate::support::{append, at, group, memory_warehouse, sequences, simple, stream, warehouse};
 
 /// The record of the events 3 and 4 in [`six_files`].
 const ERASED: &str = "r97";
@@ -86,4 +91,30 @@ async fn a_load_is_committed_once_and_not_across_an_erasure() {
         table.load_history().await.expect("a history").find("one").is_some(),
         "or a repetition would restore the rows"
     );
+}
+
+#[tokio::test]
+async fn the_files_of_a_load_that_is_killed_after_an_erasure_are_deleted_by_the_next_scan() {
+    let store = FaultyStore::default();
+    let warehouse = warehouse(Arc::new(store.clone())).await;
+    let (mut table, mut rejected) = (six_files(&warehouse).await, RejectedFiles::default());
+    let files = async || {
+        let paths: Vec<String> =
+            store.list(None).map_ok(|file| file.location.into()).try_collect().await.expect("paths");
+        paths.into_iter().filter(|path| path.contains("/year=")).collect::<BTreeSet<_>>()
+    };
+    let fenced = load_of_the_record(&table).await;
+    erase(&mut table, WriteStamp(u64::MAX)).await;
+    let plan = table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan");
+    table.rewrite(&plan, &|_| true).await.expect("files of the erasure's version leave the table");
+
+    // Both loads write their files. They neither commit them nor clean up, as if they were killed.
+    store.inject(Fault::LoseRequest, |request, path| request == Request::Delete || is_commit(request, path), ALWAYS);
+    load_of_the_record(&table).await.commit(record()).await.expect_err("its commit is lost");
+    let kept = files().await;
+    fenced.commit(record()).await.expect_err("it began before the erasure");
+    store.heal();
+    assert_eq!(files().await.len(), kept.len() + 1);
+    import_files(&mut table, &mut rejected).await;
+    assert_eq!(files().await, kept);
 }
