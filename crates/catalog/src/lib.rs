@@ -32,7 +32,7 @@ pub use policies::{POLICY_BYTES_MAX, Policies};
 pub use services::{FeatureService, ServiceSelection, ServiceVersion};
 pub use state::{
     CATALOG_BYTES_MAX, CatalogState, FOUNDING_NODE_MAX, NODE_COUNT_MAX, SERVICE_FEATURE_COUNT_MAX,
-    SERVICE_SELECTION_COUNT_MAX, SERVICE_VERSION_COUNT_MAX, UnknownCommand, check_new, to_proposal,
+    SERVICE_SELECTION_COUNT_MAX, SERVICE_VERSION_COUNT_MAX, UnknownCommand, check_new,
 };
 pub use sync::CatalogSync;
 pub use view::CatalogView;

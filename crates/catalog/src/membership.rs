@@ -10,12 +10,7 @@ use crate::{Error, ReplicaEntry};
 /// The highest cluster version that this build supports. A new format or kind of log entry needs a new version, and may
 /// be written only once [`Membership::cluster_version`] has reached it.
 ///
-/// | version | adds |
-/// |---|---|
-/// | 1 | moves of replicas, draining and forgotten nodes, `ForgetWriteIds` |
-/// | 2 | policies; the principal of a write |
-/// | 3 | `EraseRecords` |
-/// | 4 | expectations; conditional puts and deletes |
+/// A cluster has version 0 while it is being created. Version 4 is the first that any cluster of this format has had.
 pub const CLUSTER_VERSION: u32 = 4;
 
 /// The changes of a cluster that are requested or in progress.
@@ -29,7 +24,7 @@ pub struct Membership {
     pub draining: BTreeSet<NodeId>,
     /// The moves in progress, at most one for each group.
     pub moves: BTreeMap<ShardId, ReplicaMove>,
-    /// Empty before cluster version 1.
+    /// Empty while the cluster is being created.
     pub(crate) meta_replicas: Vec<ReplicaEntry>,
     /// The groups whose voters are no longer those that they were created with.
     pub(crate) changed_groups: BTreeSet<ShardId>,

@@ -29,8 +29,7 @@ use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, Shar
 use crate::view::NextIds;
 use crate::{CatalogView, FeatureService, Membership, NodeEntry, Policies, ShardEntry};
 
-use feature_groups::without_months;
-pub use feature_groups::{CATALOG_BYTES_MAX, check_new, to_proposal};
+pub use feature_groups::{CATALOG_BYTES_MAX, check_new};
 pub use nodes::{FOUNDING_NODE_MAX, NODE_COUNT_MAX};
 pub use services::{SERVICE_FEATURE_COUNT_MAX, SERVICE_SELECTION_COUNT_MAX, SERVICE_VERSION_COUNT_MAX};
 
@@ -110,10 +109,7 @@ impl CatalogState {
         let outcome = match command.command.as_ref().ok_or(UnknownCommand { index })? {
             Command::RegisterNode(register) => self.register_node(register).map(|node| Outcome::Node(node.0)),
             Command::CreateShards(create) => self.create_shards(create).map(|()| Outcome::Done(true)),
-            Command::CreateFeatureGroup(create) => {
-                self.create_group(&without_months(create)).map(|group| group_of(&group))
-            }
-            Command::CreateFeatureGroupByMonth(create) => self.create_group(create).map(|group| group_of(&group)),
+            Command::CreateFeatureGroup(create) => self.create_group(create).map(|group| group_of(&group)),
             Command::DeleteFeatureGroup(delete) => self.delete_group(delete).map(|()| Outcome::Done(true)),
             Command::DropFeatureGroup(drop) => self.drop_group(drop).map(|()| Outcome::Done(true)),
             Command::UpdateFeatureGroup(update) => self.update_group(update).map(|group| group_of(&group)),

@@ -246,7 +246,7 @@ impl CatalogView {
         &self.membership
     }
 
-    /// The replicas of a shard, or from cluster version 1 on those of the meta group.
+    /// The replicas of a shard, or those of the meta group once the cluster is created.
     pub fn raft_group(&self, id: ShardId) -> Option<RaftGroup<'_>> {
         let replicas = if id == ShardId::META { &self.membership.meta_replicas } else { &self.shard(id)?.replicas };
         (!replicas.is_empty()).then(|| self.membership.group(id, replicas))

@@ -41,7 +41,7 @@ impl Capacities {
         self.own.load(Ordering::Relaxed)
     }
 
-    /// Records what a follower reported. Members of an older version report nothing.
+    /// Records what a follower reported.
     pub(crate) fn record(&self, follower: u64, bytes: u64) {
         if bytes != UNKNOWN {
             let mut followers = self.followers.lock();

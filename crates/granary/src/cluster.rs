@@ -19,7 +19,7 @@ use crate::errors;
 pub(crate) struct ClusterState {
     pub(crate) catalog: Catalog,
     pub(crate) nodes: Vec<NodeStatus>,
-    /// The nodes with a replica of the meta group before cluster version 1, from which on the catalog lists them.
+    /// The nodes with a replica of the meta group while the cluster is being created. Later the catalog lists them.
     meta_members: Vec<u64>,
 }
 

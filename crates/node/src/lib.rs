@@ -11,7 +11,7 @@
 //! | `local_catalog` | the node's copy of the catalog, and the addresses of the other nodes |
 //! | [`services`] | the gRPC services of the peer port |
 //! | `readiness` | whether the node's replicas run, have caught up and have leaders |
-//! | `raft_log` | opens the Raft log that the replicas share, and takes over those of older builds |
+//! | `raft_log` | opens the Raft log that the replicas share |
 //! | `engine` | opens the storage engine, and replaces it when the settings name another one |
 //!
 //! A put goes through [`services::shard`], [`replica::write_queue`] (group commit), consensus and the shard's `apply`.

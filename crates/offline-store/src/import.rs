@@ -38,7 +38,6 @@ use self::fingerprint::{CommittedFile, e_tag_crc32};
 use self::rejection::Rejection;
 pub use self::report::{ImportReport, ImportedFile, OutsideFile};
 pub use self::scan::is_data_file;
-pub(crate) use self::scan::only_counts;
 use self::scan::{FileVersion, ScanResult, TOO_OLD, file_version};
 use crate::parquet_reader::ReadError;
 use crate::table::append_operation;

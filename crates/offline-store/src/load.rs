@@ -16,7 +16,7 @@ use arrow::array::{
 use arrow::datatypes::{DataType, Float64Type, Int64Type, Schema, SchemaRef};
 use deltalake_core::kernel::Action;
 use futures::future::BoxFuture;
-use granary_types::{EventTime, StampUnit, WriteStamp};
+use granary_types::{EventTime, WriteStamp};
 
 use self::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
 use crate::file_writer::FileWriter;
@@ -83,7 +83,7 @@ impl OfflineTable {
     ) -> BoxFuture<'a, Result<Load, Error>> {
         Box::pin(async move {
             let (mut table, runtime) = (self.clone(), self.warehouse.runtime());
-            let first = table.latest_stamp().await?.next(WriteStamp(runtime.now_nanos()), StampUnit::Microsecond);
+            let first = table.latest_stamp().await?.next(WriteStamp(runtime.now_nanos()));
             let (began_at_ms, last_erasure, schema) =
                 (runtime.now_millis(), table.last_erasure().await?, table.schema());
             let columns = constant_columns(id, principal.as_deref())?;

@@ -44,7 +44,7 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 const PENDING_CALLS_MAX: usize = 1_024;
 /// The size of a reply without its message, which has at most [`MESSAGE_LEN_MAX`].
 const ENVELOPE_BYTES_MAX: usize = 64 << 10;
-/// After this time a stream is tried again to a node that did not support it, because it may run a newer version now.
+/// After this time a stream is tried again to a server that did not support it, because another may have its address now.
 const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// The client for one address.

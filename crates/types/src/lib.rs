@@ -41,7 +41,7 @@ pub use number::NumberText;
 pub use record::Record;
 pub use ttl::{Ttl, TtlUnit};
 pub use value::{FeatureValue, Value};
-pub use version::{Cell, StampUnit, Version, Versioned, WriteStamp, supersedes};
+pub use version::{Cell, Version, Versioned, WriteStamp, supersedes};
 pub use write::{Idempotency, Targets, Write, WriteKind};
 
 /// The largest message between nodes and to clients, in bytes: a batch of 100 records of 350 KB each fits.

@@ -14,33 +14,16 @@ use crate::EventTime;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct WriteStamp(pub u64);
 
-/// The granularity of a shard's stamps. Each stamp is a whole number of these units.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StampUnit {
-    /// For old log entries, which must get the same stamps when they are replayed. Writes of one entry may share a
-    /// `write_time`.
-    Nanosecond,
-    /// The unit of the column `write_time`: no two writes of a shard share one, so that it orders them in SQL.
-    Microsecond,
-}
-
-impl StampUnit {
-    /// The unit in nanoseconds.
-    pub fn nanos(self) -> u64 {
-        match self {
-            Self::Nanosecond => 1,
-            Self::Microsecond => 1_000,
-        }
-    }
-}
-
 impl WriteStamp {
-    /// The stamp of the next write after the one stamped `self`, for a write that was proposed at `proposed`. It is
-    /// always later than `self`, also if `self` has another unit.
+    /// The least distance of two writes of a shard, in nanoseconds. It is the unit of the column `write_time`, so that this
+    /// column orders the writes in SQL.
+    pub const STEP: u64 = 1_000;
+
+    /// The stamp of the next write after the one stamped `self`, for a write that was proposed at `proposed`. It is a whole
+    /// microsecond, and always later than `self`.
     #[must_use]
-    pub fn next(self, proposed: Self, unit: StampUnit) -> Self {
-        let nanos = unit.nanos();
-        Self(proposed.0.max(self.0 + nanos) / nanos * nanos)
+    pub fn next(self, proposed: Self) -> Self {
+        Self(proposed.0.max(self.0 + Self::STEP) / Self::STEP * Self::STEP)
     }
 
     /// The write time: microseconds since the Unix epoch.
@@ -218,14 +201,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn stamps_must_increase_by_whole_units(last in 0_u64..10_000, proposed in 0_u64..10_000) {
-            for unit in [StampUnit::Nanosecond, StampUnit::Microsecond] {
-                let next = WriteStamp(last).next(WriteStamp(proposed), unit);
-                prop_assert!(next > WriteStamp(last) && next.0.is_multiple_of(unit.nanos()));
-                // At most one unit before the proposal, and at most one unit later than necessary.
-                let (unit, least) = (unit.nanos(), proposed.max(last + 1));
-                prop_assert!(next.0 + unit > proposed && next.0 < least + unit, "{}", next);
-            }
+        fn stamps_must_increase_by_whole_microseconds(last in 0_u64..10_000, proposed in 0_u64..10_000) {
+            let (next, step) = (WriteStamp(last).next(WriteStamp(proposed)).0, WriteStamp::STEP);
+            prop_assert!(next > last && next.is_multiple_of(step));
+            // At most one step before the proposal, and at most one step later than necessary.
+            prop_assert!(next + step > proposed && next < proposed.max(last + 1) + step, "{}", next);
         }
     }
 

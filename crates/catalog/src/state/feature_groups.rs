@@ -1,11 +1,9 @@
 //! Commands that create, delete and drop feature groups.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use granary_proto::convert::{feature_group_from_wire, feature_group_to_wire};
-use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{CreateGroup, DeleteGroup, DropGroup, MetaCommand};
+use granary_proto::internal::{CreateGroup, DeleteGroup, DropGroup};
 use granary_proto::v1;
 use granary_types::names::{check_no_other_case, check_one_case, fold_case};
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, OfflineConfig, Subject};
@@ -196,38 +194,6 @@ fn new_group(id: u32, command: &CreateGroup) -> Result<FeatureGroup, Error> {
 /// `Invalid`, naming the field.
 pub fn check_new(command: &CreateGroup) -> Result<(), Error> {
     new_group(0, command)?.check_new()
-}
-
-/// Converts a command to the form that the meta group's leader proposes. A replica of an older build, which does not
-/// know the granularity of a month, would store an hour and diverge permanently. So it gets a kind of command that it
-/// does not know, and stops until it is upgraded.
-///
-/// The leader does this and not the router, because a leader of an older build would log such a command without its
-/// content.
-pub fn to_proposal(command: MetaCommand) -> MetaCommand {
-    let command = match command.command {
-        Some(Command::CreateFeatureGroup(create)) if is_by_month(&create) => Command::CreateFeatureGroupByMonth(create),
-        command => return MetaCommand { command },
-    };
-    MetaCommand { command: Some(command) }
-}
-
-/// Replaces the granularity of a month in a [`Command::CreateFeatureGroup`] by an hour, as all builds do. Only an older
-/// leader proposes a month in this way.
-pub(super) fn without_months(command: &CreateGroup) -> Cow<'_, CreateGroup> {
-    if !is_by_month(command) {
-        return Cow::Borrowed(command);
-    }
-    let mut command = command.clone();
-    if let Some(offline) = command.request.as_mut().and_then(|request| request.offline.as_mut()) {
-        offline.set_granularity(v1::Granularity::Hour);
-    }
-    Cow::Owned(command)
-}
-
-fn is_by_month(command: &CreateGroup) -> bool {
-    let offline = command.request.as_ref().and_then(|request| request.offline.as_ref());
-    offline.is_some_and(|offline| offline.granularity() == v1::Granularity::Month)
 }
 
 /// Clears the times of a feature, which only responses have. The time of a feature is that of the change that added it.

@@ -20,7 +20,7 @@ impl CatalogState {
         match change {
             Change::RaiseClusterVersion(raise) => self.raise_cluster_version(raise),
             _ if self.membership.cluster_version == 0 => {
-                let message = "the cluster cannot be changed until all nodes run a build with cluster version 1";
+                let message = "the cluster cannot be changed while it is being created";
                 return Err(Error::new(ErrorKind::Unavailable, message));
             }
             Change::SetPaused(paused) => self.membership.is_paused = *paused,

@@ -2,43 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use granary_catalog::{CatalogState, UnknownCommand, check_new, to_proposal};
+use granary_catalog::{CatalogState, UnknownCommand, check_new};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Outcome;
 use granary_proto::internal::{Catalog, CreateGroup, DropGroup, MetaCommand};
 use granary_proto::v1;
 use granary_types::{Epoch, FeatureGroupId, FeatureGroupStatus, NodeId};
 
-use crate::commands::{
-    CLUSTER, Meta, NOW_MS, create_at, delete, feature, group_of, online, register, shards, with_offline,
-};
+use crate::commands::{CLUSTER, Meta, NOW_MS, create_at, delete, feature, online, register, shards, with_offline};
 
 #[test]
 fn an_unknown_command_stops_the_replica_and_changes_nothing() {
     let mut state = CatalogState::new(CLUSTER);
     assert_eq!(state.apply(9, &MetaCommand { command: None }), Err(UnknownCommand { index: 9 }));
     assert_eq!(state, CatalogState::new(CLUSTER));
-}
-
-/// Builds without months read one as an hour, and keep it so. Theirs and this one must agree on what such a leader
-/// wrote into the log; what a leader of this build writes stops them.
-#[test]
-fn months_come_with_a_kind_of_command_that_older_builds_do_not_know() {
-    let granularity = |command: MetaCommand| {
-        let mut meta = Meta::new();
-        let group = group_of(meta.apply(command.command.expect("it is one")).expect("a good request"));
-        group.offline.expect("it has one").granularity()
-    };
-    let asked = MetaCommand { command: Some(Command::CreateFeatureGroup(create_at(with_offline("a"), NOW_MS))) };
-    assert_eq!(granularity(asked.clone()), v1::Granularity::Hour);
-    let proposed = to_proposal(asked);
-    assert!(matches!(proposed.command, Some(Command::CreateFeatureGroupByMonth(_))));
-    assert_eq!(granularity(proposed), v1::Granularity::Month);
-
-    let mut by_hour = with_offline("a");
-    by_hour.offline.as_mut().expect("it has one").set_granularity(v1::Granularity::Hour);
-    let by_hour = MetaCommand { command: Some(Command::CreateFeatureGroup(create_at(by_hour, NOW_MS))) };
-    assert_eq!(to_proposal(by_hour.clone()), by_hour);
 }
 
 #[test]

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use granary_proto::convert::cluster_to_wire;
-use granary_proto::internal::{CoalescedHeartbeatRequest, GroupHeartbeat, GroupHeartbeatAck};
+use granary_proto::internal::{CoalescedHeartbeatRequest, GroupHeartbeat};
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::{ClusterId, ShardId};
-use tonic::Code;
 
 use crate::Settings;
 use crate::network::peers::{PeerPool, consensus_client};
@@ -53,14 +52,9 @@ impl HeartbeatSender {
         let Ok(channel) = self.peers.channel_to(&peer) else { return };
         let request = CoalescedHeartbeatRequest { cluster: cluster_to_wire(self.cluster), groups: heartbeats.clone() };
         let mut client = consensus_client(channel.multiplexed());
-        let acks = match tokio::time::timeout(self.timeout, client.coalesced_heartbeat(request)).await {
-            Ok(Ok(response)) => response.into_inner().groups,
-            // A build from before cluster version 1 needs Raft heartbeats.
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                vec![GroupHeartbeatAck { is_active: true, ..GroupHeartbeatAck::default() }; heartbeats.len()]
-            }
-            Ok(Err(_)) | Err(_) => return,
-        };
+        let response = tokio::time::timeout(self.timeout, client.coalesced_heartbeat(request)).await;
+        let Ok(Ok(response)) = response else { return };
+        let acks = response.into_inner().groups;
         let groups = self.service.groups();
         for (heartbeat, ack) in heartbeats.iter().zip(&acks) {
             if let Some(group) = groups.get(&ShardId(heartbeat.group)) {

@@ -30,7 +30,7 @@ impl Node {
         if catalog.shards().is_empty() {
             return Err("the catalog has not been received or has no shards yet".to_owned());
         }
-        // Before cluster version 1 the catalog does not list the meta group.
+        // While the cluster is being created, the catalog does not list the meta group.
         if catalog.raft_group(ShardId::META).is_none() && self.has_meta() {
             self.replica_readiness(ShardId::META)?;
         }

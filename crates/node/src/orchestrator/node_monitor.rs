@@ -13,7 +13,6 @@ use granary_runtime::Runtime;
 use granary_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
-use tonic::Code;
 
 use super::health::NodeReport;
 use crate::local_catalog::LocalCatalog;
@@ -105,10 +104,6 @@ impl NodeMonitor {
         };
         let channel = self.peers.channel(&self.peers.address_of(node)?).ok()?;
         let mut client = NodeHealthClient::new(if with_catalog { channel } else { channel.multiplexed() });
-        match timeout(RESPONSE_TIMEOUT, client.heartbeat(request)).await.ok()? {
-            Ok(response) => Some(response.into_inner()),
-            // A build from before cluster version 1.
-            Err(status) => (status.code() == Code::Unimplemented).then(HeartbeatResponse::default),
-        }
+        Some(timeout(RESPONSE_TIMEOUT, client.heartbeat(request)).await.ok()?.ok()?.into_inner())
     }
 }

@@ -213,7 +213,7 @@ impl Committer {
         self.metrics.writes_per_entry.observe(writes.len() as f64);
         let change_log_budget = self.store.change_log_budget();
         let command =
-            Command::WriteInMicros(internal::WriteBatch { stamp: self.runtime.now_nanos(), writes, change_log_budget });
+            Command::Write(internal::WriteBatch { stamp: self.runtime.now_nanos(), writes, change_log_budget });
         let command = Bytes::from(internal::ShardCommand { command: Some(command) }.encode_to_vec());
         let result = self.group.propose(command).await.map_err(propose_error);
         match result.and_then(|proposed| Ok((proposed.index, outcomes(&proposed.reply)?))) {

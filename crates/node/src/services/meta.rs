@@ -104,7 +104,6 @@ impl MetaService {
         group: &Group,
         command: &internal::MetaCommand,
     ) -> Result<internal::MetaReply, ProposeError> {
-        let command = granary_catalog::to_proposal(command.clone());
         let proposed = group.propose(bytes::Bytes::from(command.encode_to_vec())).await?;
         internal::MetaReply::decode(proposed.reply).map_err(|_| ProposeError::Unknown)
     }

@@ -1,5 +1,4 @@
-//! Backfills statistics of files that were committed without them: by Granary's first versions, by other Delta writers,
-//! or because a feature group's table is older than its list of columns with statistics.
+//! Backfills the statistics and tags of files that other Delta writers have committed without them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +15,6 @@ use parquet::errors::ParquetError;
 use serde_json::Value;
 
 use crate::data_skipping::{PROPERTY, Statistics, column_list, covers, indexed_columns};
-use crate::import::only_counts;
 use crate::markers::Markers;
 use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{open_committed, read_columns};
@@ -89,7 +87,6 @@ impl OfflineTable {
                 None => self.unmeasurable.push(path),
             }
         }
-        make_import_stamps_unique(&mut measured);
         Ok(measured.into_iter().collect())
     }
 
@@ -182,9 +179,6 @@ async fn measure(
     let tags = match tags {
         FileTags { latest_stamp: Some(_), .. } => tags,
         _ if is_own => FileTags { latest_stamp: Some(latest_stamp), ..tags },
-        _ if only_counts(&stats) && import_stamp == Some(modified_at(file)) => {
-            FileTags { imported_at: import_stamp, latest_stamp: Some(latest_stamp), ..tags }
-        }
         _ => FileTags { latest_import: import_stamp, latest_stamp: Some(latest_stamp.max(modified_at(file))), ..tags },
     };
     let ttl_seconds = import_stamp.map(|_| tags.ttl_seconds.or(group.ttl_seconds()).unwrap_or(0));
@@ -238,21 +232,4 @@ async fn read_markers(
         markers = markers.merge(Markers::of_batch(&batch)?);
     }
     Ok(markers)
-}
-
-/// Makes import stamps unique. Modification times in the log are whole milliseconds, so files may share one.
-fn make_import_stamps_unique(measured: &mut [(String, FileStatistics)]) {
-    measured.sort_by(|(a, found), (b, other)| (found.tags.imported_at, a).cmp(&(other.tags.imported_at, b)));
-    let mut next = WriteStamp::default();
-    for (_, found) in measured {
-        if let Some(stamp) = found.tags.imported_at {
-            let stamp = stamp.max(next);
-            found.tags = FileTags {
-                imported_at: Some(stamp),
-                latest_stamp: found.tags.latest_stamp.max(Some(stamp)),
-                ..found.tags
-            };
-            next = WriteStamp(stamp.0.saturating_add(1_000));
-        }
-    }
 }

@@ -8,7 +8,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::FeatureGroup;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
-use serde_json::Value;
 
 use super::RejectedFiles;
 use super::fingerprint::CommittedFile;
@@ -161,13 +160,8 @@ impl OfflineTable {
     pub(super) fn committed_files(&self) -> Result<BTreeMap<String, CommittedFile>, Error> {
         let views = self.delta.snapshot()?.log_data();
         let files = views.iter().map(|view| {
-            let (path, stats) = (view.path().into_owned(), view.stats());
-            let tags = FileTags::of(&view);
-            let is_imported = match tags {
-                FileTags { imported_at: Some(_), .. } => true,
-                FileTags { latest_stamp: Some(_), .. } => false,
-                FileTags { .. } => is_untagged_import(&path, stats.as_deref()),
-            };
+            let (path, tags) = (view.path().into_owned(), FileTags::of(&view));
+            let is_imported = tags.imported_at.is_some();
             (path, CommittedFile { size: view.size(), modified_ms: view.modification_time(), tags, is_imported })
         });
         Ok(files.collect())
@@ -259,21 +253,6 @@ fn is_hidden(path: &str) -> bool {
     path.split('/').any(|part| part.starts_with(['_', '.']))
 }
 
-/// Whether one of Granary's first versions imported a file without tags. The log has only the row count of such a file,
-/// and its name is not one that Granary gives: Granary's own files with event times in distant years had no other
-/// statistics either. A missing file of Granary's own must never be removed from the table as if it were an imported
-/// one.
-fn is_untagged_import(path: &str, stats: Option<&str>) -> bool {
-    !is_granary_file_name(name_of(path))
-        && only_counts(&stats.and_then(|stats| serde_json::from_str(stats).ok()).unwrap_or_default())
-}
-
-/// Whether the statistics of a file have its row count and nothing else.
-pub(crate) fn only_counts(stats: &Value) -> bool {
-    let has_values = |key: &str| stats[key].as_object().is_some_and(|values| !values.is_empty());
-    stats["numRecords"].is_u64() && !["minValues", "maxValues", "nullCount"].into_iter().any(has_values)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -286,20 +265,6 @@ mod tests {
         for path in ["_delta_log/1.checkpoint.parquet", "_temporary/0/x.parquet", "a/.x.parquet", "x.csv", "_x.parquet"]
         {
             assert!(!is_data_file(path), "{path}");
-        }
-    }
-
-    #[test]
-    fn untagged_imports_are_distinguished_from_committed_files() {
-        let (counted, measured) = (r#"{"numRecords":1}"#, r#"{"numRecords":1,"nullCount":{"id":0}}"#);
-        assert!(is_untagged_import("year=2024/part-0.parquet", Some(counted)));
-        assert!(is_untagged_import("part-0.parquet", Some(r#"{"numRecords":1,"nullCount":{}}"#)), "from a checkpoint");
-        for (path, stats) in [
-            ("year=2024/20240131T083000Z_x7Kq0b2Zr9TtWm4A.parquet", Some(counted)),
-            ("part-0.parquet", Some(measured)),
-            ("part-0.parquet", None),
-        ] {
-            assert!(!is_untagged_import(path, stats), "{path} {stats:?}");
         }
     }
 }

@@ -18,12 +18,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::{FeatureGroup, WriteStamp};
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
-use serde_json::Value;
 
 use crate::markers::Markers;
 use crate::parquet_reader::open_committed;
-use crate::table::layout::{is_granary_file_name, name_of};
-use crate::table::schema::{EVENT_TIME, WRITE_STAMP, WRITE_TIME, timestamp};
+use crate::table::schema::{WRITE_STAMP, WRITE_TIME, timestamp};
 use crate::{Error, OfflineTable};
 
 /// The import stamp of an external file.
@@ -44,8 +42,7 @@ const LAST_REVERTED_STAMP: &str = "granary.lastRevertedStamp";
 /// The number of footers that are read at the same time.
 const FOOTERS_IN_FLIGHT: usize = 16;
 
-/// Granary's tags of a file. Files that other programs committed have none, and neither do those of Granary's first
-/// versions.
+/// Granary's tags of a file. Files that other programs committed have none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct FileTags {
     pub(crate) imported_at: Option<WriteStamp>,
@@ -113,7 +110,7 @@ impl OfflineTable {
     /// `delta().snapshot()` names it. It counts as the write stamp of rows that have none. Each imported file has a
     /// stamp of its own, which is later than the write stamps that were in the table. If another program rewrote
     /// imported files into one, that file has the latest stamp among them. For other files that other programs
-    /// committed, and for those that Granary's first versions imported, it is the modification time in the log; their
+    /// committed it is the modification time in the log; their
     /// rows may have write stamps.
     ///
     /// Computed once for each version.
@@ -214,7 +211,6 @@ pub(crate) fn import_stamp(file: &LogicalFileView) -> Option<WriteStamp> {
         FileTags { imported_at: Some(stamp), .. } => Some(stamp),
         FileTags { latest_import: Some(stamp), .. } => Some(stamp),
         FileTags { latest_stamp: Some(_), .. } => None,
-        _ if is_untagged_own(&file.path(), file.stats().as_deref()) => None,
         _ => Some(modified_at(file)),
     }
 }
@@ -223,13 +219,6 @@ pub(crate) fn import_stamp(file: &LogicalFileView) -> Option<WriteStamp> {
 /// the next scan, and has the group's time to live until then.
 pub(crate) fn import_ttl(tag: Option<u64>, group: &FeatureGroup) -> Option<u64> {
     tag.or(group.ttl_seconds()).filter(|seconds| *seconds > 0)
-}
-
-/// Whether one of Granary's first versions wrote a file, which has no tags. SageMaker's own files have names of the
-/// same form, but no range of `granary_event_time`.
-fn is_untagged_own(path: &str, stats: Option<&str>) -> bool {
-    let stats: Value = stats.and_then(|stats| serde_json::from_str(stats).ok()).unwrap_or_default();
-    is_granary_file_name(name_of(path)) && stats["minValues"][EVENT_TIME].is_string()
 }
 
 /// The modification time in the log, as a write stamp.
@@ -286,15 +275,5 @@ mod tests {
         let strange =
             HashMap::from([(IMPORTED_AT.to_owned(), None), (LATEST_WRITE_STAMP.to_owned(), Some("x".into()))]);
         assert_eq!(FileTags::from_map(&strange), FileTags::default());
-    }
-
-    #[test]
-    fn files_of_sagemaker_do_not_count_as_granarys() {
-        let (path, ranged) =
-            ("year=2024/20240131T083000Z_x7Kq0b2Zr9TtWm4A.parquet", r#"{"minValues":{"granary_event_time":"x"}}"#);
-        assert!(is_untagged_own(path, Some(ranged)));
-        assert!(
-            !is_untagged_own(path, Some(r#"{"numRecords":1}"#)) && !is_untagged_own("part-0.parquet", Some(ranged))
-        );
     }
 }

@@ -231,7 +231,7 @@ async fn new_tables_list_the_columns_with_statistics() {
     assert_eq!(understood.map(|columns| columns.len()), Some(3));
 }
 
-/// Adds a file without tags and with these statistics, as Granary's first versions did.
+/// Adds a file without tags and with these statistics, as another Delta writer may.
 async fn add_untagged(
     table: &mut OfflineTable,
     row: granary_offline_store::OfflineRow,
@@ -243,7 +243,7 @@ async fn add_untagged(
 }
 
 #[tokio::test]
-async fn tables_of_the_first_versions_get_their_statistics_and_list() {
+async fn files_without_tags_get_their_statistics_and_the_table_its_list() {
     let warehouse = memory_warehouse().await;
     let group = group();
     let mut table = warehouse.table(&group).await.expect("a table");

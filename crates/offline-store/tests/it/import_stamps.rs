@@ -19,7 +19,7 @@ fn ahead() -> WriteStamp {
     WriteStamp(u64::try_from(now.timestamp_micros()).expect("after 1970") * 1_000 + 999)
 }
 
-/// Commits files without tags, as Granary's first versions did.
+/// Commits files without tags, as other Delta writers do.
 async fn commit_untagged(table: &mut OfflineTable, files: impl IntoIterator<Item = Add>) {
     let add = |add| Action::Add(Add { tags: None, data_change: true, ..add });
     commit(table, files.into_iter().map(add).collect()).await;
@@ -85,8 +85,8 @@ async fn stamps_without_tags_are_read_from_the_files() {
     let modified = 1_700_000_000_123;
     let others = Add { path: "others.parquet".into(), size, modification_time: modified, ..Add::default() };
     commit_untagged(&mut table, [own, others]).await;
-    let expected = HashMap::from([("others.parquet".to_owned(), WriteStamp(1_700_000_000_123_000_000))]);
-    assert_eq!(*table.import_stamps().await.expect("stamps"), expected);
+    let expected = WriteStamp(1_700_000_000_123_000_000);
+    assert_eq!(table.import_stamps().await.expect("stamps")["others.parquet"], expected);
 
     put(&table, "new.parquet", from_spark(&["a"])).await;
     import_files(&mut table, &mut RejectedFiles::default()).await;

@@ -16,9 +16,7 @@ use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{self as wire, ShardReply, WriteOutcome, shard_command};
 use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
-use granary_types::{
-    Epoch, EventTime, FeatureGroupId, Slot, StampUnit, Version, Versioned, Write, WriteKind, WriteStamp,
-};
+use granary_types::{Epoch, EventTime, FeatureGroupId, Slot, Version, Versioned, Write, WriteKind, WriteStamp};
 
 use crate::Error;
 use crate::change_log::Pressure;
@@ -47,8 +45,7 @@ impl Apply<'_> {
         use shard_command::Command;
         let mut reply = ShardReply::default();
         match command.command {
-            Some(Command::Write(batch)) => reply.outcomes = self.batch(batch, StampUnit::Nanosecond)?,
-            Some(Command::WriteInMicros(batch)) => reply.outcomes = self.batch(batch, StampUnit::Microsecond)?,
+            Some(Command::Write(batch)) => reply.outcomes = self.batch(batch)?,
             Some(Command::Seal(seal)) => self.seal(WriteStamp(seal.stamp)),
             Some(Command::Trim(trim)) => self.trim(trim.sequence),
             Some(Command::OpenSlots(open)) => self.open_slots(&open)?,
@@ -70,7 +67,7 @@ impl Apply<'_> {
         Error::Entry { index: self.index, detail: detail.into() }
     }
 
-    fn batch(&mut self, batch: wire::WriteBatch, unit: StampUnit) -> Result<Vec<WriteOutcome>, Error> {
+    fn batch(&mut self, batch: wire::WriteBatch) -> Result<Vec<WriteOutcome>, Error> {
         let last_before = self.control.change_log.last_sequence();
         let mut outcomes = Vec::with_capacity(batch.writes.len());
         let mut accepted_offline = 0;
@@ -83,9 +80,9 @@ impl Apply<'_> {
                 self.control.recent.prefetch(&ids[next]);
             }
             let offline = write.offline;
-            let proposed = WriteStamp(batch.stamp.saturating_add(position as u64 * unit.nanos()));
+            let proposed = WriteStamp(batch.stamp.saturating_add(position as u64 * WriteStamp::STEP));
             let key = std::mem::take(&mut keys[position]);
-            let outcome = self.write(proposed, unit, write, key, batch.change_log_budget)?;
+            let outcome = self.write(proposed, write, key, batch.change_log_budget)?;
             let accepted = matches!(outcome.status(), Status::Applied | Status::Superseded);
             accepted_offline += u64::from(accepted && offline);
             outcomes.push(outcome);
@@ -101,7 +98,6 @@ impl Apply<'_> {
     fn write(
         &mut self,
         proposed: WriteStamp,
-        unit: StampUnit,
         message: wire::Write,
         key: Bytes,
         budget: u64,
@@ -137,10 +133,10 @@ impl Apply<'_> {
         // Assigned even if a hard delete turns out to be stale. So a stamp belongs to one write, by which a cell that
         // is ahead during a replay knows the decision on that write, and no stamp depends on a row.
         let proposed = if is_planted(Mutant::ApplyReadsClock) { from_own_clock() } else { proposed };
-        let mut stamp = self.control.last_stamp.next(proposed, unit);
+        let mut stamp = self.control.last_stamp.next(proposed);
         if message.revert.is_some() {
             // It needs the stamp before its own for a reset.
-            stamp = stamp.next(proposed, unit);
+            stamp = stamp.next(proposed);
         }
         self.control.last_stamp = stamp;
         let (status, newer) = match key {
@@ -218,7 +214,7 @@ impl Apply<'_> {
 
     /// Removes cells. All earlier writes have earlier stamps than the outcome.
     fn erase(&mut self, erase: &wire::EraseRecords) -> Result<WriteOutcome, Error> {
-        let stamp = self.control.last_stamp.next(WriteStamp(erase.stamp), StampUnit::Microsecond);
+        let stamp = self.control.last_stamp.next(WriteStamp(erase.stamp));
         self.control.last_stamp = stamp;
         self.control.rows.erased_at = self.index;
         self.control.deleted_groups.forget_identifier();
@@ -245,7 +241,7 @@ impl Apply<'_> {
         }
         let cells = deleted_groups.take_cells(self.rows, slots, free.work_max as usize)?;
         if !cells.is_empty() {
-            *last_stamp = last_stamp.next(WriteStamp(free.stamp), StampUnit::Microsecond);
+            *last_stamp = last_stamp.next(WriteStamp(free.stamp));
             (marker.erased_at, deleted_groups.freed_at) = (self.index, self.index);
             deleted_groups.removed_cells += cells.len() as u64;
         }

@@ -50,11 +50,6 @@ pub(crate) fn batch(stamp: u64, writes: Vec<Write>) -> Bytes {
     batch_within(BUDGET, stamp, writes)
 }
 
-/// A batch as leaders propose it today, with stamps in whole microseconds.
-pub(crate) fn batch_in_micros(stamp: u64, writes: Vec<Write>) -> Bytes {
-    encode(Command::WriteInMicros(WriteBatch { stamp, writes, change_log_budget: BUDGET }))
-}
-
 /// A batch with a leader's budget for the change log.
 pub(crate) fn batch_within(change_log_budget: u64, stamp: u64, writes: Vec<Write>) -> Bytes {
     encode(Command::Write(WriteBatch { stamp, writes, change_log_budget }))
@@ -150,17 +145,12 @@ fn any_command() -> impl Strategy<Value = Bytes> {
     // Their settings differ too.
     let budget = prop_oneof![6 => Just(BUDGET), 2 => Just(BUDGET / 3), 1 => Just(0)];
     prop_oneof![
-        // A Raft log changes from the old command to the new one, and leaders of both versions may alternate.
-        10 => (budget, stamp.clone(), proptest::collection::vec(any_write(), 1..5), any::<bool>()).prop_map(
-            |(change_log_budget, stamp, writes, in_micros)| {
-                let batch = WriteBatch { stamp, writes, change_log_budget };
-                encode(if in_micros { Command::WriteInMicros(batch) } else { Command::Write(batch) })
-            },
-        ),
+        10 => (budget, stamp.clone(), proptest::collection::vec(any_write(), 1..5))
+            .prop_map(|(budget, stamp, writes)| batch_within(budget, stamp, writes)),
         // The groups 0 and 2, whose keys surround those of group 1, are written to and deleted.
         3 => (stamp.clone(), proptest::collection::vec((any_write(), any_other_group(), any::<bool>()), 1..6)).prop_map(|(stamp, writes)| {
             let elsewhere = |(write, feature_group, is_last)| Write { feature_group, slot: if is_last { 4000 } else { SLOT }, ..write };
-            batch_in_micros(stamp, writes.into_iter().map(elsewhere).collect())
+            batch(stamp, writes.into_iter().map(elsewhere).collect())
         }),
         2 => (stamp.clone(), proptest::collection::vec(any_other_group(), 0..2), 0_u32..5)
             .prop_map(|(stamp, groups, work_max)| free(stamp, &groups, work_max)),
@@ -244,7 +234,7 @@ pub(crate) struct Oracle {
 impl Oracle {
     pub(crate) fn take(&mut self, command: &Bytes, outcomes: &[WriteOutcome]) {
         let batch = match ShardCommand::decode(command.clone()).expect("own bytes").command {
-            Some(Command::Write(batch) | Command::WriteInMicros(batch)) => batch,
+            Some(Command::Write(batch)) => batch,
             Some(Command::Erase(erase)) => {
                 return erase.keys.iter().for_each(|key| drop(self.accepted.remove(&key.record)));
             }

@@ -20,7 +20,7 @@ fn with_records() -> Arc<ShardStore> {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
     let lasting = Write { record: Bytes::from_static(b"lasting"), ..put_row(2, 10, &[(0, "lasting")], None) };
-    apply(&store, 2, &batch(100, vec![put_row(1, 10, &[(0, "r")], Some(60)), lasting]));
+    apply(&store, 2, &batch(100_000, vec![put_row(1, 10, &[(0, "r")], Some(60)), lasting]));
     store.checkpoint().expect("is written");
     store
 }
@@ -56,7 +56,7 @@ fn scan_continues_after_the_last_page() {
         let ttl = (n % 5 != 0).then_some(60);
         let write = put_row(n.into(), 10, &[(0, "x")], ttl);
         let write = Write { record: Bytes::from(format!("record {n:02}")), offline: false, ..write };
-        apply(&store, u64::from(n) + 2, &batch(100, vec![write]));
+        apply(&store, u64::from(n) + 2, &batch(100_000, vec![write]));
     }
     store.checkpoint().expect("is written");
     for page_cells in [1, 7, 24, 25, 26] {
@@ -78,24 +78,24 @@ fn scan_continues_after_the_last_page() {
 fn expired_record_loses_its_row_and_still_outranks_older_events() {
     let store = with_records();
     let write = confirmed(&store, 5);
-    assert_eq!((write.based_on, write.epoch, write.now_nanos), (101, crate::commands::EPOCH, 0));
-    assert_eq!(statuses(&apply(&store, 3, &batch(200, vec![write]))), [Status::Applied]);
+    assert_eq!((write.based_on, write.epoch, write.now_nanos), (101_000, crate::commands::EPOCH, 0));
+    assert_eq!(statuses(&apply(&store, 3, &batch(200_000, vec![write]))), [Status::Applied]);
     assert_eq!(read(&store, "r").status(), Found::NotFound);
     assert_eq!(read(&store, "lasting").status(), Found::Found);
     store.checkpoint().expect("is written");
     assert_eq!(found(&store, 1_000), []);
 
-    apply(&store, 4, &seal(300));
+    apply(&store, 4, &seal(300_000));
     let events = decode_segment(&store.segments_after(0, usize::MAX).segments[0]).expect("whole");
     let deleted = events.last().and_then(|event| event.write.clone()).expect("a write");
     assert_eq!((deleted.kind(), deleted.event_seconds, deleted.based_on), (WriteKind::Expiry, 70, 0));
     assert_eq!(events.len(), 3);
     let older = vec![put(6, "r", 9), delete(7, "r", 9, WriteKind::HardDelete)];
-    assert_eq!(statuses(&apply(&store, 5, &batch(400, older))), [Status::Superseded, Status::StaleHardDelete]);
+    assert_eq!(statuses(&apply(&store, 5, &batch(400_000, older))), [Status::Superseded, Status::StaleHardDelete]);
     let expired = read(&store, "r");
-    assert_eq!((expired.expired, expired.event_seconds, expired.origin), (true, 10, Some(100)));
+    assert_eq!((expired.expired, expired.event_seconds, expired.origin), (true, 10, Some(100_000)));
     // An event from before the time of the expiry is not hidden by it.
-    assert_eq!(statuses(&apply(&store, 6, &batch(500, vec![put(8, "r", 10)]))), [Status::Applied]);
+    assert_eq!(statuses(&apply(&store, 6, &batch(500_000, vec![put(8, "r", 10)]))), [Status::Applied]);
     assert_eq!((read(&store, "r").status(), read(&store, "r").expired), (Found::Found, false));
 }
 
@@ -112,9 +112,9 @@ fn record_written_in_the_meantime_is_kept() {
     for write in between {
         let store = with_records();
         let expiry = confirmed(&store, 5);
-        apply(&store, 3, &batch(200, vec![write.clone()]));
+        apply(&store, 3, &batch(200_000, vec![write.clone()]));
         let before = (read(&store, "r"), store.status().state_hash, store.change_log().last_sequence);
-        assert_eq!(statuses(&apply(&store, 4, &batch(300, vec![expiry]))), [Status::Raced], "{write:?}");
+        assert_eq!(statuses(&apply(&store, 4, &batch(300_000, vec![expiry]))), [Status::Raced], "{write:?}");
         let after = (read(&store, "r"), store.status().state_hash, store.change_log().last_sequence);
         assert_eq!(after, before, "{write:?}");
     }
@@ -130,7 +130,7 @@ fn expiry_is_confirmed_only_at_the_records_own_time() {
     assert_eq!(asked(Write { record: Bytes::from_static(b"lasting"), ..expiry(5, 70, 70) }), None);
     assert_eq!(asked(Write { record: Bytes::from_static(b"nobody"), ..expiry(5, 70, 70) }), None);
     assert_eq!(asked(Write { slot: SLOT + 1, ..expiry(5, 70, 70) }), None, "not this shard's");
-    apply(&store, 3, &batch(200, vec![put_row(6, 20, &[(0, "r")], Some(60))]));
+    apply(&store, 3, &batch(200_000, vec![put_row(6, 20, &[(0, "r")], Some(60))]));
     assert_eq!(asked(expiry(5, 70, 79)), None, "the tree's row is not the latest one");
     assert!(asked(expiry(5, 80, 80)).is_some());
     assert!(store.failure().is_none());
@@ -140,12 +140,12 @@ fn expiry_is_confirmed_only_at_the_records_own_time() {
 fn expiry_replayed_into_rows_that_are_ahead_changes_nothing() {
     let (tree, store) = fresh();
     let first = put_row(1, 10, &[(0, "r")], Some(60));
-    let mut entries = vec![open_slots(), batch(100, vec![first])];
+    let mut entries = vec![open_slots(), batch(100_000, vec![first])];
     apply_all(&store, &entries);
     store.checkpoint().expect("is written");
-    let expired = batch(200, vec![confirmed(&store, 5)]);
-    let later = batch(300, vec![put_row(6, 15, &[(0, "r")], None), delete(7, "r", 16, WriteKind::HardDelete)]);
-    entries.extend([expired, later, batch(400, vec![put(8, "r", 9)])]);
+    let expired = batch(200_000, vec![confirmed(&store, 5)]);
+    let later = batch(300_000, vec![put_row(6, 15, &[(0, "r")], None), delete(7, "r", 16, WriteKind::HardDelete)]);
+    entries.extend([expired, later, batch(400_000, vec![put(8, "r", 9)])]);
     apply_all(&store, &entries);
     let before = snapshot(&store);
     store.close().expect("is written");

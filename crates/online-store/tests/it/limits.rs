@@ -25,15 +25,15 @@ use crate::tree::TestTree;
 fn retry_is_recognised_and_has_no_effect() {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
-    let first = apply(&store, 2, &batch(100, vec![put(1, "r", 1), put(1, "r", 1)]));
+    let first = apply(&store, 2, &batch(100_000, vec![put(1, "r", 1), put(1, "r", 1)]));
     assert_eq!(statuses(&first), [Status::Applied, Status::Duplicate]);
-    assert_eq!((first[0].stamp, first[1].stamp), (100, 100), "a retry returns the stamp of the first attempt");
+    assert_eq!((first[0].stamp, first[1].stamp), (100_000, 100_000), "a retry returns the stamp of the first attempt");
     let hash = store.status().state_hash;
-    assert_eq!(statuses(&apply(&store, 3, &batch(200, vec![put(1, "r", 9)]))), [Status::Duplicate]);
+    assert_eq!(statuses(&apply(&store, 3, &batch(200_000, vec![put(1, "r", 9)]))), [Status::Duplicate]);
     assert_eq!((store.status().state_hash, store.change_log().last_sequence), (hash, 1));
     // After twelve other writes the id is outside the window, and a retry would count as a new write.
-    apply(&store, 4, &batch(300, (2..14).map(|id| put(id, "other", 1)).collect()));
-    assert_eq!(statuses(&apply(&store, 5, &batch(400, vec![put(1, "r", 1)]))), [Status::Applied]);
+    apply(&store, 4, &batch(300_000, (2..14).map(|id| put(id, "other", 1)).collect()));
+    assert_eq!(statuses(&apply(&store, 5, &batch(400_000, vec![put(1, "r", 1)]))), [Status::Applied]);
 }
 
 #[test]
@@ -43,11 +43,11 @@ fn retry_is_recognised_after_a_leaders_clock_jumped() {
     // With the window of real shards.
     let store = ShardStore::open(tree, Recovery::Rebuild, SETTINGS).expect("opens");
     apply(&store, 1, &open_slots());
-    apply(&store, 2, &batch(100, vec![put(1, "r", 1)]));
-    let outcomes = apply(&store, 3, &batch(100 + HOUR, vec![put(2, "r", 2), put(1, "r", 1)]));
+    apply(&store, 2, &batch(100_000, vec![put(1, "r", 1)]));
+    let outcomes = apply(&store, 3, &batch(100_000 + HOUR, vec![put(2, "r", 2), put(1, "r", 1)]));
     assert_eq!(statuses(&outcomes), [Status::Applied, Status::Duplicate]);
-    assert_eq!(outcomes[1].stamp, 100);
-    assert_eq!(statuses(&apply(&store, 4, &batch(100 + 2 * HOUR, vec![put(1, "r", 1)]))), [Status::Duplicate]);
+    assert_eq!(outcomes[1].stamp, 100_000);
+    assert_eq!(statuses(&apply(&store, 4, &batch(100_000 + 2 * HOUR, vec![put(1, "r", 1)]))), [Status::Duplicate]);
     assert_eq!(store.change_log().last_sequence, 2);
 }
 
@@ -131,15 +131,15 @@ fn full_change_log_refuses_writes_and_recovers_after_a_trim() {
     assert_eq!(next(Write { offline: false, ..put(id + 1, "r", 1) }), Status::Applied, "online-only writes continue");
     assert_eq!(read(&store, "r").status(), row_result::Status::Found);
     let last = store.change_log().last_sequence;
-    apply(&store, 9_000, &seal(9_000));
-    assert_eq!(store.segments_after(0, 1).segments[0].sealed_at, 9_000);
+    apply(&store, 9_000, &seal(9_000_000));
+    assert_eq!(store.segments_after(0, 1).segments[0].sealed_at, 9_000_000);
     apply(&store, 9_001, &trim(last + 1));
     assert_eq!(store.pressure(), Pressure::Refuse, "an offset beyond the sealed events is ignored");
     apply(&store, 9_002, &trim(last));
     assert_eq!(store.change_log().bytes, 0);
     let outcomes = apply(&store, 9_003, &batch(1, vec![put(id, "r", 1)]));
     assert_eq!(statuses(&outcomes), [Status::Applied]);
-    assert_eq!((store.change_log().last_sequence, outcomes[0].stamp), (last + 1, 9_001));
+    assert_eq!((store.change_log().last_sequence, outcomes[0].stamp), (last + 1, 9_001_000));
     assert_eq!(store.open_segment().events, 1);
 }
 
@@ -228,10 +228,10 @@ fn read_projects_the_row_and_reports_an_unreadable_one() {
     let event_time = EventTime::from_parts(5, 0).expect("in range");
     let record = Record { identifier, event_time, values, ttl: None };
     let row = granary_row::encode(&record, SchemaVersion(1));
-    apply(&store, 2, &batch(9, vec![Write { row: row.clone(), ..put(1, "r", 5) }, put(2, "no row", 5)]));
+    apply(&store, 2, &batch(9_000, vec![Write { row: row.clone(), ..put(1, "r", 5) }, put(2, "no row", 5)]));
 
     let whole = store.read(&key("r"), &[]);
-    assert_eq!((whole.row, whole.event_seconds, whole.event_nanos, whole.stamp), (row.clone(), 5, 0, 9));
+    assert_eq!((whole.row, whole.event_seconds, whole.event_nanos, whole.stamp), (row.clone(), 5, 0, 9_000));
     let projected = store.read(&key("r"), &[FeatureOrdinal(4)]);
     assert_eq!(projected.row, granary_row::project(&row, &[FeatureOrdinal(4)]).expect("a row"));
     assert_eq!(store.read(&key("no row"), &[FeatureOrdinal(4)]).status(), row_result::Status::Corrupt);

@@ -111,7 +111,7 @@ fn deleted_and_expired_records_are_not_listed() {
     let with_rows = ShardListRequest { rows: Some(Projection::default()), ..request(10) };
     let Listed::Listed(page) = store.list(&with_rows).expect("whole") else { panic!("owned") };
     let found = page.records[1].row.clone().expect("a row");
-    assert_eq!((found.row, found.event_seconds, found.stamp), (row(None), 1, 1));
+    assert_eq!((found.row, found.event_seconds, found.stamp), (row(None), 1, 1_000));
 }
 
 #[test]

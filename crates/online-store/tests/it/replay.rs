@@ -317,6 +317,6 @@ fn tree_older_than_the_own_snapshot_is_restored_from_it() {
     // Entry 3 was blank: it has an index but was never applied.
     store.restore(3, true, &mut body.as_slice()).expect("is restored");
     assert_eq!(store.status().applied_index, 3);
-    assert_eq!(read(&store, "r").stamp, 1);
+    assert_eq!(read(&store, "r").stamp, 1_000);
     assert_eq!(apply(&store, 3, &batch(1, vec![put(2, "r", 2)])), [], "already in the snapshot");
 }

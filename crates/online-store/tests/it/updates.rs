@@ -52,7 +52,7 @@ fn with_record() -> std::sync::Arc<ShardStore> {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
     let first = put_row(1, 10, &[(0, "r"), (1, "one"), (3, "three")], Some(60));
-    assert_eq!(statuses(&apply(&store, 2, &batch(100, vec![first]))), [Status::Applied]);
+    assert_eq!(statuses(&apply(&store, 2, &batch(100_000, vec![first]))), [Status::Applied]);
     store
 }
 
@@ -60,22 +60,22 @@ fn with_record() -> std::sync::Arc<ShardStore> {
 fn update_changes_only_its_features_and_logs_the_whole_record() {
     let store = with_record();
     let entry = merged(&store, &update(2, None, &[(1, "uno"), (2, "dos")], None));
-    assert_eq!((entry.event_seconds, entry.based_on), (10, 100));
-    assert_eq!(statuses(&apply(&store, 3, &batch(200, vec![entry]))), [Status::Applied]);
+    assert_eq!((entry.event_seconds, entry.based_on), (10, 100_000));
+    assert_eq!(statuses(&apply(&store, 3, &batch(200_000, vec![entry]))), [Status::Applied]);
     let found = read(&store, "r");
     let expected = [(0, "r"), (1, "uno"), (2, "dos"), (3, "three")].map(|(at, text)| (at, text.to_owned()));
     assert_eq!(texts(&found.row), expected);
     let view = RowView::open(&found.row).expect("a row");
     assert_eq!((view.ttl_seconds(), view.schema_version()), (Some(60), SchemaVersion(2)), "the time to live stays");
-    assert_eq!((found.event_seconds, found.stamp), (10, 200));
+    assert_eq!((found.event_seconds, found.stamp), (10, 200_000));
 
     let entry = merged(&store, &update(3, Some(11), &[(3, "tres")], Some(90)));
-    apply(&store, 4, &batch(300, vec![entry]));
+    apply(&store, 4, &batch(300_000, vec![entry]));
     let found = read(&store, "r");
     assert_eq!(RowView::open(&found.row).expect("a row").ttl_seconds(), Some(90));
     assert_eq!(found.event_seconds, 11);
 
-    apply(&store, 5, &seal(400));
+    apply(&store, 5, &seal(400_000));
     let segments = store.segments_after(0, usize::MAX).segments;
     let events = decode_segment(&segments[0]).expect("whole");
     let written = events[1].write.clone().expect("a write");
@@ -105,9 +105,9 @@ fn missing_or_newer_record_is_not_updated() {
     assert_eq!(settled(&store, &update(2, None, &[(1, &long)], None)), Status::RecordTooLong);
     merged(&store, &update(2, None, &[(1, &long[1..])], None));
 
-    apply(&store, 3, &batch(200, vec![delete(5, "r", 11, WriteKind::SoftDelete)]));
+    apply(&store, 3, &batch(200_000, vec![delete(5, "r", 11, WriteKind::SoftDelete)]));
     assert_eq!(settled(&store, &update(2, Some(12), &[(1, "x")], None)), Status::NoRecord);
-    apply(&store, 4, &batch(300, vec![delete(6, "r", 12, WriteKind::HardDelete)]));
+    apply(&store, 4, &batch(300_000, vec![delete(6, "r", 12, WriteKind::HardDelete)]));
     assert_eq!(settled(&store, &update(2, Some(13), &[(1, "x")], None)), Status::NoRecord);
     assert!(store.failure().is_none());
 }
@@ -116,7 +116,7 @@ fn missing_or_newer_record_is_not_updated() {
 fn unreadable_row_is_not_a_missing_record() {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
-    apply(&store, 2, &batch(100, vec![put(1, "r", 10)]));
+    apply(&store, 2, &batch(100_000, vec![put(1, "r", 10)]));
     assert_eq!(settled(&store, &update(2, None, &[(1, "x")], None)), Status::RowUnreadable);
     let store = with_record();
     let garbled = Write { row: Bytes::from_static(b"no row"), ..update(2, None, &[], None) };
@@ -128,7 +128,7 @@ fn unreadable_row_is_not_a_missing_record() {
 fn updates_are_not_merged_while_rows_are_replaced() {
     let (tree, store) = fresh();
     apply(&store, 1, &open_slots());
-    apply(&store, 2, &batch(100, vec![put_row(1, 10, &[(0, "r")], None)]));
+    apply(&store, 2, &batch(100_000, vec![put_row(1, 10, &[(0, "r")], None)]));
     let body = snapshot(&store);
     let meanwhile = std::thread::scope(|scope| {
         tree.hold();
@@ -150,11 +150,11 @@ fn retry_is_recognised_before_any_other_check() {
     let store = with_record();
     let first = update(2, Some(20), &[(1, "x")], None);
     let entry = merged(&store, &first);
-    apply(&store, 3, &batch(200, vec![entry.clone()]));
+    apply(&store, 3, &batch(200_000, vec![entry.clone()]));
     assert_eq!(settled(&store, &first), Status::Duplicate);
     // An attempt that was merged before the first one was applied.
-    assert_eq!(statuses(&apply(&store, 4, &batch(300, vec![entry]))), [Status::Duplicate]);
-    apply(&store, 5, &batch(400, vec![delete(5, "r", 30, WriteKind::HardDelete)]));
+    assert_eq!(statuses(&apply(&store, 4, &batch(300_000, vec![entry]))), [Status::Duplicate]);
+    apply(&store, 5, &batch(400_000, vec![delete(5, "r", 30, WriteKind::HardDelete)]));
     assert_eq!(settled(&store, &first), Status::Duplicate, "even if the record was deleted");
 }
 
@@ -171,24 +171,24 @@ fn any_write_in_between_requires_another_merge() {
     for (what, write) in between {
         let store = with_record();
         let entry = merged(&store, &update(2, Some(20), &[(1, "x")], None));
-        apply(&store, 3, &batch(200, vec![write.clone()]));
+        apply(&store, 3, &batch(200_000, vec![write.clone()]));
         let before = (read(&store, "r"), store.status());
-        assert_eq!(statuses(&apply(&store, 4, &batch(300, vec![entry.clone()]))), [Status::Raced], "{what}");
+        assert_eq!(statuses(&apply(&store, 4, &batch(300_000, vec![entry.clone()]))), [Status::Raced], "{what}");
         let after = (read(&store, "r"), store.status());
         assert_eq!(after.0, before.0, "{what}");
         assert_eq!(after.1.recent_writes, before.1.recent_writes, "{what}");
         assert_eq!((after.1.state_hash, after.1.last_stamp), (before.1.state_hash, before.1.last_stamp), "{what}");
         // Also within one entry.
         let store = with_record();
-        let outcomes = apply(&store, 3, &batch(200, vec![write, entry]));
+        let outcomes = apply(&store, 3, &batch(200_000, vec![write, entry]));
         assert_eq!(outcomes[1].status(), Status::Raced, "{what}");
     }
     // Writes that do not change the record's online value do not matter.
     let store = with_record();
     let entry = merged(&store, &update(2, Some(20), &[(1, "x")], None));
     let others = vec![put(5, "another", 11), Write { online: false, ..put(6, "r", 30) }];
-    apply(&store, 3, &batch(200, others));
-    assert_eq!(statuses(&apply(&store, 4, &batch(300, vec![entry]))), [Status::Applied]);
+    apply(&store, 3, &batch(200_000, others));
+    assert_eq!(statuses(&apply(&store, 4, &batch(300_000, vec![entry]))), [Status::Applied]);
 }
 
 #[test]
@@ -196,9 +196,9 @@ fn first_of_two_updates_of_a_record_in_one_entry_is_applied() {
     let store = with_record();
     let entries =
         vec![merged(&store, &update(2, None, &[(1, "a")], None)), merged(&store, &update(3, None, &[(3, "b")], None))];
-    assert_eq!(statuses(&apply(&store, 3, &batch(200, entries))), [Status::Applied, Status::Raced]);
+    assert_eq!(statuses(&apply(&store, 3, &batch(200_000, entries))), [Status::Applied, Status::Raced]);
     let again = merged(&store, &update(3, None, &[(3, "b")], None));
-    assert_eq!(statuses(&apply(&store, 4, &batch(300, vec![again]))), [Status::Applied]);
+    assert_eq!(statuses(&apply(&store, 4, &batch(300_000, vec![again]))), [Status::Applied]);
     let expected = [(0, "r"), (1, "a"), (3, "b")].map(|(at, text)| (at, text.to_owned()));
     assert_eq!(texts(&read(&store, "r").row), expected);
 }
@@ -211,7 +211,7 @@ fn replay_into_a_row_that_is_ahead_has_the_same_outcomes_and_events() {
         let mut entries = vec![(1_u64, open_slots())];
         let mut newest = None;
         let first = put_row(1, 10, &[(0, "r"), (1, "one")], None);
-        entries.push((2, batch(100, vec![first])));
+        entries.push((2, batch(100_000, vec![first])));
         for (index, command) in &entries {
             apply(&store, *index, command);
         }

@@ -82,7 +82,7 @@ pub fn feature_group_to_wire(group: &FeatureGroup) -> wire::FeatureGroup {
 /// `Invalid`, naming the field.
 pub fn feature_group_from_wire(group: &wire::FeatureGroup) -> Result<FeatureGroup, Error> {
     let mut features = features_from_wire(0, &group.features)?;
-    // In catalogs of older versions features have no times of their own, and take the group's.
+    // Features without times of their own take the group's.
     for feature in &mut features {
         if feature.created_at_ms == 0 {
             feature.created_at_ms = group.created_at_ms;
