@@ -1,7 +1,6 @@
 """What the chart renders, above all for what the test cluster cannot run. Only the last test needs a cluster."""
 
 import json
-import re
 import subprocess
 
 import pytest
@@ -54,17 +53,6 @@ def test_lint():
 def test_mistakes_are_refused_with_the_right_word(values, message):
     with pytest.raises(HelmError, match=message):
         render(TOOLS, values)
-
-
-def test_the_schema_has_the_keys_of_the_binary():
-    reference = subprocess.check_output([granary_binary(), "config", "--reference"], text=True)
-    sections = re.findall(r"^## \[(\w+)]\n(.*?)(?=^## |\Z)", reference, re.M | re.S)
-    keys = {name: set(re.findall(r"^\| `(\w+)`", table, re.M)) for name, table in sections}
-    # The chart has values of its own for these.
-    keys["cluster"] -= {"seeds", "shards", "replicas"}
-    keys["node"] -= {"advertise", "data_dir"}
-    schema = json.loads((CHART / "values.schema.json").read_text())["definitions"]["config"]["properties"]
-    assert {name: set(section["propertyNames"]["enum"]) for name, section in schema.items()} == keys
 
 
 def test_helm_cannot_stop_nodes():

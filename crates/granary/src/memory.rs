@@ -1,6 +1,6 @@
 //! The memory budget of the process: what it may use, and how its services divide that.
 //!
-//! The limit is that of the container, or [`crate::config::Memory::limit`]. The kernel kills a process beyond it, so
+//! The limit is that of the container, or `memory.limit`. The kernel kills a process beyond it, so
 //! everything that grows with data or load has a part of it. The parts are not all full at once, and the rest is for what
 //! has none: threads, connections, messages in flight, and what the allocator keeps.
 //!

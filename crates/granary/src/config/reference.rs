@@ -30,7 +30,7 @@ pub(crate) fn reference() -> String {
     let defaults = Config::default();
     let mut text = String::from(
         "# Configuration\n\n\
-         <!-- Generated: cargo run -- config --reference > docs/operations/config.md (a test compares) -->\n\n\
+         <!-- Generated from crates/granary/src/config/keys.rs by: GRANARY_UPDATE=1 cargo test -p granary generated -->\n\n\
          Every key has a default that suits a laptop. Later layers override earlier ones: defaults, the TOML file\n\
          (`--config granary.toml`), the environment (`GRANARY__SECTION__KEY`), flags (`--set section.key=value`, and\n\
          flags of a role such as `--listen`). Unknown keys are refused, and all mistakes are reported at once.\n\
@@ -85,10 +85,38 @@ mod tests {
         assert_eq!(load(&sources), Ok(config));
     }
 
+    /// The keys for which the chart has values of its own.
+    const SET_BY_THE_CHART: [&str; 5] =
+        ["cluster.seeds", "cluster.shards", "cluster.replicas", "node.advertise", "node.data_dir"];
+
+    /// The chart's schema with the current keys in its definition `config`.
+    fn with_current_keys(schema: &str) -> String {
+        let sections: Vec<&[Key]> = KEYS.chunk_by(|one, next| one.section == next.section).collect();
+        let object = |names: Vec<&str>| format!(r#""type": "object", "propertyNames": {{"enum": {names:?}}}"#);
+        let section = |keys: &&[Key]| {
+            let allowed = keys.iter().filter(|key| !SET_BY_THE_CHART.contains(&key.path().as_str()));
+            format!("        {:?}: {{{}}}", keys[0].section, object(allowed.map(|key| key.name).collect()))
+        };
+        let (before, rest) = schema.split_once("\n    \"config\": {\n").expect("the definition");
+        let (_, after) = rest.split_once("\n    },\n").expect("its end");
+        format!(
+            "{before}\n    \"config\": {{\n      {},\n      \"properties\": {{\n{}\n      }}\n    }},\n{after}",
+            object(sections.iter().map(|keys| keys[0].section).collect()),
+            sections.iter().map(section).collect::<Vec<_>>().join(",\n")
+        )
+    }
+
     #[test]
-    fn the_documentation_has_the_current_reference() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operations/config.md");
-        let written = std::fs::read_to_string(path).expect("docs/operations/config.md exists");
-        assert!(written == reference(), "update it: cargo run -- config --reference > docs/operations/config.md");
+    fn generated_files_have_the_current_keys() {
+        let check = |file: &str, generate: fn(&str) -> String| {
+            let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
+            let written = std::fs::read_to_string(&path).expect(file);
+            if std::env::var_os("GRANARY_UPDATE").is_some() {
+                return std::fs::write(path, generate(&written)).expect(file);
+            }
+            assert!(written == generate(&written), "update {file}: GRANARY_UPDATE=1 cargo test -p granary generated");
+        };
+        check("docs/operations/config.md", |_| reference());
+        check("deploy/helm/granary/values.schema.json", with_current_keys);
     }
 }

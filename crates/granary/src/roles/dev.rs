@@ -101,7 +101,7 @@ pub(crate) async fn start_for_demo(
     runtime: Runtime,
 ) -> anyhow::Result<Cluster> {
     config.router.listen = "127.0.0.1:0".to_owned();
-    (config.auth, config.tls) = Default::default();
+    (config.auth, config.tls) = (Config::default().auth, Config::default().tls);
     // The demo waits for the offline store. A longer interval, as in production, would only make fewer files.
     config.compactor.flush_interval = config.compactor.flush_interval.min(Duration::from_secs(2));
     let temporary = match data_dir {
