@@ -1,6 +1,7 @@
 //! The state that all callers of a process share: the current policies, the administrators, and the logs.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -8,9 +9,13 @@ use std::time::Duration;
 use granary_catalog::{CatalogView, Policies};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
+use serde_json::Value;
 use tokio::sync::watch;
 
+use crate::action::Action;
+use crate::audit::Change;
 use crate::decision::CompiledPolicies;
+use crate::entities::{self, Resource};
 use crate::principal::{CLUSTER, Principal};
 use crate::refusals::Refusals;
 
@@ -32,6 +37,21 @@ pub(crate) struct Authorizer {
 }
 
 impl Authorizer {
+    /// An entry of the audit log, without a principal and with an unknown outcome.
+    pub(crate) fn change(&self, source_ip: IpAddr, action: Action, resource: Resource<'_>, details: Value) -> Change {
+        Change {
+            file: self.audit_log.clone(),
+            time: entities::time_text(self.runtime.now_millis()),
+            principal: None,
+            source_ip,
+            action: action.name(),
+            resource: resource.to_string(),
+            details,
+            outcome: "unknown",
+            error: None,
+        }
+    }
+
     pub(crate) fn is_administrator(&self, principal: &Principal) -> bool {
         let includes = |entry: &String| match entry.strip_prefix("role:") {
             Some(role) => principal.roles().contains(role),

@@ -307,20 +307,3 @@ impl Caller {
         Ok((Decision::ByPolicies(verdict), hidden))
     }
 }
-
-impl Authorizer {
-    /// An entry of the audit log, without a principal and with an unknown outcome.
-    pub(crate) fn change(&self, source_ip: IpAddr, action: Action, resource: Resource<'_>, details: Value) -> Change {
-        Change {
-            file: self.audit_log.clone(),
-            time: entities::time_text(self.runtime.now_millis()),
-            principal: None,
-            source_ip,
-            action: action.name(),
-            resource: resource.to_string(),
-            details,
-            outcome: "unknown",
-            error: None,
-        }
-    }
-}
