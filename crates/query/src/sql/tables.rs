@@ -8,6 +8,7 @@
 
 pub(crate) mod catalog;
 mod computed_column;
+mod constant_filters;
 pub(crate) mod file_columns;
 mod imported_rows;
 pub(crate) mod information_schema;

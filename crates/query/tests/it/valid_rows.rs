@@ -53,6 +53,11 @@ async fn the_marker_of_an_expiry_is_left_out_if_a_late_event_has_kept_its_record
     assert_eq!(rows(&mut fixture, "customers WHERE is_deleted AND age IS NULL").await, "a06e c06e d06e e06e");
     assert_eq!(rows(&mut fixture, "customers WHERE event_time LIKE '%T06%' AND id < 'c'").await, "a06e");
     assert_eq!(rows(&mut fixture, r#""customers$raw" WHERE id = 'b'"#).await, "b02p b03p b04p b06e b07e");
+    for filter in
+        ["age > 0 AND is_deleted", "id = 'a' AND NOT (age = 9) AND is_deleted", "id = NULL AND NOT is_deleted"]
+    {
+        assert_eq!(rows(&mut fixture, &format!("customers WHERE {filter}")).await, "", "{filter}");
+    }
 
     let plan = fixture.sql("EXPLAIN SELECT * FROM customers WHERE NOT is_deleted AND age > 0").await.expect("a plan");
     assert_eq!(plan.concat().concat().matches("last_value").count(), 0, "live rows need no search for markers");

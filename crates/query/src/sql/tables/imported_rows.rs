@@ -35,6 +35,7 @@ use granary_offline_store::{
 use granary_types::{EventTime, Feature, FeatureType, WriteStamp};
 
 use super::computed_column::{FILE, derive, timestamp};
+use super::constant_filters::WithoutConstantFilters;
 use super::file_columns::FileMetadata;
 use crate::Error;
 
@@ -98,11 +99,11 @@ pub(crate) async fn provider(
             None => all,
         }
     };
-    let plain = builder().await?;
+    let plain: Arc<dyn TableProvider> = Arc::new(WithoutConstantFilters(builder().await?));
     if times.0.is_empty() && files.is_none() {
         return Ok(plain);
     }
-    let with_file = builder().with_file_column(FILE).await?;
+    let with_file: Arc<dyn TableProvider> = Arc::new(WithoutConstantFilters(builder().with_file_column(FILE).await?));
     let Some(files) = files else { return Ok(with_filled_columns(table, times, plain, with_file, &[])?) };
     let hidden = files.columns();
     if times.0.is_empty() {
