@@ -62,7 +62,7 @@ def trips(runtime, group, user):
 
 def for_each_archive(directory):
     archives = sorted(directory.glob("*.tar.xz"))
-    assert archives, f"no archive in {directory}"
+    assert archives or __name__ == "__main__", f"no archive in {directory}"
     return pytest.mark.parametrize("former", archives, ids=lambda path: path.name.split(".")[0])
 
 
