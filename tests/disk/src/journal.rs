@@ -15,7 +15,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::model::Model;
 use crate::tree::Files;
 
 const MAGIC: u32 = 0x6b73_6964;
@@ -118,15 +117,6 @@ impl Journal {
             Change::Note(text) => Some(&text[..]),
             _ => None,
         })
-    }
-
-    /// The files as the process saw them after the first `at` operations, whether synced or not.
-    pub fn files(&self, at: usize) -> Files {
-        let mut model = Model::new(&self.before);
-        for (index, record) in self.records[..at].iter().enumerate() {
-            model.apply(index, record, &mut |_| true);
-        }
-        model.files_with(usize::MAX, &mut |_, _| true)
     }
 }
 

@@ -46,7 +46,8 @@ mod tree;
 
 pub use faults::{Fault, Op, errno};
 pub use journal::{Change, Journal, Record};
-pub use power_cut::{Order, PAGE_BYTES, PowerCut};
+pub use model::PAGE_BYTES;
+pub use power_cut::{Order, PowerCut};
 pub use tree::{Files, Node};
 
 const SOURCE: &str = include_str!("shim.c");

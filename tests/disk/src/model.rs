@@ -8,8 +8,11 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
-use crate::journal::{Change, Record};
+use crate::journal::{Change, Journal, Record};
 use crate::tree::{Files, Node};
+
+/// The size of a page, which is written completely or not at all.
+pub const PAGE_BYTES: u64 = 4_096;
 
 /// A change to the contents of a file that may not be durable.
 #[derive(Debug, Clone)]
@@ -124,7 +127,7 @@ impl Model {
     }
 
     fn write(&mut self, index: usize, handle: u64, offset: u64, data: &[u8]) {
-        let page = crate::PAGE_BYTES;
+        let page = PAGE_BYTES;
         let mut at = 0;
         while at < data.len() {
             let start = offset + at as u64;
@@ -140,8 +143,8 @@ impl Model {
         if self.writes_whole_pages {
             change.apply(&mut inode.cached);
             if let Pending::Page(offset, _) = change {
-                let start = offset - offset % crate::PAGE_BYTES;
-                let page = inode.cached.iter().skip(size(start)).take(size(crate::PAGE_BYTES));
+                let start = offset - offset % PAGE_BYTES;
+                let page = inode.cached.iter().skip(size(start)).take(size(PAGE_BYTES));
                 change = Pending::Page(start, page.copied().collect());
             }
         }
@@ -213,6 +216,17 @@ impl Model {
             Node::File(bytes)
         };
         Files(names.iter().map(|(path, id)| (path.clone(), node(id, present))).collect())
+    }
+}
+
+impl Journal {
+    /// The files as the process saw them after the first `at` operations, whether synced or not.
+    pub fn files(&self, at: usize) -> Files {
+        let mut model = Model::new(&self.before);
+        for (index, record) in self.records[..at].iter().enumerate() {
+            model.apply(index, record, &mut |_| true);
+        }
+        model.files_with(usize::MAX, &mut |_, _| true)
     }
 }
 

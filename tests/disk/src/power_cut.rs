@@ -10,9 +10,6 @@ use crate::journal::Journal;
 use crate::model::Model;
 use crate::tree::Files;
 
-/// The size of a page, which is written completely or not at all.
-pub const PAGE_BYTES: u64 = 4_096;
-
 /// Which unsynced changes may have reached the disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
