@@ -1,4 +1,4 @@
-//! Feast's API, without Feast itself. `tests/sagemaker/test_feast.py` compares the responses with Feast's.
+//! Feast's API, without Feast itself. `tests/e2e/feast/test_feast.py` compares the responses with Feast's.
 
 use serde_json::{Value, json};
 

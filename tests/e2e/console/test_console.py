@@ -1,0 +1,237 @@
+"""The console in Debian's Chromium: with no data, with little, and with 2,000 features.
+
+With CONSOLE_PICTURES, each page that is checked is saved as a picture in that directory.
+"""
+
+import datetime
+import json
+import os
+import re
+import urllib.parse
+
+import numpy
+import polars
+import pytest
+from playwright.sync_api import expect
+
+from chromium import browser, sign_in, visitor  # noqa: F401
+from secured import SALARY, Cluster, create_people
+from servers import wait_until
+
+SECTIONS = ["", "services", "training-sets", "sql", "cluster", "access"]
+SCREENS = {"light": {"width": 1_280, "height": 800}, "dark": {"width": 390, "height": 800}}
+
+# Returns what is wrong with a page for people who see little, use a screen reader, or have a small screen.
+AUDIT = """() => {
+  const channels = colour => colour.match(/[\\d.]+/g).map(Number);
+  const linear = value => (value /= 255) <= 0.03928 ? value / 12.92 : ((value + 0.055) / 1.055) ** 2.4;
+  const luminance = ([r, g, b]) => 0.2126 * linear(r) + 0.7152 * linear(g) + 0.0722 * linear(b) + 0.05;
+  const background = element => {
+    const colour = channels(getComputedStyle(element).backgroundColor);
+    return colour[3] === 0 ? background(element.parentElement) : colour;
+  };
+  const mistakes = [];
+  for (const element of document.body.querySelectorAll("*")) {
+    if ([...element.childNodes].some(node => node.nodeType === Node.TEXT_NODE && node.data.trim())) {
+      const text = channels(getComputedStyle(element)[element instanceof SVGElement ? "fill" : "color"]);
+      const ratio = luminance(text) / luminance(background(element));
+      if (Math.max(ratio, 1 / ratio) < 4.5) mistakes.push(`contrast of ${element.outerHTML}`);
+    }
+    const isControl = element.matches("input:not([type=hidden]), select, textarea, meter, svg:not([aria-hidden])");
+    if (isControl && !element.labels?.length && !element.ariaLabel) mistakes.push(`label of ${element.outerHTML}`);
+    if (element.matches("a, button, th") && !element.textContent.trim()) mistakes.push(`text of ${element.outerHTML}`);
+  }
+  if (document.querySelectorAll("h1").length !== 1) mistakes.push("one heading");
+  if (document.documentElement.scrollWidth > innerWidth) mistakes.push("wider than the screen");
+  if (/NaN|\\binf\\b/.test(document.body.innerHTML)) mistakes.push("a number that is none");
+  return mistakes;
+}"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("console")) as cluster:
+        cluster.analyst = cluster.add_key("analyst")
+        settings = {"node.served_sample_percent": 100, "compactor.statistics_interval": "0s"}
+        cluster.start(cluster.authentication | settings)
+        cluster.online, cluster.history = (it.client(cluster.admin) for it in (cluster.router, cluster.query))
+        cluster.console = f"{cluster.history.endpoint}/-/console/"
+        yield cluster
+
+
+def look(page, name):
+    """Checks the page as it is, light on a large screen and dark on a small one. Returns its text."""
+    for scheme, size in reversed(SCREENS.items()):
+        page.emulate_media(color_scheme=scheme)
+        page.set_viewport_size(size)
+        assert page.evaluate(AUDIT) == [], (name, scheme)
+        if directory := os.environ.get("CONSOLE_PICTURES"):
+            page.screenshot(path=f"{directory}/{name}-{scheme}.png", full_page=True)
+    return page.inner_text("main")
+
+
+def follow(page, name):
+    with page.expect_navigation():
+        page.get_by_role("link", name=name, exact=True).or_(page.get_by_role("button", name=name, exact=True)).first.click()
+
+
+def test_pages_without_data(browser, cluster):
+    with visitor(browser, cluster, cluster.admin) as page:
+        for path in SECTIONS:
+            assert page.goto(path).status == 200
+            look(page, f"empty-{path or 'groups'}")
+        assert page.goto("groups/none").status == 404 and "does not exist" in look(page, "missing")
+        cluster.online.granary("feature-group", "create", "new", "--record-identifier=id", "--event-time=at", "--feature=x:Integral")
+        for path in ["groups/new", "groups/new/features/x", "groups/new/record?id=1"]:
+            assert page.goto(path).status == 200
+            look(page, "empty-" + re.sub(r"\W", "-", path))
+
+
+@pytest.fixture(scope="module")
+def orders(cluster):
+    """A month of orders and a training set, and then a day in cents."""
+    random, now = numpy.random.default_rng(1), datetime.datetime.now(datetime.timezone.utc).timestamp()
+    types = {"id": "Integral", "at": "Fractional", "amount": "Fractional", "items": "Integral", "city": "String"}
+    cluster.online.granary(
+        "feature-group", "create", "orders", "--record-identifier=id", "--event-time=at", "--tag=owner=payments",
+        "--description=Recent orders of each customer.", *(f"--feature={name}:{kind}" for name, kind in types.items()))
+
+    def write(client, how, count, days, factor):
+        polars.DataFrame({
+            "id": numpy.arange(count) % 1_000, "at": (now - 86_400 * random.uniform(*days, count)).round(),
+            "amount": (factor * random.lognormal(3, 0.5, count)).round(2), "items": random.poisson(3, count),
+            "city": random.choice(["Bonn", "Graz", "<b>Oslo</b>"], count, p=[0.6, 0.3, 0.1]),
+        }).write_parquet(path := cluster.directory / f"{how}.parquet")
+        client.granary(how, "orders" if how == "load" else "--group=orders", path)
+
+    write(cluster.history, "load", 6_000, (1, 30), 1)
+    cluster.online.granary("feature-service", "create", "fraud", "--with=orders:amount,items,city")
+    spine = 'SELECT id, "at" AS cut FROM orders'
+    cluster.history.granary("training-set", "--spine", spine, "--cut-off=cut", "--service=fraud", "--name=fraud-q1",
+                            "--to", cluster.directory / "set.parquet")
+    write(cluster.online, "ingest", 500, (0, 0.5), 100)
+    cluster.online.granary("feature-group", "expect", "orders", "amount <= 1000", "freshness <= 12h")
+    cluster.online.granary("batch-get", "orders", *map(str, range(300)))
+    cluster.history.granary("feature-group", "check", "orders", code=9)
+
+
+def test_six_questions_without_javascript(browser, cluster, orders):
+    with visitor(browser, cluster, cluster.admin, java_script_enabled=False) as page:
+        text = page.inner_text("main")
+        assert "amount has drifted since training set fraud-q1" in text and "items has drifted" not in text
+        follow(page, "orders")
+        text = page.inner_text("main")
+        assert re.search(r"Newest event\s+\d+ (s|min) ago", text), "is it fresh"
+        assert "Service fraud, version 1" in text and "Training set fraud-q1" in text, "what breaks if it goes"
+        page.get_by_label("Look up a record").fill("7")
+        follow(page, "Show the record")
+        text = page.inner_text("main")
+        assert re.search(r"amount\s+[\d.]+\s+outside of [\d.]+ to [\d.]+ in training", text), "why is the score odd"
+        assert re.search(r"Written by\s+admin", text), "who wrote it"
+        follow(page, "Cluster")
+        assert page.get_by_role("cell", name="yes", exact=True).count() == 3, "is it safe to stop a node"
+
+
+def test_pages_with_data(browser, cluster, orders):
+    pages = {
+        "groups": ("", "2 findings"),
+        "search": ("?q=owner%3Dpayments+amo", "orders"),
+        "group": ("groups/orders", "violated by"),
+        "number": ("groups/orders/features/amount", "Over event time, by day"),
+        "integer": ("groups/orders/features/items?by=hour", "stable"),
+        "text": ("groups/orders/features/city", "<b>Oslo</b>"),
+        "record": ("groups/orders/record?id=7", "History"),
+        "wrong-record": ("groups/orders/record?id=x%27", "cannot be read"),
+        "services": ("services", "fraud"),
+        "service": ("services/fraud?key.id=7", "outside of"),
+        "training-sets": ("training-sets", "granary training-set rebuild fraud-q1"),
+        "sql": ("sql?q=" + urllib.parse.quote("SELECT * FROM orders"), "The first 500 rows"),
+        "wrong-sql": ("sql?q=SELECT+x+FROM+orders", "The query has failed"),
+    }
+    with visitor(browser, cluster, cluster.admin) as page:
+        for name, (path, text) in pages.items():
+            assert page.goto(path).status == 200 and text in look(page, name), name
+        page.goto("")
+        page.keyboard.press("Tab")
+        expect(page.get_by_role("link", name="Skip to the content")).to_be_focused()
+
+
+def test_pages_with_2000_features(browser, cluster):
+    names = [f"feature_{index}" for index in range(2_000)]
+    features = [f"--feature={name}:Fractional" for name in names]
+    cluster.online.granary("feature-group", "create", "wide", "--record-identifier=id", "--event-time=at", *features)
+    values = dict(zip(names, numpy.random.default_rng(1).normal(size=(2_000, 120))))
+    rows = polars.DataFrame({"id": [str(row) for row in range(120)], "at": "2024-01-01T00:00:00Z", **values})
+    rows.write_parquet(cluster.directory / "wide.parquet")
+    cluster.history.granary("load", "wide", cluster.directory / "wide.parquet", "--online")
+    cluster.history.granary("feature-group", "check", "wide")
+    with visitor(browser, cluster, cluster.admin) as page:
+        page.goto("groups/wide")
+        assert "1 to 100 of 2,002" in look(page, "wide")
+        page.get_by_label("Name or description").fill("_1999")
+        follow(page, "Search")
+        follow(page, "feature_1999")
+        assert "Distribution" in look(page, "wide-feature")
+        page.goto("groups/wide/record?id=7")
+        follow(page, "Next")
+        assert "feature_150" in look(page, "wide-record")
+
+
+def test_pages_have_the_permissions_of_the_visitor(browser, cluster, orders):
+    create_people(cluster.online, "people")
+    cluster.online.granary("feature-group", "expect", "people", f"salary <= {SALARY}")
+    cluster.history.granary("feature-group", "check", "people")
+    policy = """permit (principal == User::"analyst", action in [Action::"Read", Action::"Describe"], resource);
+        forbid (principal, action, resource == Feature::"people/salary");
+        forbid (principal, action, resource == FeatureGroup::"orders");"""
+    cluster.online.call("PutPolicy", name="analysts", text=policy)
+    analyst = cluster.query.client(cluster.analyst)
+    wait_until(lambda: analyst.http("GET", "/-/console/cluster")[0] == 403, 30, "the policy is pushed")
+    with visitor(browser, cluster, cluster.analyst) as page:
+        assert "people" in page.inner_text("main") and "orders" not in page.inner_text("main")
+        assert page.goto("groups/people/record?id=1").status == 200
+        assert "Lisbon" in page.content() and "salary" not in page.content()
+        for path in ["groups/orders", "groups/orders/features/amount", "groups/people/features/salary", "cluster"]:
+            assert page.goto(path).status == 403 and "is not authorized" in page.content(), path
+        for path in ["services/fraud?key.id=7", "sql?q=SELECT+*+FROM+orders", "access?principal=admin"]:
+            assert page.goto(path).status == 200 and "is not authorized" in page.content(), path
+        page.goto("training-sets")
+        assert "There is none to show" in page.content()
+    assert "salary" not in json.dumps(analyst.call("Profile", feature_group="people"))
+    statistics = analyst.granary("sql", 'SELECT feature FROM "people$statistics"')
+    assert "trips" in statistics and "salary" not in statistics
+    with visitor(browser, cluster, cluster.admin) as page:
+        page.goto("access?principal=analyst&group=people")
+        assert re.search(r"GetRecord\s+allowed\s+statement analysts/\S+ permits it\s+salary is hidden", look(page, "access"))
+
+
+def test_sessions(browser, cluster):
+    identity = cluster.add_key("admin")
+    with browser.new_context(base_url=cluster.console) as context:
+        page = context.new_page()
+        assert page.goto("cluster").status == 401
+        sign_in(page, type(identity)(key=(identity.key[0], "wrong")))
+        assert "its secret is wrong" in look(page, "sign-in")
+        sign_in(page, identity)
+        assert page.url.endswith("/cluster") and page.evaluate("document.cookie") == ""
+        [cookie] = context.cookies()
+        assert identity.key[1] not in cookie["value"]
+        header = {"cookie": f"{cookie['name']}={cookie['value']}"}
+        assert cluster.history.http("GET", "/-/offline/wait", headers=header)[0] == 401, "it is only for the console"
+        shared = cluster.history.http("GET", "/-/console/sql?q=SELECT+6*7", headers=header | {"sec-fetch-site": "cross-site"})
+        assert shared[0] == 200 and "comes from another site" in shared[1] and "<td>" not in shared[1]
+        cluster.remove_key(identity)
+        assert page.reload().status == 401 and "the session has ended" in page.content()
+        sign_in(page, cluster.issuer.identity("alice"))
+        follow(page, "Sign out sso:alice")
+        assert context.cookies() == []
+
+
+def test_the_cluster_page_updates_itself(browser, cluster):
+    """It stops a node, so it is the last test."""
+    with visitor(browser, cluster, cluster.admin) as page:
+        page.goto("cluster")
+        assert "No problems" in look(page, "cluster")
+        cluster.nodes[2].stop()
+        expect(page.get_by_text("node 3 does not respond")).to_be_visible(timeout=60_000)
+        assert "would have 1 of 3 replicas up to date" in look(page, "cluster-with-a-problem")

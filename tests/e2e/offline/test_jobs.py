@@ -1,0 +1,218 @@
+"""Jobs: they outlive their client and their process, can be cancelled, and pass permissions and the audit log."""
+
+import base64
+import contextlib
+import json
+import queue
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from file_search import files_with
+from secured import TIME, Cluster, definition
+from servers import wait_until
+from test_revert import now, online, put, trained
+
+POLICY = """permit (principal in Role::"loaders", action in [Action::"Write", Action::"Read", Action::"Describe"], resource);"""
+RECORDS = 8_000
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """Has two query services. Tests kill the second."""
+    with Cluster(tmp_path_factory.mktemp("jobs"), (*Cluster.ROLES, "query")) as cluster:
+        cluster.audit, cluster.victim = cluster.directory / "audit.jsonl", cluster.of("query")[1]
+        cluster.start(cluster.authentication | {"auth.audit_log": cluster.audit})
+        cluster.good, cluster.history = cluster.router.client(cluster.admin), cluster.query.client(cluster.admin)
+        cluster.good.call("PutPolicy", name="loaders", text=POLICY)
+        yield cluster
+
+
+def rows(records, trips):
+    return "id,at,trips\n" + "".join(f"{record},{TIME},{trips}\n" for record in records)
+
+
+def job(client, *arguments, code=0):
+    """The JSON that a command has printed."""
+    output = client.granary(*arguments, "--output=json", code=code)
+    return next(json.loads(line) for line in output.splitlines() if line.startswith(("{", "[")))
+
+
+def count(cluster, group):
+    output = cluster.history.granary("sql", f'SELECT count(*) AS n FROM "{group}"', "--wait", "--output=json")
+    return json.loads(output.splitlines()[0])["n"]
+
+
+def audited(cluster, job_id):
+    entries = [json.loads(line) for line in cluster.audit.read_text().splitlines()]
+    return [(it["principal"], it["action"], it["outcome"]) for it in entries if (it["details"] or {}).get("job") == job_id]
+
+
+@contextlib.contextmanager
+def open_load(cluster, client, group):
+    """A load whose client has sent rows, and not the commit. Yields its job when the server has read some rows."""
+    messages, text = queue.Queue(), rows(range(60_000), 1).encode()
+    messages.put({"options": {"feature_group": group, "load_id": "open"}})
+    messages.put({"text": base64.b64encode(text).decode()})
+
+    def receiving():
+        jobs = cluster.history.call("ListJobs", feature_group=group, only_running=True).get("jobs", [])
+        return next((it for it in jobs if int(it.get("progress", {}).get("done", 0)) > 0), None)
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(lambda: list(client.stream("Load", iter(messages.get, None))))
+        try:
+            wait_until(receiving, 60, "rows in the job's progress")
+            yield receiving()
+        finally:
+            messages.put({"commit": True})
+            messages.put(None)
+
+
+def test_a_detached_job_is_listed_awaited_and_audited(cluster, name, tmp_path):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    alice, bob = (cluster.query.client(cluster.add_key(user, "loaders")) for user in ("alice", "bob"))
+    (tmp_path / "rows.csv").write_text(rows(range(100), 5))
+    started = job(alice, "load", name, tmp_path / "rows.csv", "--online", "--detach")
+    end = job(cluster.victim.client(alice.identity), "job", "wait", started["id"])
+    assert (end["state"], end["created_by"], end["outcome"]["online_records"]) == ("succeeded", "alice", 100)
+    assert online(cluster, name, [99]) == [5] and audited(cluster, started["id"]) == [("alice", "WriteHistory", "ok")]
+    assert cluster.query.metric("granary_router_requests_total") > 0
+    assert cluster.query.metric('granary_jobs_ended_total{kind="load",state="succeeded"}') == 1
+
+    assert [[it["id"] for it in job(user, "job", "list", name)] for user in (alice, bob, cluster.history)] == [
+        [started["id"]], [], [started["id"]]]
+    assert "only the principal" in bob.granary("job", "show", started["id"], code=6)
+    assert "it has succeeded" in alice.granary("job", "cancel", started["id"], code=8)
+    assert "PurgeRecord" in alice.granary("offline", "vacuum", name, code=6)
+    status, page = cluster.history.http("GET", "/-/console/jobs")
+    assert status == 200 and started["id"] in page
+
+
+def test_a_load_that_is_cancelled_through_another_process_leaves_nothing(cluster, name):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    with open_load(cluster, cluster.victim.client(cluster.admin), name) as load:
+        cancelled = job(cluster.history, "job", "cancel", load["id"])
+    assert (cancelled["state"], cancelled["error"]["message"]) == ("cancelled", "the job was cancelled by admin")
+    assert count(cluster, name) == 0 and audited(cluster, load["id"]) == [("admin", "WriteHistory", "failed")]
+    cluster.history.granary("job", "wait", load["id"], code=8)
+
+
+def test_a_load_stops_when_its_key_is_revoked(cluster, name):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    key = cluster.add_key("carol", "loaders")
+    with open_load(cluster, cluster.query.client(key), name) as load:
+        cluster.remove_key(key)
+        assert "revoked" in cluster.history.ended(load)["error"]["message"]
+    assert count(cluster, name) == 0
+
+
+def test_a_purge_erases_the_values_in_the_outcomes_of_earlier_jobs(cluster, name):
+    record = 4_711_081_542
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    since = now()
+    put(cluster.good, name, record, 1, 666)
+    planned = job(cluster.history, "feature-group", "revert", name, "--written-between", since, "now", "--detach")
+    assert job(cluster.history, "job", "wait", planned["id"])["outcome"]["examples"][0]["record"] == str(record)
+    cluster.history.granary("purge", name, "--record", str(record))
+    assert files_with(cluster.directory / "lake", str(record)) == []
+
+
+def putting_load(cluster, client, group, tmp_path):
+    """Starts a load of two rows for each of `RECORDS` records, and returns its job after the first put."""
+    (tmp_path / "rows.csv").write_text(rows(range(RECORDS), 1) + rows(range(RECORDS), 2).split("\n", 1)[1])
+    load = job(client, "load", group, tmp_path / "rows.csv", "--online", "--detach")
+    wait_until(lambda: online(cluster, group, [0]) == [2], 60, "the first put")
+    return load
+
+
+@contextlib.contextmanager
+def paused(process):
+    process.process.send_signal(signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        process.process.send_signal(signal.SIGCONT)
+
+
+def ended(cluster, started):
+    return cluster.history.ended(cluster.history.call("GetJob", id=started["id"]))
+
+
+def test_a_purge_waits_for_the_puts_of_a_load_and_a_revert_is_refused(cluster, name, tmp_path):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    since, load = now(), putting_load(cluster, cluster.victim.client(cluster.admin), name, tmp_path)
+    with paused(cluster.victim):
+        revert = ("feature-group", "revert", name, "--written-between", since, "now", "--apply")
+        assert f"repeat the revert after job {load['id']}" in cluster.history.granary(*revert, code=8)
+        purge = job(cluster.history, "purge", name, "--record", str(RECORDS - 1), "--detach")
+        step = lambda: cluster.history.call("GetJob", id=purge["id"]).get("progress", {}).get("step")
+        wait_until(lambda: step() == f"wait for the load of job {load['id']}", 30, "the purge waits")
+    assert [ended(cluster, it)["state"] for it in (load, purge)] == ["JOB_STATE_SUCCEEDED"] * 2
+    assert online(cluster, name, [RECORDS - 2, RECORDS - 1]) == [2, None] and count(cluster, name) == 2 * RECORDS - 2
+    skipped = job(cluster.history, "load", name, tmp_path / "rows.csv", "--online", "--detach")
+    assert ended(cluster, skipped)["load"]["already_loaded"]
+
+
+def test_a_load_and_a_revert_do_not_begin_to_write_during_a_purge(cluster, name, tmp_path):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    (tmp_path / "rows.csv").write_text(rows([1], 5))
+    with paused(*cluster.of("compactor")):
+        since = now()
+        put(cluster.good, name, 1, 1, 1)
+        put(cluster.good, name, 2, 1, 666)
+        revert = job(cluster.history, "feature-group", "revert", name, "--written-between", since, "now", "--apply", "--detach")
+        purge = job(cluster.history, "purge", name, "--record=1", "--detach")
+        assert purge["id"] in cluster.history.granary("load", name, tmp_path / "rows.csv", "--online", code=8)
+    assert purge["id"] in ended(cluster, revert)["error"]["message"]
+    assert ended(cluster, purge)["state"] == "JOB_STATE_SUCCEEDED"
+    assert online(cluster, name, [1, 2]) == [None, 666] and count(cluster, name) == 1
+
+
+def test_a_load_puts_nothing_into_a_new_group_of_the_same_name(cluster, name, tmp_path):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    load = putting_load(cluster, cluster.victim.client(cluster.admin), name, tmp_path)
+    with paused(cluster.victim):
+        cluster.good.call("DeleteFeatureGroup", name=name)
+        cluster.good.call("CreateFeatureGroup", **definition(name))
+    assert ended(cluster, load)["state"] == "JOB_STATE_FAILED" and count(cluster, name) == 0
+
+
+def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, name, tmp_path):
+    """Four jobs wait for the same lease: a load among its puts, a load before its commit, a revert and a purge."""
+    loaded, unloaded, reverted, purged = groups = [f"{name}-{what}" for what in ("a", "b", "c", "d")]
+    for group in groups:
+        cluster.good.call("CreateFeatureGroup", **definition(group))
+    put(cluster.good, reverted, 1, 1, 10)
+    since, erased, [compactor] = now(), 7_364_019_258_147, cluster.of("compactor")
+    put(cluster.good, reverted, 1, 2, 666)
+    put(cluster.good, purged, erased, 1, 1)
+    victim, dana = cluster.victim.client(cluster.admin), cluster.victim.client(cluster.add_key("dana", "loaders"))
+    erin = cluster.add_key("erin", "loaders")
+
+    # Without the compactor, the revert and the purge wait half way.
+    with paused(compactor):
+        put(cluster.good, purged, 1, 1, 1)
+        revert = job(victim, "feature-group", "revert", reverted, "--written-between", since, "now", "--apply", "--detach")
+        purge = job(victim, "purge", purged, "--record", str(erased), "--detach")
+        wait_until(lambda: online(cluster, purged, [erased]) == [None], 30, "the erasure from the online store")
+        assert "must complete" in cluster.history.granary("job", "cancel", purge["id"], code=8)
+        with open_load(cluster, cluster.victim.client(erin), unloaded) as unsent:
+            load = putting_load(cluster, dana, loaded, tmp_path)
+            cluster.victim.stop()
+    cluster.remove_key(erin)
+    cluster.good.call("DeleteFeatureGroup", name=purged)
+    cluster.good.call("CreateFeatureGroup", **definition(purged))
+    assert online(cluster, loaded, [RECORDS - 1]) == [None]
+
+    for started in (load, revert, purge):
+        end = ended(cluster, started)
+        assert (end["state"], end["attempts"]) == ("JOB_STATE_SUCCEEDED", 2), end
+    assert online(cluster, loaded, [RECORDS - 1]) == [2] and count(cluster, loaded) == 2 * RECORDS
+    assert audited(cluster, load["id"]) == [("dana", "WriteHistory", "ok")]
+    assert (online(cluster, reverted, [1]), trained(cluster, reverted, [1], [3])) == ([10], [[10]])
+    assert "repeat the load" in cluster.history.ended(unsent)["error"]["message"] and count(cluster, unloaded) == 0
+    assert audited(cluster, unsent["id"]) == [("erin", "WriteHistory", "failed")]
+    assert files_with(cluster.directory / "lake", str(erased)) == []
+    assert list((cluster.directory / "lake").glob("_granary/jobs/running/*")) == []

@@ -1,0 +1,172 @@
+"""All nodes lose their disks, and the warehouse stays. The tests follow docs/operations/lost-cluster.md, in its order."""
+
+import io
+import json
+import re
+import shutil
+import textwrap
+import types
+
+import polars
+import pytest
+from botocore.exceptions import ClientError
+
+from athena_queries import failure, start
+from secured import SALARY, Cluster, definition, granary, person
+from servers import ROOT, wait_until
+
+POLICY = """
+permit (principal, action, resource);
+forbid (principal == User::"bob", action, resource is Feature) when { resource.name == "salary" };
+"""
+PAGE = ROOT / "docs" / "operations" / "lost-cluster.md"
+KEY = {"feature_group": "people", "record_identifier": "1"}
+
+
+def restart(*processes):
+    for process in processes:
+        process.stop()
+        process.start()
+
+
+def unready_because(process, text):
+    def says_so():
+        try:
+            status, reason = process.client(process.cluster.admin, process.probes).http("GET", "/readyz")
+        except OSError:
+            return False
+        return status == 503 and text in reason
+
+    wait_until(says_so, 60, f"{process.role} is not ready: {text}")
+    wait_until(lambda: text in process.log.read_text(), 30, f"the log of {process.role}: {text}")
+
+
+def status(cluster):
+    """The output of `granary status`, whatever its exit code."""
+    client = cluster.nodes[0].client(cluster.peer_key)
+    return client.granary("status", "--seeds", f"127.0.0.1:{client.port}", code=None)
+
+
+def refusal(call, **request):
+    with pytest.raises(ClientError) as refused:
+        call(**request)
+    return refused.value.response["ResponseMetadata"]["HTTPStatusCode"]
+
+
+@pytest.fixture(scope="module")
+def lost(tmp_path_factory):
+    """A cluster whose nodes have just started with empty disks. All other processes have kept running."""
+    with Cluster(tmp_path_factory.mktemp("lost")) as cluster:
+        # The next warehouse is the parent of this one, so that its S3 API has the old files in the bucket `old`.
+        lake, bob = cluster.directory / "lake" / "old", cluster.add_key("bob")
+        cluster.start(cluster.authentication | {"object_store.url": lake.as_uri()})
+        admin = cluster.router.client(cluster.admin)
+        admin.granary("access", "put", "salaries", "-", text=POLICY)
+        admin.call("CreateFeatureGroup", **definition("former"))
+        admin.call("DeleteFeatureGroup", name="former")
+        admin.call("CreateFeatureGroup", **definition("people"))
+        admin.call("PutRecord", **person("people", id=3))
+        cluster.query.client(cluster.admin).granary("feature-group", "revert", "people", "--written-between", "1h", "now", "--apply")
+        session = admin.call("PutRecord", **person("people"))["session"]
+        assert cluster.query.client(cluster.admin).call("WaitForOffline")["caught_up"]
+        catalog = lambda: json.loads(granary("offline", "catalog", "--object-store", lake.as_uri(), "--output=json"))
+        wait_until(lambda: [group["name"] for group in catalog()["feature_groups"]] == ["people"], 30, "the catalog in the warehouse")
+        wait_until(lambda: "no problems" in status(cluster), 30, "a healthy cluster")
+        for node in cluster.nodes:
+            node.stop()
+            (node.directory / "data").rename(node.directory / "old-data")
+        for node in [node.start() for node in cluster.nodes]:
+            node.wait()
+        (file, *_) = [path.relative_to(lake).as_posix() for path in lake.glob("**/people-*/**/*.parquet")]
+        yield types.SimpleNamespace(cluster=cluster, lake=lake, bob=bob, session=session, catalog=catalog, file=file)
+
+
+def assert_history_is_refused(lost):
+    (bucket, key), bob = lost.file.split("/", 1), lost.cluster.query.client(lost.bob)
+    assert refusal(bob.aws("s3").get_object, Bucket=bucket, Key=key) == 503
+    assert refusal(bob.aws("s3").list_objects_v2, Bucket=bucket) == 503
+    assert refusal(bob.aws("s3").put_object, Bucket=bucket, Key="a", Body=b"") == 503
+    assert refusal(bob.aws("glue").get_databases) >= 500
+    assert refusal(lambda: start(bob.aws("athena"), "SELECT 1")) >= 500
+    code, message = bob.outcome("Sql", sql="SELECT * FROM people")
+    assert code == "UNAVAILABLE" and "another cluster" in message
+
+
+def test_processes_that_kept_running_refuse_and_say_why(lost):
+    cluster, router = lost.cluster, lost.cluster.router.client(lost.cluster.admin)
+    assert router.status("PutRecord", **person("people", id=2)) != "OK"
+    assert "no problems" not in status(cluster)
+    for process in cluster.of("router", "compactor", "query"):
+        unready_because(process, "another cluster")
+        assert process.metric("granary_cluster_mismatch") == 1
+    for method, request in [("PutRecord", person("people", id=2)), ("GetRecord", KEY), ("ListFeatureGroups", {}),
+                            ("CreateFeatureGroup", definition("other")), ("ListPolicies", {})]:
+        code, message = router.outcome(method, **request)
+        assert code == "UNAVAILABLE" and "another cluster" in message, method
+    assert_history_is_refused(lost)
+    assert "processes of another cluster call the nodes" in status(cluster)
+
+
+def test_restarted_processes_do_not_use_the_warehouse(lost):
+    cluster, before = lost.cluster, sorted(lost.lake.rglob("*"))
+    restart(*cluster.of("router", "compactor", "query"))
+    admin = cluster.router.wait().client(cluster.admin)
+    admin.call("CreateFeatureGroup", **definition("people"))
+    assert admin.call("ListRecords", feature_group="people") == {}, "a put of the old router has arrived"
+    admin.call("PutRecord", **person("people", salary=1))
+    old_session = {"level": "CONSISTENCY_LEVEL_SESSION", "sessions": [lost.session]}
+    assert admin.status("GetRecord", **KEY, consistency=old_session) == "INVALID_ARGUMENT"
+    for process in cluster.of("compactor", "query"):
+        unready_because(process, "belongs to another cluster")
+        assert (process.metric("granary_warehouse_refused"), process.metric("granary_cluster_mismatch")) == (1, 0)
+    assert_history_is_refused(lost)
+    wait_until(lambda: f"owner={lost.catalog()['cluster']}" in status(cluster), 30, "the owner in the status")
+    for command in ("accept-data-loss", "vacuum"):
+        assert "belongs to another cluster" in cluster.query.client(cluster.admin).granary("offline", command, "people", code=None)
+    assert [path for path in sorted(lost.lake.rglob("*")) if path not in before] == []
+
+
+def test_another_warehouse_takes_the_history_and_does_not_expose_the_old_files(lost):
+    cluster, stored = lost.cluster, lost.catalog()
+    admin, query, bob = cluster.router.client(cluster.admin), *map(cluster.query.client, (cluster.admin, lost.bob))
+    cluster.settings |= {"object_store.url": lost.lake.parent.as_uri(), "compactor.external_files_scan_interval": "200ms"}
+    restart(*cluster.of("compactor", "query"))
+    cluster.query.wait()
+    # No policy exists yet, so Bob may do everything that is not for administrators.
+    catalog_file = next(lost.lake.glob("_granary/catalog/*/*")).relative_to(lost.lake).as_posix()
+    for key in (lost.file, catalog_file):
+        assert refusal(bob.aws("s3").get_object, Bucket="old", Key=key) in (400, 403)
+    assert "Contents" not in bob.aws("s3").list_objects_v2(Bucket="old")
+    directory = lost.file.rsplit("/", 1)[0]
+    table = {"Name": "stolen", "StorageDescriptor": {
+        "Location": f"s3://old/{directory}/", "Columns": [{"Name": "salary", "Type": "bigint"}],
+        "SerdeInfo": {"SerializationLibrary": "org.apache.hadoop.hive.ql.io.parquet.serde.ParquetHiveSerDe"}}}
+    bob.aws("glue").create_table(DatabaseName="default", TableInput=table)
+    assert "PERMISSION_DENIED" in failure(bob.aws("athena"), "SELECT salary FROM default.stolen")
+
+    ((policy,), (group,)) = stored["policies"], stored["feature_groups"]
+    assert [deleted["name"] for deleted in stored["deleted_feature_groups"]] == ["former"]
+    admin.granary("access", "put", policy["name"], "-", text=policy["text"])
+    (copy,), file = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL), io.BytesIO()
+    exec(textwrap.dedent(copy), {"polars": polars, "old_table_url": group["table_url"], "identifier": "id", "new_file": file})
+    location = admin.call("DescribeFeatureGroup", name=group["name"])["offline"]["resolved_uri"]
+    bucket, directory = location.removeprefix("s3://").split("/", 1)
+    query.aws("s3").put_object(Bucket=bucket, Key=f"{directory}/old-history.parquet", Body=file.getvalue())
+    wait_until(lambda: SALARY in query.granary("sql", "--wait", "SELECT salary FROM people"), 30, "the old rows")
+    assert '"n":0' in query.granary("sql", "SELECT count(*) AS n FROM people WHERE id = 3", "--output=json"), "the reverted put is back"
+    assert bob.status("Sql", sql="SELECT salary FROM people") == "PERMISSION_DENIED"
+
+
+def test_a_node_that_returns_with_its_old_disk_is_not_ready(lost):
+    node = lost.cluster.nodes[2]
+    node.stop()
+    shutil.rmtree(node.directory / "data")
+    (node.directory / "old-data").rename(node.directory / "data")
+    unready_because(node.start(), "another cluster")
+    assert node.metric("granary_cluster_mismatch") == 1
+    assert "a node of another cluster has its address" in status(lost.cluster)
+
+
+def test_dev_does_not_start_on_the_warehouse_of_another_cluster(lost, tmp_path):
+    arguments = ["--data-dir", tmp_path, "--listen=127.0.0.1:0", f"--set=object_store.url={lost.lake.as_uri()}"]
+    assert "belongs to another cluster" in granary("dev", *arguments, code=1)
