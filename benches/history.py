@@ -1,8 +1,7 @@
 """A random history and a server for it, for `joins`, `tables` and `data-quality`."""
 
-import json
 import pathlib
-import subprocess
+import sys
 import threading
 import time
 import urllib.parse
@@ -10,6 +9,9 @@ import urllib.parse
 import numpy
 import pyarrow
 import pyarrow.parquet
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests/e2e/support"))
+import servers
 
 START = 1_600_000_000
 FEATURES = 10
@@ -39,43 +41,37 @@ def write_history(directory, group, random, arguments):
         (directory / ".writing").rename(directory / f"part-{first}.parquet")
 
 
-class Server:
-    """`granary dev`, and the most memory that it uses, without the pages of its binary."""
+class Server(servers.Server):
+    """`granary dev`, and the most memory that it uses. Settings are texts of the form KEY=VALUE."""
 
     def __init__(self, binary, directory, settings):
-        self.binary, self.peak_mib = binary, 0
         settings = ["log.filter=error,audit=off", "compactor.external_files_scan_interval=5s", *settings]
-        command = [binary, "dev", "--listen=127.0.0.1:0", "--data-dir", directory, *(f"--set={one}" for one in settings)]
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-        self.endpoint = next(line.split()[-1] for line in self.process.stdout if "http://" in line)
-        self.stopped = threading.Event()
-        self.watcher = threading.Thread(target=self.watch)
-        self.watcher.start()
+        super().__init__(directory, dict(one.split("=", 1) for one in settings), program=binary)
+        self.peak_mib, self.stopped, self.watcher = 0, threading.Event(), threading.Thread(target=self.watch)
 
     def watch(self):
         while not self.stopped.wait(0.05):
-            status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text().partition("RssAnon:")[2]
-            self.peak_mib = max(self.peak_mib, int(status.split()[0]) >> 10)
+            self.peak_mib = max(self.peak_mib, self.memory_mib())
 
     def run(self, *arguments):
-        command = [self.binary, *arguments, "--endpoint", self.endpoint, "--output=json"]
-        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+        return super().run(*arguments, seconds=86_400)
 
     def create(self, group):
-        self.run("feature-group", "create", group, "--record-identifier=id", "--event-time=at", "--feature=id:Integral",
-                 "--feature=at:Fractional", *(f"--feature={name}:Fractional" for name in features(group)))
+        self.output("feature-group", "create", group, "--record-identifier=id", "--event-time=at", "--feature=id:Integral",
+                    "--feature=at:Fractional", *(f"--feature={name}:Fractional" for name in features(group)))
 
     def table(self, group):
-        return json.loads(self.run("offline", "status", group))["tables"][0]
+        return self.granary("offline", "status", group)["tables"][0]
 
     def __enter__(self):
+        super().__enter__()
+        self.watcher.start()
         return self
 
     def __exit__(self, *_):
         self.stopped.set()
         self.watcher.join()
-        self.process.terminate()
-        self.process.wait()
+        self.stop()
 
 
 def import_history(server, groups, random, arguments):

@@ -10,14 +10,9 @@ from servers import Server
 @pytest.fixture(scope="session")
 def server(tmp_path_factory):
     directory = tmp_path_factory.mktemp("granary")
-    with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log)
-        try:
-            yield server.start()
-        finally:
-            if server.process and server.process.poll() is None:
-                server.stop()
-            print(f"server log: {directory / 'server.log'}")
+    with Server(directory) as server:
+        print(f"server log: {server.log}")
+        yield server
 
 
 @pytest.fixture(scope="session")

@@ -4,6 +4,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from servers import free_ports
 from stack import PROCESSES, Cluster, Prometheus, eventually, repeating
 
 
@@ -30,6 +31,6 @@ def producer(cluster):
 
 @pytest.fixture(scope="module")
 def prometheus(cluster, producer):
-    host, port = cluster.address("kubelet").split(":")
+    host, port = "127.0.0.1", str(free_ports(1))
     cluster.spawn("kubelet", [sys.executable, "-m", "http.server", "-b", host, "-d", Path(__file__).parent, port])
     return Prometheus(cluster, f"{host}:{port}")

@@ -8,7 +8,6 @@ import json
 import os
 import re
 import secrets
-import socket
 import ssl
 import subprocess
 import threading
@@ -18,10 +17,10 @@ import urllib.request
 from pathlib import Path
 
 import yaml
+from servers import ROOT, Process, binary, free_ports
 
-ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/granary"
-GRANARY = Path(os.environ.get("GRANARY", ROOT / "target/debug/granary")).resolve()
+GRANARY = binary()
 NODES = ["node-1", "node-2", "node-3"]
 PROCESSES = [*NODES, "router", "compactor", "query"]
 JOB = "test/granary"
@@ -77,7 +76,7 @@ class Cluster(contextlib.ExitStack):
 
     def __init__(self, directory):
         super().__init__()
-        self.directory, self.processes, self.ports = directory, {}, {}
+        self.directory, self.processes = directory, {}
         self.secret, self.keys = secrets.token_hex(20), itertools.count()
         self.replace("keys", f"ADMIN {self.secret} admin\nCLUSTER {secrets.token_hex(20)} cluster\n")
         for name in ("ca.key", "tls.key"):
@@ -85,7 +84,10 @@ class Cluster(contextlib.ExitStack):
         self.openssl("req -x509 -key ca.key -subj /CN=test -days 365 -addext keyUsage=keyCertSign -out ca.crt")
         self.issue_certificate(days=90)
         self.tls = ssl.create_default_context(cafile=directory / "ca.crt")
-        self.seeds = ",".join(self.address(node) for node in NODES)
+        self.servers = {name: Process(directory, role=name.split("-")[0], name=name) for name in PROCESSES}
+        for server in self.servers.values():
+            server.tls = self.tls
+            self.callback(server.kill)
         self.client_environment = os.environ | {
             "GRANARY_ACCESS_KEY_ID": "ADMIN",
             "GRANARY_SECRET_ACCESS_KEY": self.secret,
@@ -94,16 +96,10 @@ class Cluster(contextlib.ExitStack):
         }
 
     def address(self, name):
-        if name not in self.ports:
-            # The socket never listens. It keeps others from getting the port, also while its process is down.
-            reserved = self.enter_context(socket.socket())
-            reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            reserved.bind(("127.0.0.1", 0))
-            self.ports[name] = reserved.getsockname()[1]
-        return f"127.0.0.1:{self.ports[name]}"
+        return self.servers[name].address
 
     def metrics_address(self, name):
-        return self.address(name if name == "router" else f"{name}-metrics")
+        return f"127.0.0.1:{self.servers[name].probes}"
 
     def replace(self, name, text):
         (self.directory / "new").write_text(text)
@@ -119,6 +115,7 @@ class Cluster(contextlib.ExitStack):
         self.replace("tls.crt", self.openssl(request))
 
     def spawn(self, name, command, **options):
+        """Starts a program that is no server of Granary."""
         with open(self.directory / f"{name}.log", "a") as log:
             process = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log, **options)
         self.processes[name] = process
@@ -129,35 +126,26 @@ class Cluster(contextlib.ExitStack):
         return (self.directory / f"{name}.log").read_text()
 
     def start(self, *names, settings=()):
+        common = [
+            f"cluster.seeds={','.join(map(self.address, NODES))}",
+            f"object_store.url=file://{self.directory}/offline",
+            f"auth.access_keys=file:{self.directory}/keys",
+        ]
+        flags = [f"--config={Path(__file__).with_name('granary.toml')}", *(f"--set={one}" for one in [*common, *settings])]
         for name in names:
-            role = name.split("-")[0]
-            own = [
-                f"cluster.seeds={self.seeds}",
-                f"node.data_dir={self.directory / name}",
-                f"metrics.listen={self.address(name + '-metrics')}",
-                f"object_store.url=file://{self.directory}/offline",
-                f"auth.access_keys=file:{self.directory}/keys",
-                *([] if role == "compactor" else [f"{role}.listen={self.address(name)}"]),
-            ]
-            config = Path(__file__).with_name("granary.toml")
-            self.spawn(name, [GRANARY, role, f"--config={config}", *(f"--set={one}" for one in [*own, *settings])])
+            self.processes[name] = self.servers[name].spawn(*flags).process
 
     def kill(self, *names):
         for name in names:
-            self.processes[name].kill()
-            self.processes[name].wait()
+            self.servers[name].kill()
 
     def restart(self, name, *settings):
         self.kill(name)
         self.start(name, settings=settings)
 
     def wait_until_ready(self):
-        def is_ready(name):
-            if self.processes[name].poll() is not None:
-                raise RuntimeError(f"{name} has ended: {self.log(name)}")
-            return self.request("GET", "/readyz", to=name) == 200
-
-        eventually(lambda: all(map(is_ready, PROCESSES)))
+        for server in self.servers.values():
+            server.wait()
 
     def command(self, *arguments, to="router"):
         return run(GRANARY, *arguments, f"--endpoint=https://{self.address(to)}", env=self.client_environment)
@@ -226,7 +214,7 @@ class Prometheus:
         }
         cluster.replace("rules.yaml", yaml.safe_dump(shortened_rules()))
         cluster.replace("prometheus.yaml", yaml.safe_dump(config))
-        self.address, self.began = cluster.address("prometheus"), time.time()
+        self.address, self.began = f"127.0.0.1:{free_ports(1)}", time.time()
         flags = ["--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb", f"--web.listen-address={self.address}"]
         cluster.spawn("prometheus", ["prometheus", *flags])
         eventually(lambda: self.value("sum(up)") == len(PROCESSES) + 1)

@@ -77,16 +77,12 @@ class Access:
 def access(tmp_path_factory):
     # A server of its own, because the first policy cannot be undone.
     directory = tmp_path_factory.mktemp("iam")
-    with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log)
-        try:
-            control = server.start().client("sagemaker")
-            for name, tags in TAGS.items():
-                create_users(control, name, offline=False, Tags=[{"Key": k, "Value": v} for k, v in tags.items()])
-            with grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel:
-                yield Access(channel, directory)
-        finally:
-            server.kill()
+    with Server(directory) as server:
+        control = server.client("sagemaker")
+        for name, tags in TAGS.items():
+            create_users(control, name, offline=False, Tags=[{"Key": k, "Value": v} for k, v in tags.items()])
+        with grpc.insecure_channel(f"127.0.0.1:{server.port}") as channel:
+            yield Access(channel, directory)
 
 
 def with_wildcards(rng, text):

@@ -16,7 +16,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from secured import SALARY, TIME, Cluster, Identity, Issuer, create_people, definition, granary, person, replace
-from servers import ROOT, binary, free_ports, wait_until
+from servers import ROOT, binary, wait_until
 
 DENIED, UNKNOWN = "PERMISSION_DENIED", "UNAUTHENTICATED"
 EVERYTHING = "permit (principal, action, resource);"
@@ -94,7 +94,7 @@ def test_no_role_starts_off_loopback_without_authentication(tmp_path, role, sett
         only_tls = cluster.tls | {"auth.client_certificates": False}
         for settings in [{}, only_tls, cluster.authentication | {"auth.allow_anonymous": True}]:
             process.settings = own | settings
-            assert process.start().process.wait(60) == 2
+            assert process.spawn().process.wait(60) == 2
         assert len(re.findall("refusing to listen.*--insecure", process.log.read_text())) == 3
 
 
@@ -107,22 +107,22 @@ def test_insecure_or_authentication_lets_a_router_listen_anywhere(tmp_path):
         cases = [(["--insecure"], {}, "open to everybody", 200), ([], cluster.authentication, "has no TLS", 401)]
         for flags, settings, warning, status in cases:
             router.settings |= settings
-            router.start(*flags)
+            router.spawn(*flags)
             wait_until(lambda: re.search(f"WARN.*{warning}", router.log.read_text()), 60, warning)
             assert router.client(Identity()).http("GET", "/metrics")[0] == status
-            router.stop()
+            router.kill()
 
 
 def test_from_the_first_start_to_deny_by_default_across_crashes(cluster, tmp_path):
     start, commands = examples("security.md", "sh")[:2]
     with Cluster(tmp_path, ["dev"]) as own:
-        dev, flags = own.router.start().wait(), start.split()[2:]
-        wait_until(lambda: "open: " in dev.output.read_text(), 30, "dev says that it is open")
+        dev, flags = own.router.start(), start.split()[2:]
+        wait_until(lambda: "open: " in dev.stdout.read_text(), 30, "dev says that it is open")
         create_people(dev.client(Identity()), "users")
 
         def restart():
-            dev.stop()
-            return dev.start(*flags).wait().output.read_text()
+            dev.kill()
+            return dev.start(*flags).stdout.read_text()
 
         # The log's level must not turn the audit log off.
         dev.settings["log.filter"] = "warn"
@@ -501,8 +501,8 @@ def test_both_ways_back_in_after_a_lock_out(cluster, policy, alice):
     assert "forbid" in cluster.router.client(cluster.admin).granary("access", "show", "test")
     assert get(alice)[0] == DENIED
     flags = ["--set", "auth.access_keys=file:emergency", "--set", "auth.administrators=admin"]
-    router = cluster.add("router", free_ports(1)).start(*flags).wait()
-    router.client(printed_key(router.output.read_text())).granary("access", "put", "test", "-", text=EVERYTHING)
+    router = cluster.add("router").start(*flags)
+    router.client(printed_key(router.stdout.read_text())).granary("access", "put", "test", "-", text=EVERYTHING)
     wait_until(lambda: get(alice)[0] == "OK", 30, "the repaired policy is pushed")
 
 

@@ -18,12 +18,8 @@ def serve(directory):
     keys.write_text("".join(f"KEY_{name} secret-of-{name} {name}\n" for name in (*WRITERS, "cluster")))
     settings = {"auth.access_keys": f"file:{keys}", "auth.administrators": ",".join(WRITERS)}
     environment = {"GRANARY_ACCESS_KEY_ID": "KEY_alice", "GRANARY_SECRET_ACCESS_KEY": "secret-of-alice"}
-    with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log, settings, environment)
-        try:
-            yield server.start()
-        finally:
-            server.stop()
+    with Server(directory, settings, environment) as server:
+        yield server
 
 
 def client(server, service, writer):

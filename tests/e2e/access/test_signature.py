@@ -20,12 +20,8 @@ def guarded(tmp_path_factory):
     directory = tmp_path_factory.mktemp("guarded")
     keys = directory / "access-keys"
     keys.write_text(f"# rotated\n{KEY} {SECRET}\n{' '.join(OTHER)}\n")
-    with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log, settings={"auth.access_keys": f"file:{keys}"})
-        try:
-            yield server.start()
-        finally:
-            server.stop()
+    with Server(directory, {"auth.access_keys": f"file:{keys}"}) as server:
+        yield server
     assert SECRET not in (directory / "server.log").read_text()
 
 

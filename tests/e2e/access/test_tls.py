@@ -257,7 +257,7 @@ def roll(cluster, load, client_of, *flags):
             wait_until(lambda: probes.http("GET", "/can-stop")[0] == 200, 90, "the node can stop")
         load.advance(client_of(next(router for router in cluster.routers if router is not process)))
         assert process.stop(signal.SIGTERM) == 0
-        process.start(*flags).wait()
+        process.start(*flags)
     load.advance()
 
 

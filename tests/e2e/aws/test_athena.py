@@ -395,30 +395,24 @@ def test_a_data_frame_builders_table(athena, s3):
 
 
 def test_a_killed_query_has_failed_after_the_restart(tmp_path):
-    with open(tmp_path / "server.log", "wb") as log:
-        server = Server(tmp_path / "data", log)
-        try:
-            server.start()
-            athena, s3 = server.client("athena"), server.client("s3")
-            done = ended(athena, start(athena, "SELECT 1"))["QueryExecutionId"]
-            # Much of its result is written by the time it is killed.
-            wide = "SELECT a.x, b.y, 'text' FROM UNNEST(sequence(1, 30000)) AS a(x) CROSS JOIN UNNEST(sequence(1, 30000)) AS b(y)"
-            killed = [running(athena, wide), running(athena, ENDLESS)]
-            server.kill()
-            server.start()
-            for execution_id in killed:
-                execution = ended(athena, execution_id)
-                assert execution["Status"]["State"] == "FAILED"
-                assert "process" in execution["Status"]["StateChangeReason"]
-                with pytest.raises(ClientError):
-                    body(s3, execution["ResultConfiguration"]["OutputLocation"])
-            listed = s3.list_objects_v2(Bucket="athena-results")["Contents"]
-            assert [entry["Key"] for entry in listed] == [f"tests/{done}.csv"]
-            assert ended(athena, done)["Status"]["State"] == "SUCCEEDED"
-            assert athena.get_query_results(QueryExecutionId=done)["ResultSet"]["Rows"][1] == {"Data": [{"VarCharValue": "1"}]}
-        finally:
-            if server.process and server.process.poll() is None:
-                server.stop()
+    with Server(tmp_path) as server:
+        athena, s3 = server.client("athena"), server.client("s3")
+        done = ended(athena, start(athena, "SELECT 1"))["QueryExecutionId"]
+        # Much of its result is written by the time it is killed.
+        wide = "SELECT a.x, b.y, 'text' FROM UNNEST(sequence(1, 30000)) AS a(x) CROSS JOIN UNNEST(sequence(1, 30000)) AS b(y)"
+        killed = [running(athena, wide), running(athena, ENDLESS)]
+        server.kill()
+        server.start()
+        for execution_id in killed:
+            execution = ended(athena, execution_id)
+            assert execution["Status"]["State"] == "FAILED"
+            assert "process" in execution["Status"]["StateChangeReason"]
+            with pytest.raises(ClientError):
+                body(s3, execution["ResultConfiguration"]["OutputLocation"])
+        listed = s3.list_objects_v2(Bucket="athena-results")["Contents"]
+        assert [entry["Key"] for entry in listed] == [f"tests/{done}.csv"]
+        assert ended(athena, done)["Status"]["State"] == "SUCCEEDED"
+        assert athena.get_query_results(QueryExecutionId=done)["ResultSet"]["Rows"][1] == {"Data": [{"VarCharValue": "1"}]}
 
 
 @pytest.mark.parametrize("created", [None, "created"])

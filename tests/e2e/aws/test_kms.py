@@ -1,7 +1,6 @@
 """A group's KmsKeyId reaches S3 with every object of its table. Where it has no effect, the log says so."""
 
 import io
-import pathlib
 
 import pytest
 
@@ -21,12 +20,8 @@ def store(tmp_path_factory):
 def lake(store, tmp_path_factory):
     directory = tmp_path_factory.mktemp("lake")
     settings = store.settings(**{"s3.enabled": "true", "object_store.kms_exempt_groups": "exempt"})
-    with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log, settings, KEYS)
-        try:
-            yield server.start()
-        finally:
-            server.stop()
+    with Server(directory, settings, KEYS) as server:
+        yield server
 
 
 def create(server, name, key, **more):
@@ -45,7 +40,7 @@ def kms_keys(store, prefix):
 
 
 def warnings(server, which, group):
-    lines = pathlib.Path(server.log.name).read_text().splitlines()
+    lines = server.log.read_text().splitlines()
     return [line for line in lines if f"{which} store's KmsKeyId has no effect" in line and group in line]
 
 

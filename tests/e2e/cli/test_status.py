@@ -7,8 +7,7 @@ from users import create_users, record
 
 
 def test_lost_disks_are_reported(tmp_path):
-    with open(tmp_path / "server.log", "wb") as log:
-        server = Server(tmp_path / "data", log).start()
+    with Server(tmp_path) as server:
         create_users(server.client("sagemaker"), "users", offline=False)
         runtime = server.client("sagemaker-featurestore-runtime")
         values = record(user_id="a", trips="1", event_time="2026-01-01T00:00:00Z")

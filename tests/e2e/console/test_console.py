@@ -232,6 +232,6 @@ def test_the_cluster_page_updates_itself(browser, cluster):
     with visitor(browser, cluster, cluster.admin) as page:
         page.goto("cluster")
         assert "No problems" in look(page, "cluster")
-        cluster.nodes[2].stop()
+        cluster.nodes[2].kill()
         expect(page.get_by_text("node 3 does not respond")).to_be_visible(timeout=60_000)
         assert "would have 1 of 3 replicas up to date" in look(page, "cluster-with-a-problem")

@@ -11,7 +11,7 @@ from deltalake import DeltaTable
 from file_search import OTHER, PERSON, SECRET, files_with
 from principals import create_group, denied, serving
 from secured import TIME, Cluster, Identity
-from servers import free_ports, wait_until
+from servers import wait_until
 from users import code, record
 
 JOBS = "granary.v1.Jobs"
@@ -143,7 +143,7 @@ def test_all_replicas_free_the_rows_and_acknowledged_events_reach_the_kept_table
         cluster.start()
         router, query = (process.client(Identity()) for process in (cluster.router, cluster.query))
         [compactor], down = cluster.of("compactor"), cluster.nodes[2]
-        compactor.stop()
+        compactor.kill()
         for group, prefix, count in [("users", PERSON, rows), ("others", OTHER, kept_rows)]:
             router.granary("feature-group", "create", group, "--record-identifier=id", "--event-time=at")
             identifiers = [f"{prefix}-{number}" for number in range(count)]
@@ -151,13 +151,13 @@ def test_all_replicas_free_the_rows_and_acknowledged_events_reach_the_kept_table
             router.granary("ingest", "--group", group, tmp_path / "rows.parquet")
         (tmp_path / "rows.parquet").unlink()
         wait_until(lambda: cells_of(down) == rows + kept_rows, 60, "the rows on every node")
-        down.stop()
+        down.kill()
         router.granary("feature-group", "delete", "users")
-        cluster.nodes[0].stop()
-        cluster.nodes[0].start().wait()
+        cluster.nodes[0].kill()
+        cluster.nodes[0].start()
         wait_until(lambda: cells_of(cluster.nodes[0]) == kept_rows, 60, "the rows are freed")
-        down.start().wait()
-        compactor.start().wait()
+        down.start()
+        compactor.start()
         assert query.call("WaitForOffline", timeout_ms=50_000)["caught_up"]
         [deleted] = query.call("OfflineStatus")["deleted"]
         assert int(deleted["table"]["rows"]) == rows
@@ -165,7 +165,7 @@ def test_all_replicas_free_the_rows_and_acknowledged_events_reach_the_kept_table
         for node in cluster.nodes:
             wait_until(lambda: not files_with(node.directory, PERSON), 60, f"{node.directory} has reclaimed the space")
 
-        nodes = [*cluster.nodes, cluster.add("node", free_ports(2)).start().wait()]
+        nodes = [*cluster.nodes, cluster.add("node").start()]
 
         def have_equal_states():
             statuses = [node.client(Identity()).call("Status") for node in nodes]
@@ -179,11 +179,11 @@ def test_all_replicas_free_the_rows_and_acknowledged_events_reach_the_kept_table
         for node in nodes:
             wait_until(lambda: set(node.samples("granary_node_deleted_groups_pending")) == {0}, 30, "no group is pending")
 
-        down.stop()
+        down.kill()
         assert "the drop is not complete" in query.job("DropFeatureGroup", feature_group="users")["error"]["message"]
         assert query.call("OfflineStatus")["deleted"][0]["is_dropping"]
         assert "repeat the drop" in query.outcome("Purge", feature_group="users", records=[PERSON])[1]
-        down.start().wait()
+        down.start()
         assert "drop" in query.job("DropFeatureGroup", feature_group="users")
         assert files_with(tmp_path, PERSON) == [] and "deleted" not in query.call("OfflineStatus")
         assert router.call("GetRecord", feature_group="others", record_identifier=f"{OTHER}-0")["record"]

@@ -73,5 +73,5 @@ def test_a_worker_that_fails_during_its_scan_does_not_change_the_result(cluster,
         victim.process.send_signal(how)
         join.result()
     assert cluster.query.metric(SCANS % "failed") == failed + 1
-    victim.stop()
-    victim.start().wait()
+    victim.kill()
+    victim.start()

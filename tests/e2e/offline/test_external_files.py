@@ -21,13 +21,9 @@ from users import create_users, record
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
     directory = tmp_path_factory.mktemp("foreign")
-    with open(directory / "server.log", "wb") as log:
-        settings = {"compactor.external_files_scan_interval": "200ms", "compactor.flush_interval": "500ms"}
-        server = Server(directory / "data", log, settings=settings)
-        try:
-            yield server.start()
-        finally:
-            server.stop()
+    settings = {"compactor.external_files_scan_interval": "200ms", "compactor.flush_interval": "500ms"}
+    with Server(directory, settings) as server:
+        yield server
 
 
 def prefix(server, control, name):

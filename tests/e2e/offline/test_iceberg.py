@@ -114,8 +114,7 @@ def test_rows_that_another_program_adds_to_the_table_are_shown(server, control, 
 
 def test_kills_under_load_leave_delta_and_iceberg_equal(tmp_path):
     group = "ice-users"
-    with open(tmp_path / "server.log", "wb") as log:
-        server = Server(tmp_path / "data", log).start()
+    with Server(tmp_path) as server:
         create(server.client("sagemaker"), group)
         load, books = Load(server, group), Books(server, group)
         for round_number in range(KILLS):
@@ -174,34 +173,31 @@ def users_properties(table):
 
 
 def test_properties_are_set_by_pyiceberg_and_stay(tmp_path, name):
-    with open(tmp_path / "server.log", "wb") as log:
-        server = Server(tmp_path / "data", log, {"compactor.flush_interval": "200ms"}).start()
-        try:
-            control, runtime = server.client("sagemaker"), server.client("sagemaker-featurestore-runtime")
-            create(control, name)
-            table, same = by_catalog(server, control, name), by_catalog(server, control, name)
+    with Server(tmp_path, {"compactor.flush_interval": "200ms"}) as server:
+        control, runtime = server.client("sagemaker"), server.client("sagemaker-featurestore-runtime")
+        create(control, name)
+        table, same = by_catalog(server, control, name), by_catalog(server, control, name)
+        with table.transaction() as change:
+            change.set_properties({"write.metadata.previous-versions-max": "5", "read.split.target-size": "7"})
+        assert users_properties(table) == users_properties(same)
+        # Rows go on coming, and what came since the client read the table is no conflict.
+        for user in range(3):
+            put = record(user_id=f"u{user}", event_time="2024-01-31T08:30:00Z")
+            runtime.put_record(FeatureGroupName=name, Record=put)
             with table.transaction() as change:
-                change.set_properties({"write.metadata.previous-versions-max": "5", "read.split.target-size": "7"})
-            assert users_properties(table) == users_properties(same)
-            # Rows go on coming, and what came since the client read the table is no conflict.
-            for user in range(3):
-                put = record(user_id=f"u{user}", event_time="2024-01-31T08:30:00Z")
-                runtime.put_record(FeatureGroupName=name, Record=put)
-                with table.transaction() as change:
-                    change.remove_properties("read.split.target-size")
-                    change.set_properties({"write.metadata.previous-versions-max": str(user)})
-                with table.transaction() as change:
-                    change.set_properties({"read.split.target-size": "8"})
-            wanted = {"write.metadata.previous-versions-max": "2", "read.split.target-size": "8"}
-            assert users_properties(table) == wanted
-            server.kill()
-            server.start()
-            books = Books(server, name)
-            wait_until(lambda: books.rows() == 3 and books.caught_up(), 60, "the rows in the Iceberg table")
-            assert users_properties(by_catalog(server, control, name)) == wanted
-            assert books.delta().metadata().configuration["granary.iceberg.read.split.target-size"] == "8"
-        finally:
-            assert server.stop() == 0
+                change.remove_properties("read.split.target-size")
+                change.set_properties({"write.metadata.previous-versions-max": str(user)})
+            with table.transaction() as change:
+                change.set_properties({"read.split.target-size": "8"})
+        wanted = {"write.metadata.previous-versions-max": "2", "read.split.target-size": "8"}
+        assert users_properties(table) == wanted
+        server.kill()
+        server.start()
+        books = Books(server, name)
+        wait_until(lambda: books.rows() == 3 and books.caught_up(), 60, "the rows in the Iceberg table")
+        assert users_properties(by_catalog(server, control, name)) == wanted
+        assert books.delta().metadata().configuration["granary.iceberg.read.split.target-size"] == "8"
+        assert server.stop() == 0
 
 
 def test_through_iceberg_only_properties_change(server, control, runtime, name):

@@ -200,7 +200,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
         assert "must complete" in cluster.history.granary("job", "cancel", purge["id"], code=8)
         with open_load(cluster, cluster.victim.client(erin), unloaded) as unsent:
             load = putting_load(cluster, dana, loaded, tmp_path)
-            cluster.victim.stop()
+            cluster.victim.kill()
     cluster.remove_key(erin)
     cluster.good.call("DeleteFeatureGroup", name=purged)
     cluster.good.call("CreateFeatureGroup", **definition(purged))

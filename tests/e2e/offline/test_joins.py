@@ -167,21 +167,17 @@ def test_a_join_that_is_killed_while_it_spills_leaves_nothing_after_a_restart(tm
     temporary.mkdir()
     spilled = lambda: list(temporary.glob("granary-spill-*/*/*"))
     arguments = ["training-set", f"--spine-file={spine}", "--cut-off=cut", "--with=g:x", f"--to={result}"]
-    with open(tmp_path / "log", "w") as log:
-        server = Server(tmp_path / "data", log, {"query.memory_limit": "16MiB"}, {"TMPDIR": str(temporary)}).start()
-        try:
-            server.output("feature-group", "create", "g", "--record-identifier=id", "--event-time=at",
-                          "--feature=id:String", "--feature=at:Fractional", "--feature=x:Fractional")
-            server.output("load", "g", events)
-            with subprocess.Popen([binary(), *arguments, "--endpoint", server.endpoint]) as client:
-                wait_until(lambda: len(spilled()) >= 3, 120, "the files of the labels, their chunk and their keys")
-                server.kill()
-            assert client.returncode != 0 and not result.exists() and spilled()
-            server.start()
-            assert not spilled()
-            server.output(*arguments)
-            assert server.metric("granary_query_join_spilled_bytes_total") > 0
-        finally:
+    with Server(tmp_path, {"query.memory_limit": "16MiB"}, {"TMPDIR": str(temporary)}) as server:
+        server.output("feature-group", "create", "g", "--record-identifier=id", "--event-time=at",
+                      "--feature=id:String", "--feature=at:Fractional", "--feature=x:Fractional")
+        server.output("load", "g", events)
+        with subprocess.Popen([binary(), *arguments, "--endpoint", server.endpoint]) as client:
+            wait_until(lambda: len(spilled()) >= 3, 120, "the files of the labels, their chunk and their keys")
             server.kill()
+        assert client.returncode != 0 and not result.exists() and spilled()
+        server.start()
+        assert not spilled()
+        server.output(*arguments)
+        assert server.metric("granary_query_join_spilled_bytes_total") > 0
     expected = duckdb.sql(f"SELECT x FROM '{spine}' l ASOF LEFT JOIN '{events}' e ON l.id = e.id AND cut >= e.at ORDER BY label")
     assert pyarrow.parquet.read_table(result)["x"].to_pylist() == [x for x, in expected.fetchall()]

@@ -148,9 +148,9 @@ def test_a_purge_fails_while_a_node_is_down_and_succeeds_when_it_is_repeated(tmp
             router.granary("put", "users", f"id={user}", "at=2024-01-01T00:00:00Z")
         down = cluster.nodes[2]
         wait_until(lambda: files_with(down.directory, PERSON), 30, "the put on every node")
-        down.stop()
+        down.kill()
         failed = query.job("Purge", feature_group="users", records=[PERSON])["error"]
         assert "must be repeated" in str(failed) and f"127.0.0.1:{down.port}" in str(failed), failed
-        down.start().wait()
+        down.start()
         assert query.job("Purge", feature_group="users", records=[PERSON])["purge"]["nodes"] == ["1", "2", "3"]
         assert files_with(tmp_path, PERSON) == [] and files_with(down.directory, OTHER)

@@ -38,13 +38,8 @@ def store(request, tmp_path_factory):
 def lake(store, tmp_path_factory):
     """`granary dev` whose offline store is that bucket."""
     directory = tmp_path_factory.mktemp("lake")
-    with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log, store.settings(), KEYS)
-        try:
-            yield server.start()
-        finally:
-            if server.process and server.process.poll() is None:
-                server.stop()
+    with Server(directory, store.settings(), KEYS) as server:
+        yield server
 
 
 def create(lake, name):

@@ -28,8 +28,7 @@ def committed_rows(server):
 
 
 def test_nothing_acknowledged_is_lost_or_doubled(tmp_path):
-    with open(tmp_path / "server.log", "wb") as log:
-        server = Server(tmp_path / "data", log).start()
+    with Server(tmp_path) as server:
         create_users(server.client("sagemaker"), GROUP)
         load = Load(server, GROUP)
         for round_number in range(KILLS):

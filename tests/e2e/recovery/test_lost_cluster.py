@@ -25,8 +25,8 @@ KEY = {"feature_group": "people", "record_identifier": "1"}
 
 def restart(*processes):
     for process in processes:
-        process.stop()
-        process.start()
+        process.kill()
+        process.spawn()
 
 
 def unready_because(process, text):
@@ -73,9 +73,9 @@ def lost(tmp_path_factory):
         wait_until(lambda: [group["name"] for group in catalog()["feature_groups"]] == ["people"], 30, "the catalog in the warehouse")
         wait_until(lambda: "no problems" in status(cluster), 30, "a healthy cluster")
         for node in cluster.nodes:
-            node.stop()
+            node.kill()
             (node.directory / "data").rename(node.directory / "old-data")
-        for node in [node.start() for node in cluster.nodes]:
+        for node in [node.spawn() for node in cluster.nodes]:
             node.wait()
         (file, *_) = [path.relative_to(lake).as_posix() for path in lake.glob("**/people-*/**/*.parquet")]
         yield types.SimpleNamespace(cluster=cluster, lake=lake, bob=bob, session=session, catalog=catalog, file=file)
@@ -159,10 +159,10 @@ def test_another_warehouse_takes_the_history_and_does_not_expose_the_old_files(l
 
 def test_a_node_that_returns_with_its_old_disk_is_not_ready(lost):
     node = lost.cluster.nodes[2]
-    node.stop()
+    node.kill()
     shutil.rmtree(node.directory / "data")
     (node.directory / "old-data").rename(node.directory / "data")
-    unready_because(node.start(), "another cluster")
+    unready_because(node.spawn(), "another cluster")
     assert node.metric("granary_cluster_mismatch") == 1
     assert "a node of another cluster has its address" in status(lost.cluster)
 

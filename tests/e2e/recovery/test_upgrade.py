@@ -92,12 +92,8 @@ def test_data_in_an_older_format_is_refused_and_not_changed(former, tmp_path):
 
 @for_each_archive(ARCHIVES)
 def test_data_of_an_earlier_build_is_complete(former, tmp_path):
-    with open(tmp_path / "server.log", "wb") as log:
-        server = Server(unpack(former, tmp_path), log).start()
-        try:
-            check(server)
-        finally:
-            server.stop()
+    with Server(unpack(former, tmp_path).parent) as server:
+        check(server)
 
 
 def check(server):
@@ -116,8 +112,7 @@ def check(server):
 
 def make(archive):
     with tempfile.TemporaryDirectory() as directory:
-        with open(pathlib.Path(directory) / "server.log", "wb") as log:
-            server = Server(pathlib.Path(directory) / "data", log).start()
+        with Server(directory) as server:
             write(server)
             server.kill()
         with tarfile.open(archive, "w:xz") as out:

@@ -274,14 +274,9 @@ def main():
         sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "support"))
         from servers import Server
         with tempfile.TemporaryDirectory() as name:
-            log = pathlib.Path(name) / "server.log"
-            with open(log, "wb") as out:
-                server = Server(pathlib.Path(name) / "data", out).start()
-                try:
-                    accepted = run(Target(server.endpoint), options.seed, options.requests, lambda: server.process.poll() is None)
-                finally:
-                    server.stop()
-            assert "panicked" not in log.read_text(), log.read_text()[-5_000:]
+            with Server(name) as server:
+                accepted = run(Target(server.endpoint), options.seed, options.requests, lambda: server.process.poll() is None)
+            assert "panicked" not in server.log.read_text(), server.log.read_text()[-5_000:]
     print(f"held; {accepted} requests were accepted")
 
 

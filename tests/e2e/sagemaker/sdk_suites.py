@@ -68,14 +68,10 @@ def main(version, checkout, *arguments):
         directory = pathlib.Path(name)
         copy_tests(version, checkout, directory)
         settings = {"sagemaker.region": "us-east-2", "compactor.flush_interval": "500ms"}
-        with open(directory / "server.log", "wb") as log:
-            server = Server(directory / "data", log, settings).start()
-            try:
-                command = [sys.executable, "-m", "pytest", "-p", "sdk_plugin", "-p", "no:cacheprovider", "-q"]
-                files = [name for name in FILES[version] if "/test_" in name]
-                done = subprocess.run([*command, *arguments, *files], cwd=directory, env=environment(server, directory))
-            finally:
-                server.stop()
+        with Server(directory, settings) as server:
+            command = [sys.executable, "-m", "pytest", "-p", "sdk_plugin", "-p", "no:cacheprovider", "-q"]
+            files = [name for name in FILES[version] if "/test_" in name]
+            done = subprocess.run([*command, *arguments, *files], cwd=directory, env=environment(server, directory))
         return done.returncode
 
 

@@ -4,13 +4,12 @@ puts run."""
 import concurrent.futures
 import datetime
 import json
-import subprocess
 import threading
 
 import pytest
 from botocore.exceptions import ClientError, ParamValidationError
 
-from servers import Server, binary, free_ports, wait_until
+from servers import Server, wait_until
 from users import create_users, error_of, get, record
 
 
@@ -206,32 +205,22 @@ def test_a_second_router_receives_an_update(server, control, name, tmp_path):
     """By push: the second router polls nothing, and takes the new feature within moments."""
     # Beside the API's port only where those were free.
     seeds = ",".join(json.loads((server.data_dir / "dev.json").read_text())["nodes"])
-    with open(tmp_path / "router.log", "wb") as log:
-        second = Server(tmp_path / "unused", log)
-        second.port = free_ports(1)
-        second.process = subprocess.Popen(
-            [str(binary()), "router", "--seeds", seeds, "--listen", f"127.0.0.1:{second.port}"],
-            stdout=log, stderr=log, stdin=subprocess.DEVNULL)
-        try:
-            wait_until(second.ready, 60, "the second router is ready")
-            elsewhere = second.client("sagemaker-featurestore-runtime")
-            create_users(control, name)
-            for number in range(5):
-                add_feature(control, name, f"added_{number}")
-                values = dict(user_id="1", event_time="2024-01-01T00:00:00Z", **{f"added_{number}": "x"})
+    with Server(tmp_path, {"cluster.seeds": seeds}, role="router") as second:
+        elsewhere = second.client("sagemaker-featurestore-runtime")
+        create_users(control, name)
+        for number in range(5):
+            add_feature(control, name, f"added_{number}")
+            values = dict(user_id="1", event_time="2024-01-01T00:00:00Z", **{f"added_{number}": "x"})
 
-                def taken():
-                    try:
-                        elsewhere.put_record(FeatureGroupName=name, Record=record(**values))
-                        return True
-                    except ClientError as error:
-                        assert error.response["Error"]["Code"] == "ValidationError", error
-                        return False
+            def taken():
+                try:
+                    elsewhere.put_record(FeatureGroupName=name, Record=record(**values))
+                    return True
+                except ClientError as error:
+                    assert error.response["Error"]["Code"] == "ValidationError", error
+                    return False
 
-                # Well below the 30 s after which a silent catalog stream is given up: without pushes one update may
-                # come in time by chance, but not the next.
-                wait_until(taken, 15, f"the second router knows added_{number}")
-            assert get(elsewhere, name, "1") == values
-        finally:
-            if second.process.poll() is None:
-                second.stop()
+            # Well below the 30 s after which a silent catalog stream is given up: without pushes one update may
+            # come in time by chance, but not the next.
+            wait_until(taken, 15, f"the second router knows added_{number}")
+        assert get(elsewhere, name, "1") == values

@@ -13,14 +13,9 @@ from users import create_users, record
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
     directory = tmp_path_factory.mktemp("expiry")
-    with open(directory / "server.log", "wb") as log:
-        settings = {"node.expiry_interval": "300ms", "node.expiry_grace": "0s", "compactor.flush_interval": "500ms"}
-        server = Server(directory / "data", log, settings=settings)
-        try:
-            yield server.start()
-        finally:
-            if server.process.poll() is None:
-                server.stop()
+    settings = {"node.expiry_interval": "300ms", "node.expiry_grace": "0s", "compactor.flush_interval": "500ms"}
+    with Server(directory, settings) as server:
+        yield server
 
 
 def moment(seconds):

@@ -92,13 +92,9 @@ def serving(directory, more=None):
     settings = {"auth.access_keys": f"file:{directory / 'keys'}", "auth.audit_log": directory / "audit",
                 "compactor.external_files_scan_interval": "200ms", "compactor.flush_interval": "500ms"}
     settings |= more or {}
-    with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log, settings)
-        try:
-            users = {name: User(server, name, secret) for name, secret in secrets.items()}
-            yield types.SimpleNamespace(server=server.start(), audit=directory / "audit", **users)
-        finally:
-            server.kill()
+    with Server(directory, settings) as server:
+        users = {name: User(server, name, secret) for name, secret in secrets.items()}
+        yield types.SimpleNamespace(server=server, audit=directory / "audit", **users)
 
 
 def create_group(admin, name, **offline):

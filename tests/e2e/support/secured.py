@@ -15,7 +15,6 @@ import json
 import os
 import pathlib
 import secrets
-import signal
 import ssl
 import subprocess
 import threading
@@ -32,7 +31,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from grpc_reflection.v1alpha import reflection_pb2
 
-from servers import ROOT, binary, free_ports, wait_until
+import servers
+from servers import ROOT, binary, wait_until
 
 DAY = 86_400
 TIME = "2024-01-01T00:00:00Z"
@@ -294,47 +294,29 @@ def learn_methods(client):
             METHODS.update({f"{service.full_name}/{method.name}": method for method in service.methods})
 
 
-class Process:
-    """One role of a cluster. `probes` is the port of /readyz and /metrics."""
+class Process(servers.Process):
+    """One role of a cluster, with all its settings in a file. `stdout` has what it printed since its last start."""
 
     def __init__(self, cluster, role, port):
-        self.cluster, self.role, self.port = cluster, role, port
-        self.probes = port + 1 if role in ("node", "query") else port
-        self.directory = cluster.directory / f"{role}-{port}"
-        self.directory.mkdir()
-        self.config, self.log, self.output = (self.directory / name for name in ("granary.toml", "log", "output"))
-        self.settings = {"node.data_dir": self.directory / "data"}
+        super().__init__(cluster.directory / f"{role}-{port}", role=role, port=port)
+        self.cluster, self.roots = cluster, None
+        self.config, self.stdout = self.directory / "granary.toml", self.directory / "stdout"
+        self.settings["node.data_dir"] = self.data_dir
         if role != "compactor":
-            self.settings[f"{'router' if role == 'dev' else role}.listen"] = f"127.0.0.1:{port}"
+            self.settings[f"{'router' if role == 'dev' else role}.listen"] = self.address
         if role not in ("dev", "router"):
             self.settings["metrics.listen"] = f"127.0.0.1:{self.probes}"
-        self.process = self.roots = None
 
-    def start(self, *arguments):
+    def flags(self):
+        return ["--config", self.config]
+
+    def spawn(self, *arguments):
         settings = self.cluster.settings | self.settings
         self.roots = self.cluster.roots if "tls.ca" in settings else None
+        self.tls = self.roots and ssl.create_default_context(cafile=self.roots)
         self.config.write_text("".join(f"{key} = {json.dumps(it, default=str)}\n" for key, it in settings.items()))
-        with open(self.log, "ab") as log, open(self.output, "wb") as output:
-            command = [binary(), self.role, "--config", self.config, *arguments]
-            self.process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=output, stderr=log, cwd=self.directory)
-        return self
-
-    def wait(self):
-        client = self.client(Identity(), self.probes)
-
-        def is_ready():
-            assert self.process.poll() is None, self.log.read_text()[-2_000:]
-            with contextlib.suppress(OSError):
-                return client.http("GET", "/readyz")[0] == 200
-
-        wait_until(is_ready, 120, f"the readiness of {self.directory}")
-        return self
-
-    def stop(self, how=signal.SIGKILL):
-        if self.process:
-            self.process.send_signal(how)
-            return self.process.wait(60)
+        self.stdout.unlink(missing_ok=True)
+        return super().spawn(*arguments)
 
     def client(self, identity, port=None):
         return self.cluster.client(port or self.port, identity, self.roots)
@@ -346,23 +328,15 @@ class Process:
         return self.client(self.cluster.admin, self.probes).metric(start)
 
 
-class Cluster(contextlib.ExitStack):
+class Cluster(servers.Cluster):
     """A process for each role. It is open and has no TLS until `authentication` and `tls` are added to `settings`."""
 
-    ROLES = ("node", "node", "node", "router", "compactor", "query")
-
-    def __init__(self, directory, roles=ROLES):
-        super().__init__()
-        self.directory, first = directory, free_ports(4 * len(roles))
-        self.processes = [self.add(role, first + 4 * index) for index, role in enumerate(roles)]
-        self.nodes, self.routers = self.of("node"), self.of("router", "dev")
-        self.router, self.query = (next(iter(self.of(role, "dev")), None) for role in ("router", "query"))
-        self.settings = {
-            "cluster.shards": 3, "object_store.url": (directory / "lake").as_uri(), "shutdown.initial_wait": "0s",
-            "compactor.flush_interval": "500ms", "auth.reload_interval": "100ms", "tls.reload_interval": "100ms",
+    def __init__(self, directory, roles=servers.Cluster.ROLES):
+        super().__init__(directory, roles)
+        self.settings |= {
+            "cluster.shards": 3, "shutdown.initial_wait": "0s", "compactor.flush_interval": "500ms",
+            "auth.reload_interval": "100ms", "tls.reload_interval": "100ms",
         }
-        if self.nodes:
-            self.settings["cluster.seeds"] = [f"127.0.0.1:{node.port}" for node in self.nodes]
         self.keys, self.issuers, self.roots = directory / "keys", directory / "issuers.toml", directory / "roots.crt"
         self.keys.touch()
         self.peer_key, self.admin = self.add_key("cluster"), self.add_key("admin")
@@ -376,18 +350,11 @@ class Cluster(contextlib.ExitStack):
         self.tls = {f"tls.{name}": directory / "tls" / name for name in ("certificate", "key", "ca")}
         self.tls["auth.client_certificates"] = True
 
-    def add(self, role, port):
-        process = Process(self, role, port)
-        self.callback(process.stop)
-        return process
-
-    def of(self, *roles):
-        return [process for process in self.processes if process.role in roles]
+    def new_process(self, role, port):
+        return Process(self, role, port)
 
     def start(self, settings=None):
-        self.settings |= settings or {}
-        for process in [process.start() for process in self.processes]:
-            process.wait()
+        super().start(settings)
         if not METHODS:
             learn_methods(self.router.client(self.admin))
         return self

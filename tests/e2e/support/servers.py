@@ -1,93 +1,165 @@
-"""Starts `granary dev` and gives tests unmodified boto3 clients for it.
+"""Starts Granary for all tests and benchmarks in Python: `granary dev`, one role, or a process for each role.
 
-The binary is the one that cargo built (GRANARY_BIN overrides it). Every wait is on a condition with a bound.
+The binary is the one that cargo built, unless GRANARY_BIN or GRANARY names another. Every wait is on a condition with a
+bound. The module needs only the standard library.
 """
 
+import collections
 import contextlib
+import http.client
 import json
 import os
 import pathlib
 import random
 import re
+import shutil
 import signal
 import socket
 import subprocess
 import time
-import urllib.error
 import urllib.request
 
-import boto3
-from botocore.config import Config
-
 ROOT = pathlib.Path(__file__).resolve().parents[3]
+PORTS_PER_BLOCK = 32
+# The first port of each block that this process has taken.
+_locks = []
 
 
-def binary():
-    target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
-    return pathlib.Path(os.environ.get("GRANARY_BIN", target / "debug" / "granary"))
+def binary(named=None):
+    built = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "debug", "granary")
+    named = named or os.environ.get("GRANARY_BIN") or os.environ.get("GRANARY") or built
+    return pathlib.Path(shutil.which(named) or named).absolute()
 
 
 def free_ports(count):
-    """The first of `count` consecutive free ports: `dev` takes one for its API and one for each node.
+    """The first of `count` consecutive ports that stay free, also while their server is down.
 
-    None that the system gives to outgoing connections: one of those could hold a port when its server starts again.
+    They follow a port that this process keeps, so that tests in other processes choose another block. None of them is
+    one that the system gives to outgoing connections.
     """
+    assert count < PORTS_PER_BLOCK
     try:
         outgoing = int(pathlib.Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     except OSError:
         outgoing = 32_768
     end = outgoing if outgoing > 20_000 else 65_000
     while True:
-        port = random.randrange(10_000, end - count)
-        with contextlib.ExitStack() as stack:
-            try:
-                for offset in range(count):
-                    stack.enter_context(socket.socket()).bind(("127.0.0.1", port + offset))
-            except OSError:
-                continue
-            return port
+        first, lock = random.SystemRandom().randrange(10_000, end - PORTS_PER_BLOCK, PORTS_PER_BLOCK), socket.socket()
+        try:
+            lock.bind(("127.0.0.1", first))
+            for port in range(first + 1, first + 1 + count):
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port))
+        except OSError:
+            lock.close()
+            continue
+        _locks.append(lock)
+        return first + 1
 
 
-def wait_until(condition, seconds, what):
+def wait_until(condition, seconds, what, pause=0.05):
     deadline = time.monotonic() + seconds
     while True:
         result = condition()
         if result:
             return result
         assert time.monotonic() < deadline, f"gave up after {seconds} s: {what}"
-        time.sleep(0.05)  # the poll interval of a bounded wait
+        time.sleep(pause)
 
 
-class Server:
-    """One `granary dev` process on a data directory that outlives it."""
+def set_flags(settings):
+    return [f"--set={key}={','.join(value) if isinstance(value, list) else value}" for key, value in settings.items()]
 
-    def __init__(self, data_dir, log, settings=None, environment=None):
-        self.data_dir = pathlib.Path(data_dir)
-        self.port = free_ports(4)
-        self.log = log
-        self.settings = [f"--set={key}={value}" for key, value in (settings or {}).items()]
-        self.environment = {**os.environ, **(environment or {})}
-        self.process = None
+
+class Process:
+    """One role, on ports and a data directory that outlive it. `with` starts and stops it.
+
+    It takes up to four ports, from `port` on. `probes` is the port of /readyz and /metrics. Processes that share a
+    directory need a `name`. If the settings turn TLS on, `tls` must be a context that trusts the certificate.
+    """
+
+    def __init__(self, directory, settings=None, environment=None, *, role="dev", port=None, name=None, program=None):
+        self.directory, self.role, self.program = pathlib.Path(directory).absolute(), role, binary(program)
+        self.directory.mkdir(exist_ok=True)
+        self.settings, self.environment = dict(settings or {}), {**os.environ, **(environment or {})}
+        self.port = port or free_ports(4)
+        self.probes = self.port + 1 if role in ("node", "query") else self.port
+        self.data_dir = self.directory / (name or "data")
+        self.log = self.stdout = self.directory / f"{name or 'server'}.log"
+        self.process = self.tls = None
+
+    @property
+    def address(self):
+        return f"127.0.0.1:{self.port}"
 
     @property
     def endpoint(self):
-        return f"http://127.0.0.1:{self.port}"
+        return f"{'https' if self.tls else 'http'}://{self.address}"
 
-    def start(self):
-        command = [str(binary()), "dev", "--data-dir", str(self.data_dir), "--listen", f"127.0.0.1:{self.port}"]
-        self.process = subprocess.Popen(
-            command + self.settings, stdout=self.log, stderr=self.log, stdin=subprocess.DEVNULL, env=self.environment
-        )
-        wait_until(self.ready, 120, f"{self.endpoint}/readyz")
+    def flags(self):
+        flags = set_flags(self.settings)
+        if self.role in ("dev", "node"):
+            flags.append(f"--data-dir={self.data_dir}")
+        if self.role != "compactor":
+            flags.append(f"--listen={self.address}")
+        if self.role not in ("dev", "router"):
+            flags.append(f"--metrics=127.0.0.1:{self.probes}")
+        return flags
+
+    def spawn(self, *arguments):
+        """Starts it, and does not wait until it is ready."""
+        command = [self.program, self.role, *self.flags(), *arguments]
+        with open(self.log, "ab") as log, open(self.stdout, "ab") as stdout:
+            self.process = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=stdout, stderr=log, cwd=self.directory, env=self.environment)
         return self
 
     def ready(self):
-        assert self.process.poll() is None, f"granary dev ended with {self.process.returncode}"
+        status = self.process.poll()
+        assert status is None, f"granary {self.role} ended with {status}: {self.log.read_text()[-2_000:]}"
+        url = f"{'https' if self.tls else 'http'}://127.0.0.1:{self.probes}/readyz"
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            with urllib.request.urlopen(url, timeout=10, context=self.tls) as response:
+                return response.status == 200
+        return False
+
+    def wait(self):
+        wait_until(self.ready, 180, f"granary {self.role} is ready; its log is {self.log}")
+        return self
+
+    def start(self, *arguments):
+        return self.spawn(*arguments).wait()
+
+    def stop(self, how=signal.SIGINT):
+        """Returns the exit code. A process that does not end in time is killed."""
+        if not self.process:
+            return None
+        self.process.send_signal(how)
         try:
-            with urllib.request.urlopen(f"{self.endpoint}/readyz", timeout=2) as answer:
-                return answer.status == 200
-        except (urllib.error.URLError, OSError):
-            return False
+            return self.process.wait(60)
+        finally:
+            self.process.kill()
+
+    def kill(self):
+        return self.stop(signal.SIGKILL)
+
+    def memory_mib(self):
+        """Without the pages of the binary."""
+        return int(pathlib.Path(f"/proc/{self.process.pid}/status").read_text().split("RssAnon:")[1].split()[0]) >> 10
+
+    def __enter__(self):
+        try:
+            return self.start()
+        except BaseException:
+            self.kill()
+            raise
+
+    def __exit__(self, *_):
+        self.stop()
+
+
+class Server(Process):
+    """A process, by default `granary dev`, with the command line and boto3 as its clients."""
 
     def granary(self, *arguments):
         """A client command; its output as JSON."""
@@ -97,17 +169,16 @@ class Server:
         """A client command that writes rows; a dictionary each, without what is null."""
         return [json.loads(line) for line in self.output(*arguments).splitlines()]
 
-    def output(self, *arguments):
-        done = self.run(*arguments)
+    def output(self, *arguments, **options):
+        done = self.run(*arguments, **options)
         assert done.returncode == 0, (arguments, done.stdout, done.stderr)
         return done.stdout
 
-    def run(self, *arguments):
-        """A client command that may fail."""
-        command = [str(binary()), *map(str, arguments), "--endpoint", self.endpoint, "--output", "json", *self.settings]
-        # Longer than the half a minute that it waits by itself, and shorter than what it is given here.
-        command += ["--timeout", "240s"]
-        return subprocess.run(command, capture_output=True, text=True, timeout=250, env=self.environment)
+    def run(self, *arguments, seconds=240):
+        """A client command that may fail. By itself it would wait only half a minute."""
+        command = [self.program, *map(str, arguments), "--endpoint", self.endpoint, "--output", "json"]
+        command += [*set_flags(self.settings), "--timeout", f"{seconds}s"]
+        return subprocess.run(command, capture_output=True, text=True, timeout=seconds + 10, env=self.environment)
 
     def metric(self, name):
         """The sum of a metric over its labels."""
@@ -117,15 +188,10 @@ class Server:
         assert values, f"no metric {name}"
         return sum(values)
 
-    def kill(self):
-        self.process.send_signal(signal.SIGKILL)
-        self.process.wait()
-
-    def stop(self):
-        self.process.send_signal(signal.SIGINT)
-        return self.process.wait(timeout=60)
-
     def client(self, service, retries=3):
+        import boto3
+        from botocore.config import Config
+
         return boto3.client(
             service,
             endpoint_url=self.endpoint,
@@ -136,15 +202,44 @@ class Server:
         )
 
 
-@contextlib.contextmanager
 def running(directory, **settings):
-    """A `granary dev` of its own that flushes often. `__` in the name of a setting stands for a dot."""
-    settings = {"compactor.flush_interval": "200ms"} | {key.replace("__", "."): it for key, it in settings.items()}
-    with open(directory / "server.log", "wb") as log:
-        server = Server(directory / "data", log, settings)
-        try:
-            yield server.start()
-        finally:
-            server.stop()
+    """A `granary dev` that flushes often, for `with`. `__` in the name of a setting stands for a dot."""
+    settings = {key.replace("__", "."): value for key, value in settings.items()}
+    return Server(directory, {"compactor.flush_interval": "200ms"} | settings)
 
 
+class Cluster(contextlib.ExitStack):
+    """A process for each role, each in a directory of its own. All are killed at the end of `with`."""
+
+    ROLES = ("node", "node", "node", "router", "compactor", "query")
+
+    def __init__(self, directory, roles=ROLES, program=None):
+        super().__init__()
+        self.directory, self.program, first = pathlib.Path(directory), program, free_ports(4 * len(roles))
+        ports = range(first, first + 4 * len(roles), 4)
+        self.settings = {"object_store.url": (self.directory / "lake").as_uri()}
+        if seeds := [f"127.0.0.1:{port}" for role, port in zip(roles, ports) if role == "node"]:
+            self.settings["cluster.seeds"] = seeds
+        self.processes = [self.add(role, port) for role, port in zip(roles, ports)]
+        self.nodes, self.routers = self.of("node"), self.of("router", "dev")
+        self.router, self.query = (next(iter(self.of(role, "dev")), None) for role in ("router", "query"))
+
+    def add(self, role, port=None):
+        """One more process, which is not started and not among `processes`."""
+        process = self.new_process(role, port or free_ports(4))
+        self.callback(process.kill)
+        return process
+
+    def new_process(self, role, port):
+        process = Server(self.directory / f"{role}-{port}", role=role, port=port, program=self.program)
+        process.settings = collections.ChainMap({}, self.settings)
+        return process
+
+    def of(self, *roles):
+        return [process for process in self.processes if process.role in roles]
+
+    def start(self, settings=None):
+        self.settings |= settings or {}
+        for process in [process.spawn() for process in self.processes]:
+            process.wait()
+        return self
