@@ -7,8 +7,8 @@ use granary_client::{Client, Put, Selection};
 
 use crate::closed_loop::{Measurement, measure_calls};
 use crate::data;
+use crate::options::Load;
 use crate::requests::Puts;
-use crate::rows::Load;
 
 /// Connects to the cluster whose data is in `directory`, where it stores the addresses of its nodes.
 pub(crate) async fn connect(directory: &Path) -> anyhow::Result<Client> {

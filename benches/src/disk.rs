@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use crate::closed_loop::{Measurement, measure_calls};
 use crate::data;
-use crate::rows::Load;
+use crate::options::Load;
 
 /// The operation to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,14 +14,14 @@ use tonic::{Request, Response, Status};
 
 use crate::channels::Channels;
 use crate::closed_loop::{Measurement, measure_calls};
-use crate::granary;
+use crate::granary::{self, Sizes};
 use crate::http::{self, RestCall};
+use crate::options::{Load, SystemOptions};
 use crate::process::Process;
 use crate::protos::echo::echo_client::EchoClient;
 use crate::protos::echo::echo_server::{Echo as EchoApi, EchoServer};
 use crate::protos::echo::{EchoRequest, EchoResponse};
 use crate::rest_responses;
-use crate::rows::{Load, SystemOptions};
 
 /// The argument that starts this program as the echo server.
 pub(crate) const SERVE: &str = "serve-echo";
@@ -89,13 +89,6 @@ async fn connect(address: &str, connections: u16) -> anyhow::Result<Channels> {
 
 fn client(channel: Channel) -> EchoClient<Channel> {
     EchoClient::new(channel).max_decoding_message_size(usize::MAX)
-}
-
-/// The encoded sizes of a request and its response, in bytes.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Sizes {
-    pub(crate) request: usize,
-    pub(crate) response: usize,
 }
 
 /// The running server with connections to it and to its relay.

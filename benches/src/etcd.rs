@@ -11,11 +11,11 @@ use tonic::transport::Channel;
 use crate::channels::Channels;
 use crate::closed_loop::{Measurement, measure_calls};
 use crate::data;
+use crate::options::{Load, SystemOptions};
 use crate::process::{Process, find, free_ports};
 use crate::protos::etcd::kv_client::KvClient;
 use crate::protos::etcd::maintenance_client::MaintenanceClient;
 use crate::protos::etcd::{PutRequest, RangeRequest, StatusRequest};
-use crate::rows::{Load, SystemOptions};
 
 const LOADERS: u64 = 64;
 

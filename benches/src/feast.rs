@@ -13,8 +13,8 @@ use tokio::sync::Mutex;
 use crate::closed_loop::Measurement;
 use crate::data;
 use crate::http::{self, Http, JsonRequest, RestCall};
+use crate::options::{Load, SystemOptions};
 use crate::process::{Process, free_ports};
-use crate::rows::{Load, SystemOptions};
 
 /// A script that fills the store and calls the SDK.
 const SCRIPT: &str = include_str!("../peers/feast_peer.py");

@@ -20,14 +20,13 @@ use crate::channels::Channels;
 use crate::closed_loop::{Measurement, ResponseGaps, measure_calls};
 use crate::data;
 use crate::direct_client;
-use crate::echo::Sizes;
 use crate::http::{self, RestCall};
 use crate::open_loop;
+use crate::options::{Load, SystemOptions};
 use crate::process::Process;
 use crate::requests::{
     Client, Puts, batch_get_record, check, feature_group, get_features, get_record, write, write_columns,
 };
-use crate::rows::{Load, SystemOptions};
 
 /// The write load of [`Op::Scheduled`], as a share of the cluster's capacity.
 const CAPACITY_SHARE: f64 = 0.2;
@@ -37,6 +36,13 @@ const LOAD_BATCH: u64 = 500;
 const OFFLINE_TIMEOUT_MS: u32 = 60_000;
 /// Progress messages while a large cluster is filled, which takes long and may slow down.
 const LOAD_PARTS: u64 = 10;
+
+/// The encoded sizes of a request and its response, in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Sizes {
+    pub(crate) request: usize,
+    pub(crate) response: usize,
+}
 
 /// The clusters that rows use, some of which are compared with each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 
 use crate::closed_loop::{Measurement, measure_calls};
 use crate::data;
+use crate::options::Load;
 
 /// A connection.
 #[derive(Debug)]
@@ -120,7 +121,7 @@ pub(crate) async fn measure(
     shape: RestCall,
     records: u64,
     keys: u64,
-    load: crate::rows::Load,
+    load: Load,
 ) -> anyhow::Result<Measurement> {
     // Requests are prepared in advance because the client shares the cores with the server.
     const REQUESTS: u64 = 512;

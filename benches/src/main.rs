@@ -18,6 +18,7 @@ mod feast;
 mod granary;
 mod http;
 mod open_loop;
+mod options;
 mod process;
 mod protos;
 mod redis;
@@ -36,8 +37,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use clap::Parser;
+use options::SystemOptions;
 use report::{Report, RowResults, Series, Side};
-use rows::{ROWS, Row, SystemOptions};
+use rows::{ROWS, Row};
 use systems::Systems;
 use tokio::signal::unix::{SignalKind, signal};
 

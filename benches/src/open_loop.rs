@@ -12,8 +12,8 @@ use granary_proto::v1::ConsistencyLevel;
 
 use crate::closed_loop::Measurement;
 use crate::data;
+use crate::options::Load;
 use crate::requests::{Client, Puts, get_record, write};
-use crate::rows::Load;
 
 /// Reads per second: few enough for any machine that can run a cluster.
 const GETS_PER_SECOND: f64 = 500.0;

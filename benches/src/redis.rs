@@ -8,9 +8,9 @@ use tokio::process::Command;
 
 use crate::closed_loop::{Measurement, measure_calls};
 use crate::data;
+use crate::options::{Load, SystemOptions};
 use crate::process::{Process, find, free_ports};
 use crate::resp::{Connection, command};
-use crate::rows::{Load, SystemOptions};
 
 /// The number of prepared requests, which are repeated because the client shares the cores with the servers.
 const REQUESTS: u64 = 512;

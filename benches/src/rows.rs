@@ -1,38 +1,11 @@
 //! The rows of the report, each of which is one measurement. To measure something else, add a row here and an operation
 //! to its system.
 
-use std::path::PathBuf;
-use std::time::Duration;
-
 use granary_proto::v1::ConsistencyLevel::{Eventual, Linearizable};
 
 use crate::granary::Cluster::{self, FrequentSnapshots, Large, Main, Second, TwelveShards};
 use crate::http::RestCall;
 use crate::{disk, echo, etcd, feast, granary, redis};
-
-/// The load of a measurement.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Load {
-    /// The number of concurrent calls.
-    pub(crate) in_flight: usize,
-    pub(crate) duration: Duration,
-}
-
-/// Options for starting the systems.
-#[derive(Debug)]
-pub(crate) struct SystemOptions {
-    pub(crate) directory: PathBuf,
-    /// The number of records in each system.
-    pub(crate) keys: u64,
-    /// The number of records in [`Cluster::Large`].
-    pub(crate) large: u64,
-    /// Settings of all Granary clusters, as `KEY=VALUE`.
-    pub(crate) settings: Vec<String>,
-    /// The number of connections of each gRPC client.
-    pub(crate) connections: u16,
-    /// Whether Granary is stopped gracefully instead of killed.
-    pub(crate) stop_gracefully: bool,
-}
 
 /// A system and the operation to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,9 +10,10 @@ use crate::echo::{self, Echo};
 use crate::etcd::Etcd;
 use crate::feast::Feast;
 use crate::granary::{Cluster, Granary};
+use crate::options::{Load, SystemOptions};
 use crate::redis::Redis;
 use crate::report::Sample;
-use crate::rows::{Load, Op, Row, SystemOptions};
+use crate::rows::{Op, Row};
 use crate::{granary, usage};
 
 /// The servers are idle when, for [`IDLE_PERIOD`], they use less than this share of a core per Granary cluster. Leaders

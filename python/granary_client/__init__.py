@@ -26,13 +26,14 @@ from .errors import (
     Overloaded,
     PermissionDenied,
     PutInterrupted,
+    RefusedRow,
     ServerError,
     TlsError,
     Unauthenticated,
     Unavailable,
 )
 from .features import AsyncFeatureQuery, FeatureMatrix, FeatureQuery
-from .ingest import PutResult, RefusedRow, RefusedRowsWarning
+from .ingest import PutResult, RefusedRowsWarning
 from .jobs import Job
 from .load import EarlierLoad, LoadResult, RepeatedLoadWarning
 from .profile import Distribution, Drift, ExpectationResult, FeatureProfile, Profile

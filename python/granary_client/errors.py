@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass
+from typing import Any
 
 import grpc
 
-if TYPE_CHECKING:
-    from .ingest import RefusedRow
+
+@dataclass(frozen=True)
+class RefusedRow:
+    """A row that was not written, and the reason. `row` is its position in the data, from 0."""
+
+    row: int
+    reason: str
 
 
 class GranaryError(Exception):

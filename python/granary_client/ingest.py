@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from . import errors
 from .connection import Call, Connection, Method
+from .errors import RefusedRow
 from .records import PUT_RECORD, put_request
 from .schema import Schema
 from .table import ipc_parts
@@ -45,14 +46,6 @@ _NO_ACCESS = (errors.Unauthenticated, errors.PermissionDenied, errors.TlsError)
 
 class RefusedRowsWarning(UserWarning):
     """Some rows of a put were refused. The result has all of them."""
-
-
-@dataclass(frozen=True)
-class RefusedRow:
-    """A row that was not written, and the reason. `row` is its position in the data, from 0."""
-
-    row: int
-    reason: str
 
 
 @dataclass(repr=False)
