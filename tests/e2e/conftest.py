@@ -1,4 +1,7 @@
-"""The `granary dev` that tests share, and unmodified boto3 clients for it."""
+"""The `granary dev` that the tests of a file share, and unmodified boto3 clients for it.
+
+Each file gets a new one, so it does not matter which files ran before it in the same worker.
+"""
 
 import re
 import time
@@ -7,7 +10,7 @@ import pytest
 from servers import Server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def server(tmp_path_factory):
     directory = tmp_path_factory.mktemp("granary")
     with Server(directory) as server:
@@ -15,12 +18,12 @@ def server(tmp_path_factory):
         yield server
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def control(server):
     return server.client("sagemaker")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def runtime(server):
     return server.client("sagemaker-featurestore-runtime")
 

@@ -13,12 +13,12 @@ from servers import Server, wait_until
 from users import create_users, record
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def athena(server):
     return server.client("athena")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def s3(server):
     return server.client("s3")
 

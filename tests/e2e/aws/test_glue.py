@@ -14,7 +14,7 @@ from users import create_users, record
 FEATURE_STORE = "sagemaker_featurestore"
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def glue(server):
     return server.client("glue")
 

@@ -13,12 +13,12 @@ OTHERS = "arn:aws:iam::000000000000:role/analysts"
 PERMISSIONS = ["SELECT", "INSERT", "DELETE", "DESCRIBE", "ALTER"]  # what SDK 3 grants
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def formation(server):
     return server.client("lakeformation")
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def glue(server):
     return server.client("glue")
 

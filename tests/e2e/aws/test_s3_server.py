@@ -17,7 +17,7 @@ from servers import wait_until
 from users import create_users, record
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def s3(server):
     return server.client("s3")
 
