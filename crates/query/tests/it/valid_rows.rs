@@ -44,6 +44,13 @@ async fn the_marker_of_an_expiry_is_left_out_if_a_late_event_has_kept_its_record
         event(3, "d", 7, 4),
         event(3, "e", 3, 0),
         revert(4, "e", 3, 3),
+        // The revert has restored the put, which has then expired once more.
+        expiry(5, "e", 6),
+        // The put was reverted, or the retention has removed it.
+        event(1, "g", 2, 4),
+        expiry(2, "g", 6),
+        revert(3, "g", 2, 1),
+        expiry(2, "h", 6),
     ];
     fixture.append("customers", late).await;
     let imported = Imported { id: "f", time: "2024-01-01T06:00:00Z", ..Imported::default() };

@@ -1,8 +1,9 @@
 //! The view through which SQL reads a table with markers: it leaves out the rows that no longer count.
 //!
 //! * A reverted event counts as never written, so the view has neither the event nor its marker.
-//! * The marker of an expiry says that the record ended at that moment. An event that arrived later may have kept the record
-//!   alive, and the view then leaves the marker out. Otherwise a query for the latest row would miss a record that is served.
+//! * The marker of an expiry counts only if the record's newest event until then is a put that expires at that moment. An
+//!   event that arrived later may have kept the record alive, and a query for the latest row would then miss a record that is
+//!   served. The put may also have been reverted, or removed by the retention.
 //!
 //! Both steps sort, and do not join, because only a sort can spill. They sort only rows that may be affected.
 //! `"<name>$raw"` has all rows, and point-in-time joins and jobs read those.
@@ -17,9 +18,11 @@ use datafusion::error::Result;
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::functions_aggregate::first_last::last_value_udaf;
 use datafusion::functions_aggregate::min_max::max_udaf;
+use datafusion::functions_window::expr_fn::lag;
 use datafusion::logical_expr::expr::{NullTreatment, WindowFunction};
 use datafusion::logical_expr::{
-    AggregateUDF, Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder, WindowFrame, cast, ident, lit, when,
+    AggregateUDF, Expr, ExprFuncBuilder, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder, WindowFrame, cast, ident,
+    lit, when,
 };
 use granary_offline_store::{
     EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, Markers, OPERATION, Operation, REVERTED_STAMP, WRITE_STAMP,
@@ -28,8 +31,9 @@ use granary_types::{FeatureGroup, WriteStamp};
 
 /// The most ranges of reverted stamps in a filter. More are joined, and the rows between them are sorted needlessly.
 const RANGES_MAX: usize = 16;
-/// The column of a window function's result. No feature may have this name.
+/// The columns with the results of window functions. No feature may have these names.
 const RUNNING: &str = "granary_running";
+const PREVIOUS: &str = "granary_previous";
 
 /// The rows of `table` that count. `markers` are those of its files.
 pub(super) fn provider(
@@ -84,18 +88,17 @@ fn without_reverts(rows: LogicalPlan, group: &FeatureGroup, may_be_reverted: Exp
     others.union(staying.build()?)?.build()
 }
 
-/// Leaves out the marker of an expiry if the newest event up to the marker's time is a put that is still alive then.
+/// Keeps one marker for each put that has expired while it was the newest event of its record, and no other markers.
 fn without_outdated_expiries(rows: LogicalPlan, group: &FeatureGroup) -> Result<LogicalPlan> {
     let is_marker = ident(OPERATION).eq(lit(Operation::Expire.as_str()));
     let exact = DataType::Decimal128(38, 0);
-    let number = |value: i64| lit(ScalarValue::Decimal128(Some(value.into()), 38, 0));
+    let thousand = lit(ScalarValue::Decimal128(Some(1_000), 38, 0));
     let nanos = |micros: Expr| {
-        cast(cast(micros, DataType::Int64), exact.clone()) * number(1_000) + cast(ident(EVENT_NANOS), exact.clone())
+        cast(cast(micros, DataType::Int64), exact.clone()) * thousand.clone() + cast(ident(EVENT_NANOS), exact.clone())
     };
-    let never = nanos(lit(i64::MAX));
-    let alive_until = when(ident(IS_DELETED).is_not_true(), coalesce(vec![nanos(ident(EXPIRES_AT)), never]))
-        .when(is_marker.clone().is_not_true(), nanos(ident(EVENT_TIME)))
-        .end()?;
+    let (time, never) = (nanos(ident(EVENT_TIME)), nanos(lit(i64::MAX)));
+    let expiry = when(is_marker.clone().is_not_true(), coalesce(vec![nanos(ident(EXPIRES_AT)), never])).end()?;
+    let marker_time = when(is_marker.clone(), time.clone()).end()?;
     let order = [ident(EVENT_TIME), ident(EVENT_NANOS), is_marker.clone(), ident(WRITE_STAMP), ident(IS_DELETED)];
     // With constants, the sort needs no features, and `WHERE NOT is_deleted` needs no sort.
     let has_no_value = |name: &str| {
@@ -107,9 +110,10 @@ fn without_outdated_expiries(rows: LogicalPlan, group: &FeatureGroup) -> Result<
         name if has_no_value(name) => Ok(lit(ScalarValue::try_from(field.data_type())?).alias(name)),
         name => Ok(ident(name)),
     });
+    let previous_marker = by_record(lag(marker_time, None, None), group, order.clone()).build()?.alias(PREVIOUS);
     let markers = LogicalPlanBuilder::new(rows.clone())
-        .window([running(last_value_udaf(), alive_until, group, order)?])?
-        .filter(is_marker.clone().and(ident(RUNNING).gt(nanos(ident(EVENT_TIME))).is_not_true()))?
+        .window([running(last_value_udaf(), expiry, group, order)?, previous_marker])?
+        .filter(is_marker.clone().and(ident(RUNNING).eq(time.clone())).and(ident(PREVIOUS).eq(time).is_not_true()))?
         .project(columns.collect::<Result<Vec<_>>>()?)?;
     LogicalPlanBuilder::new(rows).filter(is_marker.is_not_true())?.union(markers.build()?)?.build()
 }
@@ -121,12 +125,16 @@ fn running(
     group: &FeatureGroup,
     order: impl IntoIterator<Item = Expr>,
 ) -> Result<Expr> {
-    let function = Expr::from(WindowFunction::new(aggregate, vec![value]))
+    let function = by_record(WindowFunction::new(aggregate, vec![value]).into(), group, order);
+    Ok(function.null_treatment(NullTreatment::IgnoreNulls).build()?.alias(RUNNING))
+}
+
+/// Applies a window function to a record's rows up to the current row.
+fn by_record(function: Expr, group: &FeatureGroup, order: impl IntoIterator<Item = Expr>) -> ExprFuncBuilder {
+    function
         .partition_by(vec![ident(&group.record_identifier_feature().name)])
         .order_by(order.into_iter().map(|key| key.sort(true, false)).collect())
         .window_frame(WindowFrame::new(Some(true)))
-        .null_treatment(NullTreatment::IgnoreNulls);
-    Ok(function.build()?.alias(RUNNING))
 }
 
 #[cfg(test)]
