@@ -1,12 +1,11 @@
 //! Finds the history that a table has lost, and accepts the loss so that the table is written to again. An operator decides
 //! this, never the compactor (`docs/adr/0008-data-loss.md`).
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
-use granary_offline_store::{CommitOutcome, OfflineTable, OffsetMove};
+use granary_offline_store::{CommitOutcome, OfflineTable, OffsetMove, lost_events};
 use granary_proto::v1::{AcceptDataLossRequest, AcceptDataLossResponse, LostEvents};
 use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use serde_json::json;
@@ -22,9 +21,7 @@ impl Context {
         self.warehouse.check_loads(group, None).await?;
         match self.find_lost_events(group).await? {
             (_, lost) if !lost.is_empty() => {
-                let message =
-                    "the table has lost acknowledged events: restore it, or see `granary offline accept-data-loss`";
-                Err(ApiError::new(ErrorKind::Corrupt, message).into())
+                Err(granary_offline_store::Error::EventsLost { group: group.name.clone() }.into())
             }
             (Some(table), _) => Ok(table),
             (None, _) => Ok(self.warehouse.table(group).await?),
@@ -46,7 +43,8 @@ impl Context {
             };
             let accepted = !request.dry_run && (has_lost_loads || !moves.is_empty());
             if accepted {
-                let details = json!({ "lost_streams": moves.len(), "has_lost_loads": has_lost_loads });
+                let details =
+                    json!({ "accept_data_loss": true, "lost_streams": moves.len(), "has_lost_loads": has_lost_loads });
                 let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
                 audit.finish(self.skip_lost_history(&group, &moves, has_lost_loads).await.map_err(ApiError::from))?;
             }
@@ -60,17 +58,9 @@ impl Context {
     /// fewer events. The compactor then still refuses the table, and the loss has to be accepted again.
     async fn find_lost_events(&self, group: &FeatureGroup) -> Result<(Option<OfflineTable>, Vec<OffsetMove>), Error> {
         let trimmed = self.query.trimmed_events(group.id).await?;
-        let mut table = self.warehouse.existing_table(group).await?;
-        let offsets = match &mut table {
-            Some(table) => table.offsets(&trimmed.iter().map(|(stream, _)| *stream).collect::<Vec<_>>()).await?,
-            None => HashMap::new(),
-        };
-        let moves = trimmed.into_iter().map(|(stream, new)| OffsetMove {
-            stream,
-            expected: offsets.get(&stream).copied().unwrap_or(0),
-            new,
-        });
-        Ok((table, moves.filter(|lost| lost.expected < lost.new).collect()))
+        let table = self.warehouse.existing_table(group).await?;
+        let lost = lost_events(table.as_ref(), &trimmed).await?;
+        Ok((table, lost))
     }
 
     async fn skip_lost_history(

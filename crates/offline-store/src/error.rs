@@ -236,6 +236,12 @@ pub enum Error {
         /// The name of the feature group.
         group: String,
     },
+    /// The table was deleted, truncated or replaced by an older copy, and lacks events that the shards have trimmed.
+    #[error("the table of {group} has lost acknowledged events: restore it, or see `granary offline accept-data-loss`")]
+    EventsLost {
+        /// The name of the feature group.
+        group: String,
+    },
     /// A blocking task panicked or was cancelled.
     #[error("blocking task ended early")]
     TaskDied,
@@ -275,7 +281,7 @@ impl Error {
             Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
                 ErrorKind::Conflict
             }
-            Self::LoadsLost { .. } => ErrorKind::Corrupt,
+            Self::LoadsLost { .. } | Self::EventsLost { .. } => ErrorKind::Corrupt,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,
             Self::TableMismatch { .. } | Self::Arrow(_) | Self::Parquet(_) | Self::TaskDied => ErrorKind::Internal,
         }

@@ -68,7 +68,7 @@ pub use record_batch::{OfflineRow, Operation, record_batch};
 pub use retention::RemovedHistory;
 pub use settings::{Options, Settings};
 pub use table::OfflineTable;
-pub use table::commit::{CommitOutcome, OffsetMove};
+pub use table::commit::{CommitOutcome, OffsetMove, lost_events};
 pub use table::layout::is_granary_file_name;
 pub use table::log::LogSegment;
 pub use table::schema::{

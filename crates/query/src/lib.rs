@@ -22,6 +22,7 @@ mod service;
 mod settings;
 pub mod spool;
 mod sql;
+mod trim_watermarks;
 pub mod trino;
 
 pub use access::{GroupAccess, authorize_files, may_read_files};

@@ -37,6 +37,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::joins::{JoinEnvironment, JoinFunction};
 use crate::metrics::Metrics;
 use crate::sql::{Cancellation, Engine, Session};
+use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{TrinoQuery, TrinoRows};
 use crate::{Error, GroupAccess, Settings, trino};
 use offline_status::offline_status;
@@ -72,6 +73,7 @@ struct Inner {
     warehouse: Arc<Warehouse>,
     engine: Engine,
     offline_waiter: OfflineWaiter,
+    watermarks: Arc<TrimWatermarks>,
     catalog_sync: Arc<CatalogSync>,
     joins: Arc<JoinEnvironment>,
     profiler: Profiler,
@@ -139,11 +141,27 @@ impl QueryService {
         let metrics = Metrics::register(registry, settings.memory_bytes_max)?;
         let joins = Arc::new(JoinEnvironment::new(runtime.clone(), own_cluster(&catalog), &settings, metrics.clone()));
         let join_function = Arc::new(JoinFunction(Arc::clone(&joins)));
+        let watermarks = Arc::new(TrimWatermarks::new(runtime.clone(), catalog.clone(), settings.node_call_timeout));
+        let (memory, replicas) = (metrics.memory.clone(), watermarks.replicas.clone());
         let inner = Inner {
-            engine: Engine::new(runtime.clone(), warehouse.clone(), &settings, metrics.memory.clone(), join_function)?,
+            engine: Engine::new(
+                runtime.clone(),
+                warehouse.clone(),
+                watermarks.clone(),
+                &settings,
+                memory,
+                join_function,
+            )?,
             profiler: Profiler::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse)),
             warehouse,
-            offline_waiter: OfflineWaiter::new(runtime.clone(), catalog.clone(), catalog_sync.clone(), &settings),
+            offline_waiter: OfflineWaiter::new(
+                runtime.clone(),
+                catalog.clone(),
+                catalog_sync.clone(),
+                replicas,
+                &settings,
+            ),
+            watermarks,
             catalog_sync,
             joins,
             permits: Arc::new(Semaphore::new(settings.queries_max)),
@@ -581,7 +599,7 @@ impl Query for QueryService {
         let catalog = Arc::clone(&self.inner.catalog.borrow());
         let timeout = self.inner.settings.query_time_max.min(call_timeout(&metadata).unwrap_or(Duration::MAX));
         let response = tokio::select! {
-            response = offline_status(&self.inner.warehouse, &caller, catalog, &request) => response,
+            response = offline_status(&self.inner.warehouse, &self.inner.watermarks, &caller, catalog, &request) => response,
             () = self.inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed.into()),
         };
         let outcome = if response.is_ok() { "ok" } else { "error" };

@@ -102,6 +102,8 @@ def test_a_table_that_lost_commits_is_left_alone(server, name):
     for commit in sorted(log.glob("*.json"), reverse=True)[:-1]:
         commit.unlink()
     wait_until(lambda: offline(server, "accept-data-loss", name)["lost"], 60, "the acknowledgement of the events")
-    for command in ("optimize", "vacuum"):
-        done = server.run("offline", command, name)
+    spine = ["--spine", "SELECT 'a' AS user_id, now() AS at", "--cut-off", "at"]
+    for command in (["offline", "optimize", name], ["offline", "vacuum", name], ["sql", f'SELECT * FROM "{name}"'],
+                    ["training-set", *spine, "--with", name]):
+        done = server.run(*command)
         assert done.returncode == 1 and "has lost acknowledged events" in done.stderr, done

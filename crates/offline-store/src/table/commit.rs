@@ -160,3 +160,21 @@ pub(crate) fn is_conflict(error: &DeltaTableError) -> bool {
             }
     )
 }
+
+/// The moves of a table's offsets past the events that it has lost; none if it is intact. `trimmed` has the last event of the
+/// table's group that each stream has trimmed, and must have been read before the table. `table` is `None` if it does not exist.
+///
+/// # Errors
+/// [`Error::Table`].
+pub async fn lost_events(table: Option<&OfflineTable>, trimmed: &[(StreamId, u64)]) -> Result<Vec<OffsetMove>, Error> {
+    let mut lost = Vec::new();
+    for &(stream, new) in trimmed {
+        let offset = match table {
+            Some(table) => table.transaction_version(&stream.to_string()).await?,
+            None => None,
+        };
+        let expected = offset.unwrap_or(0).cast_unsigned();
+        lost.extend((expected < new).then_some(OffsetMove { stream, expected, new }));
+    }
+    Ok(lost)
+}

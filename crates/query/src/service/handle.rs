@@ -36,7 +36,7 @@ impl QueryHandle {
 
     /// Calls the replicas of shards.
     pub fn replicas(&self) -> &ReplicaClient {
-        &self.0.offline_waiter.replicas
+        &self.0.watermarks.replicas
     }
 
     /// Checks that the nodes and the warehouse belong to the cluster of this process's catalog (ID-1).
@@ -63,7 +63,7 @@ impl QueryHandle {
 
     /// The last trimmed event of a group in each stream that has one. The group's table must have reached them.
     pub async fn trimmed_events(&self, group: FeatureGroupId) -> Result<Vec<(StreamId, u64)>, ApiError> {
-        self.0.offline_waiter.trimmed_events(group).await
+        self.0.watermarks.current(group).await
     }
 
     /// Opens the newest version of a group's table for a query.

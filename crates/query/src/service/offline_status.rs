@@ -12,6 +12,7 @@ use granary_offline_store::{ImportReport, ImportedFile, OfflineTable, OutsideFil
 use granary_proto::v1::{self, DeletedFeatureGroup, OfflineStatusRequest, OfflineStatusResponse, OfflineTableStatus};
 use granary_types::{Error, FeatureGroup, FeatureGroupStatus, with_causes};
 
+use crate::trim_watermarks::{TrimWatermarks, Trimmed, check_events};
 use crate::{GroupAccess, may_read_files};
 
 /// The most imported files that are listed for one table.
@@ -26,6 +27,7 @@ const TABLES_IN_FLIGHT: usize = 8;
 /// `NotFound` if there is no such group, `Invalid` if it has no offline store, `Forbidden`.
 pub(crate) async fn offline_status(
     warehouse: &Warehouse,
+    watermarks: &TrimWatermarks,
     caller: &Caller,
     catalog: Arc<CatalogView>,
     request: &OfflineStatusRequest,
@@ -39,7 +41,9 @@ pub(crate) async fn offline_status(
         _ if deleted.is_empty() => vec![find_group(&access, name)?],
         _ => access.visible().group(name).filter(|group| group.offline.is_some()).into_iter().cloned().collect(),
     };
-    let tables = groups.into_iter().map(|group| async move { table_status(warehouse, caller, &group).await });
+    let tables = groups
+        .into_iter()
+        .map(|group| async move { table_status(warehouse, caller, &group, watermarks.recent(group.id).await).await });
     let mut tables: Vec<_> = stream::iter(tables).buffered(TABLES_IN_FLIGHT).collect().await;
     tables.sort_by(|a, b| a.feature_group.cmp(&b.feature_group));
     Ok(OfflineStatusResponse { tables, deleted })
@@ -64,7 +68,7 @@ async fn deleted_groups(
         let mut described = describe_deleted(warehouse, &group);
         if let Some(table) = described.table.as_mut().filter(|_| !described.is_dropping) {
             // Nothing is imported any more, and the names of the files may not be the caller's to see.
-            let status = table_status(warehouse, caller, &group).await;
+            let status = table_status(warehouse, caller, &group, Trimmed::new()).await;
             *table = OfflineTableStatus { imported: Vec::new(), refused: Vec::new(), removed: Vec::new(), ..status };
         }
         described
@@ -97,11 +101,17 @@ fn find_group(access: &GroupAccess, name: &str) -> Result<Arc<FeatureGroup>, Err
     }
 }
 
-async fn table_status(warehouse: &Warehouse, caller: &Caller, group: &Arc<FeatureGroup>) -> OfflineTableStatus {
+async fn table_status(
+    warehouse: &Warehouse,
+    caller: &Caller,
+    group: &Arc<FeatureGroup>,
+    trimmed: Trimmed,
+) -> OfflineTableStatus {
     let location = warehouse.table_url(group).map(|url| url.to_string()).unwrap_or_default();
     let status = async {
         let table = warehouse.existing_table(group).await?;
         warehouse.check_loads(group, table.as_ref()).await?;
+        check_events(group, table.as_ref(), &trimmed).await?;
         match table {
             Some(table) => status_of_table(&table).await,
             None => Ok(OfflineTableStatus::default()),

@@ -14,25 +14,21 @@ use std::time::Duration;
 use futures::future::join_all;
 use granary_auth::{Action, Caller};
 use granary_catalog::{CatalogSync, CatalogView};
-use granary_proto::MESSAGE_LEN_MAX;
-use granary_proto::internal::change_log_client::ChangeLogClient;
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::shard_read_response::Result as Barrier;
-use granary_proto::internal::{ReadLevel, ReadSegmentsRequest, ReadSegmentsResponse, ShardReadRequest};
+use granary_proto::internal::{ReadLevel, ShardReadRequest};
 use granary_proto::v1::{PendingShard, WaitForOfflineRequest, WaitForOfflineResponse};
 use granary_runtime::Runtime;
-use granary_shard_client::{Deadline, Hedging, Metrics, ReplicaCallError, ReplicaClient, ReplicaPolicy, not_leader};
+use granary_shard_client::{Deadline, ReplicaCallError, ReplicaClient, ReplicaPolicy, not_leader};
 use granary_transport::Channel;
-use granary_types::{Error, ErrorKind, FeatureGroupId, ShardId, StreamId};
+use granary_types::{Error, ErrorKind, ShardId};
 use tokio::sync::watch;
 
+use crate::trim_watermarks::{AFTER_ALL_EVENTS, read_change_log};
 use crate::{GroupAccess, Settings};
 
 /// The response is sent this long before the caller's deadline, so that it arrives in time.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
-
-/// No event comes after this number, so a read from here on returns the sequence numbers without events.
-const AFTER_ALL_EVENTS: u64 = i64::MAX.cast_unsigned();
 
 /// Waits for the offline store by polling the shards' replicas.
 #[derive(Debug)]
@@ -40,7 +36,7 @@ pub(crate) struct OfflineWaiter {
     runtime: Runtime,
     catalog: watch::Receiver<Arc<CatalogView>>,
     catalog_sync: Arc<CatalogSync>,
-    pub(super) replicas: ReplicaClient,
+    replicas: Arc<ReplicaClient>,
     wait_default: Duration,
     poll_interval: Duration,
     call_timeout: Duration,
@@ -88,19 +84,13 @@ impl OfflineWaiter {
         runtime: Runtime,
         catalog: watch::Receiver<Arc<CatalogView>>,
         catalog_sync: Arc<CatalogSync>,
+        replicas: Arc<ReplicaClient>,
         settings: &Settings,
     ) -> Self {
         let call_timeout = settings.node_call_timeout;
-        let hedge_after = call_timeout / 5;
-        let calls = granary_shard_client::Settings {
-            attempt_timeout: call_timeout,
-            connect_timeout: call_timeout,
-            hedging: Some(Hedging { after_min: hedge_after, after_max: hedge_after }),
-            ..granary_shard_client::Settings::default()
-        };
         Self {
             catalog_sync,
-            replicas: ReplicaClient::new(&runtime, catalog.clone(), calls, Metrics::default()),
+            replicas,
             runtime,
             catalog,
             wait_default: settings.wait_default,
@@ -145,27 +135,6 @@ impl OfflineWaiter {
             }
             self.runtime.sleep(self.poll_interval).await;
         }
-    }
-
-    /// The last trimmed event of a group in each stream that has one. Its table must have reached them.
-    ///
-    /// # Errors
-    /// `Unavailable` if a shard does not respond.
-    pub(super) async fn trimmed_events(&self, group: FeatureGroupId) -> Result<Vec<(StreamId, u64)>, Error> {
-        let (catalog, deadline) =
-            (Arc::clone(&self.catalog.borrow()), Deadline(self.runtime.instant() + 3 * self.call_timeout));
-        let mut trimmed = Vec::new();
-        for shard in catalog.shards() {
-            let read = self
-                .replicas
-                .call(shard.id, ReplicaPolicy::Any, deadline, |channel| read_change_log(channel, shard.id, 0));
-            let unavailable = |_| Error::new(ErrorKind::Unavailable, format!("shard {} does not respond", shard.id));
-            let groups = read.await.map_err(unavailable)?.response.trimmed_groups;
-            trimmed.extend(
-                groups.iter().find(|last| last.feature_group == group.0).map(|last| (shard.stream, last.sequence)),
-            );
-        }
-        Ok(trimmed)
     }
 
     fn timeout(&self, request: &WaitForOfflineRequest, call_timeout: Option<Duration>) -> Duration {
@@ -214,19 +183,4 @@ async fn confirm_leader(channel: &Channel, shard: ShardId) -> Result<(), Replica
         Some(Barrier::NotLeader(response)) => Err(not_leader(response.leader_node)),
         None => Err(ReplicaCallError::Lost(Error::new(ErrorKind::Internal, "the node's response is empty"))),
     }
-}
-
-async fn read_change_log(
-    channel: Channel,
-    shard: ShardId,
-    trimmed_groups_after: u64,
-) -> Result<ReadSegmentsResponse, ReplicaCallError> {
-    let request = ReadSegmentsRequest {
-        shard: shard.0,
-        after_sequence: AFTER_ALL_EVENTS,
-        trimmed_groups_after,
-        ..Default::default()
-    };
-    let mut client = ChangeLogClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
-    Ok(client.read_segments(request).await?.into_inner())
 }

@@ -30,6 +30,7 @@ use super::tables::catalog::GroupCatalog;
 use super::tables::open_tables::{OpenTables, QueryTables};
 use super::type_erased::TypeErased;
 use super::{CATALOG, SCHEMA};
+use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{self, TrinoCatalog, TrinoQuery};
 use crate::{Error, GroupAccess, Settings};
 
@@ -66,6 +67,7 @@ impl Engine {
     pub(crate) fn new(
         runtime: Runtime,
         warehouse: Arc<Warehouse>,
+        watermarks: Arc<TrimWatermarks>,
         settings: &Settings,
         memory: IntGauge,
         extension: Arc<dyn SqlExtension>,
@@ -76,7 +78,7 @@ impl Engine {
         environment.register_object_store(url.as_ref(), warehouse.object_store());
         let template = template(settings, &environment, extension.as_ref())?;
         let trino_template = trino::template(&template);
-        let tables = Arc::new(OpenTables::new(warehouse, settings.tables_open_max));
+        let tables = Arc::new(OpenTables::new(warehouse, watermarks, settings.tables_open_max));
         let [template, trino_template] = [template, trino_template].map(|state| TypeErased::new(Arc::new(state)));
         Ok(Self {
             tables,

@@ -27,6 +27,7 @@ use super::statistics::StatisticsTable;
 use super::table_name::{Content, TableName};
 use super::{valid_rows, version_list};
 use crate::sql::type_erased::TypeErased;
+use crate::trim_watermarks::{TrimWatermarks, check_events};
 use crate::{Error, GroupAccess, authorize_files};
 
 /// The most versions that one query may ask for. Each has its own list of files in memory.
@@ -54,13 +55,14 @@ pub(crate) struct Scannable {
 #[derive(Debug)]
 pub(crate) struct OpenTables {
     warehouse: Arc<Warehouse>,
+    watermarks: Arc<TrimWatermarks>,
     open: Mutex<HashMap<FeatureGroupId, Handle>>,
     open_max: usize,
 }
 
 impl OpenTables {
-    pub(crate) fn new(warehouse: Arc<Warehouse>, open_max: usize) -> Self {
-        Self { warehouse, open: Mutex::new(HashMap::new()), open_max: open_max.max(1) }
+    pub(crate) fn new(warehouse: Arc<Warehouse>, watermarks: Arc<TrimWatermarks>, open_max: usize) -> Self {
+        Self { warehouse, watermarks, open: Mutex::new(HashMap::new()), open_max: open_max.max(1) }
     }
 
     /// The newest version of the group's table, if it exists. Queries create none, because it may have been lost.
@@ -97,9 +99,11 @@ impl OpenTables {
         state: &Arc<SessionState>,
         with_file_columns: bool,
     ) -> Result<Scannable, Error> {
-        let handle = self.handle(group.id, catalog);
+        let (handle, trimmed) = (self.handle(group.id, catalog), self.watermarks.recent(group.id).await);
         let open = self.newest_version(&handle, group).await?;
-        self.warehouse.check_loads(group, open.as_ref().map(|open| &open.table)).await?;
+        let newest = open.as_ref().map(|open| &open.table);
+        self.warehouse.check_loads(group, newest).await?;
+        check_events(group, newest, &trimmed).await?;
         match (open.as_ref(), as_of) {
             (None, None) => Ok(Scannable { provider: Arc::new(EmptyTable::new(arrow_schema(group))), table: None }),
             (None, Some(as_of)) => Err(no_versions(group, as_of)),
