@@ -12,6 +12,7 @@ use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::execution::{FunctionRegistry, SpillFile};
 use datafusion::prelude::{SessionConfig, SessionContext};
+use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
 use granary_runtime::Runtime;
 use prometheus::IntGauge;
@@ -21,6 +22,7 @@ use super::footer_cache::FooterCache;
 use super::functions::aggregates;
 use super::functions::arithmetic::{ArithmeticPlanner, Rules};
 use super::memory_pool::MeasuredPool;
+use super::rewrite::event_time_order::OrderEventTimes;
 use super::rewrite::float_keys::NormalizeFloatKeys;
 use super::rewrite::kept_limits;
 use super::rewrite::volatile_calls::PinVolatileCalls;
@@ -95,7 +97,7 @@ impl Engine {
     pub(crate) fn session(&self, access: GroupAccess, cancellation: Cancellation) -> Session {
         let catalog = Arc::clone(access.visible());
         let tables = Arc::new(QueryTables::new(Arc::clone(&self.tables), access, self.template.clone()));
-        let context = self.context(&self.template, cancellation);
+        let context = self.context(&self.template, &catalog, cancellation);
         let groups = Arc::new(GroupCatalog::new(catalog, Arc::clone(&tables)));
         // DataFusion converts a name without quotes to lower case.
         for name in [CATALOG.to_owned(), AWS_CATALOG.to_owned(), AWS_CATALOG.to_lowercase()] {
@@ -119,16 +121,17 @@ impl Engine {
         let views = SessionContext::new_with_state(SessionState::clone(&self.trino_template));
         let mut template = SessionState::clone(&self.trino_template);
         template.config_mut().options_mut().catalog.default_schema = query.database.to_lowercase();
-        let context = self.context(&template, cancellation);
+        let context = self.context(&template, &catalog, cancellation);
         let catalog = TrinoCatalog::new(catalog, Arc::clone(&tables), Arc::clone(&query.tables), forbidden, views);
         context.register_catalog(trino::CATALOG, Arc::new(catalog));
         (context, tables)
     }
 
     /// Creates a DataFusion session without tables.
-    fn context(&self, template: &SessionState, cancellation: Cancellation) -> SessionContext {
+    fn context(&self, template: &SessionState, catalog: &CatalogView, cancellation: Cancellation) -> SessionContext {
         let mut state = SessionStateBuilder::new_from_existing(template.clone())
             .with_catalog_list(Arc::new(datafusion::catalog::MemoryCatalogProviderList::new()))
+            .with_analyzer_rule(Arc::new(OrderEventTimes::new(catalog)))
             .with_physical_optimizer_rule(Arc::new(CancellationRule::new(cancellation, self.runtime.clone())))
             .build();
         restore_function_names(&mut state, template);

@@ -14,6 +14,7 @@
 //! On the logical plan:
 //! * [`comparison_check`] refuses comparisons of texts with numbers.
 //! * [`constant_rows`] replaces large `VALUES` lists by tables in memory.
+//! * [`event_time_order`] sorts the texts of event times as instants.
 //! * [`float_keys`] makes grouping and sorting of floats independent of the plan.
 //! * [`volatile_calls`] keeps calls of `random()` from being moved or repeated.
 //!
@@ -33,6 +34,7 @@ pub(crate) mod constant_rows;
 pub(crate) mod constants;
 pub(crate) mod describe;
 pub(crate) mod duplicate_columns;
+pub(crate) mod event_time_order;
 pub(crate) mod float_keys;
 pub(crate) mod ignored_clauses;
 mod interval_literals;

@@ -7,7 +7,7 @@
 //! [`table_name`] names earlier versions of a table, and [`version_list`] lists them.
 
 pub(crate) mod catalog;
-mod computed_column;
+pub(crate) mod computed_column;
 mod constant_filters;
 pub(crate) mod file_columns;
 mod imported_rows;

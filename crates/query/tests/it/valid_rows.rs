@@ -1,4 +1,5 @@
-//! SQL leaves out reverted events, and the markers of expiries that a late event has outdated.
+//! What a query for a record's latest row relies on: SQL leaves out reverted events and outdated markers of expiries, and orders
+//! event times as instants.
 
 use granary_offline_store::{Operation, RejectedFiles};
 use granary_types::{Ttl, TtlUnit, WriteStamp};
@@ -90,4 +91,30 @@ async fn reverted_events_and_their_markers_are_left_out_whoever_rewrites_the_fil
     let stamps: Vec<_> = table.markers().expect("markers").iter().map(|it| it.reverted_stamps).collect();
     assert_eq!(stamps, [Some((WriteStamp(2_000), WriteStamp(4_000)))]);
     assert_eq!(rows(&mut fixture, "customers").await, expected);
+}
+
+#[tokio::test]
+async fn texts_of_event_times_are_ordered_as_instants_whatever_their_digits() {
+    let mut fixture = Fixture::new().await;
+    let event = |(stamp, seconds): (u64, &str)| {
+        let (age, time) = (stamp.to_string(), format!("2024-01-01T00:00:{seconds}Z"));
+        Event { stamp: stamp * 1_000, ..put(&[("id", "a"), ("age", &age), ("event_time", &time)]) }
+    };
+    fixture.append("customers", (1..).zip(["00", "00.000000000", "00.5", "01"]).map(event).collect()).await;
+    for (sql, ages) in [
+        ("SELECT age FROM customers ORDER BY event_time DESC, write_time DESC", "4 3 2 1"),
+        (
+            "SELECT age FROM (SELECT *, row_number() OVER (PARTITION BY id, event_time ORDER BY write_time DESC) AS n \
+             FROM customers) WHERE n = 1 ORDER BY age",
+            "2 3 4",
+        ),
+        ("SELECT rank() OVER (ORDER BY event_time) FROM customers ORDER BY age", "1 1 3 4"),
+        (
+            "SELECT b.age FROM customers a JOIN customers b ON a.event_time < b.event_time WHERE a.age = 1 ORDER BY 1",
+            "3 4",
+        ),
+        ("SELECT array_to_string(array_agg(age ORDER BY event_time, age), ' ') FROM customers", "1 2 3 4"),
+    ] {
+        assert_eq!(fixture.sql(sql).await.expect(sql).concat().join(" "), ages, "{sql}");
+    }
 }
