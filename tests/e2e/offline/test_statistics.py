@@ -136,9 +136,8 @@ def test_statistics_of_small_and_odd_data_are_those_of_duckdb(server, name):
     write(server, name, rows.tail(2), "ingest")
     server.rows("sql", "SELECT 1", "--wait")
     directory = Books(server, name).directory / "data"
-    rows.head(2).write_parquet(directory / ".writing")
-    (directory / ".writing").rename(directory / "imported.parquet")
-    wait_until(lambda: server.granary("offline", "status", name)["tables"][0]["imported_rows"], 60, "the import")
+    # Only another Delta writer can bring NaN and infinity into a table.
+    rows.head(2).write_delta(directory, mode="append", delta_write_options={"schema_mode": "merge"})
     server.granary("delete", name, 3, "--event-time=2024-01-01T08:30:00Z")
     server.granary("delete", name, 4, "--event-time=2024-01-01T08:30:00Z", "--hard")
     [hour] = server.rows("sql", f"""SELECT * FROM "{name}$statistics" WHERE feature = 'visibility'""", "--wait")

@@ -17,6 +17,7 @@ use deltalake_core::logstore::ObjectStoreRef;
 use futures::StreamExt;
 use granary_types::feature_group::RESERVED_FEATURE_PREFIX;
 use granary_types::identifier::FLOAT32_INEXACT_FROM;
+use granary_types::record::{RawValue, check_len};
 use granary_types::{EventTime, Feature, FeatureGroup, FeatureType, FeatureValue, RecordIdentifier, WriteStamp};
 use object_store::ObjectMeta;
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
@@ -70,7 +71,7 @@ pub(super) struct RowChecker {
 }
 
 /// Checks that every row has an identifier and a valid event time, that its values are valid, and that none has
-/// provenance. Reads the columns that this takes, one row group at a time.
+/// provenance. Reads one row group at a time.
 ///
 /// # Errors
 /// The first row that keeps the file from being imported.
@@ -81,13 +82,8 @@ pub(super) async fn check_rows(
     group: &Arc<FeatureGroup>,
     times: TimeLimits,
 ) -> Result<RowChecker, Rejection> {
-    let needed = [group.record_identifier_feature().name.as_str(), group.event_time_feature().name.as_str()];
-    let is_wanted = |name: &str| {
-        needed.contains(&name)
-            || TIMESTAMP_COLUMNS.contains(&name)
-            || is_reserved(name)
-            || group.schema.by_name(name).is_some_and(has_invalid_values)
-    };
+    let is_wanted =
+        |name: &str| group.schema.by_name(name).is_some() || TIMESTAMP_COLUMNS.contains(&name) || is_reserved(name);
     let mut batches = read_columns(store, meta, metadata, is_wanted)?;
     let statistics = Statistics::new(group);
     let mut checker = RowChecker { group: group.clone(), times, rows: 0, write_times: None, statistics };
@@ -149,11 +145,8 @@ impl RowChecker {
         for name in TIMESTAMP_COLUMNS {
             self.check_timestamps(batch, name, identifiers.as_string::<i32>())?;
         }
-        for feature in group.schema.features().iter().filter(|feature| has_invalid_values(feature)) {
-            let Some(values) = batch.column_by_name(&feature.name) else { continue };
-            if let Some((index, why)) = first_invalid_value(feature, values).map_err(refused)? {
-                return Err(wrong_row(self.rows + index + 1, identifiers.as_string::<i32>().value(index), &why));
-            }
+        if let Some((index, why)) = first_invalid_row(&group, batch).map_err(refused)? {
+            return Err(wrong_row(self.rows + index + 1, identifiers.as_string::<i32>().value(index), &why));
         }
         self.statistics.add(batch).map_err(refused)?;
         self.rows += batch.num_rows();
@@ -203,24 +196,40 @@ impl RowChecker {
     }
 }
 
-/// Whether the column type of a feature has values that the feature does not take.
-fn has_invalid_values(feature: &Feature) -> bool {
-    feature.collection.is_some() || feature.kind == FeatureType::Fractional
+/// The index of a row whose values a put would refuse, and why.
+fn first_invalid_row(group: &FeatureGroup, batch: &RecordBatch) -> Result<Option<(usize, String)>, ArrowError> {
+    let mut lengths = vec![0; batch.num_rows()];
+    for feature in group.schema.features() {
+        let Some(values) = batch.column_by_name(&feature.name) else { continue };
+        let values = cast(values, &feature_type(feature))?;
+        for row in (0..values.len()).filter(|row| values.is_valid(*row)) {
+            match checked_len(feature, &values, row) {
+                Ok(length) => lengths[row] += length,
+                Err(why) => return Ok(Some((row, why))),
+            }
+        }
+    }
+    Ok(lengths.into_iter().enumerate().find_map(|(row, length)| Some((row, check_len(length).err()?.message))))
 }
 
-/// The index of the first value that a put would refuse, and why. NaN is allowed: to frames it is a missing value.
-fn first_invalid_value(feature: &Feature, values: &ArrayRef) -> Result<Option<(usize, String)>, ArrowError> {
-    let values = cast(values, &feature_type(feature))?;
-    let Some(lists) = values.as_list_opt::<i32>() else {
-        let index = values.as_primitive::<Float64Type>().iter().position(|value| value.is_some_and(f64::is_infinite));
-        return Ok(index.map(|index| (index, format!("feature {:?} is infinite", feature.name))));
+/// The bytes of a value's text, or why a put would refuse the value. `values` has the table's type.
+fn checked_len(feature: &Feature, values: &ArrayRef, row: usize) -> Result<usize, String> {
+    let value: RawValue<&str> = match values.data_type() {
+        DataType::Utf8 => RawValue::Text(values.as_string::<i32>().value(row)),
+        DataType::Int64 => RawValue::Integral(values.as_primitive::<Int64Type>().value(row)),
+        DataType::Float64 => match values.as_primitive::<Float64Type>().value(row) {
+            number if number.is_finite() => RawValue::Fractional(number),
+            number => return Err(format!("feature {:?} is {number}: write null for a missing value", feature.name)),
+        },
+        _ => {
+            let elements = values.as_list::<i32>().value(row);
+            let texts: Option<Vec<_>> = elements.as_string::<i32>().iter().map(|it| it.map(str::to_owned)).collect();
+            let texts = texts.ok_or_else(|| format!("feature {:?} has a null element", feature.name))?;
+            let length = texts.iter().map(String::len).sum();
+            return FeatureValue::parse_collection(feature, texts).map(|_| length).map_err(|error| error.message);
+        }
     };
-    let why_invalid =
-        |elements: ArrayRef| match elements.as_string::<i32>().iter().map(|text| text.map(str::to_owned)).collect() {
-            Some(texts) => FeatureValue::parse_collection(feature, texts).err().map(|error| error.message),
-            None => Some(format!("feature {:?} has a null element", feature.name)),
-        };
-    Ok(lists.iter().enumerate().find_map(|(index, elements)| Some((index, why_invalid(elements?)?))))
+    Ok(value.text_len())
 }
 
 fn wrong_row(row: usize, identifier: &str, why: &str) -> Rejection {

@@ -324,14 +324,16 @@ async fn values_that_a_put_would_refuse_are_refused() {
             ("ns", Arc::new(lists.finish())),
         ])
     };
-    put(&table, "good.parquet", file(f64::NAN, Some("-8"))).await;
+    put(&table, "good.parquet", file(2.0, Some("-8"))).await;
     put(&table, "1.parquet", file(f64::NEG_INFINITY, Some("8"))).await;
     put(&table, "2.parquet", file(2.0, Some("8.5"))).await;
     put(&table, "3.parquet", file(2.0, None)).await;
+    put(&table, "4.parquet", file(f64::NAN, Some("8"))).await;
+    put(&table, "5.parquet", file(2.0, Some(&"0".repeat(400_000)))).await;
     let ImportSummary { files, mut refused, .. } = import_files(&mut table, &mut RejectedFiles::default()).await;
     refused.sort();
-    assert_eq!((files, refused.len()), (vec!["good.parquet".to_owned()], 3));
-    for ((_, why), word) in refused.iter().zip(["is infinite", "8.5", "null element"]) {
+    assert_eq!((files, refused.len()), (vec!["good.parquet".to_owned()], 5));
+    for ((_, why), word) in refused.iter().zip(["is -inf", "8.5", "null element", "is NaN", "at most"]) {
         assert!(why.starts_with("row 2, of record \"b\"") && why.contains(word), "{why}");
     }
 }
