@@ -259,14 +259,16 @@ class LoadResponse(_message.Message):
     def __init__(self, already_loaded: bool = ..., rows: _Optional[int] = ..., files: _Optional[int] = ..., online_records: _Optional[int] = ..., invalid_rows: _Optional[int] = ..., first_invalid_rows: _Optional[_Iterable[_Union[InvalidRow, _Mapping]]] = ..., known_files: _Optional[_Iterable[_Union[KnownFile, _Mapping]]] = ...) -> None: ...
 
 class InvalidRow(_message.Message):
-    __slots__ = ("row", "reason", "file")
+    __slots__ = ("row", "reason", "file", "path")
     ROW_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     FILE_FIELD_NUMBER: _ClassVar[int]
+    PATH_FIELD_NUMBER: _ClassVar[int]
     row: int
     reason: str
     file: int
-    def __init__(self, row: _Optional[int] = ..., reason: _Optional[str] = ..., file: _Optional[int] = ...) -> None: ...
+    path: str
+    def __init__(self, row: _Optional[int] = ..., reason: _Optional[str] = ..., file: _Optional[int] = ..., path: _Optional[str] = ...) -> None: ...
 
 class KnownFile(_message.Message):
     __slots__ = ("file", "state", "load_id", "loaded_at_ms", "later_loads")

@@ -87,6 +87,8 @@ def test_invalid_rows_are_named_and_nothing_is_loaded(server, name, tmp_path):
     words = ["lacks feature", "1 to 2048 bytes", "ISO-8601", "in the future", "finite", "at most", "without a value"]
     for invalid, row, word in zip(result["first_invalid_rows"], range(2, 9), words, strict=True):
         assert (invalid["file"], invalid["row"]) == (str(bad), row) and word in invalid["reason"], invalid
+    [job] = server.granary("job", "list", name)
+    assert server.granary("job", "show", job["id"])["outcome"]["first_invalid_rows"] == result["first_invalid_rows"]
     unknown = server.run("load", name, good, write(tmp_path / "other.parquet", id=["a"], at=[time], y=[1]))
     assert unknown.returncode == 2 and "other.parquet" in unknown.stderr
     assert counts(server, name) == (0, 0, 0) and not list(Books(server, name).directory.rglob("*Z_*.parquet"))

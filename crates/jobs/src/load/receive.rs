@@ -196,7 +196,13 @@ impl<'a> Receiver<'a> {
         let (response, file, before) = (&mut self.received.response, self.file.unwrap_or(0) as u32, self.file_rows);
         response.invalid_rows += invalid.len() as u64;
         let room = INVALID_ROWS_LISTED - response.first_invalid_rows.len();
-        let rows = invalid.into_iter().map(|(row, reason)| InvalidRow { file, row: before + row as u64 + 1, reason });
+        let path = self.file.map_or("", |index| &self.listed[index].path);
+        let rows = invalid.into_iter().map(|(row, reason)| InvalidRow {
+            file,
+            path: path.to_owned(),
+            row: before + row as u64 + 1,
+            reason,
+        });
         response.first_invalid_rows.extend(rows.take(room));
     }
 

@@ -12,17 +12,20 @@ use crate::progress::Progress;
 /// The most skipped files, and the most changed files, that the text names.
 const FILES_NAMED_MAX: usize = 20;
 
-/// The outcome of a load's job, for people and for programs. Only the command that has sent the files knows their names.
+/// The outcome of a load's job, for people and for programs.
 pub(in crate::cli) fn describe_outcome(group: &str, response: &LoadResponse) -> (String, Json) {
     let LoadResponse { already_loaded, rows, files, online_records, invalid_rows, .. } = *response;
     let invalid = || response.first_invalid_rows.iter();
+    let line = |it: &InvalidRow| match it.path.as_str() {
+        "" => format!("row {}: {}\n", it.row, it.reason),
+        path => format!("{path}, row {}: {}\n", it.row, it.reason),
+    };
     let text = match (invalid_rows, already_loaded) {
-        (1.., _) => invalid().map(|it| format!("file {}, row {}: {}\n", it.file + 1, it.row, it.reason)).collect(),
+        (1.., _) => invalid().map(line).collect(),
         (0, true) => format!("{group}: nothing has changed, because all rows were loaded before"),
         (0, false) => format!("{group}: loaded {rows} rows, of which {online_records} were put online"),
     };
-    let invalid: Vec<_> =
-        invalid().map(|it| json!({"file": it.file + 1, "row": it.row, "reason": it.reason})).collect();
+    let invalid: Vec<_> = invalid().map(|it| json!({"file": it.path, "row": it.row, "reason": it.reason})).collect();
     let json = json!({
         "feature_group": group, "already_loaded": already_loaded, "rows": rows, "files": files,
         "online_records": online_records, "invalid_rows": invalid_rows, "first_invalid_rows": invalid,
