@@ -182,7 +182,10 @@ impl Context {
                     call.table.refresh().await?;
                     check_resumable(earlier, Some(rows.fingerprint), call.table.last_erasure().await?)?;
                 }
-                None => rows.write_older(job, &mut load).await?,
+                None => {
+                    rows.write_older(job, &mut load).await?;
+                    response.files = load.flush().await? as u64;
+                }
             }
             rows.spool_newest(&self.query)?.upload(&*job.store.objects, &job.store.rows_path(&job.id)).await?;
             Ok(job.begin_writes(response.clone()).await?)
@@ -193,12 +196,9 @@ impl Context {
         }
         if is_first_call {
             let (state, fingerprint) = (LoadState::PutsPending, Some(rows.fingerprint));
-            match load
-                .commit(LoadRecord { state, files: files.clone(), fingerprint, again: call.loads_again() })
-                .await?
-            {
-                LoadOutcome::Committed(files) => response.files = files as u64,
-                LoadOutcome::Overtaken => return call.overtaken(&Received { response, files }).await,
+            let record = LoadRecord { state, files: files.clone(), fingerprint, again: call.loads_again() };
+            if load.commit(record).await? == LoadOutcome::Overtaken {
+                return call.overtaken(&Received { response, files }).await;
             }
         }
         let resumed_from_ms = call.plan.earlier.as_ref().map(|load| load.loaded_at_ms);
@@ -276,9 +276,10 @@ impl Call {
         mut load: Load,
     ) -> Result<LoadResponse, Error> {
         let received = async {
-            let received = self.receive(job, messages, Destination::Files(&mut load)).await?;
+            let mut received = self.receive(job, messages, Destination::Files(&mut load)).await?;
             if received.response.invalid_rows == 0 {
                 job.step("write the files");
+                received.response.files = load.flush().await? as u64;
                 job.begin_commit_of_load(received.response.clone()).await?;
             }
             Ok(received)
@@ -292,7 +293,7 @@ impl Call {
         };
         let (state, files) = (LoadState::CompleteOffline, received.files.clone());
         match load.commit(LoadRecord { state, files, fingerprint: None, again: self.loads_again() }).await? {
-            LoadOutcome::Committed(files) => Ok(LoadResponse { files: files as u64, ..received.response }),
+            LoadOutcome::Committed => Ok(received.response),
             LoadOutcome::Overtaken => self.overtaken(&received).await,
         }
     }

@@ -63,8 +63,8 @@ pub struct LoadRecord {
 /// The outcome of [`Load::commit`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LoadOutcome {
-    /// The table has got this number of files.
-    Committed(usize),
+    /// The table has the rows.
+    Committed,
     /// Another call has committed a load with this id, or with one of its input files. This call has changed nothing.
     Overtaken,
 }
@@ -160,6 +160,17 @@ impl Load {
         TimestampMicrosecondArray::from_iter_values(write_times)
     }
 
+    /// Writes the rows that are still in memory, and returns the number of files that a commit would add now.
+    ///
+    /// # Errors
+    /// Those of [`Self::write`].
+    pub fn flush(&mut self) -> BoxFuture<'_, Result<usize, Error>> {
+        Box::pin(async move {
+            self.writer.flush().await?;
+            Ok(self.writer.files.len())
+        })
+    }
+
     /// Commits all rows, and adds the load to the history.
     ///
     /// # Errors
@@ -178,7 +189,7 @@ impl Load {
             for _ in 0..attempts {
                 let mut history = self.table.load_history().await?;
                 if history.find(&self.id).is_some_and(|load| load.call == call) {
-                    return Ok(LoadOutcome::Committed(actions.len()));
+                    return Ok(LoadOutcome::Committed);
                 }
                 if history.find(&self.id).is_some() || (!record.again && has_any(&history, &record.files)) {
                     self.abort().await;

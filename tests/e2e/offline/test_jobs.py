@@ -210,6 +210,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
         end = ended(cluster, started)
         assert (end["state"], end["attempts"]) == ("JOB_STATE_SUCCEEDED", 2), end
     assert online(cluster, loaded, [RECORDS - 1]) == [2] and count(cluster, loaded) == 2 * RECORDS
+    assert ended(cluster, load)["load"]["files"] == "1"
     assert audited(cluster, load["id"]) == [("dana", "WriteHistory", "ok")]
     assert (online(cluster, reverted, [1]), trained(cluster, reverted, [1], [3])) == ([10], [[10]])
     assert "repeat the load" in cluster.history.ended(unsent)["error"]["message"] and count(cluster, unloaded) == 0

@@ -83,7 +83,7 @@ async fn a_load_is_committed_once_and_not_across_an_erasure() {
 
     let mut table = warehouse.table(&group()).await.expect("the table");
     let (first, second) = (load_of_the_record(&table).await, load_of_the_record(&table).await);
-    assert_eq!(first.commit(record()).await.expect("a commit"), LoadOutcome::Committed(1));
+    assert_eq!(first.commit(record()).await.expect("a commit"), LoadOutcome::Committed);
     assert_eq!(second.commit(record()).await.expect("no commit"), LoadOutcome::Overtaken);
     assert_eq!(erase(&mut table, WriteStamp(0)).await, 1, "loaded rows are erased whatever their stamp is");
     let mut table = warehouse.table(&group()).await.expect("the table");
