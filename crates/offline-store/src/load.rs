@@ -20,18 +20,20 @@ use granary_types::{EventTime, WriteStamp};
 
 use self::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
 use crate::file_writer::FileWriter;
-use crate::optimize::replacement::UNCOMMITTED_AGE_MAX;
 use crate::parquet_file::BATCH_ROWS;
 use crate::sorted_file::Constants;
 use crate::table::schema::{
     IS_DELETED, MERGED_STAMP, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
 };
 use crate::table_file::{event_time_columns, expiry_column};
+use crate::vacuum::ORPHAN_AGE_MIN;
 use crate::{Error, OfflineTable};
 
 /// The longest wait for the clock to pass the write times of a load. If the table is further ahead,
 /// a clock is wrong, and waiting does not help.
 const CLOCK_WAIT_MAX: Duration = Duration::from_mins(2);
+/// A load that has taken longer is not committed, because a vacuum may soon delete its first files as orphans.
+const DURATION_MAX: Duration = Duration::from_secs(ORPHAN_AGE_MIN.as_secs() / 2);
 
 /// A load that is being written.
 #[derive(Debug)]
@@ -236,7 +238,7 @@ impl Load {
             return Ok(Some("a record was erased from the table meanwhile"));
         }
         let age_ms = self.table.warehouse.runtime().now_millis().saturating_sub(self.began_at_ms);
-        Ok((u128::from(age_ms) > UNCOMMITTED_AGE_MAX.as_millis()).then_some("it took more than an hour, so split it"))
+        Ok((u128::from(age_ms) > DURATION_MAX.as_millis()).then_some("it took more than 12 hours, so split it"))
     }
 }
 

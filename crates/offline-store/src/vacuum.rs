@@ -20,7 +20,7 @@ use crate::table::layout::is_granary_file_path;
 use crate::{AsOf, Error, OfflineTable};
 
 /// The least age of an orphan that is deleted, whatever the table's properties say.
-const ORPHAN_AGE_MIN: Duration = UNCOMMITTED_AGE_MAX.saturating_mul(24);
+pub(crate) const ORPHAN_AGE_MIN: Duration = UNCOMMITTED_AGE_MAX.saturating_mul(24);
 /// The most files that one vacuum deletes.
 const FILES_MAX: usize = 1_000_000;
 /// The number of footers that are read at the same time.

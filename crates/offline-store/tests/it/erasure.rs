@@ -2,18 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::{ArrayRef, StringArray, new_null_array};
 use futures::TryStreamExt;
 use granary_offline_store::{
     AsOf, Error, Load, LoadOutcome, LoadRecord, LoadState, LoadedFile, OfflineTable, RejectedFiles, RewriteScope,
+    Settings,
 };
 use granary_test_object_store::{ALWAYS, Fault, FaultyStore, Request, is_commit};
 use granary_types::WriteStamp;
 use object_store::ObjectStore;
 
 use crate::external_files::import_files;
-use crate::optimize::{flush, six_files};
+use crate::optimize::{flush, six_files, warehouse_with};
 use crate::support::{append, at, group, memory_warehouse, sequences, simple, stream, warehouse};
 
 /// The record of the events 3 and 4 in [`six_files`].
@@ -91,6 +93,19 @@ async fn a_load_is_committed_once_and_not_across_an_erasure() {
         table.load_history().await.expect("a history").find("one").is_some(),
         "or a repetition would restore the rows"
     );
+}
+
+#[tokio::test]
+async fn a_load_may_take_hours_but_not_until_a_vacuum_could_delete_its_files() {
+    let (warehouse, time) = warehouse_with(Settings::default()).await;
+    let table = six_files(&warehouse).await;
+    let too_slow = load_of_the_record(&table).await;
+    time.pass(Duration::from_hours(2));
+    let slow = load_of_the_record(&table).await;
+    time.pass(Duration::from_hours(11));
+    let refused = too_slow.commit(record()).await;
+    assert!(matches!(refused, Err(Error::LoadOutdated { .. })), "{refused:?}");
+    assert_eq!(slow.commit(record()).await.expect("a commit"), LoadOutcome::Committed);
 }
 
 #[tokio::test]
