@@ -30,12 +30,10 @@ impl Context {
             let _memory = self.reserve_memory(&job, if dry_run { 0 } else { bytes }).await?;
             job.watch_purges().await?;
             let table = self.table_to_maintain(&group).await?;
-            let optimized = optimize_table(&job, table, dry_run).await;
-            if optimized.is_err() {
-                // A purge deletes files at once, which is no damage of the table.
-                job.check_no_purge().await?;
+            match optimize_table(&job, table, dry_run).await {
+                Ok(response) => Ok(Outcome::Optimize(response)),
+                Err(error) => Err(self.explain_failure(&job, error).await),
             }
-            optimized.map(Outcome::Optimize)
         });
         Ok(Operation {
             request: Request::Optimize(request),

@@ -10,11 +10,22 @@ use granary_proto::v1::{Job, JobKind, JobState, LoadResponse};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
 
+use crate::Context;
 use crate::job::RunningJob;
 use crate::retry::with_retries;
 
 /// How often a purge looks whether the job that it waits for has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Context {
+    /// Names the purge or the vacuum that has deleted the files which a job was reading. That is no damage of the table.
+    pub(crate) async fn explain_failure(&self, job: &RunningJob, error: crate::Error) -> crate::Error {
+        match job.check_no_purge().await {
+            Ok(()) => self.query.explain_missing_file(error.into()).await.into(),
+            Err(purge) => purge.into(),
+        }
+    }
+}
 
 impl RunningJob {
     /// Makes [`Self::check_no_purge`] also find the purges that end from now on.

@@ -67,13 +67,13 @@ impl Context {
         let work = work(move |job| async move {
             job.watch_purges().await?;
             let reverted = job.unless_stopped(Box::pin(self.revert_rounds(&job, &group, &request))).await;
-            if reverted.is_err() && !job.has_begun_change() {
-                // A purge deletes the files that the revert is reading.
-                job.check_no_purge().await?;
+            match reverted {
+                Ok(reverted) => Ok(Outcome::Revert(RevertResponse { applied: apply, with_updates, ..reverted })),
+                Err(error) if job.has_begun_change() => {
+                    Err(unfinished("revert", self.query.explain_missing_file(error.into()).await))
+                }
+                Err(error) => Err(self.explain_failure(&job, error).await),
             }
-            let reverted =
-                reverted.map_err(|error| if job.has_begun_change() { unfinished("revert", error) } else { error })?;
-            Ok(Outcome::Revert(RevertResponse { applied: apply, with_updates, ..reverted }))
         });
         Ok(operation::Operation { request: stored, groups, action, details, work })
     }

@@ -389,7 +389,10 @@ impl Inner {
             inner.metrics.calls.with_label_values(&[method, outcome_label(&result)]).inc();
             if let Err(error) = result {
                 tracing::debug!(method, %error, "query failed");
-                let error = Box::pin(inner.explain_missing_file(error)).await;
+                let error = match error {
+                    Error::Query(_) => Box::pin(inner.explain_missing_file(error.into(), "query")).await.into(),
+                    other => other,
+                };
                 // Fails if the client has disconnected.
                 let _ = sender.send(to_item(error)).await;
             }

@@ -66,6 +66,11 @@ impl QueryHandle {
         self.0.watermarks.current(group).await
     }
 
+    /// Turns an error about a missing file into `Unavailable`, if a vacuum or a purge has deleted the file meanwhile.
+    pub fn explain_missing_file(&self, error: ApiError) -> BoxFuture<'_, ApiError> {
+        Box::pin(self.0.explain_missing_file(error, "job"))
+    }
+
     /// Opens the newest version of a group's table for a query.
     pub fn history<'a>(&'a self, group: &'a Arc<FeatureGroup>) -> BoxFuture<'a, Result<TableHistory, Error>> {
         Box::pin(async move {

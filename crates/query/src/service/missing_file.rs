@@ -1,21 +1,16 @@
-//! Tells a file that a table has lost from a file that has left the table while a query read an earlier version.
+//! Tells a file that a table has lost from a file that has left the table while a query or a job read an earlier version.
 
 use granary_types::{ApiError, ErrorKind};
 
 use super::Inner;
-use crate::Error;
 
 impl Inner {
     /// Turns the error about a missing file into `Unavailable`, if the newest version of the file's table does not have the
-    /// file either: a vacuum or a purge has deleted it, and the same query will succeed.
-    pub(super) async fn explain_missing_file(&self, error: Error) -> Error {
-        if !matches!(error, Error::Query(_)) {
-            return error;
-        }
-        let error = ApiError::from(error);
+    /// file either: a vacuum or a purge has deleted it, and a repetition will succeed. `reader` is `query` or `job`.
+    pub(super) async fn explain_missing_file(&self, error: ApiError, reader: &str) -> ApiError {
         // DataFusion and delta-rs pass on the object store's error only as a text.
         if !error.message.contains("not found") {
-            return error.into();
+            return error;
         }
         let groups: Vec<_> = self.catalog.borrow().groups().cloned().collect();
         for group in groups {
@@ -24,13 +19,13 @@ impl Inner {
             let Ok(Some(table)) = self.warehouse.existing_table(&group).await else { continue };
             if table.contains_file(file).is_ok_and(|is_in_table| !is_in_table) {
                 let message = format!(
-                    "a vacuum or a purge of {} has deleted a file of the version that the query was reading: repeat the query",
+                    "a vacuum or a purge of {} has deleted a file of the version that the {reader} was reading: repeat the {reader}",
                     group.name
                 );
-                return ApiError::new(ErrorKind::Unavailable, message).into();
+                return ApiError::new(ErrorKind::Unavailable, message);
             }
         }
-        error.into()
+        error
     }
 }
 
