@@ -253,7 +253,7 @@ async fn find_job(runner: &Runner, caller: &Caller, id: &str) -> Result<Job, Err
     let is_id = id.len() == 20 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let job = if is_id { read_job(runner, id).await? } else { None };
     if !may_see(caller, job.as_ref())? {
-        let reason = "only the principal that has started a job, and administrators, may see or cancel it";
+        let reason = "without this permission, only the principal that has started a job may see or cancel it";
         return Err(caller.refuse(Action::ChangePolicies, Resource::Cluster, reason));
     }
     job.ok_or_else(|| {

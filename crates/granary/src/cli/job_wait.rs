@@ -51,7 +51,8 @@ pub(super) async fn outcome_of(
 /// # Errors
 /// If the query service refuses the call, or stays away.
 pub(super) async fn wait(context: &Context, mut job: Job) -> Result<Job, Error> {
-    Progress::new().print(&format!("{} of {}: job {}", job.kind().word(), job.feature_group, job.id));
+    let hint = if job.state() == JobState::Running { ", which Ctrl-C does not stop; see `granary job`" } else { "" };
+    Progress::new().print(&format!("{} of {}: job {}{hint}", job.kind().word(), job.feature_group, job.id));
     let runtime = Runtime::system();
     let (mut bar, mut last_response) = (None, runtime.instant());
     while job.state() == JobState::Running {
