@@ -100,9 +100,9 @@ async fn a_load_may_take_hours_but_not_until_a_vacuum_could_delete_its_files() {
     let (warehouse, time) = warehouse_with(Settings::default()).await;
     let table = six_files(&warehouse).await;
     let too_slow = load_of_the_record(&table).await;
-    time.pass(Duration::from_hours(2));
+    time.skip(Duration::from_hours(2));
     let slow = load_of_the_record(&table).await;
-    time.pass(Duration::from_hours(11));
+    time.skip(Duration::from_hours(11));
     let refused = too_slow.commit(record()).await;
     assert!(matches!(refused, Err(Error::LoadOutdated { .. })), "{refused:?}");
     assert_eq!(slow.commit(record()).await.expect("a commit"), LoadOutcome::Committed);
