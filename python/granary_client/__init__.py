@@ -33,6 +33,7 @@ from .errors import (
     Unavailable,
 )
 from .features import AsyncFeatureQuery, FeatureMatrix, FeatureQuery
+from .history import DataLoss
 from .ingest import PutResult, RefusedRowsWarning
 from .jobs import Job
 from .load import EarlierLoad, LoadResult, RepeatedLoadWarning
@@ -51,6 +52,7 @@ __all__ = [
     "AsyncStore",
     "Conflict",
     "Credentials",
+    "DataLoss",
     "DeadlineExceeded",
     "DeletedFeatureGroup",
     "DevServerError",

@@ -9,7 +9,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
-from . import control, erasure, jobs, offline, records
+from . import control, erasure, history, jobs, offline, records
 from .connection import DEFAULT_TIMEOUT, Connection, default_endpoint
 from .credentials import Credentials
 from .dev_server import DevServer
@@ -17,6 +17,7 @@ from .erasure import DeletedFeatureGroup, PurgeReceipt
 from .errors import AlreadyExists, Conflict, InvalidRequest
 from .features import FeatureQuery, FeatureRead, ServiceGroups, get_many, join_tables, parse_entities
 from .frames import check_dicts, check_keys, is_frame, prepare_put, to_arrow
+from .history import DataLoss
 from .ingest import PutResult, put_many, put_one
 from .jobs import Job
 from .load import LoadResult, load, load_options
@@ -604,6 +605,24 @@ class FeatureGroup:
         grace_ms = None if grace is None else grace // dt.timedelta(milliseconds=1)
         request = VacuumRequest(feature_group=self.name, grace_ms=grace_ms, dry_run=dry_run)
         return self._run_job("Vacuum", request, detach)
+
+    def set_retention(self, retention: dt.timedelta | None) -> None:
+        """Sets for how long after their event time rows stay in the history. Online values are not affected.
+
+        Args:
+            retention: At least an hour. None keeps rows forever, which is the default.
+        """
+        self._connection.run(history.set_retention(self.name, retention))
+
+    def accept_data_loss(self, *, apply: bool = False) -> DataLoss:
+        """Finds the acknowledged events and loads that the table has lost, for example by a restore from an older copy.
+
+        Such a table is neither read nor written to until it is restored, or until the loss is accepted.
+
+        Args:
+            apply: Accepts the loss: that history stays lost. Without it, the call changes nothing.
+        """
+        return self._connection.run(history.accept_data_loss(self.name, not apply))
 
     def _run_job(self, method: str, request: Any, detach: bool) -> Job:
         call = jobs.start(method, request)

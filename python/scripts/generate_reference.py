@@ -34,6 +34,7 @@ CLASSES = [
     granary.EarlierLoad,
     granary.PurgeReceipt,
     granary.DeletedFeatureGroup,
+    granary.DataLoss,
     granary.Profile,
     granary.FeatureProfile,
     granary.Distribution,

@@ -1,7 +1,12 @@
 """Jobs from Python: reverts and the maintenance of tables, and the calls that follow a job."""
 
 import datetime as dt
+import json
+import os
+import shutil
+import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -40,3 +45,30 @@ def test_a_table_is_optimized_and_vacuumed(store: granary.DevStore, users: grana
     assert failed.state == "failed" and isinstance(failed.error, granary.InvalidRequest)
     with pytest.raises(granary.NotFound):
         store.job("0" * 20)
+
+
+def status(store: granary.DevStore, group: granary.FeatureGroup) -> Any:
+    command = [os.environ["GRANARY"], "offline", "status", group.name, "--output=json", "--endpoint", store.endpoint]
+    [table] = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)["tables"]
+    return table
+
+
+def test_a_retention_is_set_and_removed(store: granary.DevStore, users: granary.FeatureGroup) -> None:
+    users.set_retention(dt.timedelta(days=400))
+    with pytest.raises(granary.InvalidRequest, match="None for forever"):
+        users.set_retention(dt.timedelta())
+    assert status(store, users)["retention_seconds"] == 400 * 86_400
+    users.set_retention(None)
+    assert status(store, users)["retention_seconds"] is None
+
+
+def test_a_lost_load_is_found_and_only_then_accepted(
+    store: granary.DevStore, users: granary.FeatureGroup, tmp_path: Path
+) -> None:
+    (tmp_path / "rows.csv").write_text("user_id,updated,trips\n7,2024-01-01T00:00:00Z,1")
+    users.load(tmp_path / "rows.csv")
+    assert users.accept_data_loss(apply=True) == granary.DataLoss({}, has_lost_loads=False, accepted=False)
+    shutil.rmtree(status(store, users)["location"].removeprefix("file://"))
+    assert users.accept_data_loss() == granary.DataLoss({}, has_lost_loads=True, accepted=False)
+    assert users.accept_data_loss(apply=True) == granary.DataLoss({}, has_lost_loads=True, accepted=True)
+    assert users.load(tmp_path / "rows.csv").rows == 1

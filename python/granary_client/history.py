@@ -1,0 +1,48 @@
+"""The retention of a table, and the history that a table has lost."""
+
+from __future__ import annotations
+
+import datetime as dt
+from dataclasses import dataclass
+
+from .connection import Call, Method
+from .errors import InvalidRequest
+from .wire import jobs as wire
+
+_SET_RETENTION = Method("/granary.v1.Jobs/SetRetention", wire.SetRetentionResponse)
+_ACCEPT_DATA_LOSS = Method("/granary.v1.Jobs/AcceptDataLoss", wire.AcceptDataLossResponse)
+
+
+@dataclass(frozen=True)
+class DataLoss:
+    """The acknowledged history that a table held once and no longer holds.
+
+    Attributes:
+        lost_events: For each change log with lost events, by its name in the column `granary_stream`: the sequence numbers
+            among which they are. Events of other groups have numbers in that range too.
+        has_lost_loads: The table has fewer loads than were committed.
+        accepted: The call has accepted the loss. False for a dry run, and if nothing is missing.
+    """
+
+    lost_events: dict[str, range]
+    has_lost_loads: bool
+    accepted: bool
+
+
+def set_retention(group: str, retention: dt.timedelta | None) -> Call[None]:
+    """Sets the retention. Zero is refused, because the server would take it for forever."""
+    if retention is not None and (not isinstance(retention, dt.timedelta) or retention < dt.timedelta(hours=1)):
+        raise InvalidRequest(f"retention is a timedelta of at least an hour, or None for forever, got {retention!r}")
+    seconds = 0 if retention is None else retention // dt.timedelta(seconds=1)
+    request = wire.SetRetentionRequest(feature_group=group, retention_seconds=seconds)
+    return Call(_SET_RETENTION, request, lambda _: None)
+
+
+def accept_data_loss(group: str, dry_run: bool) -> Call[DataLoss]:
+    """Finds the lost history, and accepts its loss unless `dry_run` is set."""
+    return Call(_ACCEPT_DATA_LOSS, wire.AcceptDataLossRequest(feature_group=group, dry_run=dry_run), _parse_loss)
+
+
+def _parse_loss(response: wire.AcceptDataLossResponse) -> DataLoss:
+    events = {lost.stream: range(lost.after + 1, lost.until + 1) for lost in response.lost}
+    return DataLoss(events, response.has_lost_loads, response.accepted)
