@@ -12,6 +12,18 @@ const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "Scan
 /// Requests of `granary.v1.FeatureStore` that the server takes as `RawMessage`.
 const RAW: [&str; 2] = ["PutRecordRequest", "BatchWriteRecordRequest"];
 
+/// Messages of `granary.v1` that the command line prints as JSON, field by field.
+const SERIALIZED: [&str; 8] = [
+    "AcceptDataLossResponse",
+    "LostEvents",
+    "OptimizeResponse",
+    "PurgeReceipt",
+    "RevertChange",
+    "RevertResponse",
+    "VacuumResponse",
+    "ValueChange",
+];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = Path::new("../../proto");
     let files = [
@@ -36,7 +48,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(files, [root])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
-    let messages = tonic_prost_build::configure()
+    let mut messages = tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".feast")
         .btree_map(".granary.internal.v1.StatisticsManifest")
@@ -44,6 +56,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .codec_path("crate::codec::Codec")
         .extern_path(".granary.v1.Doubles", "crate::PackedFixed64<f64>")
         .extern_path(".granary.v1.Integers", "crate::PackedFixed64<i64>");
+    for name in SERIALIZED {
+        messages = messages.message_attribute(format!(".granary.v1.{name}"), "#[derive(serde::Serialize)]");
+    }
     messages.compile_fds(descriptors.clone())?;
 
     let servers = out.join("servers");

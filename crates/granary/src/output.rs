@@ -53,6 +53,13 @@ impl Output {
     }
 }
 
+/// The fields of a response, and the name of the feature group that the response is about.
+pub(crate) fn json_of_group(group: &str, response: &impl serde::Serialize) -> serde_json::Value {
+    let mut json = serde_json::json!(response);
+    json["feature_group"] = group.into();
+    json
+}
+
 /// Formats a table with a header and aligned columns.
 pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = header.iter().map(|cell| cell.chars().count()).collect();

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{CancelJobRequest, GetJobRequest, Job, JobState, ListJobsRequest};
 use granary_types::{Error, ErrorKind};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::job_wait::{to_json, wait};
 use super::offline::{deleted, maintenance};
@@ -85,9 +85,9 @@ fn show(context: &Context, job: &Job) -> anyhow::Result<()> {
 fn describe(group: &str, outcome: &Outcome) -> (String, Value) {
     match outcome {
         Outcome::Load(response) => load::describe_outcome(group, response),
-        Outcome::Purge(receipt) => (purge::to_text(receipt), purge::to_json(receipt)),
+        Outcome::Purge(receipt) => (purge::to_text(receipt), json!(receipt)),
         Outcome::Drop(response) => deleted::describe_drop(response),
-        Outcome::Revert(response) => (revert::to_text(response), revert::to_json(response)),
+        Outcome::Revert(response) => (revert::to_text(response), json!(response)),
         Outcome::Optimize(response) => maintenance::describe_optimize(group, response),
         Outcome::Vacuum(response) => maintenance::describe_vacuum(group, response),
     }

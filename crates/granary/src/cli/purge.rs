@@ -44,7 +44,7 @@ pub(super) async fn run(
     }
     let started = context.client.jobs.clone().purge(PurgeRequest { feature_group: group, records }).await;
     let Some(Outcome::Purge(receipt)) = outcome_of(context, started, job).await? else { return Ok(()) };
-    context.output.write_result(|| to_text(&receipt), || to_json(&receipt))
+    context.output.write_result(|| to_text(&receipt), || json!(receipt))
 }
 
 pub(super) fn to_text(receipt: &PurgeReceipt) -> String {
@@ -67,21 +67,4 @@ pub(super) fn to_text(receipt: &PurgeReceipt) -> String {
         list("not reached", &receipt.not_reached),
     ]
     .concat()
-}
-
-pub(super) fn to_json(receipt: &PurgeReceipt) -> serde_json::Value {
-    json!({
-        "feature_group": receipt.feature_group,
-        "record_hashes": receipt.record_hashes,
-        "completed_at_ms": receipt.completed_at_ms,
-        "nodes": receipt.nodes,
-        "erased_rows": receipt.erased_rows,
-        "rewritten_files": receipt.rewritten_files,
-        "deleted_files": receipt.deleted_files,
-        "oldest_version": receipt.oldest_version,
-        "deleted_feature_group_ids": receipt.deleted_feature_group_ids,
-        "erased_queries": receipt.erased_queries,
-        "lost_pins": receipt.lost_pins,
-        "not_reached": receipt.not_reached,
-    })
 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use granary_proto::v1::job::Outcome;
-use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse, ValueChange};
+use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
 use serde_json::json;
@@ -49,7 +49,7 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
     };
     let started = context.client.jobs.clone().revert(request).await;
     let Some(Outcome::Revert(response)) = outcome_of(context, started, args.job).await? else { return Ok(()) };
-    context.output.write_result(|| to_text(&response), || to_json(&response))?;
+    context.output.write_result(|| to_text(&response), || json!(response))?;
     Ok(check_restored(&response)?)
 }
 
@@ -133,30 +133,4 @@ fn unrestored_text(response: &RevertResponse) -> String {
                  may still be served: put or delete their records.\n";
     }
     text
-}
-
-pub(super) fn to_json(response: &RevertResponse) -> serde_json::Value {
-    let value = |it: &ValueChange| json!({ "feature": it.feature, "present": it.present, "restored": it.restored });
-    let change = |it: &RevertChange| {
-        let values: Vec<_> = it.values.iter().map(value).collect();
-        json!({ "record": it.record, "event_time": it.event_time, "deletes": it.deletes, "values": values })
-    };
-    json!({
-        "applied": response.applied,
-        "events": response.events,
-        "records": response.records,
-        "puts": response.puts,
-        "deletes": response.deletes,
-        "corrected_events": response.corrected_events,
-        "reverted_events": response.reverted_events,
-        "online_records": response.online_records,
-        "dependent_updates": response.dependent_updates,
-        "unrestored_records": response.unrestored_records,
-        "online_only_records": response.online_only_records,
-        "unrestored_examples": response.unrestored_examples,
-        "records_beyond_retention": response.records_beyond_retention,
-        "examples_beyond_retention": response.examples_beyond_retention,
-        "may_miss_removed_events": response.may_miss_removed_events,
-        "examples": response.examples.iter().map(change).collect::<Vec<_>>(),
-    })
 }

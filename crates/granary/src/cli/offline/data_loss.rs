@@ -2,7 +2,6 @@
 
 use clap::Args;
 use granary_proto::v1::{AcceptDataLossRequest, AcceptDataLossResponse, LostEvents};
-use serde_json::json;
 
 use crate::cli::Context;
 use crate::output;
@@ -29,17 +28,12 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let request = AcceptDataLossRequest { feature_group: group.clone(), dry_run: !yes };
     let response = context.client.jobs.clone().accept_data_loss(request).await;
-    let AcceptDataLossResponse { accepted, lost, has_lost_loads } =
-        response.map_err(|status| context.client.error(&status))?.into_inner();
-    let range = |lost: &LostEvents| json!({"stream": lost.stream, "after": lost.after, "until": lost.until});
-    let ranges: Vec<_> = lost.iter().map(range).collect();
-    context.output.write_result(
-        || text(&group, &lost, has_lost_loads, accepted),
-        || json!({"feature_group": group, "accepted": accepted, "lost": ranges, "has_lost_loads": has_lost_loads}),
-    )
+    let response = response.map_err(|status| context.client.error(&status))?.into_inner();
+    context.output.write_result(|| text(&group, &response), || output::json_of_group(&group, &response))
 }
 
-fn text(group: &str, lost: &[LostEvents], has_lost_loads: bool, accepted: bool) -> String {
+fn text(group: &str, response: &AcceptDataLossResponse) -> String {
+    let AcceptDataLossResponse { accepted, ref lost, has_lost_loads } = *response;
     let loads = match (has_lost_loads, accepted) {
         (false, _) => String::new(),
         (true, false) => format!("{group}: loads are missing, accept their loss with --yes\n"),

@@ -6,11 +6,12 @@ use clap::Args;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{OptimizeRequest, OptimizeResponse, VacuumRequest, VacuumResponse};
 use indicatif::HumanBytes;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::cli::Context;
 use crate::cli::job_wait::{DetachArgs, outcome_of};
 use crate::config::units::parse_duration;
+use crate::output::json_of_group;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -75,11 +76,7 @@ pub(in crate::cli) fn describe_optimize(group: &str, response: &OptimizeResponse
     let verb = if dry_run { "would rewrite" } else { "rewrote" };
     let text =
         format!("{group}: {verb} {removed_files} of {files} files ({} in all) into {added_files}", HumanBytes(bytes));
-    let json = json!({
-        "feature_group": group, "dry_run": dry_run, "files": files, "bytes": bytes,
-        "removed_files": removed_files, "added_files": added_files,
-    });
-    (text, json)
+    (text, json_of_group(group, response))
 }
 
 pub(in crate::cli) fn describe_vacuum(group: &str, response: &VacuumResponse) -> (String, Value) {
@@ -88,9 +85,5 @@ pub(in crate::cli) fn describe_vacuum(group: &str, response: &VacuumResponse) ->
     let text = format!(
         "{group}: {verb} {files} files ({size}); {recent_files} more are too recent, {pinned_files} are pinned"
     );
-    let json = json!({
-        "feature_group": group, "dry_run": dry_run, "files": files, "bytes": bytes,
-        "recent_files": recent_files, "pinned_files": pinned_files,
-    });
-    (text, json)
+    (text, json_of_group(group, response))
 }
