@@ -9,7 +9,7 @@ use granary_types::{FeatureGroup, StreamId};
 
 use crate::audit::{check_history, open_existing};
 use crate::failpoint::Failpoint;
-use crate::maintenance::RewriteTrigger;
+use crate::maintenance::OptimizeTrigger;
 use crate::metrics::{Metrics, RowTimes};
 use crate::tables::refreshed;
 use crate::{Error, Settings};
@@ -51,7 +51,7 @@ pub(crate) struct TableWriter {
     pub(crate) runtime: Runtime,
     pub(crate) settings: Settings,
     pub(crate) metrics: Metrics,
-    pub(crate) rewrites: Arc<RewriteTrigger>,
+    pub(crate) rewrites: Arc<OptimizeTrigger>,
 }
 
 impl TableWriter {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use granary_catalog::CatalogView;
-use granary_offline_store::{OfflineTable, RewriteScope, Warehouse};
+use granary_offline_store::{OfflineTable, OptimizeScope, Warehouse};
 use granary_proto::internal::ReadSegmentsRequest;
 use granary_runtime::Runtime;
 use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, Granularity, with_causes};
@@ -26,21 +26,21 @@ use crate::{Error, Settings};
 /// A vacuum lists all files of a table, so only the first of this many rounds has one.
 const ROUNDS_PER_VACUUM: u64 = 36;
 /// A table is maintained after this many flushes, without waiting for the next round. A query reads a file for each.
-const FLUSHES_PER_REWRITE: u32 = 64;
+const FLUSHES_PER_OPTIMIZE: u32 = 64;
 
 /// Counts the flushes of each table since the last round, and wakes the maintainer when a table has had enough.
 #[derive(Debug, Default)]
-pub(crate) struct RewriteTrigger {
+pub(crate) struct OptimizeTrigger {
     flushes: Mutex<BTreeMap<FeatureGroupId, u32>>,
     is_due: Notify,
 }
 
-impl RewriteTrigger {
+impl OptimizeTrigger {
     pub(crate) fn note_flush(&self, group: FeatureGroupId) {
         let mut flushes = self.flushes.lock();
         let count = flushes.entry(group).or_default();
         *count = count.saturating_add(1);
-        if *count == FLUSHES_PER_REWRITE {
+        if *count == FLUSHES_PER_OPTIMIZE {
             self.is_due.notify_one();
         }
     }
@@ -48,7 +48,7 @@ impl RewriteTrigger {
     /// Waits until tables have had enough flushes, and returns their groups.
     async fn due_groups(&self) -> Vec<FeatureGroupId> {
         self.is_due.notified().await;
-        self.flushes.lock().extract_if(.., |_, count| *count >= FLUSHES_PER_REWRITE).map(|(group, _)| group).collect()
+        self.flushes.lock().extract_if(.., |_, count| *count >= FLUSHES_PER_OPTIMIZE).map(|(group, _)| group).collect()
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct TableMaintainer {
     pub(crate) publisher: Arc<MetadataPublisher>,
     pub(crate) metrics: Metrics,
     pub(crate) settings: Settings,
-    pub(crate) trigger: Arc<RewriteTrigger>,
+    pub(crate) trigger: Arc<OptimizeTrigger>,
 }
 
 impl TableMaintainer {
@@ -121,8 +121,8 @@ impl TableMaintainer {
         // Directories by the hour are SageMaker's layout. Its users read them without the log, and would see the rows of
         // replaced files twice.
         if table.group().offline.as_ref().is_some_and(|offline| offline.granularity != Granularity::Hour) {
-            let plan = table.plan_rewrite(RewriteScope::SizeTiered)?;
-            self.metrics.rewritten_files.inc_by(table.rewrite(&plan, &|_| true).await?.removed_files as u64);
+            let plan = table.plan_optimize(OptimizeScope::SizeTiered)?;
+            self.metrics.optimized_files.inc_by(table.optimize(&plan, &|_| true).await?.removed_files as u64);
         }
         let expired = table.apply_retention().await;
         self.metrics.expired_files.inc_by(expired.as_ref().map_or(0, |files| *files as u64));

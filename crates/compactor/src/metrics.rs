@@ -30,7 +30,7 @@ pub(crate) struct Metrics {
     pub(crate) catalog_copy_failing: IntGauge,
     pub(crate) lost_tables: IntGauge,
     pub(crate) deleted_groups: IntGauge,
-    pub(crate) rewritten_files: IntCounter,
+    pub(crate) optimized_files: IntCounter,
     pub(crate) expired_files: IntCounter,
     pub(crate) vacuumed_files: IntCounter,
     pub(crate) maintenance_failures: IntCounter,
@@ -121,7 +121,7 @@ impl Metrics {
                 "granary_compactor_tables_with_data_loss",
                 "Offline tables that lack acknowledged history and are not written until an operator acts",
             )?,
-            rewritten_files: counter("granary_compactor_rewritten_files_total", "Small files that were combined")?,
+            optimized_files: counter("granary_compactor_optimized_files_total", "Small files that were combined")?,
             expired_files: counter(
                 "granary_compactor_expired_files_total",
                 "Files that left a table by its retention",

@@ -27,7 +27,7 @@ use crate::commit::TableWriter;
 use crate::external_files::FileImporter;
 use crate::failpoint::Failpoint;
 use crate::flush::{FlushOutcome, flush};
-use crate::maintenance::{RewriteTrigger, TableMaintainer};
+use crate::maintenance::{OptimizeTrigger, TableMaintainer};
 use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
 use crate::settings::Settings;
@@ -91,7 +91,7 @@ impl Compactor {
         let metrics = Metrics::register(registry)?;
         let publisher = Arc::new(MetadataPublisher::new(&runtime, &settings, &metrics));
         let tables = Tables::new(publisher.clone(), &metrics, settings.tables_open_max);
-        let rewrites = Arc::new(RewriteTrigger::default());
+        let rewrites = Arc::new(OptimizeTrigger::default());
         let statistics = Some(StatisticsCollector::new(&runtime, &catalog, &warehouse, &settings, registry)?);
         let writer = TableWriter {
             warehouse,

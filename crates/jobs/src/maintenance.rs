@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use granary_auth::{Action, Caller};
-use granary_offline_store::{OfflineTable, RewriteScope, RewriteSummary};
+use granary_offline_store::{OfflineTable, OptimizeScope, OptimizeSummary};
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{OptimizeRequest, OptimizeResponse, VacuumRequest, VacuumResponse};
@@ -26,7 +26,7 @@ impl Context {
         let group = self.query.current_group(caller, action, &request.feature_group).await?;
         let groups = vec![Arc::clone(&group)];
         let work = work(move |job| async move {
-            let bytes = self.warehouse.settings().rewrite_memory_bytes.min(self.query.memory_bytes_max() / 8 * 3);
+            let bytes = self.warehouse.settings().optimize_memory_bytes.min(self.query.memory_bytes_max() / 8 * 3);
             let _memory = self.reserve_memory(&job, if dry_run { 0 } else { bytes }).await?;
             job.watch_purges().await?;
             let table = self.table_to_maintain(&group).await?;
@@ -66,22 +66,22 @@ impl Context {
 }
 
 async fn optimize_table(job: &RunningJob, mut table: OfflineTable, dry_run: bool) -> Result<OptimizeResponse, Error> {
-    let before = table.plan_rewrite(RewriteScope::SmallFiles)?;
+    let before = table.plan_optimize(OptimizeScope::SmallFiles)?;
     let mut response =
         OptimizeResponse { dry_run, files: before.table_files as u64, bytes: before.table_bytes, ..Default::default() };
     // The files that replace imported files may be small.
     for (scope, step) in
-        [(RewriteScope::ImportedFiles, "rewrite imported files"), (RewriteScope::SmallFiles, "combine small files")]
+        [(OptimizeScope::ImportedFiles, "rewrite imported files"), (OptimizeScope::SmallFiles, "combine small files")]
     {
-        let plan = table.plan_rewrite(scope)?;
-        let mut summary = RewriteSummary { removed_files: plan.small_files(), added_files: plan.new_files() };
+        let plan = table.plan_optimize(scope)?;
+        let mut summary = OptimizeSummary { removed_files: plan.small_files(), added_files: plan.new_files() };
         if !dry_run && plan.small_files() > 0 && job.check_not_stopped().is_ok() {
             job.counted_step(step, plan.small_files(), "files");
             let progress = |files| {
                 job.advance(files);
                 job.check_not_stopped().is_ok()
             };
-            summary = table.rewrite(&plan, &progress).await?;
+            summary = table.optimize(&plan, &progress).await?;
         }
         response.removed_files += summary.removed_files as u64;
         response.added_files += summary.added_files as u64;

@@ -163,11 +163,11 @@ impl Context {
     }
 
     /// Markers name imported rows by the stamp of their file, which changes if the file is written again or another
-    /// program compacts it. A rewrite stores the stamp in the rows.
+    /// program compacts it. An optimization stores the stamp in the rows.
     async fn store_import_stamps(&self, group: &FeatureGroup, stamps: &HashSet<WriteStamp>) -> Result<(), Error> {
         let mut table = self.intact_table(group).await?;
-        let plan = table.plan_rewrite_of_imports(stamps)?;
-        table.rewrite(&plan, &|_| true).await?;
+        let plan = table.plan_optimize_of_imports(stamps)?;
+        table.optimize(&plan, &|_| true).await?;
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 //! its log (`docs/adr/0030-erasure.md`).
 //!
 //! Events that were written after the erasure in their shard stay, because they belong to a new record. So a flush never
-//! commits a file with an erased row. Rewrites and loads that are under way are fenced by a commit. After it, every file
+//! commits a file with an erased row. Optimizations and loads that are under way are fenced by a commit. After it, every file
 //! with such a row that is not in the table can be deleted. The files that a fenced writer leaves when it is killed are deleted
 //! by the next scan of the directory.
 
@@ -78,7 +78,7 @@ impl OfflineTable {
     /// these events must be in the table. Deletes all earlier versions. Can be repeated after any failure.
     ///
     /// # Errors
-    /// Those of [`Self::rewrite`]; [`Error::ImportOverwritten`], since the log may have identifiers of the earlier file.
+    /// Those of [`Self::optimize`]; [`Error::ImportOverwritten`], since the log may have identifiers of the earlier file.
     pub fn erase<'a>(
         &'a mut self,
         records: &'a [(String, WriteStamp)],
@@ -131,7 +131,7 @@ impl OfflineTable {
         Box::pin(async move { Ok(self.transaction_version(TRANSACTION).await?.map(i64::cast_unsigned)) })
     }
 
-    /// Deletes the files of loads and rewrites that began before the last erasure and were not in the table then. They can
+    /// Deletes the files of loads and optimizations that began before the last erasure and were not in the table then. They can
     /// never be committed, and may have erased rows. `orphans` has each file with the version at which its writer began.
     pub(crate) async fn delete_fenced_orphans(&self, orphans: &[(Path, u64)]) -> Result<(), Error> {
         let Some(erasure) = self.last_erasure().await? else { return Ok(()) };

@@ -158,8 +158,8 @@ impl OfflineTable {
     async fn rewrite_mixed_files(&mut self) -> Result<(), Error> {
         let mixed = self.mixed_files().await?;
         if !mixed.is_empty() {
-            let plan = self.plan_rewrite_of_paths(&mixed.into_keys().collect())?;
-            self.rewrite(&plan, &|_| true).await?;
+            let plan = self.plan_optimize_of_paths(&mixed.into_keys().collect())?;
+            self.optimize(&plan, &|_| true).await?;
         }
         Ok(())
     }
@@ -211,7 +211,7 @@ impl OfflineTable {
         .await
     }
 
-    /// The files that are too old to be imported, with the reason. A file that a rewrite has replaced is not refused, because
+    /// The files that are too old to be imported, with the reason. A file that an optimization has replaced is not refused, because
     /// the table has its rows.
     async fn refuse_old_files(&self, scan: &mut ScanResult) -> Result<Vec<(ObjectMeta, String)>, Error> {
         if scan.too_old.is_empty() {

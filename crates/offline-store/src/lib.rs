@@ -9,7 +9,7 @@
 //! clients set. [`OfflineTable::as_of`] reads an earlier version. `docs/formats/offline-table.md` describes columns,
 //! directories and commits.
 //!
-//! [`OfflineTable::rewrite`] combines small files. A file that was written but not committed, because its writer died,
+//! [`OfflineTable::optimize`] combines small files. A file that was written but not committed, because its writer died,
 //! belongs to no table version. [`OfflineTable::vacuum`] deletes such orphans, and files that were replaced.
 //! [`OfflineTable::begin_load`] adds rows in bulk, [`OfflineTable::apply_retention`] removes old ones, and
 //! [`OfflineTable::erase`] removes records with all their traces. [`Warehouse::drop_table`] deletes the table of a
@@ -61,7 +61,7 @@ pub use load::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
 pub use load::{Load, LoadOutcome, LoadRecord};
 pub use markers::Markers;
 pub use mentions::Mentions;
-pub use optimize::{RewritePlan, RewriteScope, RewriteSummary};
+pub use optimize::{OptimizePlan, OptimizeScope, OptimizeSummary};
 pub use parquet_file::{WrittenFile, is_written_by_granary};
 pub use profiling::{DataFile, TableState};
 pub use record_batch::{OfflineRow, Operation, record_batch};

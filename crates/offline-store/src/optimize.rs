@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use self::plan::FileGroup;
-pub use self::plan::{RewritePlan, RewriteScope};
+pub use self::plan::{OptimizePlan, OptimizeScope};
 use self::replacement::Replacement;
 use crate::blocking::run_blocking;
 use crate::sorted_file::{Rows, row_keys};
@@ -27,9 +27,9 @@ const FILES_IN_FLIGHT: usize = 4;
 /// New files are collected for this long before a commit, because flushes must repeat theirs if one comes between.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The result of [`OfflineTable::rewrite`].
+/// The result of [`OfflineTable::optimize`].
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct RewriteSummary {
+pub struct OptimizeSummary {
     /// The number of files that were replaced.
     pub removed_files: usize,
     /// The number of files that replace them.
@@ -44,13 +44,13 @@ impl OfflineTable {
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Parquet`], [`Error::Table`], [`Error::Busy`], [`Error::FileMissing`];
     /// [`Error::TableMismatch`] if a file has other rows than the log says. Earlier commits stay.
-    pub fn rewrite<'a>(
+    pub fn optimize<'a>(
         &'a mut self,
-        plan: &'a RewritePlan,
+        plan: &'a OptimizePlan,
         progress: &'a (dyn Fn(usize) -> bool + Sync),
-    ) -> BoxFuture<'a, Result<RewriteSummary, Error>> {
+    ) -> BoxFuture<'a, Result<OptimizeSummary, Error>> {
         Box::pin(async move {
-            let (mut summary, mut pending, planned) = (RewriteSummary::default(), Vec::new(), self.clone());
+            let (mut summary, mut pending, planned) = (OptimizeSummary::default(), Vec::new(), self.clone());
             for group in &plan.groups {
                 match planned.write_replacement(group).await {
                     Ok(replacement) => pending.extend(replacement),
@@ -87,7 +87,7 @@ impl OfflineTable {
 
     /// The files that fit into memory, and their rows. The next rewrite takes the others.
     async fn read_group(&self, group: &FileGroup) -> Result<(Vec<TableFile>, Vec<RecordBatch>), Error> {
-        let bytes_max = self.warehouse.settings().rewrite_memory_bytes;
+        let bytes_max = self.warehouse.settings().optimize_memory_bytes;
         let reads: Vec<_> = group.files.iter().map(|file| self.read_small_file(file, bytes_max / 2)).collect();
         // Several files at a time only if they are tiny, because each may need half of the memory.
         let is_tiny = |file: &TableFile| file.rows.is_some_and(|rows| rows <= 10_000);
@@ -120,7 +120,7 @@ impl OfflineTable {
     }
 }
 
-impl RewriteSummary {
+impl OptimizeSummary {
     pub(crate) fn add(&mut self, committed: &[Replacement]) {
         for Replacement { old, new, .. } in committed {
             self.removed_files += old.len();

@@ -38,7 +38,7 @@ pub(crate) const SAMPLE_ROWS: usize = 500;
 pub(crate) const HOUR_MICROS: i64 = 3_600_000_000;
 /// The `created_by` of every file begins with this.
 const CREATOR: &str = "granary ";
-/// The key in the footer of a file of a load or a rewrite, whose value is the table version at which that work began.
+/// The key in the footer of a file of a load or an optimization, whose value is the table version at which that work began.
 pub(crate) const BASE_VERSION: &str = "granary.baseVersion";
 
 /// A file that is in the object store, and in no table version yet.

@@ -147,7 +147,7 @@ impl OfflineTable {
 }
 
 /// The files with the new rows of a commit, and by how many files the table grows. `None` if the commit does more than
-/// Granary's appends and rewrites.
+/// Granary's appends and optimizations.
 fn new_files(actions: Vec<Action>) -> Option<(Vec<DataFile>, i64)> {
     let (mut adds, mut removes) = (Vec::new(), Vec::new());
     for action in actions {

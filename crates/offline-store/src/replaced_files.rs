@@ -1,4 +1,4 @@
-//! Lists of the external files that a rewrite has replaced. A vacuum deletes no other external file.
+//! Lists of the external files that an optimization has replaced. A vacuum deletes no other external file.
 
 use std::collections::HashSet;
 

@@ -23,7 +23,7 @@ use crate::table::file_tags::import_stamp;
 use crate::table::layout::{is_granary_file_path, time_directory_of};
 use crate::table::schema::{EVENT_TIME, EXPIRES_AT, IS_DELETED, WRITE_TIME};
 use crate::table_file::{TableFile, complete};
-use crate::{Error, OfflineTable, RewriteScope};
+use crate::{Error, OfflineTable, OptimizeScope};
 
 /// The table property with the retention in seconds. Without it, or with 0, rows stay forever.
 const PROPERTY: &str = "granary.retentionSeconds";
@@ -113,14 +113,14 @@ impl OfflineTable {
     /// their files. External files are rewritten first, because they may span any period.
     ///
     /// # Errors
-    /// Those of [`Self::rewrite`]; [`Error::TableMismatch`] if a file cannot be assigned to a directory.
+    /// Those of [`Self::optimize`]; [`Error::TableMismatch`] if a file cannot be assigned to a directory.
     pub fn apply_retention(&mut self) -> BoxFuture<'_, Result<usize, Error>> {
         Box::pin(async move {
             if self.retention()?.is_none() {
                 return Ok(0);
             }
-            let imported = self.plan_rewrite(RewriteScope::ImportedFiles)?;
-            self.rewrite(&imported, &|_| true).await?;
+            let imported = self.plan_optimize(OptimizeScope::ImportedFiles)?;
+            self.optimize(&imported, &|_| true).await?;
             let old = self.expired_files()?;
             if old.is_empty() {
                 return Ok(0);

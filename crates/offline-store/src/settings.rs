@@ -14,9 +14,9 @@ pub struct Settings {
     pub files_in_flight: usize,
     /// The most rows in one file. A directory with more rows gets several files.
     pub file_rows_max: usize,
-    /// A rewrite reads no further file into a new one when the rows take this much memory, and leaves out a file whose
+    /// An optimization reads no further file into a new one when the rows take this much memory, and leaves out a file whose
     /// rows take more than half of it.
-    pub rewrite_memory_bytes: usize,
+    pub optimize_memory_bytes: usize,
     /// The zstd level of the Parquet pages, 1 to 22. Higher levels hardly make files of numbers smaller.
     pub compression_level: i32,
     /// The number of attempts to commit when other commits come first.
@@ -38,7 +38,7 @@ impl Default for Settings {
         Self {
             files_in_flight: 4,
             file_rows_max: 1 << 20,
-            rewrite_memory_bytes: 1 << 30,
+            optimize_memory_bytes: 1 << 30,
             compression_level: 1,
             commit_attempts_max: 16,
             checkpoint_interval: 50,

@@ -1,6 +1,6 @@
 //! Deletes files that are not part of their table, nor of a pinned version: replaced files, and orphans.
 //!
-//! External files are only deleted if a rewrite has replaced them. An orphan is kept much longer than its writer may take to commit it.
+//! External files are only deleted if an optimization has replaced them. An orphan is kept much longer than its writer may take to commit it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -144,7 +144,7 @@ impl OfflineTable {
     /// The files that the loaded version does not have, if they have paths like Granary's or are among `replaced`. Also
     /// returns the paths of all files among `replaced` that exist.
     ///
-    /// Fails if such a file of the version is missing. A rewrite's commit moves no offset, so this is the only sign
+    /// Fails if such a file of the version is missing. An optimization's commit moves no offset, so this is the only sign
     /// that one was lost after a vacuum. Its file, which looks like an orphan, is then the only copy of its rows.
     async fn unnamed_files(&self, replaced: &ReplacedImports) -> Result<(Vec<ObjectMeta>, HashSet<String>), Error> {
         let is_own = |path: &Path| is_granary_file_path(&self.group, path.as_ref());

@@ -100,10 +100,10 @@ def test_small_files_are_combined_by_themselves_except_in_sagemakers_layout(serv
     for group in (hourly, name):
         for n in range(16):
             load(server, group, tmp_path, n, ids="a")
-    wait_until(lambda: status(server, name)["files"] == 1, 60, "the rewrite")
+    wait_until(lambda: status(server, name)["files"] == 1, 60, "the optimization")
     assert numbers(server, name) == list(range(16))
     unchanged = status(server, hourly)
-    assert (unchanged["files"], unchanged["small_files"], unchanged["files_after_rewrite"], unchanged["rows"]) == (16, 16, 1, 16)
+    assert (unchanged["files"], unchanged["small_files"], unchanged["files_after_optimize"], unchanged["rows"]) == (16, 16, 1, 16)
 
 
 def test_retention_removes_whole_periods_also_from_imported_files(server, name, tmp_path):

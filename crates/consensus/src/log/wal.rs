@@ -30,7 +30,7 @@ const FORMAT: &str = "shared 1";
 /// The log may have this many files of obsolete records more than of needed ones.
 const SLACK_FILES: u64 = 4;
 /// The most that is rewritten at a time, while all replicas wait.
-const REWRITE_BYTES_MAX: usize = 1 << 20;
+const OPTIMIZE_BYTES_MAX: usize = 1 << 20;
 const REWRITE_RECORDS_MAX: usize = 256;
 /// The owner of records that only fill a file. No replica has this key.
 pub(crate) const PADDING_KEY: ReplicaKey = (u32::MAX, 0);
@@ -104,7 +104,7 @@ impl Wal {
 
     /// Appends a record of about `len` bytes, at most a megabyte, that is obsolete at once.
     pub(crate) fn pad(&mut self, len: usize) -> io::Result<()> {
-        let ((group, replica), padding) = (PADDING_KEY, vec![0; len.min(REWRITE_BYTES_MAX)].into());
+        let ((group, replica), padding) = (PADDING_KEY, vec![0; len.min(OPTIMIZE_BYTES_MAX)].into());
         self.append_record(&LogRecord {
             group,
             replica,
@@ -169,7 +169,7 @@ impl Wal {
         let (first, mut bytes) = (self.index.records.first, 0);
         for _ in 0..REWRITE_RECORDS_MAX {
             self.index.records.drop_obsolete_prefix();
-            if !self.needs_rewrite() || bytes >= REWRITE_BYTES_MAX {
+            if !self.needs_rewrite() || bytes >= OPTIMIZE_BYTES_MAX {
                 break;
             }
             let (record, len) = self.read(self.index.records.first)?;

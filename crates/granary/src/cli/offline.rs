@@ -220,7 +220,7 @@ fn status_json(table: &OfflineTableStatus) -> serde_json::Value {
         "bytes": table.bytes,
         "rows": table.rows,
         "small_files": table.small_files,
-        "files_after_rewrite": table.files - table.small_files + table.rewritten_files,
+        "files_after_optimize": table.files - table.small_files + table.rewritten_files,
         "retention_seconds": (table.retention_seconds > 0).then_some(table.retention_seconds),
         "imported_files": table.imported_files,
         "imported_rows": table.imported_rows,

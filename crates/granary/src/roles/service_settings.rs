@@ -170,8 +170,8 @@ impl<'a> ServiceSettings<'a> {
         let settings = granary_offline_store::Settings {
             iceberg_snapshots_max: self.config.compactor.iceberg_snapshots_max as usize,
             event_time_ahead_max: self.config.router.event_time_ahead_max,
-            // A rewrite needs about two and a half times as much.
-            rewrite_memory_bytes: size(self.memory.data(15)).min(REWRITE_BYTES_MAX),
+            // An optimization needs about two and a half times as much.
+            optimize_memory_bytes: size(self.memory.data(15)).min(OPTIMIZE_BYTES_MAX),
             kms_exempt_groups: self.config.object_store.kms_exempt_groups.clone(),
             ..granary_offline_store::Settings::default()
         };
@@ -181,8 +181,8 @@ impl<'a> ServiceSettings<'a> {
     }
 }
 
-/// More would only make the files of a rewrite larger than they should be.
-const REWRITE_BYTES_MAX: usize = 1 << 30;
+/// More would only make the files of an optimization larger than they should be.
+const OPTIMIZE_BYTES_MAX: usize = 1 << 30;
 /// Enough for 3 to about 20 nodes.
 const DEFAULT_SHARDS: u32 = 64;
 

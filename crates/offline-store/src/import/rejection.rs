@@ -10,7 +10,7 @@ use crate::parquet_reader::ReadError;
 pub(super) enum Rejection {
     /// Granary wrote it for this table: other files hold its rows, or they are never committed.
     OwnFile {
-        /// The table version at which the load or the rewrite began that wrote the file.
+        /// The table version at which the load or the optimization began that wrote the file.
         base_version: Option<u64>,
     },
     /// It cannot be read as rows of this table, for this reason.

@@ -49,7 +49,7 @@ pub(super) struct ScanResult {
     pub(super) oldest_ms: i64,
     /// Such files, which need not be read.
     pub(super) too_old: Vec<ObjectMeta>,
-    /// Files of loads and rewrites that are not in the table, each with the version at which that work began.
+    /// Files of loads and optimizations that are not in the table, each with the version at which that work began.
     pub(super) orphans: Vec<(Path, u64)>,
     /// The reason if no new file can be imported.
     pub(super) suspended: Option<String>,

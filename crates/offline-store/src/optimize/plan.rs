@@ -1,4 +1,4 @@
-//! Chooses the files that a rewrite replaces, from the table's log alone.
+//! Chooses the files that an optimization replaces, from the table's log alone.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -15,12 +15,12 @@ pub(super) const FILE_BYTES: u64 = 128 << 20;
 const VALUES_MAX: usize = 64 << 20;
 /// The most files that become one.
 const FILES_MAX: usize = 10_000;
-/// The fewest files that are worth a rewrite that nobody asked for.
+/// The fewest files that are worth an optimization that nobody asked for.
 const TIER_FILES_MIN: usize = 16;
 
-/// Which files a rewrite takes.
+/// Which files an optimization takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RewriteScope {
+pub enum OptimizeScope {
     /// All small files that Granary wrote.
     SmallFiles,
     /// Only where many of them have gathered, and none that is larger than all smaller ones together (size-tiered
@@ -30,9 +30,9 @@ pub enum RewriteScope {
     ImportedFiles,
 }
 
-/// What [`OfflineTable::rewrite`] would do with a version of a table.
+/// What [`OfflineTable::optimize`] would do with a version of a table.
 #[derive(Debug)]
-pub struct RewritePlan {
+pub struct OptimizePlan {
     /// The number of all files of the table.
     pub table_files: usize,
     /// Their size in bytes.
@@ -50,7 +50,7 @@ pub(super) struct FileGroup {
     pub(super) files: Vec<TableFile>,
 }
 
-impl RewritePlan {
+impl OptimizePlan {
     /// The number of files that would be replaced.
     pub fn small_files(&self) -> usize {
         self.groups.iter().map(|group| group.files.len()).sum()
@@ -63,12 +63,12 @@ impl RewritePlan {
 }
 
 impl OfflineTable {
-    /// Plans a rewrite of the loaded version.
+    /// Plans an optimization of the loaded version.
     ///
     /// # Errors
     /// [`Error::Table`].
-    pub fn plan_rewrite(&self, scope: RewriteScope) -> Result<RewritePlan, Error> {
-        let mut plan = RewritePlan { table_files: 0, table_bytes: 0, table_rows: 0, groups: Vec::new() };
+    pub fn plan_optimize(&self, scope: OptimizeScope) -> Result<OptimizePlan, Error> {
+        let mut plan = OptimizePlan { table_files: 0, table_bytes: 0, table_rows: 0, groups: Vec::new() };
         let mut by_directory: BTreeMap<Option<String>, Vec<TableFile>> = BTreeMap::new();
         for view in self.delta.snapshot()?.log_data().iter() {
             let file = TableFile::of(&view);
@@ -76,7 +76,7 @@ impl OfflineTable {
             plan.table_bytes += file.bytes;
             plan.table_rows += file.rows.unwrap_or(0) as u64;
             let is_own = is_granary_file_name(name_of(&file.path)) && import_stamp(&view).is_none();
-            if !file.has_deletion_vector && is_own != (scope == RewriteScope::ImportedFiles) {
+            if !file.has_deletion_vector && is_own != (scope == OptimizeScope::ImportedFiles) {
                 let directory = is_own.then(|| time_directory_of(&self.group, &file.path).to_owned());
                 by_directory.entry(directory).or_default().push(file);
             }
@@ -97,19 +97,19 @@ impl OfflineTable {
         Ok(self.delta.snapshot()?.log_data().iter().filter_map(|view| import_stamp(&view)).collect())
     }
 
-    /// Plans a rewrite of the imported files that have these import stamps, which stores the stamps in their rows.
+    /// Plans an optimization of the imported files that have these import stamps, which stores the stamps in their rows.
     ///
     /// # Errors
     /// [`Error::Table`].
-    pub fn plan_rewrite_of_imports(&self, stamps: &HashSet<WriteStamp>) -> Result<RewritePlan, Error> {
+    pub fn plan_optimize_of_imports(&self, stamps: &HashSet<WriteStamp>) -> Result<OptimizePlan, Error> {
         let views = self.delta.snapshot()?.log_data();
         let chosen = views.iter().filter(|view| import_stamp(view).is_some_and(|stamp| stamps.contains(&stamp)));
-        self.plan_rewrite_of_paths(&chosen.map(|view| view.path().into_owned()).collect())
+        self.plan_optimize_of_paths(&chosen.map(|view| view.path().into_owned()).collect())
     }
 
-    /// Plans a rewrite of these external files.
-    pub(crate) fn plan_rewrite_of_paths(&self, paths: &HashSet<String>) -> Result<RewritePlan, Error> {
-        let mut plan = self.plan_rewrite(RewriteScope::ImportedFiles)?;
+    /// Plans an optimization of these external files.
+    pub(crate) fn plan_optimize_of_paths(&self, paths: &HashSet<String>) -> Result<OptimizePlan, Error> {
+        let mut plan = self.plan_optimize(OptimizeScope::ImportedFiles)?;
         plan.groups.iter_mut().for_each(|group| group.files.retain(|file| paths.contains(&file.path)));
         plan.groups.retain(|group| !group.files.is_empty());
         Ok(plan)
@@ -117,12 +117,12 @@ impl OfflineTable {
 }
 
 /// The groups among the files of one directory.
-fn choose(scope: RewriteScope, mut files: Vec<TableFile>, rows_max: usize) -> Vec<Vec<TableFile>> {
-    if scope == RewriteScope::ImportedFiles {
+fn choose(scope: OptimizeScope, mut files: Vec<TableFile>, rows_max: usize) -> Vec<Vec<TableFile>> {
+    if scope == OptimizeScope::ImportedFiles {
         return pack(files, usize::MAX);
     }
     files.retain(|file| file.bytes <= FILE_BYTES / 2 && file.rows.is_some_and(|rows| rows <= rows_max / 2));
-    if scope == RewriteScope::SizeTiered {
+    if scope == OptimizeScope::SizeTiered {
         files.sort_by_key(|file| file.bytes);
         let mut total: u64 = files.iter().map(|file| file.bytes).sum();
         while let Some(largest) = files.pop_if(|largest| 2 * largest.bytes > total) {
@@ -155,7 +155,7 @@ fn pack(mut files: Vec<TableFile>, rows_max: usize) -> Vec<Vec<TableFile>> {
 mod tests {
     use super::*;
 
-    fn chosen(scope: RewriteScope, files: &[(&str, u64, usize)]) -> Vec<String> {
+    fn chosen(scope: OptimizeScope, files: &[(&str, u64, usize)]) -> Vec<String> {
         let file = |&(name, mib, rows): &(&str, u64, usize)| TableFile {
             path: name.into(),
             location: name.into(),
@@ -171,16 +171,16 @@ mod tests {
 
     #[test]
     fn groups_must_stay_within_their_limits_and_leave_out_large_files() {
-        let packed = |files: &[(&str, u64, usize)]| chosen(RewriteScope::SmallFiles, files);
+        let packed = |files: &[(&str, u64, usize)]| chosen(OptimizeScope::SmallFiles, files);
         assert_eq!(packed(&[("d", 9, 1), ("a", 60, 1), ("c", 9, 1), ("b", 60, 1), ("x", 65, 1)]), ["ab", "cd"]);
         assert_eq!(packed(&[("a", 1, 50), ("b", 1, 50), ("c", 1, 1), ("x", 1, 51)]), ["ab"]);
-        assert_eq!(chosen(RewriteScope::ImportedFiles, &[("a", 500, 900), ("b", 1, 900), ("c", 1, 1)]), ["a", "bc"]);
+        assert_eq!(chosen(OptimizeScope::ImportedFiles, &[("a", 500, 900), ("b", 1, 900), ("c", 1, 1)]), ["a", "bc"]);
     }
 
     #[test]
     fn size_tiered_rewrite_must_wait_for_many_files_and_leave_out_the_result_of_earlier_ones() {
         let tiered = |small: usize, large_mib: u64| {
-            chosen(RewriteScope::SizeTiered, &[vec![("a", 1, 1); small], vec![("x", large_mib, 1)]].concat())
+            chosen(OptimizeScope::SizeTiered, &[vec![("a", 1, 1); small], vec![("x", large_mib, 1)]].concat())
         };
         assert!(tiered(15, 40).is_empty());
         assert_eq!(tiered(16, 40), ["a".repeat(16)]);

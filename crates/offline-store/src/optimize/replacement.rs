@@ -36,7 +36,7 @@ impl OfflineTable {
     pub(crate) async fn copy_rows(&self, old: Vec<TableFile>, filter: RowFilter) -> Result<Replacement, Error> {
         let (stamps, written_at_ms) = (self.import_stamps().await?, self.warehouse.runtime().now_millis());
         let mixed = self.mixed_files().await?;
-        let mut writer = FileWriter::new(self, self.warehouse.settings().rewrite_memory_bytes);
+        let mut writer = FileWriter::new(self, self.warehouse.settings().optimize_memory_bytes);
         let copied = async {
             for file in &old {
                 let mut batches = match mixed.get(&file.path) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use arrow::array::{ArrayRef, StringArray, new_null_array};
 use futures::TryStreamExt;
 use granary_offline_store::{
-    AsOf, Error, Load, LoadOutcome, LoadRecord, LoadState, LoadedFile, OfflineTable, RejectedFiles, RewriteScope,
+    AsOf, Error, Load, LoadOutcome, LoadRecord, LoadState, LoadedFile, OfflineTable, OptimizeScope, RejectedFiles,
     Settings,
 };
 use granary_test_object_store::{ALWAYS, Fault, FaultyStore, Request, is_commit};
@@ -64,9 +64,9 @@ async fn events_after_the_erasure_stay() {
 async fn a_rewrite_that_began_before_cannot_bring_the_record_back() {
     let warehouse = memory_warehouse().await;
     let mut table = six_files(&warehouse).await;
-    let (mut rewriter, plan) = (table.clone(), table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan"));
+    let (mut rewriter, plan) = (table.clone(), table.plan_optimize(OptimizeScope::SmallFiles).expect("a plan"));
     assert_eq!(erase(&mut table, WriteStamp(u64::MAX)).await, 2);
-    rewriter.rewrite(&plan, &|_| true).await.expect_err("its files are gone");
+    rewriter.optimize(&plan, &|_| true).await.expect_err("its files are gone");
 
     let mut table = warehouse.table(&group()).await.expect("the table");
     flush(&mut table, 6).await;
@@ -120,8 +120,8 @@ async fn the_files_of_a_load_that_is_killed_after_an_erasure_are_deleted_by_the_
     };
     let fenced = load_of_the_record(&table).await;
     erase(&mut table, WriteStamp(u64::MAX)).await;
-    let plan = table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan");
-    table.rewrite(&plan, &|_| true).await.expect("files of the erasure's version leave the table");
+    let plan = table.plan_optimize(OptimizeScope::SmallFiles).expect("a plan");
+    table.optimize(&plan, &|_| true).await.expect("files of the erasure's version leave the table");
 
     // Both loads write their files. They neither commit them nor clean up, as if they were killed.
     store.inject(Fault::LoseRequest, |request, path| request == Request::Delete || is_commit(request, path), ALWAYS);

@@ -1,4 +1,4 @@
-//! A rewrite loses and doubles no row, whatever else happens to the table. A vacuum deletes only what no one needs.
+//! An optimization loses and doubles no row, whatever else happens to the table. A vacuum deletes only what no one needs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,7 +8,7 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::concat_batches;
 use futures::TryStreamExt;
 use granary_offline_store::{
-    Error, OfflineTable, Options, RejectedFiles, RewriteScope, RewriteSummary, Settings, Warehouse, is_data_file,
+    Error, OfflineTable, OptimizeScope, OptimizeSummary, Options, RejectedFiles, Settings, Warehouse, is_data_file,
 };
 use granary_runtime::{Clock, Rng, Runtime};
 use granary_test_object_store::{Fault, FaultyStore, is_commit};
@@ -76,9 +76,9 @@ pub(crate) async fn six_files(warehouse: &Warehouse) -> OfflineTable {
     table
 }
 
-pub(crate) async fn rewrite(table: &mut OfflineTable) -> Result<RewriteSummary, Error> {
-    let plan = table.plan_rewrite(RewriteScope::SmallFiles)?;
-    table.rewrite(&plan, &|_| true).await
+pub(crate) async fn rewrite(table: &mut OfflineTable) -> Result<OptimizeSummary, Error> {
+    let plan = table.plan_optimize(OptimizeScope::SmallFiles)?;
+    table.optimize(&plan, &|_| true).await
 }
 
 async fn all_rows(table: &mut OfflineTable) -> RecordBatch {
@@ -124,12 +124,15 @@ pub(crate) async fn rewrite_must_keep_all_values_and_sort_them() {
         assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await.files.len(), 1);
         let before = all_rows(&mut table).await;
 
-        assert_eq!(rewrite(&mut table).await.expect("a rewrite"), RewriteSummary { removed_files: 2, added_files: 1 });
+        assert_eq!(
+            rewrite(&mut table).await.expect("an optimization"),
+            OptimizeSummary { removed_files: 2, added_files: 1 }
+        );
         assert!(import_files(&mut table, &mut RejectedFiles::default()).await.files.is_empty());
         assert_eq!(all_rows(&mut table).await, before);
         assert_eq!(table.offsets(&[stream(1)]).await.expect("offsets")[&stream(1)], 4);
         assert_eq!(table.import_stamps().await.expect("stamps").keys().collect::<Vec<_>>(), ["other.parquet"]);
-        assert_eq!(table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan").small_files(), 0);
+        assert_eq!(table.plan_optimize(OptimizeScope::SmallFiles).expect("a plan").small_files(), 0);
 
         let paths =
             table.delta().snapshot().expect("loaded").log_data().into_iter().map(|file| file.object_store_path());
@@ -154,12 +157,12 @@ pub(crate) async fn rewrites_and_flushes_at_the_same_time_must_keep_each_event_o
     let (mut one, mut other) = (writer.clone(), writer.clone());
     for offset in (6..20).step_by(2) {
         let (first, second, ()) = tokio::join!(rewrite(&mut one), rewrite(&mut other), flush(&mut writer, offset));
-        first.and(second).expect("two rewrites");
+        first.and(second).expect("two optimizations");
         assert_eq!(sequences(&mut writer).await, (1..=offset.cast_signed() + 2).collect::<Vec<_>>());
         one.refresh().await.expect("the newest version");
     }
     assert_eq!(
-        one.plan_rewrite(RewriteScope::SmallFiles).expect("a plan").table_files,
+        one.plan_optimize(OptimizeScope::SmallFiles).expect("a plan").table_files,
         4,
         "in each directory, a rewritten file and a new one"
     );
@@ -169,13 +172,13 @@ pub(crate) async fn rewrites_and_flushes_at_the_same_time_must_keep_each_event_o
 pub(crate) async fn rewrite_and_optimize_of_delta_rs_must_not_both_add_the_rows() {
     let mut table = six_files(&memory_warehouse().await).await;
     let stale = table.delta().clone();
-    rewrite(&mut table).await.expect("a rewrite");
+    rewrite(&mut table).await.expect("an optimization");
     stale.optimize().await.expect_err("a conflict");
     assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
 
     let mut table = six_files(&memory_warehouse().await).await;
     table.delta().clone().optimize().await.expect("a commit");
-    assert_eq!(rewrite(&mut table).await.expect("nothing to commit"), RewriteSummary::default());
+    assert_eq!(rewrite(&mut table).await.expect("nothing to commit"), OptimizeSummary::default());
     assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
 }
 
@@ -183,7 +186,10 @@ pub(crate) async fn rewrite_and_optimize_of_delta_rs_must_not_both_add_the_rows(
 pub(crate) async fn rewrite_must_not_bring_back_rows_that_were_deleted_meanwhile() {
     let mut table = six_files(&memory_warehouse().await).await;
     table.delta().clone().delete().with_predicate("granary_sequence = 3").await.expect("a commit");
-    assert_eq!(rewrite(&mut table).await.expect("a rewrite"), RewriteSummary { removed_files: 3, added_files: 1 });
+    assert_eq!(
+        rewrite(&mut table).await.expect("an optimization"),
+        OptimizeSummary { removed_files: 3, added_files: 1 }
+    );
     assert_eq!(sequences(&mut table).await, [1, 2, 4, 5, 6]);
 }
 
@@ -195,9 +201,9 @@ async fn commit_with_a_lost_request_or_response_must_keep_each_event_once() {
         store.inject(fault, is_commit, 0..1);
         assert_eq!(rewrite(&mut table).await.is_ok(), fault == Fault::Twin);
         assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
-        rewrite(&mut table).await.expect("a second rewrite");
+        rewrite(&mut table).await.expect("a second optimization");
         assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
-        assert_eq!(table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan").table_files, 2);
+        assert_eq!(table.plan_optimize(OptimizeScope::SmallFiles).expect("a plan").table_files, 2);
     }
 }
 
@@ -205,23 +211,23 @@ async fn commit_with_a_lost_request_or_response_must_keep_each_event_once() {
 pub(crate) async fn rewrite_that_was_paused_must_not_commit_files_that_a_vacuum_may_delete() {
     let (warehouse, time) = warehouse_with_time().await;
     let mut table = six_files(&warehouse).await;
-    let plan = table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan");
+    let plan = table.plan_optimize(OptimizeScope::SmallFiles).expect("a plan");
     assert_eq!(
         table
-            .rewrite(&plan, &|_| {
+            .optimize(&plan, &|_| {
                 time.skip(2 * HOUR);
                 true
             })
             .await
             .expect("no commit"),
-        RewriteSummary::default()
+        OptimizeSummary::default()
     );
-    assert_eq!(table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan").table_files, 6);
+    assert_eq!(table.plan_optimize(OptimizeScope::SmallFiles).expect("a plan").table_files, 6);
 }
 
 #[tokio::test]
 async fn file_that_is_too_large_in_memory_must_not_stop_the_rewrite_of_others() {
-    let settings = Settings { rewrite_memory_bytes: 4 << 20, ..Settings::default() };
+    let settings = Settings { optimize_memory_bytes: 4 << 20, ..Settings::default() };
     let (root, options) =
         (Url::parse("memory:///warehouse").expect("a URL"), Options { settings, ..Options::default() });
     let mut table =
@@ -231,7 +237,10 @@ async fn file_that_is_too_large_in_memory_must_not_stop_the_rewrite_of_others() 
         |sequence| put(&group, stream(1), sequence, &[("id", "a"), ("at", "2024-01-31T08:00:00Z"), ("tags", &tags)]);
     append(&mut table, 6, (7..=56).map(row).collect()).await.expect("a commit");
     table.refresh().await.expect("the newest version");
-    assert_eq!(rewrite(&mut table).await.expect("a rewrite"), RewriteSummary { removed_files: 6, added_files: 2 });
+    assert_eq!(
+        rewrite(&mut table).await.expect("an optimization"),
+        OptimizeSummary { removed_files: 6, added_files: 2 }
+    );
     assert_eq!(sequences(&mut table).await, (1..=56).collect::<Vec<_>>());
 }
 
@@ -239,7 +248,7 @@ async fn file_that_is_too_large_in_memory_must_not_stop_the_rewrite_of_others() 
 async fn vacuum_must_keep_the_files_of_a_rewrite_whose_commit_was_lost() {
     let (warehouse, time) = warehouse_with_time().await;
     let mut table = six_files(&warehouse).await;
-    rewrite(&mut table).await.expect("a rewrite");
+    rewrite(&mut table).await.expect("an optimization");
     time.skip(8 * DAY);
     assert_eq!(vacuum(&mut table, None).await, 6);
     let commit = format!("_delta_log/{:020}.json", table.version()).into();
@@ -260,7 +269,7 @@ async fn vacuum_must_delete_only_old_files_of_granary_that_the_table_does_not_ha
     external_files::put(&table, like_ours, from_spark(&["z"])).await;
     // The files are old, but the grace counts from their removal.
     time.skip(3 * DAY);
-    rewrite(&mut table).await.expect("a rewrite");
+    rewrite(&mut table).await.expect("an optimization");
     assert_eq!((vacuum(&mut table, None).await, vacuum(&mut table, Some(HOUR)).await), (0, 0));
     time.skip(HOUR);
     assert_eq!((vacuum(&mut table, None).await, vacuum(&mut table, Some(HOUR)).await), (0, 6));

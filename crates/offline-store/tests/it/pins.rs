@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_offline_store::{AsOf, Error, RewriteScope};
+use granary_offline_store::{AsOf, Error, OptimizeScope};
 use granary_test_object_store::{ALWAYS, Fault, FaultyStore, Request};
 
 use crate::support::{append, group, simple, stream, warehouse};
@@ -16,8 +16,8 @@ async fn a_version_cannot_be_pinned_after_a_vacuum_has_read_the_pins() {
         append(&mut table, sequence - 1, vec![simple(&group, stream(1), sequence, "a", 8)]).await.expect("a commit");
     }
     table.refresh().await.expect("newest");
-    let (before, plan) = (table.version(), table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan"));
-    table.rewrite(&plan, &|_| true).await.expect("rewritten");
+    let (before, plan) = (table.version(), table.plan_optimize(OptimizeScope::SmallFiles).expect("a plan"));
+    table.optimize(&plan, &|_| true).await.expect("rewritten");
 
     // The vacuum stops just before it deletes the files.
     let plan = table.plan_vacuum(Some(Duration::ZERO)).await.expect("a plan");

@@ -24,7 +24,7 @@ use datafusion_distributed::{
 };
 use futures::StreamExt;
 use futures::future::join_all;
-use granary_offline_store::RewriteScope;
+use granary_offline_store::OptimizeScope;
 use granary_runtime::Runtime;
 use granary_transport::{ChannelPool, OwnCluster};
 use prometheus::IntCounterVec;
@@ -79,7 +79,7 @@ impl Workers {
         push: &mut (dyn FnMut(&RecordBatch) -> Result<(), Error> + Send),
     ) -> Result<bool, Error> {
         let Some(table) = history.version.as_ref().filter(|_| !self.addresses.is_empty()) else { return Ok(false) };
-        let size = table.plan_rewrite(RewriteScope::SmallFiles)?;
+        let size = table.plan_optimize(OptimizeScope::SmallFiles)?;
         if size.table_rows < EVENTS_PER_ROW_MIN * spine.row_count() as u64 {
             return Ok(false);
         }

@@ -10,7 +10,7 @@ use datafusion::logical_expr::Expr;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{ident, lit};
 use futures::StreamExt;
-use granary_offline_store::{OfflineTable, RewriteScope};
+use granary_offline_store::{OfflineTable, OptimizeScope};
 use granary_types::{EventTime, FeatureGroup};
 
 use super::group_join::output_schema;
@@ -66,7 +66,7 @@ impl History {
     /// The number of events, as far as the table's log has it.
     pub(super) fn event_count(&self) -> Result<u64, Error> {
         let Some(version) = &self.version else { return Ok(0) };
-        Ok(version.plan_rewrite(RewriteScope::SmallFiles)?.table_rows)
+        Ok(version.plan_optimize(OptimizeScope::SmallFiles)?.table_rows)
     }
 
     /// The same history in one of `count` shares of its files, which are about equally large. `None` if it gets no file.

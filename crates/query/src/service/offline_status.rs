@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::{StreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::CatalogView;
-use granary_offline_store::{ImportReport, ImportedFile, OfflineTable, OutsideFile, RewriteScope, Warehouse};
+use granary_offline_store::{ImportReport, ImportedFile, OfflineTable, OptimizeScope, OutsideFile, Warehouse};
 use granary_proto::v1::{self, DeletedFeatureGroup, OfflineStatusRequest, OfflineStatusResponse, OfflineTableStatus};
 use granary_types::{Error, FeatureGroup, FeatureGroupStatus, with_causes};
 
@@ -133,7 +133,7 @@ async fn status_of_table(table: &OfflineTable) -> Result<OfflineTableStatus, gra
     imported.sort_by_key(|file| std::cmp::Reverse(file.imported_at));
     imported.truncate(FILES_MAX);
     let [own, external] =
-        [RewriteScope::SmallFiles, RewriteScope::ImportedFiles].map(|scope| table.plan_rewrite(scope));
+        [OptimizeScope::SmallFiles, OptimizeScope::ImportedFiles].map(|scope| table.plan_optimize(scope));
     let (own, external) = (own?, external?);
     Ok(OfflineTableStatus {
         version: table.version(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
 use granary_auth::Caller;
-use granary_offline_store::RewriteScope;
+use granary_offline_store::OptimizeScope;
 use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::Query;
 use granary_proto::v1::{PointInTimeJoinRequest, SqlRequest};
@@ -252,8 +252,8 @@ async fn a_query_whose_files_are_vacuumed_must_not_report_a_loss() {
     slow.next().await.expect("a message").expect("the first rows");
 
     let mut table = fixture.table("customers").await;
-    let plan = table.plan_rewrite(RewriteScope::SmallFiles).expect("a plan");
-    table.rewrite(&plan, &|_| true).await.expect("rewritten");
+    let plan = table.plan_optimize(OptimizeScope::SmallFiles).expect("a plan");
+    table.optimize(&plan, &|_| true).await.expect("rewritten");
     let plan = table.plan_vacuum(Some(Duration::ZERO)).await.expect("a plan");
     table.vacuum(plan).await.expect("vacuumed");
     let failed = slow.try_collect::<Vec<_>>().await.expect_err("its files are gone");
