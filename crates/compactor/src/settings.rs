@@ -45,7 +45,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            flush_interval: Duration::from_secs(2),
+            flush_interval: Duration::from_secs(5),
             flush_bytes: 64 << 20,
             poll_interval: Duration::from_millis(200),
             call_timeout: Duration::from_secs(5),

@@ -104,6 +104,6 @@ mod tests {
     fn many_replicas_share_the_length_of_the_raft_log() {
         let entries =
             [1, 4, 64, 1_000].map(|replicas| log_share(&RaftSettings::default(), replicas).snapshot_after_entries);
-        assert_eq!(entries, [10_000, 10_000, 625, 200]);
+        assert_eq!(entries, [20_000, 20_000, 1_250, 200]);
     }
 }

@@ -136,7 +136,7 @@ keys! {
         served_sample_percent: u32 = node().served_sample_percent =>
             "Percentage of read records, 0 to 100, that the node keeps in memory as a sample, by which served values \
              are compared with training sets.",
-        snapshot_after_entries: u64 = 20_000 =>
+        snapshot_after_entries: u64 = node().consensus.snapshot_after_entries =>
             "Number of Raft entries after which a replica takes a snapshot. The Raft log is then purged up to it. \
              With more than four replicas on a node, it is divided by a quarter of their number, down to 200.",
         raft_heartbeat_interval: Duration = Duration::from_millis(node().consensus.heartbeat_ms) =>
@@ -176,7 +176,7 @@ keys! {
 
     /// The compactor, which writes the change logs to the offline store.
     compactor: Compactor {
-        flush_interval: Duration = Duration::from_secs(5) =>
+        flush_interval: Duration = compactor().flush_interval =>
             "Longest time between the sealing of an event and its commit to the offline store.",
         flush_bytes: Option<ByteCount> = None =>
             "Size of the collected events at which they are committed at once. Defaults to 10 % of the memory \
