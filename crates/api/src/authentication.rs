@@ -35,7 +35,7 @@ pub const CONSOLE_PATH: &str = "/-/console";
 
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 
-type Refusal = Box<Response<Body>>;
+type ErrorResponse = Box<Response<Body>>;
 
 /// A service behind authentication.
 #[derive(Debug, Clone)]
@@ -116,7 +116,7 @@ async fn authenticate(
     connection: &ConnectionInfo,
     parts: &mut Parts,
     body: &mut Body,
-) -> Result<(), Refusal> {
+) -> Result<(), ErrorResponse> {
     access.check_origin(parts, connection).map_err(|error| forbidden(parts, &error))?;
     let caller = if access.is_enabled() && signature::is_signed(&parts.headers, &parts.uri) {
         // Boxed, so that the futures of other requests stay small.
@@ -153,7 +153,7 @@ async fn verify_signature(
     connection: &ConnectionInfo,
     parts: &Parts,
     body: &mut Body,
-) -> Result<Caller, Refusal> {
+) -> Result<Caller, ErrorResponse> {
     let mut call = Call {
         method: parts.method.clone(),
         uri: parts.uri.clone(),
@@ -190,7 +190,7 @@ fn other_credentials(access: &AccessControl, call: &Call) -> Option<HeaderMap> {
     }
 }
 
-fn forbidden(parts: &Parts, error: &Error) -> Refusal {
+fn forbidden(parts: &Parts, error: &Error) -> ErrorResponse {
     Box::new(match is_grpc(&parts.headers) {
         true => status_of(error).into_http(),
         false => AwsError::new(StatusCode::FORBIDDEN, "AccessDeniedException", &error.message).into_response(),
@@ -198,7 +198,7 @@ fn forbidden(parts: &Parts, error: &Error) -> Refusal {
 }
 
 /// The response to missing or wrong credentials, in the format that the client expects.
-fn unauthenticated(parts: &Parts, error: &Error) -> Refusal {
+fn unauthenticated(parts: &Parts, error: &Error) -> ErrorResponse {
     if is_grpc(&parts.headers) {
         return Box::new(authentication_status(error).into_http());
     }

@@ -69,14 +69,14 @@ impl OfflineTable {
     /// The rows that retention has removed up to the loaded version; `None` if there are none.
     ///
     /// # Errors
-    /// [`Error::Table`]; [`Error::TableMismatch`] if the table's property has an older format or is damaged.
+    /// [`Error::Table`]; [`Error::TableMismatch`] if the table's property is damaged.
     pub fn removed_history(&self) -> Result<Option<RemovedHistory>, Error> {
         let Some(text) = self.delta.snapshot()?.metadata().configuration().get(REMOVED_PROPERTY) else {
             return Ok(None);
         };
         let numbers: Result<Vec<i64>, _> = text.split(' ').map(str::parse).collect();
         let Ok(&[last_event_us, last_expiry_us, last_write_us]) = numbers.as_deref() else {
-            let reason = format!("its property {REMOVED_PROPERTY} has an older format or is damaged: value={text:?}");
+            let reason = format!("its property {REMOVED_PROPERTY} is damaged: value={text:?}");
             return Err(Error::TableMismatch { group: self.group.id, reason });
         };
         Ok(Some(RemovedHistory { last_event_us, last_expiry_us, last_write_us }))

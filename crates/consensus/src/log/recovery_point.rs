@@ -30,7 +30,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{Error, fsync};
 
-/// From when the file was called `log.note`.
 const MAGIC: &[u8; 8] = b"granNOTE";
 const FORMAT_VERSION: u32 = 1;
 const SLOT_LEN: usize = 8 + 4 + 8 + 8 + 1 + 8;
