@@ -28,6 +28,14 @@ impl Context {
         }
     }
 
+    /// As [`Self::intact_table`], and refuses a group without an offline store.
+    pub(crate) async fn table_to_maintain(&self, group: &FeatureGroup) -> Result<OfflineTable, Error> {
+        if group.offline.is_none() {
+            return Err(ApiError::invalid(format!("feature group {:?} has no offline store", group.name)).into());
+        }
+        self.intact_table(group).await
+    }
+
     /// Giving up history needs the permission to remove history.
     pub(crate) fn accept_data_loss(
         self: Arc<Self>,

@@ -1,7 +1,7 @@
 //! Jobs: the operations that change the offline tables for a user (`docs/adr/0036-jobs.md`).
 //!
 //! * `service` has the gRPC service ([`JobService`]).
-//! * `load`, `purge`, `drop_group`, `revert` and `maintenance` each check a request, and return an `Operation`.
+//! * `load`, `purge`, `drop_group`, `revert`, `optimize` and `vacuum` each check a request, and return an `Operation`.
 //! * `retention` and `data_loss` have the calls that are one commit, and no job.
 //! * `runner` runs an operation as a job, and `takeover` continues the jobs of processes that have died.
 //! * `job` is what an operation sees of its job: it reports progress there, and asks whether it may begin its change.
@@ -15,9 +15,9 @@ mod drop_group;
 mod error;
 mod job;
 mod load;
-mod maintenance;
 mod metrics;
 mod operation;
+mod optimize;
 mod overlap;
 mod purge;
 mod retention;
@@ -27,6 +27,7 @@ mod runner;
 mod service;
 mod store;
 mod takeover;
+mod vacuum;
 
 pub use context::{Context, DocumentEraser, ErasedDocuments};
 pub use service::JobService;

@@ -1,14 +1,12 @@
-//! `Optimize` and `Vacuum`, which change the files of a table and none of its rows.
+//! `Optimize`: rewrites the small and the imported files of a table into large ones, and changes none of its rows.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use granary_auth::{Action, Caller};
 use granary_offline_store::{OfflineTable, OptimizeScope, OptimizeSummary};
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
-use granary_proto::v1::{OptimizeRequest, OptimizeResponse, VacuumRequest, VacuumResponse};
-use granary_types::{ApiError, FeatureGroup};
+use granary_proto::v1::{OptimizeRequest, OptimizeResponse};
 use serde_json::json;
 
 use crate::job::RunningJob;
@@ -43,26 +41,6 @@ impl Context {
             work,
         })
     }
-
-    /// It ends the time travel to earlier versions, so it needs the permission to remove history.
-    pub(crate) async fn vacuum(self: Arc<Self>, caller: &Caller, request: VacuumRequest) -> Result<Operation, Error> {
-        let (action, grace_ms, dry_run) = (Action::PurgeRecord, request.grace_ms, request.dry_run);
-        let group = self.query.current_group(caller, action, &request.feature_group).await?;
-        let (groups, details) = (vec![Arc::clone(&group)], json!({ "dry_run": dry_run, "grace_ms": grace_ms }));
-        let work = work(move |job| async move {
-            let table = self.table_to_maintain(&group).await?;
-            let vacuumed = vacuum_table(&job, table, grace_ms.map(Duration::from_millis), dry_run);
-            job.unless_stopped(vacuumed).await.map(Outcome::Vacuum)
-        });
-        Ok(Operation { request: Request::Vacuum(request), groups, action, details, work })
-    }
-
-    async fn table_to_maintain(&self, group: &FeatureGroup) -> Result<OfflineTable, Error> {
-        if group.offline.is_none() {
-            return Err(ApiError::invalid(format!("feature group {:?} has no offline store", group.name)).into());
-        }
-        self.intact_table(group).await
-    }
 }
 
 async fn optimize_table(job: &RunningJob, mut table: OfflineTable, dry_run: bool) -> Result<OptimizeResponse, Error> {
@@ -90,24 +68,5 @@ async fn optimize_table(job: &RunningJob, mut table: OfflineTable, dry_run: bool
         table.publish_iceberg().await?;
     }
     job.check_not_stopped()?;
-    Ok(response)
-}
-
-async fn vacuum_table(
-    job: &RunningJob,
-    mut table: OfflineTable,
-    grace: Option<Duration>,
-    dry_run: bool,
-) -> Result<VacuumResponse, Error> {
-    job.step("find the files");
-    let plan = table.plan_vacuum(grace).await?;
-    let [files, recent_files, pinned_files] =
-        [plan.file_count(), plan.recent_files, plan.pinned_files].map(|it| it as u64);
-    let response = VacuumResponse { dry_run, files, bytes: plan.bytes(), recent_files, pinned_files };
-    if !dry_run {
-        job.begin_change().await?;
-        job.step("delete the files");
-        table.vacuum(plan).await?;
-    }
     Ok(response)
 }
