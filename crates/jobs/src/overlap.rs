@@ -61,7 +61,7 @@ impl RunningJob {
 
     /// Waits until no load or revert of the group writes, including those that wait for their takeover.
     pub(crate) async fn wait_for_writing_jobs(&self, runtime: &Runtime) -> Result<(), Error> {
-        while let Some(job) = with_retries(runtime, || self.writing_job(&[JobKind::Load, JobKind::Revert])).await? {
+        while let Some(job) = with_retries(runtime, || self.writing_job(writes_rows)).await? {
             self.step(&format!("wait for the {} of job {}", job.kind().word(), job.id));
             self.check_not_stopped()?;
             runtime.sleep(POLL_INTERVAL).await;
@@ -69,12 +69,12 @@ impl RunningJob {
         Ok(())
     }
 
-    /// A running job of the same group and of one of these kinds that has begun its change.
-    pub(crate) async fn writing_job(&self, kinds: &[JobKind]) -> Result<Option<Job>, Error> {
+    /// A running job of the same group and of a selected kind that has begun its change.
+    pub(crate) async fn writing_job(&self, is_selected: fn(JobKind) -> bool) -> Result<Option<Job>, Error> {
         for (id, _) in self.store.running().await?.into_iter().filter(|(_, objects)| objects.has_decision()) {
             if let Some(job) = self.other_job_of_group(&id).await?
                 && job.state() == JobState::Running
-                && kinds.contains(&job.kind())
+                && is_selected(job.kind())
                 && let Some(Decision::Complete(_)) = self.store.decision(&id).await?
             {
                 return Ok(Some(job));
@@ -86,5 +86,14 @@ impl RunningJob {
     async fn other_job_of_group(&self, id: &str) -> Result<Option<Job>, Error> {
         let group = self.state.borrow().feature_group.clone();
         Ok(self.store.job(id).await?.filter(|job| job.id != self.id && job.feature_group.eq_ignore_ascii_case(&group)))
+    }
+}
+
+/// Whether a job of this kind writes rows that it has read or received before. It must then call [`RunningJob::begin_writes`].
+fn writes_rows(kind: JobKind) -> bool {
+    match kind {
+        // A kind that this build does not know may write.
+        JobKind::Load | JobKind::Revert | JobKind::Unspecified => true,
+        JobKind::Purge | JobKind::Drop | JobKind::Optimize | JobKind::Vacuum => false,
     }
 }

@@ -86,7 +86,7 @@ impl Context {
         request: &RevertRequest,
     ) -> Result<RevertResponse, Error> {
         if !job.has_begun_change()
-            && let Some(load) = job.writing_job(&[JobKind::Load]).await?
+            && let Some(load) = job.writing_job(|kind| kind == JobKind::Load).await?
         {
             let message = format!("a load of the group is still writing: repeat the revert after job {}", load.id);
             return Err(ApiError::new(ErrorKind::Conflict, message).into());
