@@ -219,7 +219,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
         query,
         documents,
     };
-    let jobs = JobService::start(jobs, &registry)?;
+    let jobs = JobService::start(jobs, parts.jobs(), &registry)?;
     let service = Arc::new(service);
     let routes = http::routes(&service).merge(console::routes(
         &service,

@@ -25,11 +25,13 @@ mod retry;
 mod revert;
 mod runner;
 mod service;
+mod settings;
 mod store;
 mod takeover;
 mod vacuum;
 
 pub use context::{Context, DocumentEraser, ErasedDocuments};
 pub use service::JobService;
+pub use settings::Settings;
 
 use error::Error;

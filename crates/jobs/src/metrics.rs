@@ -7,6 +7,7 @@ pub(crate) struct Metrics {
     pub(crate) running: IntGauge,
     pub(crate) ended: IntCounterVec,
     pub(crate) takeovers: IntCounter,
+    pub(crate) refused: IntCounter,
 }
 
 impl Metrics {
@@ -16,9 +17,12 @@ impl Metrics {
             IntCounterVec::new(Opts::new("granary_jobs_ended_total", "Jobs that have ended"), &["kind", "state"])?;
         let takeovers =
             IntCounter::new("granary_jobs_takeovers_total", "Jobs taken over from a process that has died")?;
+        let refused =
+            IntCounter::new("granary_jobs_refused_total", "Jobs and takeovers refused because too many jobs run")?;
+        registry.register(Box::new(refused.clone()))?;
         registry.register(Box::new(running.clone()))?;
         registry.register(Box::new(ended.clone()))?;
         registry.register(Box::new(takeovers.clone()))?;
-        Ok(Self { running, ended, takeovers })
+        Ok(Self { running, ended, takeovers, refused })
     }
 }

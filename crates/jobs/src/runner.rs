@@ -19,15 +19,13 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::Context;
 use crate::job::RunningJob;
 use crate::metrics::Metrics;
 use crate::operation::{Operation, Work};
 use crate::retry::with_retries;
 use crate::store::JobStore;
+use crate::{Context, Settings};
 
-/// The most jobs that one process runs at a time. Further jobs are refused as overloaded.
-const JOBS_MAX: usize = 16;
 /// How often a job stores its state, and looks whether it was cancelled or taken over.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// For how long after a heartbeat the work goes on. Other processes wait longer before they take the job over.
@@ -38,14 +36,15 @@ const WORK_LEASE: Duration = Duration::from_secs(10);
 pub(crate) struct Runner {
     pub(crate) context: Arc<Context>,
     pub(crate) metrics: Metrics,
+    settings: Settings,
     permits: Arc<Semaphore>,
     own_jobs: Mutex<HashMap<String, Arc<RunningJob>>>,
 }
 
 impl Runner {
-    pub(crate) fn new(context: Context, metrics: Metrics) -> Self {
-        let permits = Arc::new(Semaphore::new(JOBS_MAX));
-        Self { context: Arc::new(context), metrics, permits, own_jobs: Mutex::default() }
+    pub(crate) fn new(context: Context, settings: Settings, metrics: Metrics) -> Self {
+        let permits = Arc::new(Semaphore::new(settings.jobs_max));
+        Self { context: Arc::new(context), metrics, settings, permits, own_jobs: Mutex::default() }
     }
 
     pub(crate) fn store(&self) -> Result<JobStore, Error> {
@@ -60,8 +59,10 @@ impl Runner {
 
     /// The permission to run one more job.
     pub(crate) fn permit(&self) -> Result<OwnedSemaphorePermit, Error> {
-        let too_many = |_| Error::new(ErrorKind::Overloaded, format!("too many jobs are running: limit={JOBS_MAX}"));
-        Arc::clone(&self.permits).try_acquire_owned().map_err(too_many)
+        Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
+            self.metrics.refused.inc();
+            Error::new(ErrorKind::Overloaded, format!("too many jobs are running: limit={}", self.settings.jobs_max))
+        })
     }
 
     /// Stores a new job, and starts it.

@@ -19,12 +19,12 @@ use granary_types::{Error, ErrorKind};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::Context;
 use crate::metrics::Metrics;
 use crate::operation::Operation;
 use crate::runner::Runner;
 use crate::store::ENDED_MAX;
 use crate::takeover::watch_jobs;
+use crate::{Context, Settings};
 
 /// The most calls at a time.
 const CALLS_MAX: usize = 256;
@@ -47,8 +47,8 @@ impl JobService {
     ///
     /// # Errors
     /// If `registry` has the metrics of jobs already.
-    pub fn start(context: Context, registry: &prometheus::Registry) -> prometheus::Result<Self> {
-        let runner = Arc::new(Runner::new(context, Metrics::register(registry)?));
+    pub fn start(context: Context, settings: Settings, registry: &prometheus::Registry) -> prometheus::Result<Self> {
+        let runner = Arc::new(Runner::new(context, settings, Metrics::register(registry)?));
         runner.context.runtime.spawn_until_shutdown("job takeover", watch_jobs(Arc::clone(&runner)));
         Ok(Self { runner, calls: Arc::new(Semaphore::new(CALLS_MAX)) })
     }

@@ -16,6 +16,7 @@ from test_revert import now, online, put, trained
 
 POLICY = """permit (principal in Role::"loaders", action in [Action::"Write", Action::"Read", Action::"Describe"], resource);"""
 RECORDS = 8_000
+JOBS_MAX = 4
 
 
 @pytest.fixture(scope="module")
@@ -23,7 +24,7 @@ def cluster(tmp_path_factory):
     """Has two query services. Tests kill the second."""
     with Cluster(tmp_path_factory.mktemp("jobs"), (*Cluster.ROLES, "query")) as cluster:
         cluster.audit, cluster.victim = cluster.directory / "audit.jsonl", cluster.of("query")[1]
-        cluster.start(cluster.authentication | {"auth.audit_log": cluster.audit})
+        cluster.start(cluster.authentication | {"auth.audit_log": cluster.audit, "query.max_jobs": JOBS_MAX})
         cluster.good, cluster.history = cluster.router.client(cluster.admin), cluster.query.client(cluster.admin)
         cluster.good.call("PutPolicy", name="loaders", text=POLICY)
         yield cluster
@@ -168,6 +169,19 @@ def test_a_load_and_a_revert_do_not_begin_to_write_during_a_purge(cluster, name,
     assert purge["id"] in ended(cluster, revert)["error"]["message"]
     assert ended(cluster, purge)["state"] == "JOB_STATE_SUCCEEDED"
     assert online(cluster, name, [1, 2]) == [None, 666] and count(cluster, name) == 1
+
+
+def test_a_job_beyond_the_limit_is_refused_and_queries_are_not(cluster, name):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    wait_until(lambda: cluster.query.metric("granary_jobs_running") == 0, 30, "the end of earlier jobs")
+    revert = ("feature-group", "revert", name, "--written-between", now(), "now", "--detach")
+    with paused(*cluster.of("compactor")):
+        put(cluster.good, name, 1, 1, 1)
+        waiting = [job(cluster.history, *revert) for _ in range(JOBS_MAX)]
+        assert f"too many jobs are running: limit={JOBS_MAX}" in cluster.history.granary(*revert, code=None)
+        cluster.history.granary("sql", "SELECT 1")
+    assert cluster.query.metric("granary_jobs_refused_total") == 1
+    assert {ended(cluster, started)["state"] for started in waiting} == {"JOB_STATE_SUCCEEDED"}
 
 
 def test_a_load_puts_nothing_into_a_new_group_of_the_same_name(cluster, name, tmp_path):

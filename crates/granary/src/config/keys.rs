@@ -211,6 +211,8 @@ keys! {
             "Size of the temporary files of all queries together.",
         max_in_flight: u32 = granary_query::Settings::default().queries_max as u32 =>
             "Limit of concurrent queries. Further queries are refused as overloaded.",
+        max_jobs: u32 = granary_jobs::Settings::default().jobs_max as u32 =>
+            "Limit of the jobs, such as loads and purges, that run at a time. Further jobs are refused as overloaded.",
         workers: Vec<String> = Vec::new() =>
             "Addresses (host:port) of the query services that share large point-in-time joins, including this one. A \
              name stands for all its IP addresses. Without any, each service joins alone.",

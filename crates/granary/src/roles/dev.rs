@@ -195,7 +195,7 @@ impl Cluster {
             query: query.handle(),
             documents,
         };
-        let jobs = JobService::start(jobs, &registry)?;
+        let jobs = JobService::start(jobs, parts.jobs(), &registry)?;
         let ready: Readiness = {
             let (router, nodes, access) = (router.clone(), nodes.clone(), security.access.clone());
             let query = Arc::clone(&query);

@@ -141,6 +141,10 @@ impl<'a> ServiceSettings<'a> {
         }
     }
 
+    pub(crate) fn jobs(&self) -> granary_jobs::Settings {
+        granary_jobs::Settings { jobs_max: self.config.query.max_jobs as usize }
+    }
+
     /// AWS's services over `warehouse`. `single_process` means that no other process runs queries over it.
     pub(crate) fn aws_compat(&self, warehouse: &Warehouse, single_process: bool) -> granary_aws_compat::Settings {
         granary_aws_compat::Settings {
