@@ -110,7 +110,8 @@ fn without_outdated_expiries(rows: LogicalPlan, group: &FeatureGroup) -> Result<
         name if has_no_value(name) => Ok(lit(ScalarValue::try_from(field.data_type())?).alias(name)),
         name => Ok(ident(name)),
     });
-    let previous_marker = by_record(lag(marker_time, None, None), group, order.clone()).build()?.alias(PREVIOUS);
+    // Without an offset, `lag` of DataFusion 55 returns the current row.
+    let previous_marker = by_record(lag(marker_time, Some(1), None), group, order.clone()).build()?.alias(PREVIOUS);
     let markers = LogicalPlanBuilder::new(rows.clone())
         .window([running(last_value_udaf(), expiry, group, order)?, previous_marker])?
         .filter(is_marker.clone().and(ident(RUNNING).eq(time.clone())).and(ident(PREVIOUS).eq(time).is_not_true()))?
