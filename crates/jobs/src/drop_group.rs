@@ -75,6 +75,7 @@ impl Context {
         // The compactor now skips the events of the groups. After this, it has ended a flush that had some.
         self.query.wait_until_flushed().await?;
         let mut deleted_files = self.delete_files(groups).await?;
+        self.remove_unfinished_puts(job).await?;
         let catalog = Arc::clone(&self.catalog.borrow());
         let erasures =
             catalog.shards().iter().map(|shard| ErasurePoint { shard: shard.id.0, ..ErasurePoint::default() });

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogView, NodeEntry};
@@ -136,6 +136,7 @@ impl Context {
             deleted_groups: Vec::new(),
         };
         self.remove_traces(job, &before, request).await?;
+        self.remove_unfinished_puts(job).await?;
         job.step("compute the statistics");
         for Target { group, .. } in targets {
             match group.status {
@@ -200,6 +201,14 @@ impl Context {
             return Ok(None);
         }
         Ok(Some(self.intact_table(group).await?))
+    }
+
+    /// Removes what killed puts have left of private objects, such as the rows of a load or the text of a query. These files may
+    /// have any record. A put that has not written since the job began counts as killed.
+    pub(crate) async fn remove_unfinished_puts(&self, job: &RunningJob) -> Result<(), Error> {
+        let began = UNIX_EPOCH + Duration::from_millis(job.state.borrow().created_at_ms);
+        let directory = self.warehouse.private_directory()?;
+        Ok(self.warehouse.remove_unfinished_puts(&directory, move |_, written| written < began).await?)
     }
 
     /// The statistics of the table are computed again at the end of the purge.

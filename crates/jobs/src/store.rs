@@ -35,6 +35,7 @@ const ERASED: &str = "(erased by a purge or a drop)";
 #[derive(Debug, Clone)]
 pub(crate) struct JobStore {
     pub(crate) objects: Arc<dyn ObjectStore>,
+    warehouse: Arc<Warehouse>,
     running: Path,
     ended: Path,
 }
@@ -59,10 +60,10 @@ impl JobObjects {
 }
 
 impl JobStore {
-    pub(crate) fn new(warehouse: &Warehouse) -> Result<Self, Error> {
+    pub(crate) fn new(warehouse: &Arc<Warehouse>) -> Result<Self, Error> {
         let directory = warehouse.private_directory().map_err(crate::Error::from)?.join("jobs");
         let (running, ended) = (directory.clone().join("running"), directory.join("ended"));
-        Ok(Self { objects: warehouse.object_store(), running, ended })
+        Ok(Self { objects: warehouse.object_store(), warehouse: Arc::clone(warehouse), running, ended })
     }
 
     /// Stores a new job. Its input comes first, so that every job that is listed can be taken over.
@@ -113,6 +114,10 @@ impl JobStore {
 
     /// Deletes what a job has needed while it ran, and the oldest jobs beyond [`ENDED_MAX`].
     pub(crate) async fn clean_up(&self, id: &str) -> Result<(), Error> {
+        // First, because the job is cleaned up again only while it has an object.
+        let own = id.to_owned();
+        let removed = self.warehouse.remove_unfinished_puts(&self.running, move |name, _| name.starts_with(&own));
+        removed.await.map_err(crate::Error::from)?;
         for object in self.running().await?.remove(id).unwrap_or_default().0.values() {
             self.delete(&object.location).await?;
         }

@@ -108,7 +108,7 @@ impl OfflineTable {
             self.add_remaining_files(&mentions, &mut summary.remaining_files).await?;
             if let Some(directory) = self.warehouse.local_directory(self.url()) {
                 run_blocking(move || {
-                    remove_staged_files(&directory, began)?;
+                    remove_staged_files(&directory, &|_, written| written < began)?;
                     Ok(remove_empty_directories(&directory, &|name| mentions.are_in(name), false)?)
                 })
                 .await?;

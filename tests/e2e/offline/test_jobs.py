@@ -116,6 +116,7 @@ def test_a_purge_erases_the_values_in_the_outcomes_of_earlier_jobs(cluster, name
     put(cluster.good, name, record, 1, 666)
     planned = job(cluster.history, "feature-group", "revert", name, "--written-between", since, "now", "--detach")
     assert job(cluster.history, "job", "wait", planned["id"])["outcome"]["examples"][0]["record"] == str(record)
+    (cluster.directory / "lake/_granary/jobs/running/left-by-a-killed-put.input#17").write_text(str(record))
     cluster.history.granary("purge", name, "--record", str(record))
     assert files_with(cluster.directory / "lake", str(record)) == []
 
@@ -215,6 +216,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
         with open_load(cluster, cluster.victim.client(erin), unloaded) as unsent:
             load = putting_load(cluster, dana, loaded, tmp_path)
             cluster.victim.kill()
+    (cluster.directory / f"lake/_granary/jobs/running/{unsent['id']}.rows#17").write_text("left by a killed put")
     cluster.remove_key(erin)
     cluster.good.call("DeleteFeatureGroup", name=purged)
     cluster.good.call("CreateFeatureGroup", **definition(purged))
@@ -230,4 +232,4 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
     assert "repeat the load" in cluster.history.ended(unsent)["error"]["message"] and count(cluster, unloaded) == 0
     assert audited(cluster, unsent["id"]) == [("erin", "WriteHistory", "failed")]
     assert files_with(cluster.directory / "lake", str(erased)) == []
-    assert list((cluster.directory / "lake").glob("_granary/jobs/running/*")) == []
+    wait_until(lambda: not any(cluster.directory.glob("lake/_granary/jobs/running/*")), 30, "the jobs' objects are deleted")

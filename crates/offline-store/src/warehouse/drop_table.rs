@@ -1,7 +1,7 @@
 //! Deletes the table of a deleted feature group (`docs/adr/0035-deleted-groups.md`).
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::future::{BoxFuture, ready};
 use futures::{StreamExt, TryStreamExt};
@@ -66,7 +66,7 @@ impl Warehouse {
             let before = if has_others { now - Duration::from_hours(1) } else { now };
             if let Some(local) = self.local_path(&directory).filter(|local| local.exists()) {
                 run_blocking(move || {
-                    remove_staged_files(&local, before)?;
+                    remove_staged_files(&local, &|_, written| written < before)?;
                     Ok(remove_empty_directories(&local, &|_| true, true)?)
                 })
                 .await?;
@@ -89,6 +89,21 @@ impl Warehouse {
         let is_all = mentions.is_none();
         let is_selected = move |name: &str| mentions.as_ref().is_some_and(|mentions| mentions.are_in(name));
         run_blocking(move || Ok(remove_empty_directories(&local, &is_selected, is_all)?)).await
+    }
+
+    /// Removes the files that killed puts have left below `directory` of a local warehouse, which no listing shows. `is_abandoned`
+    /// gets the name of such a file, which begins with that of its object, and the time of its last write. A put whose file is
+    /// removed while it runs fails.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub async fn remove_unfinished_puts(
+        &self,
+        directory: &Path,
+        is_abandoned: impl Fn(&str, SystemTime) -> bool + Send + 'static,
+    ) -> Result<(), Error> {
+        let Some(local) = self.local_path(directory).filter(|local| local.exists()) else { return Ok(()) };
+        run_blocking(move || Ok(remove_staged_files(&local, &is_abandoned)?)).await
     }
 
     fn local_path(&self, path: &Path) -> Option<std::path::PathBuf> {

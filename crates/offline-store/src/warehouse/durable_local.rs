@@ -13,6 +13,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path as FsPath, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -321,14 +322,18 @@ impl Drop for StagedUpload {
     }
 }
 
-/// Removes what puts that were killed before `before` have left below a directory. Listings do not show these files.
-pub(crate) fn remove_staged_files(directory: &std::path::Path, before: std::time::SystemTime) -> std::io::Result<()> {
+/// Removes what puts that were killed have left below a directory. Listings do not show these files. `is_abandoned` gets the name
+/// of such a file and the time of its last write, and must not select the file of a put that is under way.
+pub(crate) fn remove_staged_files(
+    directory: &FsPath,
+    is_abandoned: &dyn Fn(&str, SystemTime) -> bool,
+) -> std::io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let is_staged = is_staged(&entry.file_name().to_string_lossy());
+        let name = entry.file_name().to_string_lossy().into_owned();
         let removed = entry.metadata().and_then(|file| match file.is_dir() {
-            true => remove_staged_files(&entry.path(), before),
-            false if is_staged && file.modified()? < before => fs::remove_file(entry.path()),
+            true => remove_staged_files(&entry.path(), is_abandoned),
+            false if is_staged(&name) && is_abandoned(&name, file.modified()?) => fs::remove_file(entry.path()),
             false => Ok(()),
         });
         removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
