@@ -228,13 +228,19 @@ def test_served_values_are_compared_with_training(server, name):
     train(server, name)
 
     def read(ids):
+        """The profile, and the keys that the nodes have read: the router repeats a read that takes too long."""
+        before = server.metric("granary_node_reads_total")
         server.output("batch-get", name, *ids)
-        return check(server, name)
+        return check(server, name), server.metric("granary_node_reads_total") - before
 
-    assert drifted(read(range(300)), "served") == []
-    profile = read(range(1_000, 1_300))
+    # The metric exists from the first read on.
+    create(server, f"{name}-other", rows)
+    server.output("batch-get", f"{name}-other", 0)
+    profile, present = read(range(300))
+    assert drifted(profile, "served") == [] and present >= 300
+    profile, missing = read(range(1_000, 1_300))
     assert drifted(profile, "served") == ["amount", "city"], "half of the records are missing now"
-    assert profile["features"]["amount"]["served"]["null_share"] == 0.5
+    assert profile["features"]["amount"]["served"]["null_share"] == missing / (present + missing)
 
 
 def test_every_way_into_the_table_is_counted_once(server, name):
