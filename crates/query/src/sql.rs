@@ -6,7 +6,8 @@
 //! * `tables` provides the feature groups as tables, under their own names and under those of the AWS data catalog.
 //! * `rewrite` changes statements and plans where DataFusion refuses what users write, or returns something else than
 //!   they expect.
-//! * `functions` replaces functions and operators that return wrong results in some cases.
+//! * `workarounds` repairs wrong answers of DataFusion and delta-rs, until a later version is right.
+//! * `functions` has the arithmetic operators and the comparison of floats.
 //! * `limits` refuses statements that are too large to plan.
 //! * `footer_cache` keeps the footers of Parquet files between queries.
 //! * `spill_directory` holds the temporary files, and removes those of processes that were killed.
@@ -26,6 +27,7 @@ mod spill_directory;
 pub(crate) mod tables;
 pub(crate) mod type_erased;
 pub(crate) mod type_names;
+pub(crate) mod workarounds;
 
 pub(crate) use cancellation::Cancellation;
 pub(crate) use engine::{Engine, WAREHOUSE_URL};

@@ -36,7 +36,8 @@ use crate::Error;
 use crate::sql::functions::arithmetic::{ArithmeticPlanner, Rules};
 use crate::sql::limits::check_size;
 use crate::sql::rewrite::duplicate_columns::{self, ColumnNames};
-use crate::sql::rewrite::{ignored_clauses, time_travel};
+use crate::sql::rewrite::time_travel;
+use crate::sql::workarounds;
 pub(crate) use catalog::TrinoCatalog;
 pub(crate) use functions::all as all_functions;
 pub(crate) use functions::casts::{CASTABLE, NAMED_CAST};
@@ -121,7 +122,7 @@ pub(crate) async fn run(
     let mut translated = rewrite::rewrite(sql)?;
     let state = context.state();
     time_travel::resolve(&state, &mut translated.statement)?;
-    ignored_clauses::resolve(&mut translated.statement)?;
+    workarounds::repair_statement(&mut translated.statement)?;
     let tables = duplicate_columns::columns_of_tables(&state, &translated.statement).await?;
     let names = duplicate_columns::make_unique(&mut translated.statement, &tables, |_| None)?;
     let plan = crate::sql::rewrite::plan(&state, translated.statement).await?;

@@ -19,18 +19,15 @@ use prometheus::IntGauge;
 
 use super::cancellation::{Cancellation, CancellationRule};
 use super::footer_cache::FooterCache;
-use super::functions::aggregates;
 use super::functions::arithmetic::{ArithmeticPlanner, Rules};
 use super::memory_pool::MeasuredPool;
 use super::rewrite::event_time_order::OrderEventTimes;
-use super::rewrite::float_keys::NormalizeFloatKeys;
-use super::rewrite::kept_limits;
-use super::rewrite::volatile_calls::PinVolatileCalls;
 use super::session::{Session, SqlExtension};
 use super::spill_directory::SpillDirectory;
 use super::tables::catalog::GroupCatalog;
 use super::tables::open_tables::{OpenTables, QueryTables};
 use super::type_erased::TypeErased;
+use super::workarounds::{self, function_aliases};
 use super::{CATALOG, SCHEMA};
 use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{self, TrinoCatalog, TrinoQuery};
@@ -134,7 +131,7 @@ impl Engine {
             .with_analyzer_rule(Arc::new(OrderEventTimes::new(catalog)))
             .with_physical_optimizer_rule(Arc::new(CancellationRule::new(cancellation, self.runtime.clone())))
             .build();
-        restore_function_names(&mut state, template);
+        function_aliases::restore_names(&mut state, template);
         SessionContext::new_with_state(state)
     }
 
@@ -188,17 +185,13 @@ fn template(
     environment: &Arc<RuntimeEnv>,
     extension: &dyn SqlExtension,
 ) -> Result<SessionState, Error> {
-    let mut template = SessionStateBuilder::new()
+    let builder = SessionStateBuilder::new()
         .with_expr_planners(vec![Arc::new(ArithmeticPlanner::new(Rules::DataFusion))])
         .with_default_features()
         .with_config(config(settings))
         .with_runtime_env(Arc::clone(environment))
-        .with_query_planner(extension.query_planner())
-        .with_analyzer_rule(Arc::new(NormalizeFloatKeys::new()))
-        .with_analyzer_rule(Arc::new(PinVolatileCalls))
-        .with_physical_optimizer_rules(kept_limits::physical_optimizer_rules())
-        .build();
-    aggregates::register(&mut template)?;
+        .with_query_planner(extension.query_planner());
+    let mut template = workarounds::build_state(builder)?;
     // Adds Trino's functions that DataFusion lacks. `sqrt` is replaced, because DataFusion's fails for negative
     // numbers.
     for function in trino::all_functions() {
@@ -207,18 +200,6 @@ fn template(
         }
     }
     Ok(template)
-}
-
-/// Registers functions under their own names again. DataFusion's builder copies the functions in random order, so that
-/// the alias of one function can replace another: in half of the sessions `element_at` was `map_extract`, which takes
-/// no arrays.
-fn restore_function_names(state: &mut SessionState, template: &SessionState) {
-    for (name, function) in template.scalar_functions() {
-        let is_same = state.scalar_functions().get(name).is_some_and(|registered| Arc::ptr_eq(registered, function));
-        if function.name() == name && !is_same {
-            state.register_udf(Arc::clone(function)).expect("a session accepts functions");
-        }
-    }
 }
 
 /// The rows of a batch. Operators need several batches at a time to merge what they spilled, and fail if these do not fit
@@ -235,30 +216,10 @@ fn config(settings: &Settings) -> SessionConfig {
         .with_default_catalog_and_schema(CATALOG, SCHEMA)
         .with_create_default_catalog_and_schema(false);
     let options = config.options_mut();
-    // With this optimization `min(x), max(x)` is wrong if the first file has no column x
-    // (https://github.com/apache/datafusion/issues/25147).
-    options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
     options.execution.parquet.pushdown_filters = true;
     // Not all Arrow IPC clients support string views.
     options.execution.parquet.schema_force_view_types = false;
     options.sql_parser.map_string_types_to_utf8view = false;
     options.optimizer.expand_views_at_output = true;
     config
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn aliases_must_not_replace_functions() {
-        let template = trino::template(&SessionStateBuilder::new().with_default_features().build());
-        for _ in 0..20 {
-            let mut state = SessionStateBuilder::new_from_existing(template.clone()).build();
-            restore_function_names(&mut state, &template);
-            for (name, function) in template.scalar_functions().iter().filter(|(name, one)| one.name() == *name) {
-                assert!(Arc::ptr_eq(&state.scalar_functions()[name], function), "{name}");
-            }
-        }
-    }
 }

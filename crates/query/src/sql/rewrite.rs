@@ -4,7 +4,6 @@
 //! On the parsed statement, with a [`visitor`]:
 //! * [`describe`] supports `DESCRIBE` and `SHOW CREATE TABLE` with SQL names of types.
 //! * [`time_travel`] supports `FOR VERSION AS OF` and `FOR TIMESTAMP AS OF`.
-//! * [`ignored_clauses`] supports `TABLESAMPLE`, and refuses other clauses that DataFusion ignores.
 //! * [`with_names`] refuses a table name that differs only in case from a name in `WITH`.
 //! * [`column_case`] finds columns without regard to case.
 //! * [`duplicate_columns`] allows several columns with the same name.
@@ -15,12 +14,9 @@
 //! * [`comparison_check`] refuses comparisons of texts with numbers.
 //! * [`constant_rows`] replaces large `VALUES` lists by tables in memory.
 //! * [`event_time_order`] sorts the texts of event times as instants.
-//! * [`float_keys`] makes grouping and sorting of floats independent of the plan.
-//! * [`volatile_calls`] keeps calls of `random()` from being moved or repeated.
 //!
-//! On the physical plan, [`kept_limits`] keeps a `LIMIT` that DataFusion would drop.
-//!
-//! Rewrites that only Trino's dialect needs are in [`crate::trino`].
+//! Rewrites that only Trino's dialect needs are in [`crate::trino`], and those that repair wrong answers in
+//! [`workarounds`](crate::sql::workarounds).
 
 use datafusion::error::Result;
 use datafusion::execution::session_state::SessionState;
@@ -35,13 +31,9 @@ pub(crate) mod constants;
 pub(crate) mod describe;
 pub(crate) mod duplicate_columns;
 pub(crate) mod event_time_order;
-pub(crate) mod float_keys;
-pub(crate) mod ignored_clauses;
 mod interval_literals;
-pub(crate) mod kept_limits;
 pub(crate) mod time_travel;
 pub(crate) mod visitor;
-pub(crate) mod volatile_calls;
 mod wide_selects;
 pub(crate) mod with_names;
 

@@ -24,12 +24,10 @@ use granary_offline_store::{AsOf, OfflineTable};
 use granary_types::{FeatureGroup, FeatureGroupId, suggest};
 
 use super::limits::check_size;
-use super::rewrite::{
-    self, column_case, constant_rows, describe, duplicate_columns, ignored_clauses, time_travel, with_names,
-};
+use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, time_travel, with_names};
 use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
-use super::{CATALOG, SCHEMA};
+use super::{CATALOG, SCHEMA, workarounds};
 use crate::{Error, GroupAccess};
 
 /// The session of one query. A table stays at the version that it had when the query first used it. So the spine and
@@ -93,7 +91,7 @@ impl Session {
         let mut state = self.context.state();
         let mut statement = parse(sql)?;
         time_travel::resolve(&state, &mut statement)?;
-        ignored_clauses::resolve(&mut statement)?;
+        workarounds::repair_statement(&mut statement)?;
         with_names::check(&mut statement)?;
         let added_columns = self.extension.prepare(self, &mut state, &mut statement).await?;
         let create_table = describe::to_describe(&mut statement);

@@ -8,7 +8,6 @@
 
 pub(crate) mod catalog;
 pub(crate) mod computed_column;
-mod constant_filters;
 pub(crate) mod file_columns;
 mod imported_rows;
 pub(crate) mod information_schema;

@@ -12,18 +12,15 @@ use futures::TryStreamExt;
 
 use super::{CATALOG, rewrite, template};
 use crate::Error;
-use crate::sql::functions::aggregates;
 use crate::sql::rewrite::duplicate_columns;
-use crate::sql::rewrite::float_keys::NormalizeFloatKeys;
+use crate::sql::workarounds;
 
 async fn run(context: &SessionContext, sql: &str) -> Result<(SendableRecordBatchStream, SchemaRef), Error> {
     super::run(context, sql, &|_| Ok(())).await
 }
 
 fn context() -> SessionContext {
-    let rule = Arc::new(NormalizeFloatKeys::new());
-    let mut state = SessionStateBuilder::new().with_default_features().with_analyzer_rule(rule).build();
-    aggregates::register(&mut state).expect("functions");
+    let state = workarounds::build_state(SessionStateBuilder::new().with_default_features()).expect("a state");
     SessionContext::new_with_state(template(&state))
 }
 

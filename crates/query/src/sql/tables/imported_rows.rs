@@ -35,9 +35,9 @@ use granary_offline_store::{
 use granary_types::{EventTime, Feature, FeatureType, WriteStamp};
 
 use super::computed_column::{FILE, derive, timestamp};
-use super::constant_filters::WithoutConstantFilters;
 use super::file_columns::FileMetadata;
 use crate::Error;
+use crate::sql::workarounds::constant_filters::WithoutConstantFilters;
 
 /// The external files in a table, by their URLs.
 #[derive(Debug, Default)]

@@ -9,8 +9,8 @@ use datafusion::sql::sqlparser::ast::{
     TableSample, TableSampleKind, TableSampleMethod, TableSampleUnit,
 };
 
-use super::ast::parse_query;
-use super::visitor::{Rewriter, rewrite_statement};
+use crate::sql::rewrite::ast::parse_query;
+use crate::sql::rewrite::visitor::{Rewriter, rewrite_statement};
 
 /// # Errors
 /// For a clause that is not supported.

@@ -13,7 +13,7 @@ use datafusion::physical_plan::ExecutionPlan;
 
 /// A table that leaves filters without a column to DataFusion.
 #[derive(Debug)]
-pub(super) struct WithoutConstantFilters(pub(super) Arc<dyn TableProvider>);
+pub(crate) struct WithoutConstantFilters(pub(crate) Arc<dyn TableProvider>);
 
 #[tonic::async_trait]
 impl TableProvider for WithoutConstantFilters {

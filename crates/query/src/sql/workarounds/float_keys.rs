@@ -1,6 +1,6 @@
 //! Normalizes floats that are keys of `GROUP BY`, `PARTITION BY`, `DISTINCT` and `ORDER BY`.
 //!
-//! 0.0 and -0.0 are equal, and all NaNs should be. But DataFusion compares the bits of floats in some plans. So
+//! 0.0 and -0.0 are equal, and all NaNs should be. But DataFusion 55 compares the bits of floats in some plans. So
 //! `count(DISTINCT x)` could change when another aggregate was added to the query, and a NaN was sorted before or after
 //! all numbers, depending on its sign, which is not displayed. This analyzer rule wraps such keys in a function that
 //! returns a single zero and a single NaN.

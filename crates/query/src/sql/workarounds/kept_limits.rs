@@ -1,7 +1,7 @@
 //! Keeps the `LIMIT` of a query that reads no column of a table.
 //!
 //! delta-rs 1.1 answers such a scan from the log. Its operator says that it passes a limit on to its input, but has none.
-//! DataFusion then removes the limit, and `SELECT 1 FROM t LIMIT 1` returns all rows
+//! DataFusion 55 then removes the limit, and `SELECT 1 FROM t LIMIT 1` returns all rows
 //! (<https://github.com/delta-io/delta-rs/pull/4744>). So limits are not pushed down in a plan with such an operator.
 
 use std::sync::Arc;

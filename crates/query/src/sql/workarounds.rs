@@ -1,0 +1,43 @@
+//! Repairs of queries for which DataFusion or delta-rs return a wrong answer, in both dialects.
+//!
+//! Each module says which version has which fault. The file of the same name with the extension `slt` has queries with their
+//! right answers, and, after `onlyif bare`, the wrong answers of the engine without workarounds. When an upgrade changes
+//! a wrong answer, that test fails: then remove the module, and move the other queries to `tests/sql`.
+
+use std::sync::Arc;
+
+use datafusion::error::Result;
+use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
+use datafusion::sql::parser::Statement;
+
+mod aggregates;
+pub(crate) mod constant_filters;
+mod float_keys;
+pub(crate) mod function_aliases;
+mod ignored_clauses;
+mod kept_limits;
+mod optimizations;
+mod volatile_calls;
+
+/// Applies the workarounds that change a parsed statement.
+///
+/// # Errors
+/// For a clause that DataFusion would get wrong, and that cannot be repaired.
+pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
+    ignored_clauses::resolve(statement)
+}
+
+/// Builds the state of a session with the workarounds that change plans and functions.
+///
+/// # Errors
+/// When the session accepts no functions.
+pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> {
+    let mut state = builder
+        .with_analyzer_rule(Arc::new(float_keys::NormalizeFloatKeys::new()))
+        .with_analyzer_rule(Arc::new(volatile_calls::PinVolatileCalls))
+        .with_physical_optimizer_rules(kept_limits::physical_optimizer_rules())
+        .build();
+    optimizations::switch_off(state.config_mut().options_mut());
+    aggregates::register(&mut state)?;
+    Ok(state)
+}
