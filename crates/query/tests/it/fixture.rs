@@ -46,7 +46,7 @@ pub(crate) struct Fixture {
     sequence: u64,
     /// The runtime for queries, which is separate from that of the server, as in production.
     queries: Option<TokioRuntime>,
-    _directory: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Drop for Fixture {
@@ -153,16 +153,7 @@ impl Fixture {
         });
         let address = serve(Server::builder().add_service(server)).await;
         let client = QueryClient::connect(format!("http://{address}")).await.expect("a connection");
-        Self {
-            client,
-            service,
-            catalog,
-            warehouse,
-            metrics,
-            sequence: 0,
-            queries: Some(queries),
-            _directory: directory,
-        }
+        Self { client, service, catalog, warehouse, metrics, sequence: 0, queries: Some(queries), directory }
     }
 
     /// Commits events to the offline table of a group.
@@ -235,6 +226,11 @@ impl Fixture {
     pub(crate) async fn table(&self, group: &str) -> OfflineTable {
         let group = self.catalog.group(group).expect("a group of the fixture");
         self.warehouse.table(group).await.expect("a table")
+    }
+
+    /// The directory of the warehouse.
+    pub(crate) fn directory(&self) -> &std::path::Path {
+        self.directory.path()
     }
 
     /// The number of active calls, from the metrics.

@@ -9,6 +9,7 @@ mod offline_wait;
 mod point_in_time;
 mod sorted_join;
 mod sql;
+mod sqllogictest;
 mod time_travel;
 mod training_set;
 mod trino;
