@@ -16,6 +16,7 @@ mod float_keys;
 pub(crate) mod function_aliases;
 mod ignored_clauses;
 mod kept_limits;
+mod named_windows;
 mod optimizations;
 mod volatile_calls;
 
@@ -24,7 +25,8 @@ mod volatile_calls;
 /// # Errors
 /// For a clause that DataFusion would get wrong, and that cannot be repaired.
 pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
-    ignored_clauses::resolve(statement)
+    ignored_clauses::resolve(statement)?;
+    named_windows::resolve(statement)
 }
 
 /// Builds the state of a session with the workarounds that change plans and functions.
