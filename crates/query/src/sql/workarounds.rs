@@ -12,6 +12,7 @@ use datafusion::sql::parser::Statement;
 
 mod aggregates;
 pub(crate) mod constant_filters;
+mod fetch_first;
 mod float_keys;
 pub(crate) mod function_aliases;
 mod ignored_clauses;
@@ -26,6 +27,7 @@ mod volatile_calls;
 /// For a clause that DataFusion would get wrong, and that cannot be repaired.
 pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     ignored_clauses::resolve(statement)?;
+    fetch_first::to_limit(statement)?;
     named_windows::resolve(statement)
 }
 
