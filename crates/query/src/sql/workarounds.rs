@@ -19,6 +19,7 @@ mod ignored_clauses;
 mod kept_limits;
 mod named_windows;
 mod optimizations;
+mod set_operations;
 mod volatile_calls;
 
 /// Applies the workarounds that change a parsed statement.
@@ -37,6 +38,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
 /// When the session accepts no functions.
 pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> {
     let mut state = builder
+        .with_analyzer_rule(Arc::new(set_operations::CountCopies))
         .with_analyzer_rule(Arc::new(float_keys::NormalizeFloatKeys::new()))
         .with_analyzer_rule(Arc::new(volatile_calls::PinVolatileCalls))
         .with_physical_optimizer_rules(kept_limits::physical_optimizer_rules())
