@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use datafusion::error::Result;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
+use datafusion::optimizer::{Analyzer, AnalyzerRule};
 use datafusion::sql::parser::Statement;
 
 mod aggregates;
@@ -19,6 +20,7 @@ mod ignored_clauses;
 mod kept_limits;
 mod named_windows;
 mod optimizations;
+mod range_frames;
 mod set_operations;
 mod volatile_calls;
 
@@ -38,12 +40,19 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
 /// When the session accepts no functions.
 pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> {
     let mut state = builder
-        .with_analyzer_rule(Arc::new(set_operations::CountCopies))
-        .with_analyzer_rule(Arc::new(float_keys::NormalizeFloatKeys::new()))
-        .with_analyzer_rule(Arc::new(volatile_calls::PinVolatileCalls))
+        .with_analyzer_rules(analyzer_rules())
         .with_physical_optimizer_rules(kept_limits::physical_optimizer_rules())
         .build();
     optimizations::switch_off(state.config_mut().options_mut());
     aggregates::register(&mut state)?;
     Ok(state)
+}
+
+fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
+    let mut rules = Analyzer::new().rules;
+    rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
+    rules.push(Arc::new(set_operations::CountCopies));
+    rules.push(Arc::new(float_keys::NormalizeFloatKeys::new()));
+    rules.push(Arc::new(volatile_calls::PinVolatileCalls));
+    rules
 }
