@@ -23,6 +23,7 @@ mod optimizations;
 mod range_frames;
 mod set_operations;
 mod volatile_calls;
+mod window_aggregates;
 
 /// Applies the workarounds that change a parsed statement.
 ///
@@ -52,6 +53,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
     rules.push(Arc::new(set_operations::CountCopies));
+    rules.push(Arc::new(window_aggregates::WrapWindowAggregates));
     rules.push(Arc::new(float_keys::NormalizeFloatKeys::new()));
     rules.push(Arc::new(volatile_calls::PinVolatileCalls));
     rules

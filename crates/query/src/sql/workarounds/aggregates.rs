@@ -1,12 +1,10 @@
-//! Aggregate functions of numbers whose results do not depend on the plan: `sum`, `avg`, `min`, `max` and statistics.
+//! `sum`, `min` and `max` whose results do not depend on the plan.
 //!
-//! DataFusion's results depend on how it runs a query. With `GROUP BY`, `max` ignores the values before a NaN; without,
-//! it returns NaN. A moving average subtracts the rows that leave the window, so a single NaN or huge value makes all
-//! later rows wrong. A sum of integers wraps around on overflow. Here:
+//! The results of DataFusion 55 depend on how it runs a query. With `GROUP BY`, `max` ignores the values before a NaN; without,
+//! it returns NaN. A sum of integers wraps around on overflow. Here:
 //!
 //! * `min` and `max` ignore NaN unless there is no other value, as in Trino.
-//! * Moving aggregates of floats are computed only from the rows in the window ([`SlidingWindow`]).
-//! * If a sum of integers overflows, that is an error, as for `+`.
+//! * If a sum overflows, that is an error, as for `+`.
 //!
 //! These functions call DataFusion's functions, but convert the arguments to types for which those are correct
 //! ([`Encoding`]).
@@ -14,9 +12,9 @@
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
+use arrow::array::{ArrayRef, AsArray, BooleanArray};
 use arrow::compute::{CastOptions, cast, cast_with_options};
-use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type, Schema};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Int64Type};
 use datafusion::common::ScalarValue;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::FunctionRegistry;
@@ -30,28 +28,7 @@ use datafusion::logical_expr::{
 use crate::sql::type_names::type_name;
 
 /// DataFusion's names of the functions that are replaced.
-const REPLACED: [&str; 20] = [
-    "sum",
-    "avg",
-    "min",
-    "max",
-    "var",
-    "var_pop",
-    "stddev",
-    "stddev_pop",
-    "covar_samp",
-    "covar_pop",
-    "corr",
-    "regr_slope",
-    "regr_intercept",
-    "regr_count",
-    "regr_r2",
-    "regr_avgx",
-    "regr_avgy",
-    "regr_sxx",
-    "regr_syy",
-    "regr_sxy",
-];
+const REPLACED: [&str; 3] = ["sum", "min", "max"];
 
 /// Replaces DataFusion's functions in a session.
 ///
@@ -229,15 +206,8 @@ impl AggregateUDFImpl for EncodedAggregate {
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let kind = args.return_field.data_type().clone();
-        let encoding = self.encoding(&kind);
-        if encoding == Encoding::Same
-            && !args.is_distinct
-            && args.expr_fields.iter().any(|field| field.data_type().is_floating())
-        {
-            return Ok(Box::new(SlidingWindow::new(&self.0, &args)?));
-        }
         let inner = self.with_encoded_types(args, AggregateUDF::create_sliding_accumulator)?;
-        Ok(EncodedAccumulator::around(inner, encoding, kind))
+        Ok(EncodedAccumulator::around(inner, self.encoding(&kind), kind))
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
@@ -335,107 +305,5 @@ impl GroupsAccumulator for EncodedAccumulator<Box<dyn GroupsAccumulator>> {
 
     fn size(&self) -> usize {
         self.inner.size()
-    }
-}
-
-type AccumulatorFactory = Box<dyn Fn() -> Result<Box<dyn Accumulator>> + Send + Sync>;
-
-/// An aggregate over a sliding window that never subtracts: a queue made of two stacks.
-///
-/// New rows are added to `newer`, which is one accumulator. Rows that leave the window are removed from `older`. It
-/// has, for each of its rows, the state of an accumulator with this row and all later ones. When `older` is empty, the
-/// rows of `newer` move there. So each row is added twice.
-struct SlidingWindow {
-    new_accumulator: AccumulatorFactory,
-    older: Vec<Vec<ScalarValue>>,
-    newer: Box<dyn Accumulator>,
-    /// The rows of `newer`, each as a batch.
-    rows: Vec<Vec<ArrayRef>>,
-}
-
-impl fmt::Debug for SlidingWindow {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SlidingWindow").field("newer", &self.newer).finish_non_exhaustive()
-    }
-}
-
-impl SlidingWindow {
-    fn new(function: &Arc<AggregateUDF>, args: &AccumulatorArgs) -> Result<Self> {
-        let (function, return_field) = (Arc::clone(function), Arc::clone(&args.return_field));
-        let (exprs, fields) = (args.exprs.to_vec(), args.expr_fields.to_vec());
-        let (ignore_nulls, is_reversed) = (args.ignore_nulls, args.is_reversed);
-        let new_accumulator: AccumulatorFactory = Box::new(move || {
-            function.accumulator(AccumulatorArgs {
-                return_field: Arc::clone(&return_field),
-                schema: &Schema::empty(),
-                ignore_nulls,
-                order_bys: &[],
-                is_reversed,
-                name: function.name(),
-                is_distinct: false,
-                exprs: &exprs,
-                expr_fields: &fields,
-            })
-        });
-        let newer = new_accumulator()?;
-        Ok(Self { new_accumulator, older: Vec::new(), newer, rows: Vec::new() })
-    }
-
-    /// Moves the rows of `newer` to `older`.
-    fn move_to_older(&mut self) -> Result<()> {
-        let mut accumulator = (self.new_accumulator)()?;
-        for row in std::mem::take(&mut self.rows).iter().rev() {
-            accumulator.update_batch(row)?;
-            self.older.push(accumulator.state()?);
-        }
-        self.newer = (self.new_accumulator)()?;
-        Ok(())
-    }
-}
-
-fn as_arrays(state: &[ScalarValue]) -> Result<Vec<ArrayRef>> {
-    state.iter().map(ScalarValue::to_array).collect()
-}
-
-impl Accumulator for SlidingWindow {
-    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let count = values.first().map_or(0, Array::len);
-        self.rows.extend((0..count).map(|row| values.iter().map(|values| values.slice(row, 1)).collect()));
-        self.newer.update_batch(values)
-    }
-
-    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for _ in 0..values.first().map_or(0, Array::len) {
-            if self.older.is_empty() {
-                self.move_to_older()?;
-            }
-            self.older.pop();
-        }
-        Ok(())
-    }
-
-    fn supports_retract_batch(&self) -> bool {
-        true
-    }
-
-    fn evaluate(&mut self) -> Result<ScalarValue> {
-        let Some(older) = self.older.last() else { return self.newer.evaluate() };
-        let mut all = (self.new_accumulator)()?;
-        all.merge_batch(&as_arrays(older)?)?;
-        all.merge_batch(&as_arrays(&self.newer.state()?)?)?;
-        all.evaluate()
-    }
-
-    fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        Err(DataFusionError::Internal("a sliding window has no mergeable state".to_owned()))
-    }
-
-    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
-        Err(DataFusionError::Internal("a sliding window has no mergeable state".to_owned()))
-    }
-
-    fn size(&self) -> usize {
-        let states = self.older.iter().flatten().map(ScalarValue::size).sum::<usize>();
-        size_of_val(self) + self.newer.size() + states + self.rows.len() * size_of::<Vec<ArrayRef>>()
     }
 }
