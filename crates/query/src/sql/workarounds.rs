@@ -16,6 +16,7 @@ pub(crate) mod constant_filters;
 mod fetch_first;
 mod float_keys;
 pub(crate) mod function_aliases;
+mod ignore_nulls;
 mod ignored_clauses;
 mod kept_limits;
 mod named_windows;
@@ -54,6 +55,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
     rules.push(Arc::new(set_operations::CountCopies));
     rules.push(Arc::new(window_aggregates::WrapWindowAggregates));
+    rules.push(Arc::new(ignore_nulls::ShiftWholePartitions));
     rules.push(Arc::new(float_keys::NormalizeFloatKeys::new()));
     rules.push(Arc::new(volatile_calls::PinVolatileCalls));
     rules
