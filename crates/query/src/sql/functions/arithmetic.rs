@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Date32Array, RecordBatch, RecordBatchOptions};
 use arrow::compute::{cast, kernels::numeric::neg};
-use arrow::datatypes::{DataType, Date32Type, Field, Float64Type, IntervalUnit, Schema, TimeUnit};
+use arrow::datatypes::{DataType, Date32Type, Decimal128Type, Field, Float64Type, IntervalUnit, Schema, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
@@ -373,6 +373,16 @@ impl Arithmetic {
         let batch = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?;
         let [left, right] = sides;
         let result = BinaryExpr::new(left, self.operator, right).with_fail_on_overflow(true).evaluate(&batch)?;
+        if let DataType::Decimal128(precision, _) = result.data_type() {
+            // Arrow only notices the overflow of 128 bits, which hold more than 38 digits.
+            let overflow =
+                |_| invalid(&format!("the result is out of the range of {}", type_name(&result.data_type())));
+            result
+                .to_array(1)?
+                .as_primitive::<Decimal128Type>()
+                .validate_decimal_precision(precision)
+                .map_err(overflow)?;
+        }
         Ok(match result {
             ColumnarValue::Array(values) => ColumnarValue::Array(with_one_nan(values)),
             ColumnarValue::Scalar(ScalarValue::Float64(Some(value))) if value.is_nan() => {

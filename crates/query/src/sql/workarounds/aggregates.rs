@@ -1,7 +1,7 @@
-//! `sum`, `min` and `max` whose results do not depend on the plan.
+//! `sum`, `avg`, `min` and `max` whose results do not depend on the plan.
 //!
 //! The results of DataFusion 55 depend on how it runs a query. With `GROUP BY`, `max` ignores the values before a NaN; without,
-//! it returns NaN. A sum of integers wraps around on overflow. Here:
+//! it returns NaN. A sum of integers or decimals wraps around on overflow. Here:
 //!
 //! * `min` and `max` ignore NaN unless there is no other value, as in Trino.
 //! * If a sum overflows, that is an error, as for `+`.
@@ -28,7 +28,7 @@ use datafusion::logical_expr::{
 use crate::sql::type_names::type_name;
 
 /// DataFusion's names of the functions that are replaced.
-const REPLACED: [&str; 3] = ["sum", "min", "max"];
+const REPLACED: [&str; 4] = ["sum", "avg", "min", "max"];
 
 /// Replaces DataFusion's functions in a session.
 ///
@@ -58,7 +58,7 @@ enum Encoding {
     NanFirst,
     /// Floats are converted to integers with the same order. NaN is the largest.
     NanLast,
-    /// Integers are converted to decimals, so that their sum cannot overflow.
+    /// Integers and decimals are converted to wider decimals, so that their sum cannot overflow.
     Decimal,
 }
 
@@ -67,7 +67,10 @@ impl Encoding {
         match self {
             Self::Same => kind.clone(),
             Self::NanFirst | Self::NanLast => DataType::Int64,
-            Self::Decimal => DataType::Decimal128(38, 0),
+            Self::Decimal => match kind {
+                DataType::Decimal128(_, scale) => DataType::Decimal256(76, *scale),
+                _ => DataType::Decimal128(38, 0),
+            },
         }
     }
 
@@ -98,7 +101,8 @@ impl Encoding {
             }
             Self::Decimal => cast_with_options(values, kind, &CastOptions { safe: false, ..CastOptions::default() })
                 .map_err(|_| {
-                    let message = format!("the sum is out of the range of {}: sum doubles instead", type_name(kind));
+                    let message =
+                        format!("the result is out of the range of {}: aggregate doubles instead", type_name(kind));
                     DataFusionError::External(Box::new(granary_types::Error::invalid(message)))
                 }),
         }
@@ -120,7 +124,9 @@ impl EncodedAggregate {
         match (self.0.name(), result) {
             ("max", kind) if kind.is_floating() => Encoding::NanFirst,
             ("min", kind) if kind.is_floating() => Encoding::NanLast,
-            ("sum", DataType::Int64 | DataType::UInt64) => Encoding::Decimal,
+            ("sum", DataType::Int64 | DataType::UInt64) | ("sum" | "avg", DataType::Decimal128(..)) => {
+                Encoding::Decimal
+            }
             _ => Encoding::Same,
         }
     }
