@@ -228,7 +228,7 @@ async fn intervals_must_support_arithmetic_and_comparisons() {
         ("SELECT date '2026-01-03' - 1 * interval '1' day", "2026-01-02"),
         ("SELECT date '2026-01-03' - interval '1' day", "2026-01-02"),
         ("SELECT interval '1' day + date '2026-01-03'", "2026-01-04"),
-        ("SELECT date '2026-01-03' + interval '1' hour", "2026-01-03"),
+        ("SELECT date '2026-01-03' + interval '24' hour", "2026-01-04"),
         ("SELECT time '10:00:00' + interval '1' hour", "11:00:00"),
         ("SELECT timestamp '2026-01-03 00:00:00' - interval '1' hour", "2026-01-02T23:00:00"),
         ("SELECT interval '25' hour BETWEEN interval '1' day AND interval '72' hour", "true"),

@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Date32Array, RecordBatch, RecordBatchOptions};
 use arrow::compute::{cast, kernels::numeric::neg};
-use arrow::datatypes::{DataType, Date32Type, Decimal128Type, Field, Float64Type, IntervalUnit, Schema, TimeUnit};
+use arrow::datatypes::{
+    DataType, Date32Type, Decimal128Type, Field, Float64Type, IntervalMonthDayNanoType, IntervalUnit, Schema, TimeUnit,
+};
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
@@ -31,9 +33,9 @@ use crate::trino::is_nan;
 /// The dialect whose rules apply where they differ.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Rules {
-    /// The difference of dates is a number of days, and a date plus an hour is the same date.
+    /// The difference of dates is a number of days.
     DataFusion,
-    /// The difference of dates is an interval, and adding hours to a date is an error.
+    /// The difference of dates is an interval.
     Trino,
 }
 
@@ -138,7 +140,7 @@ fn is_literal_interval(expr: &Expr) -> bool {
 /// by their length; otherwise a day would not equal 24 hours.
 fn exact_interval(expr: Expr) -> Expr {
     let Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(parts)), metadata) = expr else { return expr };
-    let micros = i64::from(parts.days).checked_mul(86_400_000_000);
+    let micros = i64::from(parts.days).checked_mul(DAY);
     let micros = micros.and_then(|days| days.checked_add(parts.nanoseconds / 1_000));
     let value = match (parts.months, parts.days, parts.nanoseconds, micros) {
         (0, _, nanos, Some(micros)) if nanos % 1_000 == 0 => ScalarValue::DurationMicrosecond(Some(micros)),
@@ -179,6 +181,10 @@ enum Side {
     Left,
     Right,
 }
+
+/// The microseconds of a day.
+const DAY: i64 = 86_400_000_000;
+const TIME_PLUS_DATE: &str = "cannot add hours, minutes or seconds to a date: cast it to a timestamp";
 
 /// Trino's type `interval day to second`.
 const DAY_TO_SECOND: DataType = DataType::Duration(TimeUnit::Microsecond);
@@ -336,6 +342,9 @@ impl ScalarUDFImpl for Arithmetic {
         };
         let operation = self.operation(&left.data_type(), &right.data_type())?;
         if matches!(operation.kind, OperationKind::DataFusion) {
+            if operation.result == DataType::Date32 && (has_time(left)? || has_time(right)?) {
+                return Err(invalid(TIME_PLUS_DATE));
+            }
             return self.evaluate_checked([left, right], args.number_rows);
         }
         let scalars = [left, right].iter().all(|side| matches!(side, ColumnarValue::Scalar(_)));
@@ -394,13 +403,12 @@ impl Arithmetic {
 
     /// Adds or subtracts intervals of whole days.
     fn add_days(&self, dates: &ArrayRef, intervals: &ArrayRef) -> Result<ArrayRef> {
-        const DAY: i64 = 86_400_000_000;
         let micros = cast(intervals, &DataType::Int64)?;
         let rows = dates.as_primitive::<Date32Type>().iter().zip(micros.as_primitive::<arrow::datatypes::Int64Type>());
         let moved = rows.map(|row| {
             let (Some(date), Some(micros)) = row else { return Ok(None) };
-            if self.rules == Rules::Trino && micros % DAY != 0 {
-                return Err(invalid("cannot add hours, minutes or seconds to a date: cast it to a timestamp"));
+            if micros % DAY != 0 {
+                return Err(invalid(TIME_PLUS_DATE));
             }
             let days = if self.operator == Operator::Minus { -(micros / DAY) } else { micros / DAY };
             let moved = i64::from(date).checked_add(days).and_then(|moved| i32::try_from(moved).ok());
@@ -409,6 +417,13 @@ impl Arithmetic {
         });
         Ok(Arc::new(moved.collect::<Result<Date32Array>>()?))
     }
+}
+
+/// Whether there is an interval with months, days and a time whose time is not whole days. Arrow drops that time from a date.
+fn has_time(values: &ColumnarValue) -> Result<bool> {
+    let values = values.to_array(1)?;
+    let Some(intervals) = values.as_primitive_opt::<IntervalMonthDayNanoType>() else { return Ok(false) };
+    Ok(intervals.iter().flatten().any(|interval| interval.nanoseconds % (DAY * 1_000) != 0))
 }
 
 /// Replaces all NaNs by the same one. 0.0 / 0.0 is a NaN that Arrow sorts before all numbers, and others, such as
