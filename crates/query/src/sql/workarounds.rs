@@ -14,6 +14,7 @@ use datafusion::sql::parser::Statement;
 mod aggregates;
 pub(crate) mod constant_filters;
 mod fetch_first;
+pub(crate) mod file_statistics;
 mod float_keys;
 pub(crate) mod function_aliases;
 mod ignore_nulls;
@@ -46,6 +47,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
         .with_physical_optimizer_rules(kept_limits::physical_optimizer_rules())
         .build();
     optimizations::switch_off(state.config_mut().options_mut());
+    file_statistics::distrust(state.config_mut().options_mut());
     aggregates::register(&mut state)?;
     Ok(state)
 }

@@ -9,7 +9,6 @@ use datafusion::catalog::TableProvider;
 use datafusion::datasource::file_format::FileFormat;
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::file_format::json::JsonFormat;
-use datafusion::datasource::file_format::parquet::ParquetFormat;
 use datafusion::datasource::listing::{ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::{Expr, cast, ident, lit, when};
@@ -22,6 +21,7 @@ use super::functions::csv_fields::CSV_FIELD;
 use super::functions::dates::TIMESTAMP_LITERAL;
 use crate::ListedTable;
 use crate::sql::WAREHOUSE_URL;
+use crate::sql::workarounds::file_statistics::parquet_format;
 
 /// The format of the files of a user's table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,7 +98,7 @@ pub(super) fn provider(context: &SessionContext, table: &UserTable) -> Result<Ar
     let kind = |kind: &DataType| if as_text { DataType::Utf8 } else { kind.clone() };
     let fields = table.columns.iter().map(|(name, of)| Field::new(name, kind(of), true));
     let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-    let (directory, format) = (location(&table.directory)?, format(&table.format));
+    let (directory, format) = (location(&table.directory)?, format(&table.format, &schema));
     let files: Arc<dyn TableProvider> = match table.files.clone() {
         Some(files) => Arc::new(FileList { directory, files, format, schema }),
         None => {
@@ -144,9 +144,9 @@ fn call(context: &SessionContext, name: &str, arguments: Vec<Expr>) -> Result<Ex
     }
 }
 
-fn format(format: &UserFormat) -> Arc<dyn FileFormat> {
+fn format(format: &UserFormat, schema: &Schema) -> Arc<dyn FileFormat> {
     match format {
-        UserFormat::Parquet => Arc::new(ParquetFormat::default()),
+        UserFormat::Parquet => Arc::new(parquet_format(schema)),
         UserFormat::Json => Arc::new(JsonFormat::default()),
         UserFormat::Csv { separator, quote, escape, header, null: _ } => Arc::new(
             CsvFormat::default()
