@@ -26,7 +26,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::planner::ExprPlanner;
-use datafusion::logical_expr::{HigherOrderUDF, LogicalPlan, ScalarUDF};
+use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{SQLOptions, SessionContext};
 use granary_auth::Caller;
@@ -43,9 +43,9 @@ pub(crate) use functions::all as all_functions;
 pub(crate) use functions::casts::{CASTABLE, NAMED_CAST};
 use functions::greatest_least::{self, NullIfAnyNull};
 pub(crate) use functions::numbers::is_nan;
-use functions::try_function::Try;
-pub(crate) use rewrite::aggregates::rewrite as rewrite_aggregate;
+pub(crate) use functions::try_function::try_function;
 use rewrite::column_labels::ColumnLabels;
+pub(crate) use rewrite::rewrite_missing_function;
 pub use user_tables::{UserFormat, UserTable, UserTables};
 
 /// The name of the only catalog.
@@ -105,7 +105,6 @@ pub(crate) fn template(datafusion: &SessionState) -> SessionState {
             context.register_udf(ScalarUDF::from(NullIfAnyNull(Arc::clone(function))));
         }
     }
-    context.register_higher_order_function(Arc::new(HigherOrderUDF::new_from_impl(Try::new())));
     context.state()
 }
 

@@ -199,6 +199,7 @@ fn template(
             template.register_udf(function)?;
         }
     }
+    template.register_higher_order_function(trino::try_function())?;
     Ok(template)
 }
 

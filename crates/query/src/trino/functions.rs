@@ -27,7 +27,7 @@ mod type_of;
 mod udf;
 mod urls;
 
-/// All functions except `greatest`, `least` and `TRY`, which only Trino's dialect has.
+/// All scalar functions except `greatest` and `least`, which only Trino's dialect has.
 pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     let mut functions =
         vec![Arc::new(ScalarUDF::from(type_of::TypeOf::new())), Arc::new(ScalarUDF::from(Negative::new()))];

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
-use datafusion::sql::sqlparser::ast::{DataType, Expr};
+use datafusion::sql::sqlparser::ast::{DataType, Expr, Function};
 use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
 
 use super::functions::dates::TIMESTAMP_LITERAL;
@@ -23,7 +23,7 @@ use crate::sql::rewrite::ast::{call, null, number};
 use crate::sql::rewrite::time_travel;
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_statement};
 
-pub(crate) mod aggregates;
+mod aggregates;
 pub(crate) mod column_labels;
 mod dialect;
 mod expressions;
@@ -58,6 +58,14 @@ pub(crate) fn rewrite(sql: &str) -> Result<Translation> {
         return Err(DataFusionError::Plan(format!("a statement names at most {TABLES_MAX} tables")));
     }
     Ok(Translation { statement, labels })
+}
+
+/// Translates a call of the native dialect, if Trino has the function and DataFusion does not. Returns an expression that
+/// replaces the call, or `None` if the call itself was changed or needs no change.
+pub(crate) fn rewrite_missing_function(function: &mut Function) -> Option<Expr> {
+    let name = function.name.to_string();
+    let is_datafusions = ["concat", "row"].iter().any(|own| name.eq_ignore_ascii_case(own));
+    if is_datafusions { None } else { aggregates::rewrite(function).or_else(|| functions::rewrite(function)) }
 }
 
 fn parse(tokens: Vec<TokenWithSpan>) -> Result<Statement> {

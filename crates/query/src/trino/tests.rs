@@ -21,7 +21,9 @@ async fn run(context: &SessionContext, sql: &str) -> Result<(SendableRecordBatch
 
 fn context() -> SessionContext {
     let state = workarounds::build_state(SessionStateBuilder::new().with_default_features()).expect("a state");
-    SessionContext::new_with_state(template(&state))
+    let context = SessionContext::new_with_state(template(&state));
+    context.register_higher_order_function(super::try_function());
+    context
 }
 
 /// The integers of a query that has one row.

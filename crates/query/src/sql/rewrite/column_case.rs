@@ -5,7 +5,7 @@
 //! `CUSTOMERID`. This rewrite replaces such a name by the column's exact name in quotes. If two columns differ only in
 //! case, the name must be exact. Names in `USING (...)` and column lists after `AS t` are not changed.
 //!
-//! In the same pass, this module rewrites Trino's aggregate functions, and `-x`, which DataFusion does not support for
+//! In the same pass, this module rewrites the functions of Trino that DataFusion lacks, and `-x`, which DataFusion does not support for
 //! all intervals.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use datafusion::sql::sqlparser::ast::{Expr, Ident, Select, SelectItem};
 use super::duplicate_columns::TableColumns;
 use super::visitor::{Rewriter, rewrite_statement};
 use crate::sql::functions::arithmetic::rewrite_negation;
-use crate::trino::rewrite_aggregate;
+use crate::trino::rewrite_missing_function;
 
 /// The exact names of columns, by their names in lower case.
 #[derive(Debug, Default)]
@@ -79,7 +79,7 @@ impl Rewriter for CaseRewriter<'_> {
     fn leave_expression(&mut self, expr: &mut Expr) {
         rewrite_negation(expr);
         if let Expr::Function(function) = expr
-            && let Some(replacement) = rewrite_aggregate(function)
+            && let Some(replacement) = rewrite_missing_function(function)
         {
             *expr = replacement;
         }

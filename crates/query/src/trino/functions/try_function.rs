@@ -10,8 +10,8 @@ use arrow::compute::concat;
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::{
-    ColumnarValue, HigherOrderFunctionArgs, HigherOrderReturnFieldArgs, HigherOrderSignature, HigherOrderUDFImpl,
-    LambdaArgument, LambdaParametersProgress, ValueOrLambda, Volatility,
+    ColumnarValue, HigherOrderFunctionArgs, HigherOrderReturnFieldArgs, HigherOrderSignature, HigherOrderUDF,
+    HigherOrderUDFImpl, LambdaArgument, LambdaParametersProgress, ValueOrLambda, Volatility,
 };
 use granary_types::ErrorKind;
 
@@ -23,14 +23,14 @@ pub(crate) const TRY: &str = "granary_try";
 /// Evaluates the expression for a whole batch. If that fails, divides the batch into halves until it finds the rows
 /// that fail.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Try {
+struct Try {
     signature: HigherOrderSignature,
 }
 
-impl Try {
-    pub(crate) fn new() -> Self {
-        Self { signature: HigherOrderSignature::exact(vec![ValueOrLambda::Lambda(())], Volatility::Immutable) }
-    }
+/// The function [`TRY`].
+pub(crate) fn try_function() -> Arc<HigherOrderUDF> {
+    let signature = HigherOrderSignature::exact(vec![ValueOrLambda::Lambda(())], Volatility::Immutable);
+    Arc::new(HigherOrderUDF::new_from_impl(Try { signature }))
 }
 
 impl HigherOrderUDFImpl for Try {

@@ -13,7 +13,7 @@ use crate::trino::functions::arrays::{COUNTS, KURTOSIS, MAP_OF_PAIRS, MULTIMAP_O
 use crate::trino::functions::numbers::COMPARABLE;
 
 /// The expression that replaces a call. `None` if DataFusion has the function, or if it is unknown.
-pub(crate) fn rewrite(function: &mut Function) -> Option<Expr> {
+pub(super) fn rewrite(function: &mut Function) -> Option<Expr> {
     let [part] = function.name.0.as_slice() else { return None };
     let name = part.as_ident()?.value.to_lowercase();
     let FunctionArguments::List(list) = &mut function.args else { return None };
