@@ -37,3 +37,12 @@ pub(crate) use session::{Session, SqlExtension};
 pub(crate) const CATALOG: &str = "granary";
 /// The default schema. It has all feature groups under their own names.
 pub(crate) const SCHEMA: &str = "feature_groups";
+
+/// The dialects of SQL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Dialect {
+    /// That of `granary sql`, gRPC and Flight SQL, which is DataFusion's.
+    Native,
+    /// That of Athena's API.
+    Trino,
+}

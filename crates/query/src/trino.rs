@@ -33,11 +33,11 @@ use granary_auth::Caller;
 use tokio::sync::mpsc;
 
 use crate::Error;
-use crate::sql::functions::arithmetic::{ArithmeticPlanner, Rules};
+use crate::sql::functions::arithmetic::ArithmeticPlanner;
 use crate::sql::limits::check_size;
 use crate::sql::rewrite::duplicate_columns::{self, ColumnNames};
 use crate::sql::rewrite::time_travel;
-use crate::sql::workarounds;
+use crate::sql::{Dialect, workarounds};
 pub(crate) use catalog::TrinoCatalog;
 pub(crate) use functions::all as all_functions;
 pub(crate) use functions::casts::{CASTABLE, NAMED_CAST};
@@ -93,7 +93,7 @@ pub(crate) fn template(datafusion: &SessionState) -> SessionState {
     // Trino sorts nulls last in both directions.
     options.sql_parser.default_null_ordering = "nulls_last".to_owned();
     options.execution.time_zone = Some("UTC".to_owned());
-    let mut planners: Vec<Arc<dyn ExprPlanner>> = vec![Arc::new(ArithmeticPlanner::new(Rules::Trino))];
+    let mut planners: Vec<Arc<dyn ExprPlanner>> = vec![Arc::new(ArithmeticPlanner::new(Dialect::Trino))];
     planners.extend(datafusion.expr_planners().iter().cloned());
     let builder = SessionStateBuilder::new_from_existing(datafusion.clone()).with_config(config);
     let context = SessionContext::new_with_state(builder.with_expr_planners(planners).build());
@@ -123,7 +123,7 @@ pub(crate) async fn run(
     time_travel::resolve(&state, &mut translated.statement)?;
     workarounds::repair_statement(&mut translated.statement)?;
     let tables = duplicate_columns::columns_of_tables(&state, &translated.statement).await?;
-    let names = duplicate_columns::make_unique(&mut translated.statement, &tables, |_| None)?;
+    let names = duplicate_columns::make_unique(&mut translated.statement, &tables, Dialect::Trino)?;
     let plan = crate::sql::rewrite::plan(&state, translated.statement).await?;
     let only_queries = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     only_queries.verify_plan(&plan)?;

@@ -19,7 +19,7 @@ use prometheus::IntGauge;
 
 use super::cancellation::{Cancellation, CancellationRule};
 use super::footer_cache::FooterCache;
-use super::functions::arithmetic::{ArithmeticPlanner, Rules};
+use super::functions::arithmetic::ArithmeticPlanner;
 use super::memory_pool::MeasuredPool;
 use super::rewrite::event_time_order::OrderEventTimes;
 use super::session::{Session, SqlExtension};
@@ -28,7 +28,7 @@ use super::tables::catalog::GroupCatalog;
 use super::tables::open_tables::{OpenTables, QueryTables};
 use super::type_erased::TypeErased;
 use super::workarounds::{self, function_aliases};
-use super::{CATALOG, SCHEMA};
+use super::{CATALOG, Dialect, SCHEMA};
 use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{self, TrinoCatalog, TrinoQuery};
 use crate::{Error, GroupAccess, Settings};
@@ -186,7 +186,7 @@ fn template(
     extension: &dyn SqlExtension,
 ) -> Result<SessionState, Error> {
     let builder = SessionStateBuilder::new()
-        .with_expr_planners(vec![Arc::new(ArithmeticPlanner::new(Rules::DataFusion))])
+        .with_expr_planners(vec![Arc::new(ArithmeticPlanner::new(Dialect::Native))])
         .with_default_features()
         .with_config(config(settings))
         .with_runtime_env(Arc::clone(environment))

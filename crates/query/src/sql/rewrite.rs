@@ -32,6 +32,7 @@ pub(crate) mod describe;
 pub(crate) mod duplicate_columns;
 pub(crate) mod event_time_order;
 mod interval_literals;
+pub(crate) mod relation;
 pub(crate) mod time_travel;
 pub(crate) mod visitor;
 mod wide_selects;

@@ -27,7 +27,7 @@ use super::limits::check_size;
 use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, time_travel, with_names};
 use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
-use super::{CATALOG, SCHEMA, workarounds};
+use super::{CATALOG, Dialect, SCHEMA, workarounds};
 use crate::{Error, GroupAccess};
 
 /// The session of one query. A table stays at the version that it had when the query first used it. So the spine and
@@ -99,7 +99,7 @@ impl Session {
         let mut columns = column_case::Columns::of(&tables);
         added_columns.iter().for_each(|name| columns.add(name));
         column_case::restore(&mut statement, &columns);
-        let names = duplicate_columns::make_unique(&mut statement, &tables, |expr| Some(expr.to_string()))?;
+        let names = duplicate_columns::make_unique(&mut statement, &tables, Dialect::Native)?;
         let plan = rewrite::plan(&state, statement).await.map_err(|error| self.with_existing_tables(error))?;
         self.tables.check_plan(&plan)?;
         let only_queries = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);

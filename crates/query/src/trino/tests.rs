@@ -13,7 +13,7 @@ use futures::TryStreamExt;
 use super::{CATALOG, rewrite, template};
 use crate::Error;
 use crate::sql::rewrite::duplicate_columns;
-use crate::sql::workarounds;
+use crate::sql::{Dialect, workarounds};
 
 async fn run(context: &SessionContext, sql: &str) -> Result<(SendableRecordBatchStream, SchemaRef), Error> {
     super::run(context, sql, &|_| Ok(())).await
@@ -513,7 +513,7 @@ fn every(one: &dyn Fn(usize) -> String) -> String {
 async fn shape(context: &SessionContext, sql: &str) -> String {
     let mut statement = rewrite::rewrite(sql).expect("a query").statement;
     let tables = duplicate_columns::columns_of_tables(&context.state(), &statement).await.expect("columns");
-    duplicate_columns::make_unique(&mut statement, &tables, |_| None).expect("names");
+    duplicate_columns::make_unique(&mut statement, &tables, Dialect::Trino).expect("names");
     let text = statement.to_string();
     let selects = text.matches("SELECT ").count();
     assert_eq!(selects, 2 * text.matches("SELECT 1 AS granary_first_row").count(), "{text}");

@@ -26,18 +26,10 @@ use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal};
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr as SqlExpr, UnaryOperator, Value, ValueWithSpan};
 
 use super::intervals::{Scale, is_interval, scaled};
+use crate::sql::Dialect;
 use crate::sql::rewrite::ast::{call, null};
 use crate::sql::type_names::type_name;
 use crate::trino::is_nan;
-
-/// The dialect whose rules apply where they differ.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Rules {
-    /// The difference of dates is a number of days.
-    DataFusion,
-    /// The difference of dates is an interval.
-    Trino,
-}
 
 /// Plans operators.
 #[derive(Debug)]
@@ -51,10 +43,10 @@ const OPERATORS: [Operator; 5] =
     [Operator::Plus, Operator::Minus, Operator::Multiply, Operator::Divide, Operator::Modulo];
 
 impl ArithmeticPlanner {
-    pub(crate) fn new(rules: Rules) -> Self {
+    pub(crate) fn new(dialect: Dialect) -> Self {
         let signature = Signature::user_defined(Volatility::Immutable);
         let function =
-            |operator| Arc::new(ScalarUDF::from(Arithmetic { operator, rules, signature: signature.clone() }));
+            |operator| Arc::new(ScalarUDF::from(Arithmetic { operator, dialect, signature: signature.clone() }));
         Self { functions: OPERATORS.map(function), is_nan: is_nan() }
     }
 }
@@ -154,7 +146,7 @@ fn exact_interval(expr: Expr) -> Expr {
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Arithmetic {
     operator: Operator,
-    rules: Rules,
+    dialect: Dialect,
     signature: Signature,
 }
 
@@ -202,7 +194,7 @@ impl Arithmetic {
         // DataFusion can add days and months, but Trino has no interval with both.
         let is_months = |kind: &DataType| matches!(kind, DataType::Interval(IntervalUnit::YearMonth));
         let both = is_interval(left) && is_interval(right);
-        if self.rules == Rules::Trino && both && is_months(left) != is_months(right) {
+        if self.dialect == Dialect::Trino && both && is_months(left) != is_months(right) {
             return Err(unsupported());
         }
         let datafusion = |left: &DataType, right: &DataType| {
@@ -215,9 +207,9 @@ impl Arithmetic {
             DataType::Duration(_) => DataType::Interval(IntervalUnit::MonthDayNano),
             other => other.clone(),
         };
-        let converted = || match self.rules {
-            Rules::DataFusion => datafusion(&with_own_intervals(left), &with_own_intervals(right)),
-            Rules::Trino => None,
+        let converted = || match self.dialect {
+            Dialect::Native => datafusion(&with_own_intervals(left), &with_own_intervals(right)),
+            Dialect::Trino => None,
         };
         datafusion(left, right).or_else(converted).ok_or_else(unsupported)
     }
@@ -225,7 +217,7 @@ impl Arithmetic {
     /// The operations that DataFusion lacks or defines differently. All involve intervals.
     fn interval_operation(&self, left: &DataType, right: &DataType) -> Option<Operation> {
         use DataType::{Date32, Date64, Duration, Interval, Null, Timestamp};
-        let trino = self.rules == Rules::Trino;
+        let trino = self.dialect == Dialect::Trino;
         let scale = match self.operator {
             Operator::Multiply => Some(Scale::Multiply),
             Operator::Divide => Some(Scale::Divide),
@@ -243,6 +235,7 @@ impl Arithmetic {
         }
         match (self.operator, left, right) {
             (Operator::Minus, Date32 | Date64 | Timestamp(..), Date32 | Date64 | Timestamp(..)) if trino => {
+                // In the native dialect, the difference of dates is a number of days.
                 // Timestamps without a time zone are in UTC.
                 let zoned = [left, right].iter().any(|kind| matches!(kind, Timestamp(_, Some(_))));
                 let time = Timestamp(TimeUnit::Microsecond, zoned.then(|| "UTC".into()));

@@ -26,8 +26,10 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::ast::{call, first_argument, folded};
+use super::relation::{OutputColumn, OutputColumns, Relation};
 use super::visitor::{Rewriter, rewrite_expression, rewrite_statement};
 use super::wide_selects::{WIDE, to_pipe};
+use crate::sql::Dialect;
 use crate::sql::tables::file_columns::is_hidden;
 use crate::trino::{CASTABLE, NAMED_CAST};
 
@@ -54,9 +56,6 @@ pub(crate) async fn columns_of_tables(state: &SessionState, statement: &Statemen
 /// The names of the output columns. `None` for expressions without a name.
 pub(crate) type ColumnNames = Vec<Option<String>>;
 
-/// Returns the name of an output column without an alias, if DataFusion's name for the expression is already used.
-pub(crate) type DefaultName = fn(&Expr) -> Option<String>;
-
 /// Gives the columns of each SELECT unique names. Returns the names that the output columns had before; `None` if they
 /// are not known.
 ///
@@ -65,14 +64,14 @@ pub(crate) type DefaultName = fn(&Expr) -> Option<String>;
 pub(crate) fn make_unique(
     statement: &mut Statement,
     tables: &TableColumns,
-    default_name: DefaultName,
+    dialect: Dialect,
 ) -> Result<Option<ColumnNames>> {
     if !matches!(statement, Statement::Statement(_)) {
         return Ok(None);
     }
     let mut names = UniqueNames {
         tables,
-        default_name,
+        dialect,
         outputs: HashMap::new(),
         queries: Vec::new(),
         references: Vec::new(),
@@ -120,35 +119,6 @@ pub(crate) fn restore_names(plan: LogicalPlan, names: Option<&ColumnNames>) -> R
     LogicalPlanBuilder::from(plan).project(columns)?.build()
 }
 
-/// An output column of a SELECT.
-#[derive(Debug, Clone)]
-struct OutputColumn {
-    /// The name for users.
-    name: Option<String>,
-    /// The name for DataFusion; `None` if DataFusion generates it.
-    internal_name: Option<String>,
-    /// Whether this is a column without an alias. Two of these with the same name are the same column.
-    is_plain: bool,
-    /// Whether `*` does not include the column.
-    is_hidden: bool,
-}
-
-impl OutputColumn {
-    fn column(name: &str) -> Self {
-        let name = Some(name.to_owned());
-        Self { internal_name: name.clone(), name, is_plain: true, is_hidden: false }
-    }
-}
-
-/// The output columns of a query; `None` if they are not known.
-type OutputColumns = Option<Rc<Vec<OutputColumn>>>;
-
-/// A table or subquery in `FROM`.
-struct Relation {
-    qualifier: Option<String>,
-    outputs: OutputColumns,
-}
-
 /// A reference to a column.
 struct ColumnReference {
     qualifier: Option<String>,
@@ -158,7 +128,7 @@ struct ColumnReference {
 /// The rewriter that gives columns unique names.
 struct UniqueNames<'a> {
     tables: &'a TableColumns,
-    default_name: DefaultName,
+    dialect: Dialect,
     /// The output columns of queries and SELECTs by their addresses, which do not change during the rewrite.
     outputs: HashMap<usize, OutputColumns>,
     /// The `WITH` tables of the enclosing queries, the innermost query last.
@@ -278,7 +248,7 @@ impl Rewriter for UniqueNames<'_> {
         let references = self.references.pop().unwrap_or_default();
         self.check_references(references, &relations);
         self.has_equal_names_by_casts |= has_equal_names_by_casts(select);
-        let outputs = unique_items(select, &relations, self.default_name);
+        let outputs = unique_items(select, &relations, self.dialect);
         self.outputs.insert(address(select), outputs);
     }
 
@@ -485,9 +455,9 @@ fn forget(relations: &mut [Relation]) {
 }
 
 /// Gives the items of a SELECT unique names, and returns its output columns.
-fn unique_items(select: &mut Select, relations: &[Relation], default_name: DefaultName) -> OutputColumns {
+fn unique_items(select: &mut Select, relations: &[Relation], dialect: Dialect) -> OutputColumns {
     let (taken, explicit) = (HashSet::new(), HashSet::new());
-    let mut items = Items { default_name, taken, explicit, outputs: Some(Vec::new()), starred: HashSet::new() };
+    let mut items = Items { dialect, taken, explicit, outputs: Some(Vec::new()), starred: HashSet::new() };
     for item in std::mem::take(&mut select.projection) {
         items.add(item, relations, &mut select.projection);
     }
@@ -496,7 +466,7 @@ fn unique_items(select: &mut Select, relations: &[Relation], default_name: Defau
 
 /// The items of a SELECT that were already processed.
 struct Items {
-    default_name: DefaultName,
+    dialect: Dialect,
     /// Names that DataFusion may use for columns.
     taken: HashSet<String>,
     /// Those of them that are not from a `*`.
@@ -589,7 +559,8 @@ impl Items {
             }
             count += 1;
         };
-        let shown = name.or_else(|| (self.default_name)(&expr));
+        // Trino numbers the columns that have no name.
+        let shown = name.or_else(|| (self.dialect == Dialect::Native).then(|| expr.to_string()));
         self.add_output(OutputColumn {
             name: shown,
             internal_name: Some(internal_name.clone()),
