@@ -3,7 +3,7 @@
 //! DataFusion converts names without quotes to lower case and then compares them exactly. So a feature called
 //! `CustomerId` could only be written as `"CustomerId"`, but queries for Athena contain `CustomerId`, `customerid` or
 //! `CUSTOMERID`. This rewrite replaces such a name by the column's exact name in quotes. If two columns differ only in
-//! case, the name must be exact. Names in `USING (...)` and column lists after `AS t` are not changed.
+//! case, the name must be exact. Column lists after `AS t` are not changed.
 //!
 //! In the same pass, this module rewrites the functions of Trino that DataFusion lacks, and `-x`, which DataFusion does not support for
 //! all intervals.

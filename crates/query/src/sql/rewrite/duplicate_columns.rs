@@ -5,7 +5,7 @@
 //! that is only an error if the name is used, as in Trino.
 //!
 //! For that, the columns of each table and subquery must be known. Parts of a statement for which they are not, such as
-//! table functions without column aliases, are not changed.
+//! table functions without column aliases, are not changed. [`using_joins`] needs the same knowledge, and runs in this pass.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
@@ -20,9 +20,9 @@ use datafusion::logical_expr::{Expr as Planned, LogicalPlan, LogicalPlanBuilder}
 use datafusion::sql::parser::Statement;
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{
-    Cte, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, JoinConstraint,
-    JoinOperator, ObjectName, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias,
-    TableFactor, TableWithJoins, Value, WildcardAdditionalOptions,
+    Cte, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, JoinOperator,
+    ObjectName, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor,
+    TableWithJoins, Value, WildcardAdditionalOptions,
 };
 
 use super::ast::{call, first_argument, folded};
@@ -31,6 +31,7 @@ use super::visitor::{Rewriter, rewrite_expression, rewrite_statement};
 use super::wide_selects::{WIDE, to_pipe};
 use crate::sql::Dialect;
 use crate::sql::tables::file_columns::is_hidden;
+use crate::sql::workarounds::using_joins::{self, MergedColumns, Scopes};
 use crate::trino::{CASTABLE, NAMED_CAST};
 
 /// The names of the columns of each table in a statement.
@@ -60,19 +61,19 @@ pub(crate) type ColumnNames = Vec<Option<String>>;
 /// are not known.
 ///
 /// # Errors
-/// When a name is used that several columns of a subquery have.
+/// When a name is used that several columns of a subquery have, or a join with `USING` is invalid.
 pub(crate) fn make_unique(
     statement: &mut Statement,
     tables: &TableColumns,
     dialect: Dialect,
 ) -> Result<Option<ColumnNames>> {
-    if !matches!(statement, Statement::Statement(_)) {
-        return Ok(None);
-    }
     let mut names = UniqueNames {
         tables,
         dialect,
         outputs: HashMap::new(),
+        inputs: HashMap::new(),
+        order_columns: HashMap::new(),
+        invalid_join: None,
         queries: Vec::new(),
         references: Vec::new(),
         ambiguous: None,
@@ -81,6 +82,9 @@ pub(crate) fn make_unique(
         has_equal_names_by_casts: false,
     };
     let _ = rewrite_statement(statement, &mut names);
+    if let Some(message) = names.invalid_join {
+        return Err(DataFusionError::Plan(message));
+    }
     if names.has_equal_names_by_casts {
         let _ = rewrite_statement(statement, &mut NameCasts);
     }
@@ -131,6 +135,12 @@ struct UniqueNames<'a> {
     dialect: Dialect,
     /// The output columns of queries and SELECTs by their addresses, which do not change during the rewrite.
     outputs: HashMap<usize, OutputColumns>,
+    /// The tables and subqueries in `FROM`, by the address of their SELECT.
+    inputs: HashMap<usize, Vec<Relation>>,
+    /// The columns of joins with `USING` that `ORDER BY` can name, by the address of their SELECT.
+    order_columns: HashMap<usize, MergedColumns>,
+    /// What is wrong with a join with `USING`.
+    invalid_join: Option<String>,
     /// The `WITH` tables of the enclosing queries, the innermost query last.
     queries: Vec<Vec<WithTable>>,
     /// The column references of the enclosing SELECTs and queries, the innermost last.
@@ -216,6 +226,11 @@ impl Rewriter for UniqueNames<'_> {
 
     fn leave_query(&mut self, query: &mut Query) {
         self.queries.pop();
+        if let (SetExpr::Select(select), Some(order)) = (query.body.as_ref(), &mut query.order_by)
+            && let Some(merged) = self.order_columns.remove(&address(select.as_ref()))
+        {
+            merged.replace_in_order(order, self);
+        }
         let outputs = self.of_body(&query.body);
         let references = self.references.pop().unwrap_or_default();
         if let Some(outputs) = &outputs {
@@ -241,6 +256,10 @@ impl Rewriter for UniqueNames<'_> {
     }
 
     fn leave_select(&mut self, select: &mut Select) {
+        match using_joins::resolve(select, self.dialect, self) {
+            Ok(merged) => self.order_columns.extend(merged.map(|merged| (address(select), merged))),
+            Err(message) => _ = self.invalid_join.get_or_insert(message),
+        }
         let mut relations = Vec::new();
         for table in &select.from {
             self.relations(table, &mut relations);
@@ -250,6 +269,14 @@ impl Rewriter for UniqueNames<'_> {
         self.has_equal_names_by_casts |= has_equal_names_by_casts(select);
         let outputs = unique_items(select, &relations, self.dialect);
         self.outputs.insert(address(select), outputs);
+        self.inputs.insert(address(select), relations);
+    }
+
+    fn leave_table(&mut self, table: &mut TableFactor) {
+        if let Some(select) = using_joins::aliased_join_to_subquery(table) {
+            self.enter_select(select);
+            self.leave_select(select);
+        }
     }
 
     fn enter_expression(&mut self, expression: &mut Expr) {
@@ -333,10 +360,10 @@ impl UniqueNames<'_> {
     }
 
     fn relations(&self, table: &TableWithJoins, relations: &mut Vec<Relation>) {
-        self.relation(&table.relation, relations);
+        self.add_relations(&table.relation, relations);
         for join in &table.joins {
             let before = relations.len();
-            self.relation(&join.relation, relations);
+            self.add_relations(&join.relation, relations);
             match &join.join_operator {
                 JoinOperator::Semi(_)
                 | JoinOperator::LeftSemi(_)
@@ -344,45 +371,24 @@ impl UniqueNames<'_> {
                 | JoinOperator::LeftAnti(_) => {
                     relations.truncate(before);
                 }
-                JoinOperator::Join(on)
-                | JoinOperator::Inner(on)
-                | JoinOperator::Left(on)
-                | JoinOperator::LeftOuter(on)
-                | JoinOperator::Right(on)
-                | JoinOperator::RightOuter(on)
-                | JoinOperator::FullOuter(on)
-                | JoinOperator::CrossJoin(on) => match on {
-                    JoinConstraint::On(_) | JoinConstraint::None => {}
-                    JoinConstraint::Using(names) => remove_using_columns(relations, before, names),
-                    JoinConstraint::Natural => forget(relations),
-                },
+                JoinOperator::Join(_)
+                | JoinOperator::Inner(_)
+                | JoinOperator::Left(_)
+                | JoinOperator::LeftOuter(_)
+                | JoinOperator::Right(_)
+                | JoinOperator::RightOuter(_)
+                | JoinOperator::FullOuter(_)
+                | JoinOperator::CrossJoin(_) => {}
                 _ => forget(relations),
             }
         }
     }
 
-    fn relation(&self, factor: &TableFactor, relations: &mut Vec<Relation>) {
-        let (alias, outputs, own_name) = match factor {
-            TableFactor::Table { name, alias, args: None, .. } => {
-                let own_name = name.0.last().and_then(|part| part.as_ident()).map(folded);
-                (alias, self.table(name), own_name)
-            }
-            TableFactor::Derived { subquery, alias, .. } => {
-                (alias, self.outputs.get(&address(subquery.as_ref())).cloned().flatten(), None)
-            }
-            TableFactor::NestedJoin { table_with_joins, alias: None } => {
-                return self.relations(table_with_joins, relations);
-            }
-            TableFactor::Table { alias, .. }
-            | TableFactor::TableFunction { alias, .. }
-            | TableFactor::Function { alias, .. }
-            | TableFactor::UNNEST { alias, .. }
-            | TableFactor::NestedJoin { alias, .. } => (alias, None, None),
-            _ => (&None, None, None),
-        };
-        let qualifier = alias.as_ref().map(|alias| folded(&alias.name)).or(own_name);
-        let columns = alias.as_ref().map(alias_columns).unwrap_or_default();
-        relations.push(Relation { outputs: aliased(outputs, &columns, qualifier.is_some()), qualifier });
+    fn add_relations(&self, factor: &TableFactor, relations: &mut Vec<Relation>) {
+        match factor {
+            TableFactor::NestedJoin { table_with_joins, alias: None } => self.relations(table_with_joins, relations),
+            _ => relations.push(self.relation(factor)),
+        }
     }
 
     fn table(&self, name: &ObjectName) -> OutputColumns {
@@ -402,6 +408,37 @@ impl UniqueNames<'_> {
         let columns = self.tables.get(&reference)?;
         let column = |name: &String| OutputColumn { is_hidden: is_hidden(name), ..OutputColumn::column(name) };
         Some(Rc::new(columns.iter().map(column).collect()))
+    }
+}
+
+impl Scopes for UniqueNames<'_> {
+    fn relation(&self, factor: &TableFactor) -> Relation {
+        let (alias, outputs, own_name) = match factor {
+            TableFactor::Table { name, alias, args: None, .. } => {
+                let own_name = name.0.last().and_then(|part| part.as_ident()).map(folded);
+                (alias, self.table(name), own_name)
+            }
+            TableFactor::Derived { subquery, alias, .. } => {
+                (alias, self.outputs.get(&address(subquery.as_ref())).cloned().flatten(), None)
+            }
+            TableFactor::Table { alias, .. }
+            | TableFactor::TableFunction { alias, .. }
+            | TableFactor::Function { alias, .. }
+            | TableFactor::UNNEST { alias, .. }
+            | TableFactor::NestedJoin { alias, .. } => (alias, None, None),
+            _ => (&None, None, None),
+        };
+        let qualifier = alias.as_ref().map(|alias| folded(&alias.name)).or(own_name);
+        let columns = alias.as_ref().map(alias_columns).unwrap_or_default();
+        Relation { outputs: aliased(outputs, &columns, qualifier.is_some()), qualifier }
+    }
+
+    fn may_have_column(&self, select: &Select, name: &str) -> bool {
+        let has = |outputs: &OutputColumns| {
+            outputs.as_ref().is_none_or(|all| all.iter().any(|output| output.name.as_deref() == Some(name)))
+        };
+        let (inputs, outputs) = (self.inputs.get(&address(select)), self.outputs.get(&address(select)));
+        inputs.is_none_or(|inputs| inputs.iter().any(|input| has(&input.outputs))) || outputs.is_none_or(has)
     }
 }
 
@@ -436,18 +473,6 @@ fn aliased(outputs: OutputColumns, columns: &[String], has_alias: bool) -> Outpu
         ..output.clone()
     });
     Some(Rc::new(renamed.collect()))
-}
-
-/// Removes the columns in `USING` from the right side of a join, because the result has them only once.
-fn remove_using_columns(relations: &mut [Relation], right: usize, names: &[ObjectName]) {
-    let names: Vec<String> = names.iter().filter_map(|name| name.0.last()?.as_ident().map(folded)).collect();
-    for relation in &mut relations[right..] {
-        let kept = relation.outputs.take().map(|outputs| {
-            let kept = outputs.iter().filter(|output| output.name.as_ref().is_none_or(|name| !names.contains(name)));
-            Rc::new(kept.cloned().collect::<Vec<_>>())
-        });
-        relation.outputs = kept;
-    }
 }
 
 fn forget(relations: &mut [Relation]) {

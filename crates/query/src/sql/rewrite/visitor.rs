@@ -46,6 +46,11 @@ pub(crate) fn rewrite_expression(expression: &mut Expr, rewriter: &mut dyn Rewri
     expression.visit(&mut Visitor(rewriter))
 }
 
+/// Rewrites a SELECT.
+pub(crate) fn rewrite_select(select: &mut Select, rewriter: &mut dyn Rewriter) -> ControlFlow<()> {
+    select.visit(&mut Visitor(rewriter))
+}
+
 struct Visitor<'a>(&'a mut dyn Rewriter);
 
 impl VisitorMut for Visitor<'_> {
