@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use arrow::datatypes::DataType;
 
+use crate::sql::workarounds::correlated_subqueries::ADVICE;
 use crate::type_name;
 
 /// The beginning of the text that DataFusion appends to internal errors.
@@ -57,6 +58,9 @@ pub(crate) fn for_users(message: &str) -> String {
     if let Some(translated) = known {
         return translated;
     }
+    if is_unsupported_subquery(message) {
+        return format!("a subquery of this form, or in this place, is not supported: {ADVICE}");
+    }
     let mut message = message.split(BUG_REPORT).next().unwrap_or_default().trim_end();
     while let Some(rest) = PREFIXES.iter().find_map(|prefix| message.strip_prefix(prefix)) {
         message = rest;
@@ -66,6 +70,12 @@ pub(crate) fn for_users(message: &str) -> String {
         Some((at, _)) => format!("{}…", &message[..at]),
         None => message,
     }
+}
+
+/// Whether a subquery is left after the optimizer has turned the others into joins.
+fn is_unsupported_subquery(message: &str) -> bool {
+    let Some((_, part)) = message.split_once("does not support logical expression ") else { return false };
+    ["Exists", "InSubquery", "ScalarSubquery", "SetComparison", "OuterReference"].iter().any(|it| part.starts_with(it))
 }
 
 /// The part of a message before a dump of the parser's syntax tree.

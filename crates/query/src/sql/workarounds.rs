@@ -13,6 +13,7 @@ use datafusion::sql::parser::Statement;
 
 mod aggregates;
 pub(crate) mod constant_filters;
+pub(crate) mod correlated_subqueries;
 mod fetch_first;
 pub(crate) mod file_statistics;
 mod float_keys;
@@ -56,6 +57,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
 fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
+    rules.push(Arc::new(correlated_subqueries::PrepareCorrelatedSubqueries));
     rules.push(Arc::new(set_operations::CountCopies));
     rules.push(Arc::new(window_aggregates::WrapWindowAggregates));
     rules.push(Arc::new(ignore_nulls::ShiftWholePartitions));
