@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use datafusion::error::Result;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
-use datafusion::optimizer::{Analyzer, AnalyzerRule};
+use datafusion::optimizer::{Analyzer, AnalyzerRule, Optimizer, OptimizerRule};
 use datafusion::sql::parser::Statement;
 
 mod aggregates;
@@ -20,6 +20,7 @@ mod float_keys;
 pub(crate) mod function_aliases;
 mod ignore_nulls;
 mod ignored_clauses;
+mod in_subqueries;
 mod kept_limits;
 mod named_windows;
 mod optimizations;
@@ -46,6 +47,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
 pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> {
     let mut state = builder
         .with_analyzer_rules(analyzer_rules())
+        .with_optimizer_rules(optimizer_rules())
         .with_physical_optimizer_rules(kept_limits::physical_optimizer_rules())
         .build();
     optimizations::switch_off(state.config_mut().options_mut());
@@ -58,10 +60,18 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
     rules.push(Arc::new(correlated_subqueries::PrepareCorrelatedSubqueries));
+    rules.push(Arc::new(in_subqueries::ThreeValuedIn));
     rules.push(Arc::new(set_operations::CountCopies));
     rules.push(Arc::new(window_aggregates::WrapWindowAggregates));
     rules.push(Arc::new(ignore_nulls::ShiftWholePartitions));
     rules.push(Arc::new(float_keys::NormalizeFloatKeys::new()));
     rules.push(Arc::new(volatile_calls::PinVolatileCalls));
+    rules
+}
+
+fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
+    let mut rules = Optimizer::new().rules;
+    let at = rules.iter().position(|rule| rule.name() == "decorrelate_predicate_subquery");
+    rules.insert(at.expect("DataFusion has this rule"), Arc::new(in_subqueries::JoinSubqueriesOfColumns));
     rules
 }
