@@ -21,6 +21,7 @@ mod footer_cache;
 pub(crate) mod functions;
 pub(crate) mod limits;
 mod memory_pool;
+pub(crate) mod parser_dialect;
 pub(crate) mod rewrite;
 mod session;
 mod spill_directory;

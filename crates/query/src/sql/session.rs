@@ -15,7 +15,6 @@ use datafusion::execution::session_state::SessionState;
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream, execute_stream};
 use datafusion::prelude::{SQLOptions, SessionContext};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
-use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use futures::future::BoxFuture;
@@ -24,6 +23,7 @@ use granary_offline_store::{AsOf, OfflineTable};
 use granary_types::{FeatureGroup, FeatureGroupId, suggest};
 
 use super::limits::check_size;
+use super::parser_dialect::ParserDialect;
 use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, time_travel, with_names};
 use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
@@ -152,9 +152,9 @@ impl Session {
 }
 
 fn parse(sql: &str) -> Result<Statement, DataFusionError> {
-    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().map_err(ParserError::from)?;
-    let tokens = time_travel::to_arguments(tokens, &GenericDialect {})?;
-    let mut statements = DFParserBuilder::new(tokens).build()?.parse_statements()?;
+    let tokens = Tokenizer::new(&ParserDialect, sql).tokenize_with_location().map_err(ParserError::from)?;
+    let tokens = time_travel::to_arguments(tokens, &ParserDialect)?;
+    let mut statements = DFParserBuilder::new(tokens).with_dialect(&ParserDialect).build()?.parse_statements()?;
     match (statements.pop_front(), statements.is_empty()) {
         (Some(statement), true) => Ok(statement),
         (Some(_), false) => Err(DataFusionError::Plan("a query is a single SQL statement".to_owned())),

@@ -1,6 +1,6 @@
 //! Translates statements from Trino's SQL to DataFusion's.
 //!
-//! The parser is sqlparser's with a small change of its [`dialect`], so it does not know all of Trino's syntax, and
+//! The parser is sqlparser's with a small change of its [dialect](ParserDialect), so it does not know all of Trino's syntax, and
 //! DataFusion understands some expressions differently. The translation has two steps:
 //!
 //! 1. [`tokens`] changes what the parser would refuse, and converts all names to lower case. Names are lower case in
@@ -19,19 +19,18 @@ use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
 
 use super::functions::dates::TIMESTAMP_LITERAL;
 use super::functions::strings::SUBSTR;
+use crate::sql::parser_dialect::ParserDialect;
 use crate::sql::rewrite::ast::{call, null, number};
 use crate::sql::rewrite::time_travel;
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_statement};
 
 mod aggregates;
 pub(crate) mod column_labels;
-mod dialect;
 mod expressions;
 mod functions;
 mod tokens;
 
 use column_labels::ColumnLabels;
-use dialect::TrinoDialect;
 
 /// The most tables in a statement. A table that occurs several times counts each time. Each table is joined with all
 /// tables before it, so the plan is as deep as their number, and needs about 25 KiB of stack for each.
@@ -49,9 +48,9 @@ pub(crate) struct Translation {
 /// # Errors
 /// When the text is not exactly one valid statement, or has too many tables.
 pub(crate) fn rewrite(sql: &str) -> Result<Translation> {
-    let tokens = Tokenizer::new(&TrinoDialect, sql).tokenize_with_location();
+    let tokens = Tokenizer::new(&ParserDialect, sql).tokenize_with_location();
     let tokens = tokens::rewrite(tokens.map_err(|error| DataFusionError::Plan(error.to_string()))?);
-    let tokens = time_travel::to_arguments(tokens, &TrinoDialect)?;
+    let tokens = time_travel::to_arguments(tokens, &ParserDialect)?;
     let labels = ColumnLabels::of(&parse(tokens.clone())?);
     let mut statement = parse(tokens.into_iter().map(tokens::to_lower_case).collect())?;
     if rewrite_statement(&mut statement, &mut TrinoRewriter::default()).is_break() {
@@ -69,7 +68,7 @@ pub(crate) fn rewrite_missing_function(function: &mut Function) -> Option<Expr> 
 }
 
 fn parse(tokens: Vec<TokenWithSpan>) -> Result<Statement> {
-    let mut statements = DFParserBuilder::new(tokens).with_dialect(&TrinoDialect).build()?.parse_statements()?;
+    let mut statements = DFParserBuilder::new(tokens).with_dialect(&ParserDialect).build()?.parse_statements()?;
     match (statements.pop_front(), statements.is_empty()) {
         (Some(statement), true) => Ok(statement),
         (Some(_), false) => Err(DataFusionError::Plan("Only one sql statement is allowed".to_owned())),

@@ -1,4 +1,4 @@
-//! A sqlparser dialect with Trino's lambda functions (`x -> x + 1`).
+//! The sqlparser dialect of all queries. It has Trino's lambda functions (`x -> x + 1`).
 //!
 //! Otherwise it is the same as [`GenericDialect`], with which DataFusion parses by default. sqlparser has no dialect
 //! for Trino.
@@ -9,14 +9,14 @@ use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect};
 
 /// The generic dialect with lambda functions.
 #[derive(Debug)]
-pub(crate) struct TrinoDialect;
+pub(crate) struct ParserDialect;
 
 /// Implements methods by calling the generic dialect's. It has only those that the generic dialect overrides.
 macro_rules! as_generic {
     ($($name:ident),*) => { $(fn $name(&self) -> bool { GenericDialect {}.$name() })* };
 }
 
-impl Dialect for TrinoDialect {
+impl Dialect for ParserDialect {
     fn dialect(&self) -> TypeId {
         TypeId::of::<GenericDialect>()
     }
