@@ -60,12 +60,15 @@ pub(crate) fn json_of_group(group: &str, response: &impl serde::Serialize) -> se
     json
 }
 
+/// A longer cell does not widen its column. The formatter panics at a width above 65,535.
+const ALIGNED_CHARS_MAX: usize = 1_000;
+
 /// Formats a table with a header and aligned columns.
 pub(crate) fn table(header: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = header.iter().map(|cell| cell.chars().count()).collect();
     for row in rows {
         for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
+            *width = (*width).max(cell.chars().count().min(ALIGNED_CHARS_MAX));
         }
     }
     let mut text = String::new();
@@ -86,5 +89,11 @@ mod tests {
     fn columns_are_aligned() {
         let rows = [vec!["a".to_owned(), "1".to_owned()], vec!["Zürich".to_owned(), "22".to_owned()]];
         assert_eq!(table(&["name", "n"], &rows), "NAME    N\na       1\nZürich  22\n");
+    }
+
+    #[test]
+    fn a_very_long_cell_must_be_printed_whole() {
+        let long = "x".repeat(70_000);
+        assert!(table(&["reason", "file"], &[vec![long.clone(), "a".to_owned()]]).ends_with(&format!("{long}  a\n")));
     }
 }
