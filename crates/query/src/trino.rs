@@ -42,7 +42,7 @@ pub(crate) use catalog::TrinoCatalog;
 pub(crate) use functions::all as all_functions;
 pub(crate) use functions::casts::{CASTABLE, NAMED_CAST};
 use functions::greatest_least::{self, NullIfAnyNull};
-pub(crate) use functions::numbers::is_nan;
+pub(crate) use functions::numbers::{COMPARABLE, is_nan};
 pub(crate) use functions::try_function::try_function;
 use rewrite::column_labels::ColumnLabels;
 pub(crate) use rewrite::rewrite_missing_function;

@@ -126,9 +126,11 @@ impl Engine {
 
     /// Creates a DataFusion session without tables.
     fn context(&self, template: &SessionState, catalog: &CatalogView, cancellation: Cancellation) -> SessionContext {
+        let mut rules = template.analyzer().rules.clone();
+        rules.insert(0, Arc::new(OrderEventTimes::new(catalog)));
         let mut state = SessionStateBuilder::new_from_existing(template.clone())
             .with_catalog_list(Arc::new(datafusion::catalog::MemoryCatalogProviderList::new()))
-            .with_analyzer_rule(Arc::new(OrderEventTimes::new(catalog)))
+            .with_analyzer_rules(rules)
             .with_physical_optimizer_rule(Arc::new(CancellationRule::new(cancellation, self.runtime.clone())))
             .build();
         function_aliases::restore_names(&mut state, template);
