@@ -16,6 +16,7 @@ pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
 mod fetch_first;
 pub(crate) mod file_statistics;
+mod filters_on_totals;
 mod float_keys;
 pub(crate) mod function_aliases;
 mod ignore_nulls;
@@ -71,6 +72,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
 
 fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
+    filters_on_totals::replace_rule(&mut rules);
     let at = rules.iter().position(|rule| rule.name() == "decorrelate_predicate_subquery");
     rules.insert(at.expect("DataFusion has this rule"), Arc::new(in_subqueries::JoinSubqueriesOfColumns));
     rules
