@@ -14,6 +14,7 @@ use datafusion::sql::parser::Statement;
 mod aggregates;
 pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
+mod equal_column_names;
 mod fetch_first;
 pub(crate) mod file_statistics;
 mod filters_on_totals;
@@ -46,10 +47,12 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
 /// # Errors
 /// When the session accepts no functions.
 pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> {
+    let mut physical_rules = kept_limits::physical_optimizer_rules();
+    equal_column_names::replace_rules(&mut physical_rules);
     let mut state = builder
         .with_analyzer_rules(analyzer_rules())
         .with_optimizer_rules(optimizer_rules())
-        .with_physical_optimizer_rules(kept_limits::physical_optimizer_rules())
+        .with_physical_optimizer_rules(physical_rules)
         .build();
     optimizations::switch_off(state.config_mut().options_mut());
     file_statistics::distrust(state.config_mut().options_mut());

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Float64Array, RecordBatch, StringArray};
 use arrow::datatypes::DataType;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use datafusion::prelude::{ParquetReadOptions, SessionContext};
+use datafusion::prelude::{ParquetReadOptions, SessionConfig, SessionContext};
 use granary_auth::Caller;
 use granary_proto::v1::SqlRequest;
 use granary_query::ListedTable;
@@ -30,6 +30,8 @@ use crate::fixture::{Fixture, batches, put};
 
 const DATABASE: &str = "sagemaker_featurestore";
 const WORKAROUNDS: &str = "src/sql/workarounds";
+/// Granary switches this on.
+const PUSHDOWN: &str = "datafusion.execution.parquet.pushdown_filters";
 const EXTERNAL: &str = "external";
 
 #[tokio::test]
@@ -46,7 +48,8 @@ async fn trinos_dialect_must_give_the_answers_of_the_files() {
 #[tokio::test]
 async fn bare_engine_must_still_give_the_wrong_answers() {
     let fixture = tables().await;
-    let context = SessionContext::new();
+    let context =
+        SessionContext::new_with_config(SessionConfig::new().set_bool(PUSHDOWN, true).with_target_partitions(2));
     context.sql(&format!("CREATE SCHEMA {DATABASE}")).await.expect("a schema");
     let delta = fixture.table("customers").await.delta().clone();
     delta.update_datafusion_session(&context.state()).expect("an object store");
