@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{Result, ScalarValue};
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::functions_aggregate::expr_fn::count;
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -16,6 +16,9 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::decorrelate_predicate_subquery::DecorrelatePredicateSubquery;
 use datafusion::optimizer::{AnalyzerRule, ApplyOrder, OptimizerConfig, OptimizerRule};
+
+/// The most operators of a subquery that is copied to find its nulls. Each level of nested `NOT IN` triples the plan.
+const COPIED_NODES_MAX: usize = 500;
 
 /// The analyzer rule that adds null to `IN`.
 #[derive(Debug)]
@@ -64,6 +67,7 @@ fn rewrite_value(expr: Expr) -> Result<Transformed<Expr>> {
     let (value, negated) = match expr {
         Expr::Exists(Exists { subquery, negated }) => (exists(subquery)?, negated),
         Expr::InSubquery(InSubquery { expr, subquery, negated }) => {
+            check_size(&subquery.subquery)?;
             let column = Expr::Column(subquery.subquery.schema().qualified_field(0).into());
             let nulls = LogicalPlanBuilder::from(Arc::clone(&subquery.subquery)).filter(column.is_null())?.build()?;
             let has_null = exists(subquery.with_plan(Arc::new(nulls)))?;
@@ -74,6 +78,20 @@ fn rewrite_value(expr: Expr) -> Result<Transformed<Expr>> {
         other => return Ok(Transformed::no(other)),
     };
     Ok(Transformed::yes(if negated { not(value) } else { value }))
+}
+
+fn check_size(subquery: &LogicalPlan) -> Result<()> {
+    let mut nodes = 0;
+    subquery.apply_with_subqueries(|_| {
+        nodes += 1;
+        if nodes > COPIED_NODES_MAX {
+            return plan_err!(
+                "IN or NOT IN with so large or deep a subquery is not supported: write a join, or EXISTS"
+            );
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(())
 }
 
 /// A subquery that does not use the outer row is run once, and not joined with each row.
