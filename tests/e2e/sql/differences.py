@@ -16,12 +16,11 @@ DUCKDB_SETUP = [
 # * NaN equals itself in DuckDB, and nothing in Granary. Only queries that need no reference compute NaN.
 # * The place of nulls in a sort differs by default, and so does `count_if` of no rows.
 # * `array_to_string` of only nulls is null in DuckDB, and empty in Granary.
-# * `element_at` takes no array in the native dialect. That is an open fault.
 
 
 def for_duckdb(sql):
     """DuckDB writes IGNORE NULLS inside of the parentheses."""
-    return sql.replace(") IGNORE NULLS", " IGNORE NULLS)").replace("cardinality(", "list_length(")
+    return sql.replace(") IGNORE NULLS", " IGNORE NULLS)").replace("cardinality(", "list_length(").replace("element_at(", "list_extract(")
 
 
 # Errors that say how to write the query instead. docs/api/sql.md lists them.

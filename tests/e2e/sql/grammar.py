@@ -93,6 +93,7 @@ FORMS = {
     TEXT: [
         ("({} || {})", TEXT, TEXT), ("lower({})", TEXT), ("upper({})", TEXT), ("substr({}, 1, 1)", TEXT),
         ("CAST({} AS varchar)", INT), ("replace({}, 'a', 'bb')", TEXT), ("CAST({} AS varchar)", DATE),
+        ("element_at({}, 2)", LIST),
     ],
     TIME: [
         ("({} + INTERVAL '36' hour)", TIME), ("({} - INTERVAL '1' month)", TIME), ("({} - INTERVAL '1' day)", TIME),

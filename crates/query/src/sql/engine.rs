@@ -195,9 +195,11 @@ fn template(
         .with_query_planner(extension.query_planner());
     let mut template = workarounds::build_state(builder)?;
     // Adds Trino's functions that DataFusion lacks. `sqrt` is replaced, because DataFusion's fails for negative
-    // numbers.
+    // numbers, and `element_at`, because DataFusion's takes no arrays.
     for function in trino::all_functions() {
-        if function.name() == "sqrt" || !template.scalar_functions().contains_key(function.name()) {
+        if matches!(function.name(), "sqrt" | "element_at")
+            || !template.scalar_functions().contains_key(function.name())
+        {
             template.register_udf(function)?;
         }
     }
