@@ -38,9 +38,11 @@ impl AnalyzerRule for PrepareCorrelatedSubqueries {
             }
             let names = NamePreserver::new(&plan);
             plan.map_expressions(|expr| {
+                if !expr.exists(|part| Ok(is_subquery(part)))? {
+                    return Ok(Transformed::no(expr));
+                }
                 let name = names.save(&expr);
-                let rewritten = expr.transform_up(|expr| keys.prepare_expr(expr))?;
-                Ok(if rewritten.transformed { rewritten.update_data(|expr| name.restore(expr)) } else { rewritten })
+                Ok(expr.transform_up(|expr| keys.prepare_expr(expr))?.update_data(|expr| name.restore(expr)))
             })
             .map(|plan| Transformed::yes(plan.data))
         };
@@ -247,6 +249,10 @@ impl SingleRow {
         let outer_ref_columns = plan.all_out_ref_exprs();
         Ok(Expr::ScalarSubquery(Subquery { outer_ref_columns, ..self.subquery.with_plan(Arc::new(plan)) }))
     }
+}
+
+fn is_subquery(expr: &Expr) -> bool {
+    matches!(expr, Expr::Exists(_) | Expr::InSubquery(_) | Expr::ScalarSubquery(_) | Expr::SetComparison(_))
 }
 
 fn project(exprs: Vec<Expr>, input: Arc<LogicalPlan>) -> Result<LogicalPlan> {

@@ -12,7 +12,7 @@ use datafusion::functions_aggregate::expr_fn::count;
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, Filter, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, lit, not,
+    Aggregate, BinaryExpr, Expr, Filter, LogicalPlan, LogicalPlanBuilder, Operator, Projection, Subquery, lit, not,
 };
 use datafusion::optimizer::decorrelate_predicate_subquery::DecorrelatePredicateSubquery;
 use datafusion::optimizer::{AnalyzerRule, ApplyOrder, OptimizerConfig, OptimizerRule};
@@ -118,10 +118,12 @@ impl OptimizerRule for JoinSubqueriesOfColumns {
     }
 
     fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
-        let (LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_), [input]) = (&plan, &plan.inputs()[..]) else {
+        let (LogicalPlan::Projection(Projection { input, .. }) | LogicalPlan::Aggregate(Aggregate { input, .. })) =
+            &plan
+        else {
             return Ok(Transformed::no(plan));
         };
-        let mut input = LogicalPlan::clone(input);
+        let mut input = Arc::clone(input);
         let names = NamePreserver::new(&plan);
         let rewritten = plan.map_expressions(|expr| {
             if !expr.exists(|part| Ok(is_predicate(part)))? {
@@ -133,22 +135,22 @@ impl OptimizerRule for JoinSubqueriesOfColumns {
         if !rewritten.transformed {
             return Ok(rewritten);
         }
-        rewritten.data.map_children(|_| Ok(Transformed::yes(input.clone())))
+        rewritten.data.map_children(|_| Ok(Transformed::yes(LogicalPlan::clone(&input))))
     }
 }
 
 /// Joins the input with a subquery, and returns the column that says whether a row has a match. DataFusion's rule does that for
 /// a filter, which is then taken apart.
-fn join(expr: Expr, input: &mut LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<Expr>> {
+fn join(expr: Expr, input: &mut Arc<LogicalPlan>, config: &dyn OptimizerConfig) -> Result<Transformed<Expr>> {
     if !is_predicate(&expr) {
         return Ok(Transformed::no(expr));
     }
-    let filter = LogicalPlan::Filter(Filter::try_new(expr.clone().is_true(), Arc::new(input.clone()))?);
+    let filter = LogicalPlan::Filter(Filter::try_new(expr.clone().is_true(), Arc::clone(input))?);
     if let LogicalPlan::Projection(projection) = DecorrelatePredicateSubquery::new().rewrite(filter, config)?.data
         && let LogicalPlan::Filter(filter) = projection.input.as_ref()
         && let Expr::IsTrue(has_match) = &filter.predicate
     {
-        *input = LogicalPlan::clone(&filter.input);
+        *input = Arc::clone(&filter.input);
         return Ok(Transformed::yes(Expr::clone(has_match)));
     }
     Ok(Transformed::no(expr))
