@@ -82,8 +82,8 @@ pub(crate) fn make_unique(
         has_equal_names_by_casts: false,
     };
     let _ = rewrite_statement(statement, &mut names);
-    if let Some(message) = names.invalid_join {
-        return Err(DataFusionError::Plan(message));
+    if let Some(error) = names.invalid_join {
+        return Err(error);
     }
     if names.has_equal_names_by_casts {
         let _ = rewrite_statement(statement, &mut NameCasts);
@@ -140,7 +140,7 @@ struct UniqueNames<'a> {
     /// The columns of joins with `USING` that `ORDER BY` can name, by the address of their SELECT.
     order_columns: HashMap<usize, MergedColumns>,
     /// What is wrong with a join with `USING`.
-    invalid_join: Option<String>,
+    invalid_join: Option<DataFusionError>,
     /// The `WITH` tables of the enclosing queries, the innermost query last.
     queries: Vec<Vec<WithTable>>,
     /// The column references of the enclosing SELECTs and queries, the innermost last.
@@ -258,7 +258,7 @@ impl Rewriter for UniqueNames<'_> {
     fn leave_select(&mut self, select: &mut Select) {
         match using_joins::resolve(select, self.dialect, self) {
             Ok(merged) => self.order_columns.extend(merged.map(|merged| (address(select), merged))),
-            Err(message) => _ = self.invalid_join.get_or_insert(message),
+            Err(error) => _ = self.invalid_join.get_or_insert(error),
         }
         let mut relations = Vec::new();
         for table in &select.from {

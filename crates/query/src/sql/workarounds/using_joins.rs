@@ -7,6 +7,7 @@
 //! `SELECT * FROM a FULL JOIN b USING (id) WHERE id > 3` becomes
 //! `SELECT coalesce(a.id, b.id) AS id, a.x, b.y FROM a FULL JOIN b ON a.id = b.id WHERE coalesce(a.id, b.id) > 3`.
 
+use datafusion::common::{Column as ColumnName, Result, SchemaError, plan_datafusion_err, plan_err, schema_err};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, ExcludeSelectItem, Expr, Ident, Join, JoinConstraint, JoinOperator, ObjectName, OrderBy,
     OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor,
@@ -31,12 +32,8 @@ pub(crate) trait Scopes {
 /// name, or `None` if the SELECT has no such join.
 ///
 /// # Errors
-/// With a message, if a column is missing on one side or is ambiguous, or if the columns must be known and are not.
-pub(crate) fn resolve(
-    select: &mut Select,
-    dialect: Dialect,
-    scopes: &dyn Scopes,
-) -> Result<Option<MergedColumns>, String> {
+/// If a column is missing on one side or is ambiguous, or if the columns must be known and are not.
+pub(crate) fn resolve(select: &mut Select, dialect: Dialect, scopes: &dyn Scopes) -> Result<Option<MergedColumns>> {
     if !select.from.iter_mut().any(merges_columns) {
         return Ok(None);
     }
@@ -149,13 +146,13 @@ struct Joins<'a> {
 
 impl Joins<'_> {
     /// Rewrites the joins, and returns the columns of their result.
-    fn columns(&mut self, table: &mut TableWithJoins) -> Result<Vec<Part>, String> {
+    fn columns(&mut self, table: &mut TableWithJoins) -> Result<Vec<Part>> {
         let mut left = self.columns_of_table(&mut table.relation)?;
         for join in &mut table.joins {
             let mut right = self.columns_of_table(&mut join.relation)?;
             let Some((kind, constraint)) = kind_of(&mut join.join_operator) else { continue };
             let names = match constraint {
-                JoinConstraint::Using(names) => names.iter().map(single_name).collect::<Result<_, _>>()?,
+                JoinConstraint::Using(names) => names.iter().map(single_name).collect::<Result<_>>()?,
                 JoinConstraint::Natural => common_names(&left, &right)?,
                 JoinConstraint::On(condition) => {
                     MergedColumns::of(left.iter().chain(&right)).replace_in(condition, self.scopes);
@@ -176,7 +173,7 @@ impl Joins<'_> {
     }
 
     /// Merges the columns of these names into the left side, and returns the condition of the join.
-    fn merge(&self, kind: Kind, names: &[Ident], left: &mut Vec<Part>, right: &mut Vec<Part>) -> Result<Expr, String> {
+    fn merge(&self, kind: Kind, names: &[Ident], left: &mut Vec<Part>, right: &mut Vec<Part>) -> Result<Expr> {
         let mut conditions = Vec::new();
         for (count, written) in names.iter().enumerate() {
             let name = exact_name(written, left.iter().chain(right.iter()));
@@ -198,7 +195,7 @@ impl Joins<'_> {
         Ok(all.unwrap_or_else(|| Expr::value(Value::Boolean(true))))
     }
 
-    fn columns_of_table(&mut self, table: &mut TableFactor) -> Result<Vec<Part>, String> {
+    fn columns_of_table(&mut self, table: &mut TableFactor) -> Result<Vec<Part>> {
         match table {
             TableFactor::NestedJoin { table_with_joins, alias: None } => return self.columns(table_with_joins),
             TableFactor::Table { args: Some(_), alias: alias @ None, .. }
@@ -212,7 +209,8 @@ impl Joins<'_> {
             _ => {}
         }
         let Relation { qualifier, outputs } = self.scopes.relation(table);
-        let table = quoted(&qualifier.ok_or("a table in a join with USING needs an alias")?);
+        let table =
+            quoted(&qualifier.ok_or_else(|| plan_datafusion_err!("a table in a join with USING needs an alias"))?);
         let columns = outputs.and_then(|outputs| {
             let columns = outputs.iter().map(|output| {
                 let value = Expr::CompoundIdentifier(vec![table.clone(), quoted(output.internal_name.as_ref()?)]);
@@ -229,15 +227,15 @@ fn quoted(name: &str) -> Ident {
     Ident::with_quote('"', name)
 }
 
-fn single_name(name: &ObjectName) -> Result<Ident, String> {
+fn single_name(name: &ObjectName) -> Result<Ident> {
     let single = if let [part] = name.0.as_slice() { part.as_ident().cloned() } else { None };
-    single.ok_or_else(|| format!("USING takes names of columns without a table: column={name}"))
+    single.ok_or_else(|| plan_datafusion_err!("USING takes names of columns without a table: column={name}"))
 }
 
-fn common_names(left: &[Part], right: &[Part]) -> Result<Vec<Ident>, String> {
+fn common_names(left: &[Part], right: &[Part]) -> Result<Vec<Ident>> {
     let names = |side: &[Part]| side.iter().map(|part| Some(part.column()?.name.clone())).collect::<Option<Vec<_>>>();
     let (Some(all), Some(others)) = (names(left), names(right)) else {
-        return Err("NATURAL JOIN needs the names of all columns: give each an alias, or write USING".to_owned());
+        return plan_err!("NATURAL JOIN needs the names of all columns: give each an alias, or write USING");
     };
     let is_hidden = |name: &String| left.iter().filter_map(Part::column).any(|it| it.is_hidden && it.name == *name);
     Ok(all.iter().filter(|name| others.contains(name) && !is_hidden(name)).map(|name| quoted(name)).collect())
@@ -252,7 +250,7 @@ fn exact_name<'a>(written: &Ident, parts: impl Iterator<Item = &'a Part>) -> Str
 }
 
 /// The place and the value of a column on one side of a join.
-fn find(parts: &[Part], name: &str, side: &str) -> Result<(usize, Expr), String> {
+fn find(parts: &[Part], name: &str, side: &str) -> Result<(usize, Expr)> {
     let (mut known, mut possible) = (Vec::new(), Vec::new());
     for (at, part) in parts.iter().enumerate() {
         match part {
@@ -265,8 +263,13 @@ fn find(parts: &[Part], name: &str, side: &str) -> Result<(usize, Expr), String>
     }
     match <[_; 1]>::try_from(if known.is_empty() { possible } else { known }) {
         Ok([found]) => Ok(found),
-        Err(found) if found.is_empty() => Err(format!("column '{name}' of USING is missing on the {side} side")),
-        Err(_) => Err(format!("column '{name}' of USING is ambiguous on the {side} side: write the join with ON")),
+        Err(found) if found.is_empty() => {
+            // DataFusion's own error, which becomes a refusal if the column is a feature that is hidden from the caller.
+            let columns = parts.iter().filter_map(Part::column).filter(|column| !column.is_hidden);
+            let valid_fields = columns.map(|column| ColumnName::new_unqualified(&column.name)).collect();
+            schema_err!(SchemaError::FieldNotFound { field: Box::new(ColumnName::new_unqualified(name)), valid_fields })
+        }
+        Err(_) => plan_err!("column '{name}' of USING is ambiguous on the {side} side: write the join with ON"),
     }
 }
 
@@ -278,14 +281,14 @@ fn remove(parts: &mut Vec<Part>, at: usize, name: &str) {
 }
 
 /// The items for `*`, without the columns that `EXCLUDE` or `EXCEPT` names.
-fn expand_star(parts: &[Part], options: WildcardAdditionalOptions) -> Result<Vec<SelectItem>, String> {
-    let unsupported = || "this form of * is not supported on a join with USING: name the columns".to_owned();
+fn expand_star(parts: &[Part], options: WildcardAdditionalOptions) -> Result<Vec<SelectItem>> {
+    let unsupported = || plan_datafusion_err!("this form of * is not supported on a join with USING: name the columns");
     if options.opt_ilike.is_some() || options.opt_replace.is_some() || options.opt_rename.is_some() {
         return Err(unsupported());
     }
     let mut written = match options.opt_exclude {
         Some(ExcludeSelectItem::Single(name)) => vec![single_name(&name)?],
-        Some(ExcludeSelectItem::Multiple(names)) => names.iter().map(single_name).collect::<Result<_, _>>()?,
+        Some(ExcludeSelectItem::Multiple(names)) => names.iter().map(single_name).collect::<Result<_>>()?,
         None => Vec::new(),
     };
     written.extend(
@@ -294,7 +297,7 @@ fn expand_star(parts: &[Part], options: WildcardAdditionalOptions) -> Result<Vec
     let excluded: Vec<String> = written.iter().map(|name| exact_name(name, parts.iter())).collect();
     if let Some(name) = excluded.iter().find(|name| !parts.iter().filter_map(Part::column).any(|it| it.name == **name))
     {
-        return Err(format!("* cannot leave out the unknown column '{name}'"));
+        return plan_err!("* cannot leave out the unknown column '{name}'");
     }
     let item = |part: &Part| match part {
         Part::Column(column) if column.is_hidden || excluded.contains(&column.name) => None,
