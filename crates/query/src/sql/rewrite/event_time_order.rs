@@ -2,7 +2,7 @@
 //!
 //! As texts, `…:00Z` comes after `…:00.5Z`, and differs from `…:00.000000000Z`. A record can have both forms, because a put
 //! keeps its text and Granary writes nine digits. A query for the latest row would then pick an overwritten row. This analyzer
-//! rule gives such texts nine digits in the keys of sorts and windows, in `min` and `max`, and where two of them are compared.
+//! rule gives such texts nine digits in the keys of sorts and windows, in `min` and `max`, and where they are compared with other texts.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -14,11 +14,12 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
-use datafusion::logical_expr::expr::AggregateFunction;
+use datafusion::logical_expr::expr::{AggregateFunction, InList, InSubquery, SetComparison};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    BinaryExpr, Distinct, DistinctOn, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Sort,
+    Between, BinaryExpr, Distinct, DistinctOn, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Sort,
+    Subquery, binary_expr, lit,
 };
 use datafusion::optimizer::AnalyzerRule;
 use granary_catalog::CatalogView;
@@ -27,8 +28,10 @@ use granary_types::{EventTime, FeatureType};
 use crate::sql::tables::computed_column::derive;
 use crate::trino::COMPARABLE;
 
-const COMPARISONS: [Operator; 6] =
-    [Operator::Eq, Operator::NotEq, Operator::Lt, Operator::LtEq, Operator::Gt, Operator::GtEq];
+/// The functions that put values together, which are then compared one after the other.
+const TUPLES: [&str; 3] = ["struct", "row", "named_struct"];
+/// The length of `2026-01-01T00:00:00`.
+const WHOLE_SECONDS_LEN: usize = 19;
 /// The aggregates and window functions that return one of their values.
 const SELECTING: [&str; 8] = ["min", "max", "first_value", "last_value", "nth_value", "any_value", "lag", "lead"];
 
@@ -58,7 +61,14 @@ impl OrderEventTimes {
             }
             Expr::Alias(alias) => self.has_event_times(&alias.expr),
             Expr::ScalarSubquery(query) => self.0.contains(&query.subquery.schema().field(0).name().to_lowercase()),
-            Expr::ScalarFunction(call) => ["coalesce", COMPARABLE].contains(&call.name()) && of_first(&call.args),
+            Expr::ScalarFunction(call) => {
+                ["coalesce", "greatest", "least", COMPARABLE].contains(&call.name())
+                    && call.args.iter().any(|argument| self.has_event_times(argument))
+            }
+            Expr::Case(case) => {
+                let results = case.when_then_expr.iter().map(|(_, result)| result);
+                results.chain(&case.else_expr).any(|result| self.has_event_times(result))
+            }
             Expr::AggregateFunction(call) => SELECTING.contains(&call.func.name()) && of_first(&call.params.args),
             Expr::WindowFunction(call) => SELECTING.contains(&call.fun.name()) && of_first(&call.params.args),
             _ => false,
@@ -105,13 +115,96 @@ impl OrderEventTimes {
     /// Gives nine digits to those of `keys` that are event times. Returns whether there were any.
     fn pad<'a>(&self, keys: impl IntoIterator<Item = &'a mut Expr>, schema: &DFSchema) -> Result<bool> {
         let mut is_changed = false;
-        for key in keys.into_iter().filter(|key| self.is_event_time(key, schema)) {
-            *key = derive("granary_instant", key.clone(), key.get_type(schema)?, DataType::Utf8, |texts| {
-                map_texts(texts, nine_digits)
-            });
-            is_changed = true;
+        for key in keys {
+            if let Some(parts) = parts_of_tuple(key) {
+                is_changed |= self.pad(parts.iter_mut().collect::<Vec<_>>(), schema)?;
+            } else if self.is_event_time(key, schema) {
+                *key = instant(key.clone(), schema)?;
+                is_changed = true;
+            }
         }
         Ok(is_changed)
+    }
+
+    /// Gives nine digits to all operands of a comparison, if they are texts and any is an event time.
+    fn pad_operands(&self, mut operands: Vec<&mut Expr>, schema: &DFSchema) -> Result<bool> {
+        if let [left, right] = operands.as_mut_slice()
+            && let (Some(left), Some(right)) = (parts_of_tuple(left), parts_of_tuple(right))
+        {
+            let mut pairs = left.iter_mut().zip(right);
+            return pairs
+                .try_fold(false, |any, (left, right)| Ok(self.pad_operands(vec![left, right], schema)? || any));
+        }
+        // A text such as '2026-01-01' compares in the same way with every form of a time.
+        let may_be_time = |operand: &Expr| match operand {
+            Expr::Literal(value, _) => value.try_as_str().flatten().is_some_and(|it| EventTime::parse_iso(it).is_ok()),
+            _ => true,
+        };
+        let is_needed = operands.iter().any(|operand| self.is_event_time(operand, schema))
+            && operands.iter().all(|operand| operand.get_type(schema).is_ok_and(|it| it.is_string() || it.is_null()))
+            && operands.iter().filter(|operand| may_be_time(operand)).count() > 1;
+        for operand in operands.into_iter().filter(|_| is_needed) {
+            *operand = instant(operand.clone(), schema)?;
+        }
+        Ok(is_needed)
+    }
+
+    /// Gives nine digits to both sides of `IN`, `ANY` or `ALL` over a subquery.
+    fn pad_subquery(&self, value: &mut Expr, query: &mut Subquery, schema: &DFSchema) -> Result<bool> {
+        let rows = Arc::clone(query.subquery.schema());
+        let [column] = &rows.columns()[..] else { return Ok(false) };
+        let column = Expr::Column(column.clone());
+        let is_needed = (self.is_event_time(value, schema) && column.get_type(&rows)?.is_string())
+            || (self.is_event_time(&column, &rows) && value.get_type(schema)?.is_string());
+        if is_needed {
+            *value = instant(value.clone(), schema)?;
+            let padded = instant(column, &rows)?.alias("granary_instant");
+            query.subquery =
+                Arc::new(LogicalPlanBuilder::from(Arc::clone(&query.subquery)).project([padded])?.build()?);
+        }
+        Ok(is_needed)
+    }
+
+    fn rewrite_comparison(&self, mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+        let bounds = self.bounds(&expr, schema);
+        let operands = match &mut expr {
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => vec![&mut **left, &mut **right],
+            Expr::Between(Between { expr, low, high, .. }) => vec![&mut **expr, &mut **low, &mut **high],
+            Expr::InList(InList { expr, list, .. }) => [&mut **expr].into_iter().chain(list).collect(),
+            _ => Vec::new(),
+        };
+        if !self.pad_operands(operands, schema)? {
+            return Ok(Transformed::no(expr));
+        }
+        Ok(Transformed::yes(bounds.into_iter().fold(expr, |exact, bound| bound.and(exact))))
+    }
+
+    /// Conditions on the text of a column that follow from its comparison with constants. Scans skip files by them.
+    fn bounds(&self, comparison: &Expr, schema: &DFSchema) -> Vec<Expr> {
+        let (time, lowest, highest) = match comparison {
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => {
+                let is_swapped = matches!(**right, Expr::Column(_));
+                let (time, op, other) = if is_swapped { (right, op.swap(), left) } else { (left, Some(*op), right) };
+                let is_lowest = matches!(op, Some(Operator::Eq | Operator::Gt | Operator::GtEq));
+                let is_highest = matches!(op, Some(Operator::Eq | Operator::Lt | Operator::LtEq));
+                (time, is_lowest.then_some(other), is_highest.then_some(other))
+            }
+            Expr::Between(Between { expr, negated: false, low, high }) => (expr, Some(low), Some(high)),
+            _ => return Vec::new(),
+        };
+        if !matches!(**time, Expr::Column(_)) || !self.is_event_time(time, schema) {
+            return Vec::new();
+        }
+        // Every form of a time sorts between its whole seconds and its whole seconds with a `Z`.
+        let second = |constant: &Expr| {
+            let cut = |text: &str| text.chars().take(WHOLE_SECONDS_LEN).collect();
+            let (constant, text) = (constant.clone(), DataType::Utf8);
+            derive("granary_second", constant, text.clone(), text, move |texts| map_texts(texts, cut))
+        };
+        let from = lowest.filter(|it| is_constant(it)).map(|it| time.clone().gt_eq(second(it)));
+        let end_of = |constant| binary_expr(second(constant), Operator::StringConcat, lit("Z"));
+        let until = highest.filter(|it| is_constant(it)).map(|it| time.clone().lt_eq(end_of(it)));
+        from.into_iter().chain(until).collect()
     }
 
     fn rewrite_expr(&self, mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
@@ -124,22 +217,24 @@ impl OrderEventTimes {
                 self.extreme_by_order(call, schema);
                 !call.params.distinct && self.pad(call.params.order_by.iter_mut().map(|sort| &mut sort.expr), schema)?
             }
-            Expr::BinaryExpr(BinaryExpr { left, op, right })
-                if COMPARISONS.contains(op)
-                    && self.is_event_time(left, schema)
-                    && self.is_event_time(right, schema) =>
+            Expr::InSubquery(InSubquery { expr, subquery, .. })
+            | Expr::SetComparison(SetComparison { expr, subquery, .. }) => self.pad_subquery(expr, subquery, schema)?,
+            Expr::ScalarFunction(call)
+                if ["greatest", "least"].contains(&call.name())
+                    && call.args.iter().any(|argument| self.is_event_time(argument, schema))
+                    && call.args.iter().all(|it| it.get_type(schema).is_ok_and(|kind| kind == DataType::Utf8)) =>
             {
-                self.pad([&mut **left, &mut **right], schema)?
+                call.args = call.args.drain(..).map(with_prefix).collect();
+                return Ok(Transformed::yes(without_prefix(expr)));
             }
-            _ => false,
+            _ => return self.rewrite_comparison(expr, schema),
         };
         Ok(Transformed::new_transformed(expr, is_changed))
     }
 
     fn rewrite_node(&self, mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let inputs = plan.inputs();
-        let mut fields = inputs.iter().flat_map(|input| input.schema().fields());
-        if !fields.any(|field| field.data_type().is_string() && self.0.contains(&field.name().to_lowercase())) {
+        if !inputs.iter().flat_map(|input| input.schema().fields()).any(|field| field.data_type().is_string()) {
             return Ok(Transformed::no(plan));
         }
         let (schema, names) = (merge_schema(&inputs), NamePreserver::new(&plan));
@@ -171,14 +266,16 @@ impl OrderEventTimes {
         if !self.is_event_time(time, schema) || time.get_type(schema)? != DataType::Utf8 {
             return Ok(false);
         }
-        let prefix = |texts: &ArrayRef| map_texts(texts, |text| format!("{}\0{text}", nine_digits(text)));
-        *time = derive("granary_prefixed_instant", time.clone(), DataType::Utf8, DataType::Utf8, prefix);
+        *time = with_prefix(time.clone());
         Ok(true)
     }
 }
 
 impl AnalyzerRule for OrderEventTimes {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        if self.0.is_empty() {
+            return Ok(plan);
+        }
         let mut rule = self.clone();
         rule.add_aliases(&plan)?;
         Ok(plan.transform_up_with_subqueries(|plan| rule.rewrite_node(plan))?.data)
@@ -194,15 +291,55 @@ fn without_prefixes(plan: LogicalPlan, columns: &HashSet<String>) -> Result<Logi
     if columns.is_empty() {
         return Ok(plan);
     }
-    let cut = |texts: &ArrayRef| map_texts(texts, |text| text.rsplit('\0').next().unwrap_or(text).to_owned());
     let restore = |column: Column| match Expr::Column(column.clone()) {
-        expr if columns.contains(&column.name) => {
-            derive("granary_text", expr, DataType::Utf8, DataType::Utf8, cut).alias(column.name)
-        }
+        expr if columns.contains(&column.name) => without_prefix(expr).alias(column.name),
         other => other,
     };
     let all: Vec<Expr> = plan.schema().columns().into_iter().map(restore).collect();
     LogicalPlanBuilder::from(plan).project(all)?.build()
+}
+
+/// Puts the form with nine digits before a text, so that the text can be ordered and then restored.
+fn with_prefix(time: Expr) -> Expr {
+    let prefix = |texts: &ArrayRef| map_texts(texts, |text| format!("{}\0{text}", nine_digits(text)));
+    derive("granary_prefixed_instant", time, DataType::Utf8, DataType::Utf8, prefix)
+}
+
+fn without_prefix(time: Expr) -> Expr {
+    // A text that is no time is its own prefix, and can contain the separator.
+    let cut = |text: &str| match text.split_once('\0') {
+        Some((prefix, rest)) if EventTime::parse_iso(prefix).is_ok() && !rest.contains('\0') => rest.to_owned(),
+        _ => text[..text.len() / 2].to_owned(),
+    };
+    derive("granary_text", time, DataType::Utf8, DataType::Utf8, move |texts| map_texts(texts, cut))
+}
+
+fn instant(time: Expr, schema: &DFSchema) -> Result<Expr> {
+    let kind = time.get_type(schema)?;
+    Ok(derive("granary_instant", time, kind, DataType::Utf8, |texts| map_texts(texts, nine_digits)))
+}
+
+fn parts_of_tuple(expr: &mut Expr) -> Option<&mut Vec<Expr>> {
+    match expr {
+        Expr::ScalarFunction(call) if TUPLES.contains(&call.name()) => Some(&mut call.args),
+        _ => None,
+    }
+}
+
+fn is_comparison(op: Operator) -> bool {
+    use Operator as Is;
+    matches!(
+        op,
+        Is::Eq | Is::NotEq | Is::Lt | Is::LtEq | Is::Gt | Is::GtEq | Is::IsDistinctFrom | Is::IsNotDistinctFrom
+    )
+}
+
+fn is_constant(expr: &Expr) -> bool {
+    let varies = |part: &Expr| {
+        Ok(part.is_volatile_node()
+            || matches!(part, Expr::Column(_) | Expr::OuterReferenceColumn(..) | Expr::ScalarSubquery(_)))
+    };
+    expr.exists(varies).is_ok_and(|varies| !varies)
 }
 
 fn nine_digits(text: &str) -> String {
