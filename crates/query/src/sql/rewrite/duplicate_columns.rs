@@ -20,9 +20,9 @@ use datafusion::logical_expr::{Expr as Planned, LogicalPlan, LogicalPlanBuilder}
 use datafusion::sql::parser::Statement;
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{
-    Cte, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, Ident, JoinOperator,
-    ObjectName, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias, TableFactor,
-    TableWithJoins, Value, WildcardAdditionalOptions,
+    Cte, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident,
+    JoinOperator, ObjectName, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias,
+    TableFactor, TableWithJoins, Value, WildcardAdditionalOptions,
 };
 
 use super::ast::{call, first_argument, folded};
@@ -168,7 +168,7 @@ impl Rewriter for NameCasts {
     }
 }
 
-/// Whether DataFusion has the same name for two items that differ in their casts.
+/// Whether DataFusion has the same name for two items or grouping keys that differ in their casts.
 fn has_equal_names_by_casts(select: &Select) -> bool {
     let mut seen: HashMap<String, String> = HashMap::new();
     let items = select.projection.iter().filter_map(|item| match item {
@@ -177,12 +177,21 @@ fn has_equal_names_by_casts(select: &Select) -> bool {
     });
     let mut has_casts = false;
     let mut differ = false;
-    for expr in items {
+    for expr in items.chain(grouping_keys(select)) {
         let text = expr.to_string();
         has_casts |= text.contains("CAST(");
         differ |= seen.insert(datafusion_name(expr), text.clone()).is_some_and(|before| before != text);
     }
     has_casts && differ
+}
+
+/// The keys of `GROUP BY`, also those in grouping sets.
+fn grouping_keys(select: &Select) -> impl Iterator<Item = &Expr> {
+    let keys = if let GroupByExpr::Expressions(keys, _) = &select.group_by { keys.as_slice() } else { &[] };
+    keys.iter().flat_map(|key| match key {
+        Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) => sets.iter().flatten().collect(),
+        key => vec![key],
+    })
 }
 
 /// A table that is defined with `WITH`.
