@@ -248,6 +248,11 @@ fn has_any(history: &LoadHistory, files: &[LoadedFile]) -> bool {
     history.loads.iter().flat_map(|load| &load.files).any(|file| files.contains(&(file.content, file.partition)))
 }
 
+/// The value of `granary_stream` in the rows of the load with this id.
+pub fn load_stream(id: &str) -> String {
+    format!("load-{id}")
+}
+
 fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Error> {
     let text =
         |text: Option<&str>| -> ArrayRef { Arc::new(std::iter::repeat_n(text, BATCH_ROWS).collect::<StringArray>()) };
@@ -255,7 +260,7 @@ fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Er
         (IS_DELETED, Arc::new(BooleanArray::from(vec![false; BATCH_ROWS])) as ArrayRef),
         (OPERATION, text(Some("put"))),
         (WRITE_ID, text(None)),
-        (STREAM, text(Some(&format!("load-{id}")))),
+        (STREAM, text(Some(&load_stream(id)))),
         (SEQUENCE, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (PRINCIPAL, text(principal)),
         (REVERTED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),

@@ -217,6 +217,8 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
             load = putting_load(cluster, dana, loaded, tmp_path)
             cluster.victim.kill()
     (cluster.directory / f"lake/_granary/jobs/running/{unsent['id']}.rows#17").write_text("left by a killed put")
+    (tmp_path / "correction.csv").write_text(rows([RECORDS - 1], 7))
+    cluster.history.granary("load", loaded, tmp_path / "correction.csv")
     cluster.remove_key(erin)
     cluster.good.call("DeleteFeatureGroup", name=purged)
     cluster.good.call("CreateFeatureGroup", **definition(purged))
@@ -226,6 +228,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
         end = ended(cluster, started)
         assert (end["state"], end["attempts"]) == ("JOB_STATE_SUCCEEDED", 2), end
     assert online(cluster, loaded, [RECORDS - 1]) == [2] and count(cluster, loaded) == 2 * RECORDS
+    assert trained(cluster, loaded, [RECORDS - 2, RECORDS - 1], [28]) == [[2], [7]], "the correction stays"
     assert ended(cluster, load)["load"]["files"] == "1"
     assert audited(cluster, load["id"]) == [("dana", "WriteHistory", "ok")]
     assert (online(cluster, reverted, [1]), trained(cluster, reverted, [1], [3])) == ([10], [[10]])

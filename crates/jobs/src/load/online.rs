@@ -11,7 +11,7 @@ use granary_ingest::columns::put_columns;
 use granary_offline_store::{Load, arrow_schema};
 use granary_query::{MemoryReservation, QueryHandle};
 use granary_router::{PutRecordsCommand, Router};
-use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup, WriteId, WriteStamp};
+use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup, Targets, WriteId, WriteStamp};
 use ring::digest::{SHA256, digest};
 
 use super::check::CheckedRows;
@@ -27,6 +27,16 @@ const RECORD_BYTES: usize = 128;
 const PUT_ROWS: usize = 1_000;
 /// The low bits of a write id count the records of a load.
 const COUNTER_BITS: u32 = 48;
+
+/// What remains to do for the newest row of a record. Of several, the first applies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Remaining {
+    /// The row was put, or a later put or delete with the same event time has replaced it in both stores.
+    Nothing,
+    /// A later load or import has replaced the row in the history, and a put to the offline store would undo that.
+    PutOnline,
+    Put,
+}
 
 /// Collects rows in a temporary file, and remembers the newest of each record.
 pub(super) struct NewestRows {
@@ -194,27 +204,23 @@ impl Context {
         resumed_from_ms: Option<u64>,
     ) -> Result<(), Error> {
         let (group, first_id) = (&rows.group, first_write_id(&rows.group, id));
-        let is_put = match resumed_from_ms {
-            None => vec![false; rows.newest_count()],
-            Some(committed_at_ms) => self.find_puts(rows, first_id, committed_at_ms).await?,
+        let remaining = match resumed_from_ms {
+            None => vec![Remaining::Put; rows.newest_count()],
+            Some(committed_at_ms) => self.find_remaining(rows, id, committed_at_ms).await?,
         };
-        job.counted_step("put the newest rows", is_put.len(), "rows");
+        job.counted_step("put the newest rows", remaining.len(), "rows");
         let (router, mut first) = (self.router.for_caller(job.caller.clone()), 0);
         for batch in rows.read(true)? {
             let (batch, mut offset) = (rows.to_batch(batch?)?, 0);
-            let runs: Vec<&[bool]> = is_put[first..][..batch.num_rows()]
+            let runs: Vec<&[Remaining]> = remaining[first..][..batch.num_rows()]
                 .chunk_by(|one, other| one == other)
                 .flat_map(|run| run.chunks(PUT_ROWS))
                 .collect();
             for run in runs {
-                if !run[0] {
-                    self.put(
-                        &router,
-                        group,
-                        &batch.slice(offset, run.len()),
-                        WriteId(first_id + (first + offset) as u128),
-                    )
-                    .await?;
+                if run[0] != Remaining::Nothing {
+                    let targets = (run[0] == Remaining::PutOnline).then_some(Targets { online: true, offline: false });
+                    let write_id = WriteId(first_id + (first + offset) as u128);
+                    self.put(&router, group, &batch.slice(offset, run.len()), write_id, targets).await?;
                 }
                 offset += run.len();
                 job.advance(run.len());
@@ -224,29 +230,28 @@ impl Context {
         Ok(())
     }
 
-    /// Which of the newest rows need no put: the history has their put, or a write of the same record and event time that
-    /// came after the load's commit, and that a put would undo. Shards remember write ids only for minutes.
-    async fn find_puts(&self, rows: &SplitRows, first_id: u128, committed_at_ms: u64) -> Result<Vec<bool>, Error> {
-        let (group, hasher) = (&rows.group, ahash::RandomState::new());
-        let (expected, mut is_put) = (rows.newest_by_event(&hasher)?, vec![false; rows.newest_count()]);
+    /// Looks in the history for the puts of the newest rows, and for rows of the same record and event time that came after
+    /// the load's commit, which a put would undo. Shards remember write ids only for minutes.
+    async fn find_remaining(&self, rows: &SplitRows, id: &str, committed_at_ms: u64) -> Result<Vec<Remaining>, Error> {
+        let (group, hasher, first_id) = (&rows.group, ahash::RandomState::new(), first_write_id(&rows.group, id));
+        let (expected, mut remaining) = (rows.newest_by_event(&hasher)?, vec![Remaining::Put; rows.newest_count()]);
         self.query.wait_until_flushed().await?;
-        let (ids, since) = (first_id..first_id + is_put.len() as u128, WriteStamp(committed_at_ms * 1_000_000));
-        let mut batches = self.query.history(group).await?.writes_with_ids_or_since(ids, since).await?;
+        let (ids, since) = (first_id..first_id + remaining.len() as u128, WriteStamp(committed_at_ms * 1_000_000));
+        let mut batches = self.query.history(group).await?.writes_with_ids_or_since(ids, since, id).await?;
         while let Some(batch) = batches.try_next().await? {
             let identifiers = cast(batch.column(0), &DataType::Utf8)?;
             let micros = batch.column(1).as_primitive::<TimestampMicrosecondType>().values().iter();
             let times = micros.zip(batch.column(2).as_primitive::<Int32Type>().values());
             let times = times.map(|(micros, nanos)| i128::from(*micros) * 1_000 + i128::from(*nanos));
-            for index in identifiers
-                .as_string::<i32>()
-                .iter()
-                .zip(times)
-                .filter_map(|event| expected.get(&hasher.hash_one(event)))
-            {
-                is_put[*index] = true;
+            for (row, event) in identifiers.as_string::<i32>().iter().zip(times).enumerate() {
+                if let Some(&index) = expected.get(&hasher.hash_one(event)) {
+                    let is_from_shard = batch.column(3).is_valid(row);
+                    let found = if is_from_shard { Remaining::Nothing } else { Remaining::PutOnline };
+                    remaining[index] = remaining[index].min(found);
+                }
             }
         }
-        Ok(is_put)
+        Ok(remaining)
     }
 
     /// Puts rows with consecutive write ids, and repeats that until all are acknowledged.
@@ -256,10 +261,16 @@ impl Context {
         group: &FeatureGroup,
         rows: &RecordBatch,
         first_id: WriteId,
+        targets: Option<Targets>,
     ) -> Result<(), ApiError> {
         let columns = put_columns(rows, group)?;
-        let command =
-            PutRecordsCommand { group: group.name.clone(), columns, write_id: Some(first_id), ..Default::default() };
+        let command = PutRecordsCommand {
+            group: group.name.clone(),
+            columns,
+            targets,
+            write_id: Some(first_id),
+            ..Default::default()
+        };
         let put = || async {
             // The router finds the group by its name, which another group may have got.
             if self.catalog.borrow().group(&group.name).is_none_or(|named| named.id != group.id) {

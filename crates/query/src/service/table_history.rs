@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::{
     EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, PRINCIPAL,
-    REVERTED_STAMP, SEQUENCE, WRITE_ID, WRITE_STAMP, WRITE_TIME,
+    REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME, load_stream,
 };
 use granary_proto::v1::RevertRequest;
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
@@ -81,8 +81,9 @@ impl TableHistory {
         })
     }
 
-    /// The record identifier, `granary_event_time` and `granary_event_nanos` of the events that have one of these write
-    /// ids, and of the puts and deletes from the stamp `since` on.
+    /// The record identifier, `granary_event_time`, `granary_event_nanos` and `granary_sequence` of the events that have one
+    /// of these write ids, and of the puts, deletes and loaded or imported rows from the stamp `since` on. The rows in the files
+    /// of the load with the id `load` are left out.
     ///
     /// # Errors
     /// If the query cannot be planned.
@@ -90,15 +91,17 @@ impl TableHistory {
         self,
         ids: Range<u128>,
         since: WriteStamp,
+        load: &str,
     ) -> BoxFuture<'static, Result<Batches, Error>> {
+        let is_of_load = ident(STREAM).eq(lit(load_stream(load)));
         Box::pin(async move {
             let [from, until] = [ids.start, ids.end].map(|id| lit(format!("{id:032x}")));
             let has_id = ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until));
             let is_marker = ident(OPERATION).in_list(vec![lit("expire"), lit("revert")], false);
-            let is_later = ident(WRITE_STAMP).gt_eq(lit(since.0.cast_signed())).and(ident(SEQUENCE).is_not_null());
+            let is_later = ident(WRITE_STAMP).gt_eq(lit(since.0.cast_signed())).and(is_of_load.is_not_true());
             let events = self.rows.filter(has_id.or(is_later.and(!is_marker)))?;
-            execute(events.select([&self.group.record_identifier_feature().name, EVENT_TIME, EVENT_NANOS].map(ident))?)
-                .await
+            let columns = [&self.group.record_identifier_feature().name, EVENT_TIME, EVENT_NANOS, SEQUENCE];
+            execute(events.select(columns.map(ident))?).await
         })
     }
 }
