@@ -11,7 +11,7 @@
 //! * [`interval_literals`] gives intervals one of SQL's two types.
 //!
 //! On the logical plan:
-//! * [`comparison_check`] refuses comparisons of texts with numbers.
+//! * [`comparison_check`] refuses comparisons of texts with numbers or dates, and of structs.
 //! * [`constant_rows`] replaces large `VALUES` lists by tables in memory.
 //! * [`event_time_order`] sorts the texts of event times as instants.
 //!
@@ -38,6 +38,7 @@ pub(crate) mod visitor;
 mod wide_selects;
 pub(crate) mod with_names;
 
+use super::workarounds::unsigned_results::SignedResults;
 use interval_literals::IntervalRewriter;
 use visitor::rewrite_statement;
 use wide_selects::remove_pipe_traces;
@@ -45,9 +46,10 @@ use wide_selects::remove_pipe_traces;
 /// Plans a statement whose columns have unique names ([`duplicate_columns::make_unique`]).
 ///
 /// # Errors
-/// When the planner refuses the statement, or when it compares texts with numbers.
+/// When the planner refuses the statement, or when [`comparison_check`] does.
 pub(crate) async fn plan(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
     let _ = rewrite_statement(&mut statement, &mut IntervalRewriter);
+    let _ = rewrite_statement(&mut statement, &mut SignedResults);
     let plan = remove_pipe_traces(state.statement_to_plan(statement).await?)?;
     comparison_check::check(&plan)?;
     Ok(plan)

@@ -28,6 +28,7 @@ mod named_windows;
 mod optimizations;
 mod range_frames;
 mod set_operations;
+pub(crate) mod unsigned_results;
 pub(crate) mod using_joins;
 mod volatile_calls;
 mod window_aggregates;
