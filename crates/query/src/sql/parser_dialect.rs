@@ -5,7 +5,11 @@
 
 use std::any::TypeId;
 
+use datafusion::sql::sqlparser::ast::Expr;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect};
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+
+use super::workarounds::is_distinct_from;
 
 /// The generic dialect with lambda functions.
 #[derive(Debug)]
@@ -23,6 +27,10 @@ impl Dialect for ParserDialect {
 
     fn supports_lambda_functions(&self) -> bool {
         true
+    }
+
+    fn parse_infix(&self, parser: &mut Parser, left: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
+        is_distinct_from::parse(parser, left, precedence)
     }
 
     fn is_delimited_identifier_start(&self, c: char) -> bool {

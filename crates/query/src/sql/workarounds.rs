@@ -23,6 +23,7 @@ pub(crate) mod function_aliases;
 mod ignore_nulls;
 mod ignored_clauses;
 mod in_subqueries;
+pub(crate) mod is_distinct_from;
 mod kept_limits;
 mod named_windows;
 mod optimizations;
