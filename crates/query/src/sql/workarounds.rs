@@ -28,6 +28,7 @@ mod kept_limits;
 mod named_windows;
 mod optimizations;
 mod range_frames;
+mod row_comparisons;
 mod set_operations;
 pub(crate) mod unsigned_results;
 pub(crate) mod using_joins;
@@ -41,6 +42,7 @@ mod window_aggregates;
 pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     ignored_clauses::resolve(statement)?;
     fetch_first::to_limit(statement)?;
+    row_comparisons::to_fields(statement)?;
     named_windows::resolve(statement)
 }
 

@@ -1,10 +1,13 @@
-//! Refuses comparisons of texts with numbers when a query is planned.
+//! Refuses comparisons of texts with numbers or dates, and of structs, when a query is planned.
 //!
 //! DataFusion would cast the texts to numbers. If a text in the column is no number, the query then fails while it
 //! reads a file, which looks as if the file were damaged. Trino does not allow such comparisons. Comparing a number
 //! with a text literal is still allowed, because the literal is converted once, while the query is planned.
+//!
+//! For a comparison with a date, DataFusion would cut the time of day off a text. In structs it takes two nulls for equal.
 
 use arrow::datatypes::DataType;
+use datafusion::common::plan_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::expr::{InList, InSubquery};
@@ -26,7 +29,7 @@ const COMPARING: [Operator; 8] = [
 /// Checks all comparisons of a plan. Must be called before DataFusion adds casts to the plan.
 ///
 /// # Errors
-/// When a text is compared with a number. The message has the operator and both types.
+/// When a text is compared with a number or a date, or a struct with anything. The message has the operator and both types.
 pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
     plan.apply_with_subqueries(|node| {
         let types = Types(node.inputs());
@@ -82,7 +85,10 @@ impl Types<'_> {
             return Ok(());
         }
         let Some(kind) = self.of(left) else { return Ok(()) };
-        if !is_text(&kind) && !kind.is_numeric() {
+        if matches!(kind, DataType::Struct(_)) && !operator.contains("DISTINCT") {
+            return plan_err!("'{operator}' cannot be applied to these rows: compare their fields");
+        }
+        if !is_text(&kind) && !is_number_or_date(&kind) {
             return Ok(());
         }
         for right in others.filter(|right| !matches!(right, Expr::BinaryExpr(_))) {
@@ -108,9 +114,16 @@ fn is_text(kind: &DataType) -> bool {
     matches!(kind, DataType::Utf8 | DataType::LargeUtf8 | DataType::Utf8View)
 }
 
+fn is_number_or_date(kind: &DataType) -> bool {
+    kind.is_numeric() || *kind == DataType::Date32
+}
+
 fn differ(operator: &str, left: &DataType, right: &DataType) -> Result<()> {
-    if (is_text(left) && right.is_numeric()) || (left.is_numeric() && is_text(right)) {
-        let message = format!("'{operator}' cannot be applied to {}, {}", type_name(left), type_name(right));
+    if (is_text(left) && is_number_or_date(right)) || (is_number_or_date(left) && is_text(right)) {
+        let mut message = format!("'{operator}' cannot be applied to {}, {}", type_name(left), type_name(right));
+        if [left, right].contains(&&DataType::Date32) {
+            message += ": cast the text to a timestamp or to a date";
+        }
         return Err(DataFusionError::External(Box::new(granary_types::Error::invalid(message))));
     }
     Ok(())
