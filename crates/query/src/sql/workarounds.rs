@@ -25,6 +25,7 @@ mod ignored_clauses;
 mod in_subqueries;
 pub(crate) mod is_distinct_from;
 mod kept_limits;
+mod lag_defaults;
 mod named_windows;
 mod optimizations;
 mod range_frames;
@@ -43,6 +44,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     ignored_clauses::resolve(statement)?;
     fetch_first::to_limit(statement)?;
     row_comparisons::to_fields(statement)?;
+    lag_defaults::to_case(statement)?;
     named_windows::resolve(statement)
 }
 
