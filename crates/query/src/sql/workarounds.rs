@@ -31,6 +31,7 @@ mod optimizations;
 mod range_frames;
 mod row_comparisons;
 mod set_operations;
+mod unnested_keys;
 pub(crate) mod unsigned_results;
 pub(crate) mod using_joins;
 mod volatile_calls;
@@ -69,6 +70,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
 fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
+    rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));
     rules.push(Arc::new(correlated_subqueries::PrepareCorrelatedSubqueries));
     rules.push(Arc::new(in_subqueries::ThreeValuedIn));
     rules.push(Arc::new(set_operations::CountCopies));
