@@ -26,6 +26,7 @@ mod in_subqueries;
 pub(crate) mod is_distinct_from;
 mod kept_limits;
 mod lag_defaults;
+mod lost_constants;
 mod named_windows;
 mod optimizations;
 mod range_frames;
@@ -55,6 +56,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
 /// When the session accepts no functions.
 pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> {
     let mut physical_rules = kept_limits::physical_optimizer_rules();
+    physical_rules.insert(0, Arc::new(lost_constants::HideConstants));
     equal_column_names::replace_rules(&mut physical_rules);
     let mut state = builder
         .with_analyzer_rules(analyzer_rules())

@@ -1,0 +1,128 @@
+//! Hides the constant columns of an input from outer joins and unions.
+//!
+//! DataFusion 55 leaves constants out of the keys of a sort. It takes a column for constant even after an outer join has added
+//! nulls to it. A union of two constants is constant in each partition, but the partitions of a sort with a limit share one
+//! threshold. In both cases `ORDER BY … LIMIT` returns the wrong rows.
+
+use std::fmt;
+use std::sync::Arc;
+
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::{JoinType, Result, Statistics};
+use datafusion::execution::TaskContext;
+use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
+use datafusion::physical_plan::union::UnionExec;
+use datafusion::physical_plan::{
+    ChildStats, ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties,
+    PlanProperties, ReplaceChildrenOptions, SendableRecordBatchStream, StatisticsArgs,
+};
+
+/// The rule for physical plans. It must run before the rules that place sorts.
+#[derive(Debug)]
+pub(super) struct HideConstants;
+
+impl PhysicalOptimizerRule for HideConstants {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        let rewrite = |node: Arc<dyn ExecutionPlan>| {
+            let (join, is_union, mut sides) = (join_type(node.as_ref()), node.is::<UnionExec>(), 0..);
+            node.map_children(|input| {
+                let gets_nulls = matches!(
+                    (join, sides.next()),
+                    (Some(JoinType::Full), _) | (Some(JoinType::Right), Some(0)) | (Some(JoinType::Left), Some(1))
+                );
+                if (is_union || gets_nulls) && !input.equivalence_properties().constants().is_empty() {
+                    return Ok(Transformed::yes(WithoutConstantsExec::above(input)));
+                }
+                Ok(Transformed::no(input))
+            })
+        };
+        Ok(plan.transform_up(rewrite)?.data)
+    }
+
+    fn name(&self) -> &'static str {
+        "hide_constants"
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+}
+
+fn join_type(node: &dyn ExecutionPlan) -> Option<JoinType> {
+    let hash = node.downcast_ref::<HashJoinExec>().map(|join| *join.join_type());
+    let nested_loop = node.downcast_ref::<NestedLoopJoinExec>().map(|join| *join.join_type());
+    hash.or(nested_loop).or(node.downcast_ref::<SortMergeJoinExec>().map(SortMergeJoinExec::join_type))
+}
+
+/// An operator that returns the batches of its input, and tells nothing about their values or order.
+#[derive(Debug)]
+struct WithoutConstantsExec {
+    input: Arc<dyn ExecutionPlan>,
+    properties: Arc<PlanProperties>,
+}
+
+impl WithoutConstantsExec {
+    fn above(input: Arc<dyn ExecutionPlan>) -> Arc<dyn ExecutionPlan> {
+        let properties = PlanProperties::clone(input.properties());
+        let properties = Arc::new(properties.with_eq_properties(EquivalenceProperties::new(input.schema())));
+        Arc::new(Self { input, properties })
+    }
+}
+
+impl DisplayAs for WithoutConstantsExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+impl ExecutionPlan for WithoutConstantsExec {
+    fn name(&self) -> &'static str {
+        "WithoutConstantsExec"
+    }
+
+    fn properties(&self) -> &Arc<PlanProperties> {
+        &self.properties
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false]
+    }
+
+    fn children(&self) -> Vec<&Arc<dyn ExecutionPlan>> {
+        vec![&self.input]
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
+    ) -> Result<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+
+    fn replace_children(
+        self: Arc<Self>,
+        children: Vec<Arc<dyn ExecutionPlan>>,
+        _: ReplaceChildrenOptions,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        Ok(Self::above(Arc::clone(&children[0])))
+    }
+
+    fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
+        self.replace_children(children, ReplaceChildrenOptions::new(ChildrenPropertiesMode::Recompute))
+    }
+
+    fn child_stats_requests(&self, partition: Option<usize>) -> Vec<ChildStats> {
+        vec![ChildStats::At(partition)]
+    }
+
+    fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        Ok(Arc::clone(&inputs[0]))
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        self.input.execute(partition, context)
+    }
+}
