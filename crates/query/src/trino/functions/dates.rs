@@ -87,6 +87,13 @@ fn integer_of_time(function: &str, types: &[DataType]) -> Result<DataType> {
 
 /// Converts timestamps of any type, dates and texts.
 pub(super) fn datetimes(array: &ArrayRef) -> Result<Vec<Option<NaiveDateTime>>> {
+    if let DataType::Timestamp(_, Some(zone)) = array.data_type()
+        && !is_utc(zone)
+    {
+        return Err(invalid_argument(format!(
+            "this function takes only times in UTC, so use extract: time_zone={zone}"
+        )));
+    }
     let array = if is_text(array.data_type()) {
         parse_literal(std::slice::from_ref(array))?
     } else {
@@ -212,10 +219,16 @@ fn date_add_type(kind: &DataType) -> DataType {
 
 fn date_add(arguments: &[ArrayRef]) -> Result<ArrayRef> {
     let (units, counts) = (texts(&arguments[0])?, integers_or_null(&arguments[1])?);
+    let is_date = *arguments[2].data_type() == DataType::Date32;
     let rows = units.iter().zip(&counts).zip(datetimes(&arguments[2])?);
     let array = timestamp_array(rows.map(|row| match row {
         ((Some(text), Some(count)), Some(time)) => {
             let moved = match unit(text)? {
+                Unit::Micros(width) if is_date && width < 86_400_000_000 => {
+                    return Err(invalid_argument(format!(
+                        "'{text}' is not a valid DATE field: cast the date to a timestamp"
+                    )));
+                }
                 Unit::Micros(width) => {
                     count.checked_mul(width).map(TimeDelta::microseconds).and_then(|by| time.checked_add_signed(by))
                 }

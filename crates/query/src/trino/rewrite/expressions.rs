@@ -5,6 +5,7 @@
 //! * `LIKE`: a backslash is an escape character only in DataFusion.
 //! * `x[i]`: Trino fails if there is no such element, DataFusion returns null.
 //! * `extract`: becomes a call of the function for the field, such as `year(x)`.
+//! * `AT TIME ZONE`: becomes a call of `at_timezone`, which refuses other zones than UTC.
 
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, CastKind, DataType, Expr, Ident, ObjectName, Subscript, UnaryOperator, Value, ValueWithSpan,
@@ -23,6 +24,10 @@ pub(crate) fn rewrite(expr: &mut Expr) {
         Expr::Extract { field, expr: time, .. } => {
             let function = field.to_string().to_lowercase();
             *expr = call(&function, vec![std::mem::replace(time.as_mut(), null())]);
+        }
+        Expr::AtTimeZone { timestamp, time_zone } => {
+            let arguments = [timestamp, time_zone].map(|argument| std::mem::replace(argument.as_mut(), null()));
+            *expr = call("at_timezone", arguments.into());
         }
         Expr::Like { pattern, escape_char, .. } => like(pattern, escape_char),
         Expr::CompoundFieldAccess { .. } => subscripts(expr),
