@@ -18,18 +18,20 @@ use datafusion::logical_expr::expr::{AggregateFunction, InList, InSubquery, SetC
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Between, BinaryExpr, Distinct, DistinctOn, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, Sort,
-    Subquery, binary_expr, lit,
+    Between, BinaryExpr, Case, Distinct, DistinctOn, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator,
+    Sort, Subquery, binary_expr, lit, when,
 };
 use datafusion::optimizer::AnalyzerRule;
 use granary_catalog::CatalogView;
 use granary_types::{EventTime, FeatureType};
 
 use crate::sql::tables::computed_column::derive;
-use crate::trino::COMPARABLE;
+use crate::trino::{COMPARABLE, VARCHAR};
 
 /// The functions that put values together, which are then compared one after the other.
 const TUPLES: [&str; 3] = ["struct", "row", "named_struct"];
+/// The functions that return one of their arguments.
+const PASSING: [&str; 6] = ["coalesce", "greatest", "least", "nullif", COMPARABLE, VARCHAR];
 /// The length of `2026-01-01T00:00:00`.
 const WHOLE_SECONDS_LEN: usize = 19;
 /// The aggregates and window functions that return one of their values.
@@ -59,11 +61,11 @@ impl OrderEventTimes {
             Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => {
                 self.0.contains(&column.name.to_lowercase())
             }
+            Expr::Cast(cast) => cast.field.data_type().is_string() && self.has_event_times(&cast.expr),
             Expr::Alias(alias) => self.has_event_times(&alias.expr),
             Expr::ScalarSubquery(query) => self.0.contains(&query.subquery.schema().field(0).name().to_lowercase()),
             Expr::ScalarFunction(call) => {
-                ["coalesce", "greatest", "least", COMPARABLE].contains(&call.name())
-                    && call.args.iter().any(|argument| self.has_event_times(argument))
+                PASSING.contains(&call.name()) && call.args.iter().any(|argument| self.has_event_times(argument))
             }
             Expr::Case(case) => {
                 let results = case.when_then_expr.iter().map(|(_, result)| result);
@@ -127,14 +129,7 @@ impl OrderEventTimes {
     }
 
     /// Gives nine digits to all operands of a comparison, if they are texts and any is an event time.
-    fn pad_operands(&self, mut operands: Vec<&mut Expr>, schema: &DFSchema) -> Result<bool> {
-        if let [left, right] = operands.as_mut_slice()
-            && let (Some(left), Some(right)) = (parts_of_tuple(left), parts_of_tuple(right))
-        {
-            let mut pairs = left.iter_mut().zip(right);
-            return pairs
-                .try_fold(false, |any, (left, right)| Ok(self.pad_operands(vec![left, right], schema)? || any));
-        }
+    fn pad_operands(&self, operands: Vec<&mut Expr>, schema: &DFSchema) -> Result<bool> {
         // A text such as '2026-01-01' compares in the same way with every form of a time.
         let may_be_time = |operand: &Expr| match operand {
             Expr::Literal(value, _) => value.try_as_str().flatten().is_some_and(|it| EventTime::parse_iso(it).is_ok()),
@@ -171,6 +166,9 @@ impl OrderEventTimes {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => vec![&mut **left, &mut **right],
             Expr::Between(Between { expr, low, high, .. }) => vec![&mut **expr, &mut **low, &mut **high],
             Expr::InList(InList { expr, list, .. }) => [&mut **expr].into_iter().chain(list).collect(),
+            Expr::Case(Case { expr: Some(expr), when_then_expr, .. }) => {
+                [&mut **expr].into_iter().chain(when_then_expr.iter_mut().map(|(when, _)| &mut **when)).collect()
+            }
             _ => Vec::new(),
         };
         if !self.pad_operands(operands, schema)? {
@@ -226,6 +224,13 @@ impl OrderEventTimes {
             {
                 call.args = call.args.drain(..).map(with_prefix).collect();
                 return Ok(Transformed::yes(without_prefix(expr)));
+            }
+            Expr::ScalarFunction(call) if call.name() == "nullif" && call.args.len() == 2 => {
+                let [mut value, mut other] = [0, 1].map(|at| call.args[at].clone());
+                if self.pad_operands(vec![&mut value, &mut other], schema)? {
+                    return Ok(Transformed::yes(when(value.eq(other).is_not_true(), call.args[0].clone()).end()?));
+                }
+                false
             }
             _ => return self.rewrite_comparison(expr, schema),
         };
@@ -320,10 +325,11 @@ fn instant(time: Expr, schema: &DFSchema) -> Result<Expr> {
 }
 
 fn parts_of_tuple(expr: &mut Expr) -> Option<&mut Vec<Expr>> {
-    match expr {
-        Expr::ScalarFunction(call) if TUPLES.contains(&call.name()) => Some(&mut call.args),
-        _ => None,
+    let Expr::ScalarFunction(call) = expr else { return None };
+    if call.name() == COMPARABLE {
+        return parts_of_tuple(call.args.first_mut()?);
     }
+    TUPLES.contains(&call.name()).then_some(&mut call.args)
 }
 
 fn is_comparison(op: Operator) -> bool {
