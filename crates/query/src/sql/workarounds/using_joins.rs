@@ -115,7 +115,7 @@ fn kind_of(join: &mut JoinOperator) -> Option<(Kind, &mut JoinConstraint)> {
 
 /// A part of the columns of a table or join.
 enum Part {
-    Column(Column),
+    Column(Box<Column>),
     /// The columns of a table whose names are not all known, except those that were merged.
     Unknown {
         table: Ident,
@@ -189,7 +189,7 @@ impl Joins<'_> {
             remove(right, at_right, &name);
             // The standard puts merged columns first. DataFusion and DuckDB leave them in their place.
             let at = if self.dialect == Dialect::Trino { count.min(left.len()) } else { at_left };
-            left.insert(at, Part::Column(Column { name, value, is_merged: true, is_hidden: false }));
+            left.insert(at, Part::Column(Box::new(Column { name, value, is_merged: true, is_hidden: false })));
         }
         let all = conditions.into_iter().reduce(|all, one| binary(all, BinaryOperator::And, one));
         Ok(all.unwrap_or_else(|| Expr::value(Value::Boolean(true))))
@@ -215,7 +215,7 @@ impl Joins<'_> {
             let columns = outputs.iter().map(|output| {
                 let value = Expr::CompoundIdentifier(vec![table.clone(), quoted(output.internal_name.as_ref()?)]);
                 let (name, is_hidden) = (output.name.clone()?, output.is_hidden);
-                Some(Part::Column(Column { name, value, is_merged: false, is_hidden }))
+                Some(Part::Column(Box::new(Column { name, value, is_merged: false, is_hidden })))
             });
             columns.collect::<Option<Vec<Part>>>()
         });
@@ -301,7 +301,7 @@ fn expand_star(parts: &[Part], options: WildcardAdditionalOptions) -> Result<Vec
     }
     let item = |part: &Part| match part {
         Part::Column(column) if column.is_hidden || excluded.contains(&column.name) => None,
-        Part::Column(Column { name, value, .. }) => Some(Ok(named(value.clone(), name))),
+        Part::Column(column) => Some(Ok(named(column.value.clone(), &column.name))),
         Part::Unknown { .. } if !excluded.is_empty() => Some(Err(unsupported())),
         Part::Unknown { table, merged } => {
             let names = merged.iter().cloned().map(ObjectName::from).collect();
