@@ -15,7 +15,8 @@ use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, ExprSchemable, L
 
 use crate::sql::type_names::type_name;
 
-const COMPARING: [Operator; 8] = [
+/// The operators that compare two values.
+pub(super) const COMPARING: [Operator; 8] = [
     Operator::Eq,
     Operator::NotEq,
     Operator::Lt,

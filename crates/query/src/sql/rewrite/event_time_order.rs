@@ -25,6 +25,7 @@ use datafusion::optimizer::AnalyzerRule;
 use granary_catalog::CatalogView;
 use granary_types::{EventTime, FeatureType};
 
+use super::comparison_check::COMPARING;
 use crate::sql::tables::computed_column::derive;
 use crate::trino::{COMPARABLE, VARCHAR};
 
@@ -163,7 +164,9 @@ impl OrderEventTimes {
     fn rewrite_comparison(&self, mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         let bounds = self.bounds(&expr, schema);
         let operands = match &mut expr {
-            Expr::BinaryExpr(BinaryExpr { left, op, right }) if is_comparison(*op) => vec![&mut **left, &mut **right],
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) if COMPARING.contains(op) => {
+                vec![&mut **left, &mut **right]
+            }
             Expr::Between(Between { expr, low, high, .. }) => vec![&mut **expr, &mut **low, &mut **high],
             Expr::InList(InList { expr, list, .. }) => [&mut **expr].into_iter().chain(list).collect(),
             Expr::Case(Case { expr: Some(expr), when_then_expr, .. }) => {
@@ -330,14 +333,6 @@ fn parts_of_tuple(expr: &mut Expr) -> Option<&mut Vec<Expr>> {
         return parts_of_tuple(call.args.first_mut()?);
     }
     TUPLES.contains(&call.name()).then_some(&mut call.args)
-}
-
-fn is_comparison(op: Operator) -> bool {
-    use Operator as Is;
-    matches!(
-        op,
-        Is::Eq | Is::NotEq | Is::Lt | Is::LtEq | Is::Gt | Is::GtEq | Is::IsDistinctFrom | Is::IsNotDistinctFrom
-    )
 }
 
 fn is_constant(expr: &Expr) -> bool {
