@@ -9,6 +9,7 @@ mod check;
 mod online;
 mod plan;
 mod receive;
+mod resume;
 
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::load_request::Part;
 use granary_proto::v1::{KnownFileState, LoadOptions, LoadRequest, LoadResponse};
+use granary_query::MemoryReservation;
 use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use serde_json::json;
 use tokio::sync::oneshot;
@@ -29,6 +31,7 @@ use self::check::RowChecker;
 use self::online::{NewestRows, SplitRows};
 use self::plan::{ListedFile, Plan, plan};
 use self::receive::{Destination, Received, Receiver, next_part};
+use self::resume::Resumption;
 use crate::Context;
 use crate::Error;
 use crate::error::unfinished;
@@ -104,7 +107,9 @@ impl Context {
                 check_resumable(&load, load.fingerprint, table.last_erasure().await?)?;
                 let rows = self.query.download_rows(&job.store.rows_path(&job.id)).await;
                 let rows = SplitRows::of_newest(&job.groups[0], rows.map_err(|error| unfinished("load", error))?)?;
-                self.complete_puts(&job, &mut table, &rows, (&id, Some(load.loaded_at_ms))).await?;
+                let (rest, _memory) = self.begin_load(&job, &table, &id).await?;
+                let resumption = Resumption { context: &self, job: &job, rows: &rows, earlier: &load };
+                complete(&mut table, &id, Box::pin(resumption.run(rest)).await).await?;
             }
             Ok(Outcome::Load(response))
         });
@@ -118,15 +123,25 @@ impl Context {
             }
             return Ok(call.into_plan());
         }
-        // Two loads leave some memory for the identifiers of their records, and for queries.
-        let memory = self.reserve_memory(job, MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3)).await?;
-        let principal = job.caller.principal().map(|it| Arc::clone(it.name()));
-        let load = call.table.begin_load(&call.options.load_id, principal, memory.size()).await?;
+        let (load, _memory) = self.begin_load(job, &call.table, &call.options.load_id).await?;
         let response = match call.options.online {
             false => Box::pin(call.load_offline(job, messages, load)).await?,
             true => Box::pin(self.load_online(job, &mut call, messages, load)).await?,
         };
         Ok(LoadResponse { known_files: call.plan.known_files, ..response })
+    }
+
+    /// Waits for memory, and returns a load with the reservation that must outlive it.
+    async fn begin_load(
+        &self,
+        job: &RunningJob,
+        table: &OfflineTable,
+        id: &str,
+    ) -> Result<(Load, MemoryReservation), Error> {
+        // Two loads leave some memory for the identifiers of their records, and for queries.
+        let memory = self.reserve_memory(job, MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3)).await?;
+        let principal = job.caller.principal().map(|it| Arc::clone(it.name()));
+        Ok((table.begin_load(id, principal, memory.size()).await?, memory))
     }
 
     async fn begin_call(&self, caller: &Caller, options: LoadOptions, is_preview: bool) -> Result<Call, Error> {
@@ -172,7 +187,7 @@ impl Context {
         if response.invalid_rows > 0 {
             return Ok(response);
         }
-        let (rows, is_first_call) = (newest.finish()?, call.plan.earlier.is_none());
+        let rows = newest.finish()?;
         let mut response = LoadResponse { online_records: rows.newest_count() as u64, ..response };
         job.step("write the files");
         let prepared = async {
@@ -194,32 +209,26 @@ impl Context {
             load.abort().await;
             return Err(error);
         }
-        if is_first_call {
-            let (state, fingerprint) = (LoadState::PutsPending, Some(rows.fingerprint));
-            let record = LoadRecord { state, files: files.clone(), fingerprint, again: call.loads_again() };
-            if load.commit(record).await? == LoadOutcome::Overtaken {
-                return call.overtaken(&Received { response, files }).await;
-            }
+        if let Some(earlier) = &call.plan.earlier {
+            let resumed = Box::pin(Resumption { context: self, job, rows: &rows, earlier }.run(load)).await;
+            complete(&mut call.table, &earlier.id, resumed).await?;
+            return Ok(response);
         }
-        let resumed_from_ms = call.plan.earlier.as_ref().map(|load| load.loaded_at_ms);
-        self.complete_puts(job, &mut call.table, &rows, (&call.options.load_id, resumed_from_ms)).await?;
+        let (state, fingerprint) = (LoadState::PutsPending, Some(rows.fingerprint));
+        let record = LoadRecord { state, files: files.clone(), fingerprint, again: call.loads_again() };
+        if load.commit(record).await? == LoadOutcome::Overtaken {
+            return call.overtaken(&Received { response, files }).await;
+        }
+        let put = Box::pin(self.put_newest(job, &rows, &call.options.load_id)).await;
+        complete(&mut call.table, &call.options.load_id, put).await?;
         Ok(response)
     }
+}
 
-    /// Puts the newest rows of a load whose files are committed, and records that in the load history.
-    async fn complete_puts(
-        &self,
-        job: &RunningJob,
-        table: &mut OfflineTable,
-        rows: &SplitRows,
-        (id, resumed_from_ms): (&str, Option<u64>),
-    ) -> Result<(), Error> {
-        let completed = async {
-            self.put_newest(job, rows, id, resumed_from_ms).await?;
-            Ok::<_, Error>(table.complete_load(id).await?)
-        };
-        Box::pin(completed).await.map_err(|error| unfinished("load", error))
-    }
+/// Records in the load history that the newest rows are online, if `written` says so.
+async fn complete(table: &mut OfflineTable, id: &str, written: Result<(), Error>) -> Result<(), Error> {
+    written.map_err(|error| unfinished("load", error))?;
+    table.complete_load(id).await.map_err(|error| unfinished("load", Error::from(error)))
 }
 
 fn operation(options: LoadOptions, group: Arc<FeatureGroup>, work: Work) -> Operation {

@@ -58,7 +58,7 @@ pub use error::Error;
 pub use iceberg::is_proposed_metadata;
 pub use import::{ImportReport, ImportSummary, ImportedFile, OutsideFile, RejectedFiles, is_data_file};
 pub use load::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
-pub use load::{Load, LoadOutcome, LoadRecord, load_stream};
+pub use load::{Load, LoadOutcome, LoadRecord};
 pub use markers::Markers;
 pub use mentions::Mentions;
 pub use optimize::{OptimizePlan, OptimizeScope, OptimizeSummary};

@@ -107,8 +107,7 @@ impl OfflineTable {
             self.refresh().await?;
             for _ in 0..attempts {
                 let mut history = self.load_history().await?;
-                let pending = history.loads.iter_mut().find(|it| it.id == id && it.state == LoadState::PutsPending);
-                let Some(pending) = pending else { return Ok(()) };
+                let Some(pending) = history.pending(id) else { return Ok(()) };
                 pending.state = LoadState::CompleteOnline;
                 self.commit_with_history(history, &[]).await?;
             }
@@ -123,13 +122,34 @@ impl Load {
     /// # Errors
     /// [`Error::Arrow`] for other columns, [`Error::ObjectStore`], [`Error::Parquet`].
     pub fn write(&mut self, features: &[ArrayRef], event_times: &[EventTime]) -> BoxFuture<'_, Result<(), Error>> {
-        let rows = self.with_provenance(features, event_times);
+        let identifiers = &features[usize::from(self.table.group.record_identifier.0)];
+        let write_times = self.write_times(identifiers, event_times);
+        let rows = self.with_provenance(features, event_times, write_times);
         Box::pin(async move { self.writer.write(rows?).await })
     }
 
-    fn with_provenance(&mut self, features: &[ArrayRef], event_times: &[EventTime]) -> Result<RecordBatch, Error> {
-        let identifiers = &features[usize::from(self.table.group.record_identifier.0)];
-        let write_times = self.write_times(identifiers, event_times);
+    /// As [`Self::write`], for rows that an interrupted load has not put. They count as written at that load's
+    /// [`PastLoad::stamp`], so they lose against the corrections that have come since. [`Self::commit_backdated`] commits them.
+    ///
+    /// # Errors
+    /// Those of [`Self::write`].
+    pub fn write_backdated(
+        &mut self,
+        features: &[ArrayRef],
+        event_times: &[EventTime],
+        stamp: WriteStamp,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        let write_times = TimestampMicrosecondArray::from_value(stamp.micros(), event_times.len());
+        let rows = self.with_provenance(features, event_times, write_times);
+        Box::pin(async move { self.writer.write(rows?).await })
+    }
+
+    fn with_provenance(
+        &self,
+        features: &[ArrayRef],
+        event_times: &[EventTime],
+        write_times: TimestampMicrosecondArray,
+    ) -> Result<RecordBatch, Error> {
         let stamps: Int64Array = write_times.unary(|micros| micros * 1_000);
         let write_times: ArrayRef = Arc::new(write_times.with_timezone("UTC"));
         let [micros, nanos] = event_time_columns(&event_times.iter().copied().map(Some).collect::<Vec<_>>());
@@ -187,7 +207,7 @@ impl Load {
             let (runtime, attempts) =
                 (self.table.warehouse.runtime().clone(), self.table.warehouse.settings().commit_attempts_max);
             let (call, features) = (runtime.random_id() as u64, self.table.group.schema.features().len());
-            let actions: Vec<Action> = self.writer.files.iter().map(|file| Action::Add(file.to_add())).collect();
+            let actions = self.actions();
             for _ in 0..attempts {
                 let mut history = self.table.load_history().await?;
                 if history.find(&self.id).is_some_and(|load| load.call == call) {
@@ -202,12 +222,52 @@ impl Load {
                     return Err(Error::LoadOutdated { reason });
                 }
                 let LoadRecord { state, files, fingerprint, .. } = record.clone();
-                let (id, loaded_at_ms, last_erasure) = (self.id.clone(), runtime.now_millis(), self.last_erasure);
-                history.push(PastLoad { id, loaded_at_ms, state, features, files, fingerprint, last_erasure, call });
+                let loaded_at_ms = runtime.now_millis().max(self.next_write_us.cast_unsigned().div_ceil(1_000));
+                let (id, last_erasure) = (self.id.clone(), self.last_erasure);
+                let has_all_rows = state == LoadState::CompleteOffline;
+                history.push(PastLoad {
+                    id,
+                    loaded_at_ms,
+                    state,
+                    has_all_rows,
+                    features,
+                    files,
+                    fingerprint,
+                    last_erasure,
+                    call,
+                });
                 self.table.commit_with_history(history, &actions).await?;
             }
             Err(Error::Busy { attempts })
         })
+    }
+
+    /// Adds the rows to the interrupted load with the same id, and sets its [`PastLoad::has_all_rows`]. If another call has
+    /// done that, or has completed the load, the files stay as orphans.
+    ///
+    /// # Errors
+    /// Those of [`Self::commit`].
+    pub fn commit_backdated(mut self) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(async move {
+            self.writer.flush().await?;
+            self.table.refresh().await?;
+            let (actions, attempts) = (self.actions(), self.table.warehouse.settings().commit_attempts_max);
+            for _ in 0..attempts {
+                let mut history = self.table.load_history().await?;
+                let Some(pending) = history.pending(&self.id).filter(|load| !load.has_all_rows) else { return Ok(()) };
+                pending.has_all_rows = true;
+                if let Some(reason) = self.why_outdated().await? {
+                    self.abort().await;
+                    return Err(Error::LoadOutdated { reason });
+                }
+                self.table.commit_with_history(history, &actions).await?;
+            }
+            Err(Error::Busy { attempts })
+        })
+    }
+
+    fn actions(&self) -> Vec<Action> {
+        self.writer.files.iter().map(|file| Action::Add(file.to_add())).collect()
     }
 
     /// Writes the last files, and waits until the clock has passed all write times. A put that follows the load then has
@@ -248,11 +308,6 @@ fn has_any(history: &LoadHistory, files: &[LoadedFile]) -> bool {
     history.loads.iter().flat_map(|load| &load.files).any(|file| files.contains(&(file.content, file.partition)))
 }
 
-/// The value of `granary_stream` in the rows of the load with this id.
-pub fn load_stream(id: &str) -> String {
-    format!("load-{id}")
-}
-
 fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Error> {
     let text =
         |text: Option<&str>| -> ArrayRef { Arc::new(std::iter::repeat_n(text, BATCH_ROWS).collect::<StringArray>()) };
@@ -260,7 +315,7 @@ fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Er
         (IS_DELETED, Arc::new(BooleanArray::from(vec![false; BATCH_ROWS])) as ArrayRef),
         (OPERATION, text(Some("put"))),
         (WRITE_ID, text(None)),
-        (STREAM, text(Some(&load_stream(id)))),
+        (STREAM, text(Some(&format!("load-{id}")))),
         (SEQUENCE, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (PRINCIPAL, text(principal)),
         (REVERTED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),

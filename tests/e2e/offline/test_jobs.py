@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from file_search import files_with
-from secured import TIME, Cluster, definition
+from secured import TIME, Cluster, definition, person
 from servers import wait_until
 from test_revert import now, online, put, trained
 
@@ -218,7 +218,13 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
             cluster.victim.kill()
     (cluster.directory / f"lake/_granary/jobs/running/{unsent['id']}.rows#17").write_text("left by a killed put")
     (tmp_path / "correction.csv").write_text(rows([RECORDS - 1], 7))
+    corrected, corrected_since = [RECORDS - 3, RECORDS - 2, RECORDS - 1], now()
     cluster.history.granary("load", loaded, tmp_path / "correction.csv")
+    cluster.good.granary("put", loaded, f"id={RECORDS - 2}", f"at={TIME}", "trips=8")
+    cluster.good.granary("delete", loaded, str(RECORDS - 3), "--event-time=2024-01-27T00:00:00Z", "--hard")
+    corrected_until = now()
+    cluster.good.granary("delete", loaded, str(RECORDS - 4), "--event-time=2023-01-01T00:00:00Z", "--hard")
+    cluster.good.call("PutRecord", **person(loaded, id=RECORDS - 5, at=TIME, trips=9), target_stores=["TARGET_STORE_ONLINE"])
     cluster.remove_key(erin)
     cluster.good.call("DeleteFeatureGroup", name=purged)
     cluster.good.call("CreateFeatureGroup", **definition(purged))
@@ -227,8 +233,12 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
     for started in (load, revert, purge):
         end = ended(cluster, started)
         assert (end["state"], end["attempts"]) == ("JOB_STATE_SUCCEEDED", 2), end
-    assert online(cluster, loaded, [RECORDS - 1]) == [2] and count(cluster, loaded) == 2 * RECORDS
-    assert trained(cluster, loaded, [RECORDS - 2, RECORDS - 1], [28]) == [[2], [7]], "the correction stays"
+    assert online(cluster, loaded, corrected) == [None, 8, 2] and count(cluster, loaded) == 2 * RECORDS + 4
+    assert online(cluster, loaded, [RECORDS - 5, RECORDS - 4]) == [9, 2], "an online-only put stays, an older delete ends nothing"
+    assert trained(cluster, loaded, corrected, [28]) == [[None], [8], [7]], "the corrections stay"
+    for window, trips in [((corrected_since, corrected_until), 2), ((since, corrected_since), None)]:
+        cluster.history.granary("feature-group", "revert", loaded, "--written-between", *window, "--apply")
+        assert (online(cluster, loaded, corrected), trained(cluster, loaded, corrected, [28])) == ([trips] * 3, [[trips]] * 3)
     assert ended(cluster, load)["load"]["files"] == "1"
     assert audited(cluster, load["id"]) == [("dana", "WriteHistory", "ok")]
     assert (online(cluster, reverted, [1]), trained(cluster, reverted, [1], [3])) == ([10], [[10]])

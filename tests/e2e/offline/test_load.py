@@ -122,7 +122,8 @@ def test_a_load_that_is_killed_among_its_puts_is_completed_by_the_next(server, n
     for left in server.data_dir.glob("**/_granary/jobs/running/*"):
         left.unlink()
     server.start()
-    assert 0 < counts(server, name)[2] < 12_000
+    put = counts(server, name)[2]
+    assert 0 < put < 12_000
     # The write id of the last put, which is still to be made, counts for nothing on another record.
     [first] = server.rows("sql", f"SELECT granary_write_id AS id FROM \"{name}\" WHERE id = 'r0' AND n > 0")
     server.output("put", name, "id=stranger", f"at={TIME}", "n=-2", f"--write-id={int(first['id'], 16) + 11_999:032x}")
@@ -131,8 +132,9 @@ def test_a_load_that_is_killed_among_its_puts_is_completed_by_the_next(server, n
     assert server.run("load", name, other, "--online", "--id=one").returncode == 5
     assert server.run("load", name, file).returncode == 5
     assert server.granary("load", name, tmp_path, "--online")["online_records"] == 12_001
-    assert counts(server, name) == (24_002, 24_002, 12_002)
-    assert value(server, name, "r11999") == -3, "the correction stands in for the row's put"
+    assert counts(server, name) == (24_003, 24_003, put + 3)
+    assert server.run("get", name, "r11998").returncode == 0
+    assert value(server, name, "r11999") == -3, "the correction wins over the row"
     assert server.granary("load", name, file, "--online", "--id=one")["already_loaded"]
 
 

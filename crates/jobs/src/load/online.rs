@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, RecordBatch, StringArray};
 use arrow::compute::{cast, filter_record_batch};
-use arrow::datatypes::{DataType, Decimal128Type, Field, Int32Type, Schema, SchemaRef, TimestampMicrosecondType};
-use futures::TryStreamExt;
+use arrow::datatypes::{DataType, Decimal128Type, Field, Schema, SchemaRef};
 use granary_ingest::columns::put_columns;
 use granary_offline_store::{Load, arrow_schema};
+use granary_query::spool::{Spool, SpooledRows};
 use granary_query::{MemoryReservation, QueryHandle};
 use granary_router::{PutRecordsCommand, Router};
-use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup, Targets, WriteId, WriteStamp};
+use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup, WriteId};
 use ring::digest::{SHA256, digest};
 
 use super::check::CheckedRows;
@@ -19,24 +19,13 @@ use crate::Context;
 use crate::Error;
 use crate::job::RunningJob;
 use crate::retry::with_retries;
-use granary_query::spool::{Spool, SpooledRows};
 
 /// The memory for a record in addition to its identifier.
 const RECORD_BYTES: usize = 128;
 /// The most records of one batch of puts. One batch at a time leaves room for other requests.
-const PUT_ROWS: usize = 1_000;
+pub(super) const PUT_ROWS: usize = 1_000;
 /// The low bits of a write id count the records of a load.
 const COUNTER_BITS: u32 = 48;
-
-/// What remains to do for the newest row of a record. Of several, the first applies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Remaining {
-    /// The row was put, or a later put or delete with the same event time has replaced it in both stores.
-    Nothing,
-    /// A later load or import has replaced the row in the history, and a put to the offline store would undo that.
-    PutOnline,
-    Put,
-}
 
 /// Collects rows in a temporary file, and remembers the newest of each record.
 pub(super) struct NewestRows {
@@ -54,7 +43,7 @@ pub(super) struct NewestRows {
 
 /// All rows of a load, and which of them are the newest of their records.
 pub(super) struct SplitRows {
-    group: Arc<FeatureGroup>,
+    pub(super) group: Arc<FeatureGroup>,
     file: SpooledRows,
     is_newest: BooleanArray,
     /// Equal for loads whose rows get the same write ids.
@@ -150,7 +139,7 @@ impl SplitRows {
     }
 
     /// As [`Self::batches`], with the event times apart from the features.
-    fn read(&self, newest: bool) -> Result<impl Iterator<Item = Result<CheckedRows, Error>> + Send, Error> {
+    pub(super) fn read(&self, newest: bool) -> Result<impl Iterator<Item = Result<CheckedRows, Error>> + Send, Error> {
         Ok(self.batches(newest)?.map(|batch| {
             let mut features = batch?.columns().to_vec();
             let nanos = features.pop().expect("the last column has the event times");
@@ -158,18 +147,6 @@ impl SplitRows {
                 nanos.as_primitive::<Decimal128Type>().values().iter().map(|nanos| EventTime::from_nanos(*nanos));
             Ok(CheckedRows { features, event_times: event_times.collect::<Result<_, _>>()? })
         }))
-    }
-
-    /// The index of each newest row, by a hash of its identifier and its event time in nanoseconds.
-    fn newest_by_event(&self, hasher: &ahash::RandomState) -> Result<HashMap<u64, usize>, Error> {
-        let (mut indexes, mut next) = (HashMap::new(), 0..);
-        for rows in self.read(true)? {
-            let CheckedRows { features, event_times } = rows?;
-            let identifiers = cast(&features[usize::from(self.group.record_identifier.0)], &DataType::Utf8)?;
-            let events = identifiers.as_string::<i32>().iter().zip(event_times.iter().map(|time| time.nanos()));
-            indexes.extend(events.map(|event| hasher.hash_one(event)).zip(&mut next));
-        }
-        Ok(indexes)
     }
 
     pub(super) async fn write_older(&self, job: &RunningJob, load: &mut Load) -> Result<(), Error> {
@@ -182,7 +159,10 @@ impl SplitRows {
     }
 
     /// The rows as a batch to put. The event time becomes a text, because a double cannot hold its nanoseconds.
-    fn to_batch(&self, CheckedRows { mut features, event_times }: CheckedRows) -> Result<RecordBatch, Error> {
+    pub(super) fn to_batch(
+        &self,
+        CheckedRows { mut features, event_times }: CheckedRows,
+    ) -> Result<RecordBatch, Error> {
         let feature = self.group.event_time_feature();
         let index = usize::from(feature.ordinal.0);
         if features[index].data_type() != &DataType::Utf8 {
@@ -195,63 +175,20 @@ impl SplitRows {
 }
 
 impl Context {
-    /// Puts the newest rows, but for those that need no put since the load was committed at `resumed_from_ms`.
-    pub(super) async fn put_newest(
-        &self,
-        job: &RunningJob,
-        rows: &SplitRows,
-        id: &str,
-        resumed_from_ms: Option<u64>,
-    ) -> Result<(), Error> {
-        let (group, first_id) = (&rows.group, first_write_id(&rows.group, id));
-        let remaining = match resumed_from_ms {
-            None => vec![Remaining::Put; rows.newest_count()],
-            Some(committed_at_ms) => self.find_remaining(rows, id, committed_at_ms).await?,
-        };
-        job.counted_step("put the newest rows", remaining.len(), "rows");
-        let (router, mut first) = (self.router.for_caller(job.caller.clone()), 0);
+    /// Puts the newest rows of a load that was just committed.
+    pub(super) async fn put_newest(&self, job: &RunningJob, rows: &SplitRows, id: &str) -> Result<(), Error> {
+        let (router, mut next_id) = (self.router.for_caller(job.caller.clone()), first_write_id(&rows.group, id));
+        job.counted_step("put the newest rows", rows.newest_count(), "rows");
         for batch in rows.read(true)? {
-            let (batch, mut offset) = (rows.to_batch(batch?)?, 0);
-            let runs: Vec<&[Remaining]> = remaining[first..][..batch.num_rows()]
-                .chunk_by(|one, other| one == other)
-                .flat_map(|run| run.chunks(PUT_ROWS))
-                .collect();
-            for run in runs {
-                if run[0] != Remaining::Nothing {
-                    let targets = (run[0] == Remaining::PutOnline).then_some(Targets { online: true, offline: false });
-                    let write_id = WriteId(first_id + (first + offset) as u128);
-                    self.put(&router, group, &batch.slice(offset, run.len()), write_id, targets).await?;
-                }
-                offset += run.len();
-                job.advance(run.len());
+            let batch = rows.to_batch(batch?)?;
+            for first in (0..batch.num_rows()).step_by(PUT_ROWS) {
+                let part = batch.slice(first, PUT_ROWS.min(batch.num_rows() - first));
+                self.put(&router, &rows.group, &part, WriteId(next_id)).await?;
+                next_id += part.num_rows() as u128;
+                job.advance(part.num_rows());
             }
-            first += offset;
         }
         Ok(())
-    }
-
-    /// Looks in the history for the puts of the newest rows, and for rows of the same record and event time that came after
-    /// the load's commit, which a put would undo. Shards remember write ids only for minutes.
-    async fn find_remaining(&self, rows: &SplitRows, id: &str, committed_at_ms: u64) -> Result<Vec<Remaining>, Error> {
-        let (group, hasher, first_id) = (&rows.group, ahash::RandomState::new(), first_write_id(&rows.group, id));
-        let (expected, mut remaining) = (rows.newest_by_event(&hasher)?, vec![Remaining::Put; rows.newest_count()]);
-        self.query.wait_until_flushed().await?;
-        let (ids, since) = (first_id..first_id + remaining.len() as u128, WriteStamp(committed_at_ms * 1_000_000));
-        let mut batches = self.query.history(group).await?.writes_with_ids_or_since(ids, since, id).await?;
-        while let Some(batch) = batches.try_next().await? {
-            let identifiers = cast(batch.column(0), &DataType::Utf8)?;
-            let micros = batch.column(1).as_primitive::<TimestampMicrosecondType>().values().iter();
-            let times = micros.zip(batch.column(2).as_primitive::<Int32Type>().values());
-            let times = times.map(|(micros, nanos)| i128::from(*micros) * 1_000 + i128::from(*nanos));
-            for (row, event) in identifiers.as_string::<i32>().iter().zip(times).enumerate() {
-                if let Some(&index) = expected.get(&hasher.hash_one(event)) {
-                    let is_from_shard = batch.column(3).is_valid(row);
-                    let found = if is_from_shard { Remaining::Nothing } else { Remaining::PutOnline };
-                    remaining[index] = remaining[index].min(found);
-                }
-            }
-        }
-        Ok(remaining)
     }
 
     /// Puts rows with consecutive write ids, and repeats that until all are acknowledged.
@@ -261,16 +198,10 @@ impl Context {
         group: &FeatureGroup,
         rows: &RecordBatch,
         first_id: WriteId,
-        targets: Option<Targets>,
     ) -> Result<(), ApiError> {
         let columns = put_columns(rows, group)?;
-        let command = PutRecordsCommand {
-            group: group.name.clone(),
-            columns,
-            targets,
-            write_id: Some(first_id),
-            ..Default::default()
-        };
+        let command =
+            PutRecordsCommand { group: group.name.clone(), columns, write_id: Some(first_id), ..Default::default() };
         let put = || async {
             // The router finds the group by its name, which another group may have got.
             if self.catalog.borrow().group(&group.name).is_none_or(|named| named.id != group.id) {
@@ -283,7 +214,7 @@ impl Context {
 }
 
 /// The write id of the first newest row of a load.
-fn first_write_id(group: &FeatureGroup, load_id: &str) -> u128 {
+pub(super) fn first_write_id(group: &FeatureGroup, load_id: &str) -> u128 {
     let hash = digest(&SHA256, format!("{}/{load_id}", group.id).as_bytes());
     let bits = u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a hash has 32 bytes"));
     bits >> COUNTER_BITS << COUNTER_BITS

@@ -271,6 +271,7 @@ mod tests {
             id: "first".to_owned(),
             loaded_at_ms: 1,
             state: LoadState::CompleteOffline,
+            has_all_rows: true,
             features: 3,
             files: vec![listed("/month=3/country=DE/0.csv", &before).entry],
             fingerprint: None,

@@ -8,7 +8,7 @@
 use deltalake_core::kernel::{Action, Transaction};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use granary_types::FeatureGroup;
+use granary_types::{FeatureGroup, WriteStamp};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
@@ -41,10 +41,13 @@ pub struct LoadHistory {
 pub struct PastLoad {
     /// Unique in the history.
     pub id: String,
-    /// When it was committed, in milliseconds since the Unix epoch.
+    /// When it was committed, in milliseconds since the Unix epoch. That is after the write times of the rows in this commit.
     pub loaded_at_ms: u64,
     /// How far it has come.
     pub state: LoadState,
+    /// Whether its files have all rows that were not put.
+    #[serde(default)]
+    pub has_all_rows: bool,
     /// The number of features that the group had.
     pub features: usize,
     /// The input, at least one file.
@@ -55,6 +58,13 @@ pub struct PastLoad {
     pub last_erasure: Option<u64>,
     /// A random number of the call that has committed the load.
     pub call: u64,
+}
+
+impl PastLoad {
+    /// The stamp of the commit: later than the stamps of its rows, and earlier than those of the writes that follow it.
+    pub fn stamp(&self) -> WriteStamp {
+        WriteStamp(self.loaded_at_ms * 1_000_000)
+    }
 }
 
 /// How far a load has come.
@@ -89,6 +99,11 @@ impl LoadHistory {
     /// The load with this id.
     pub fn find(&self, id: &str) -> Option<&PastLoad> {
         self.loads.iter().find(|load| load.id == id)
+    }
+
+    /// The load with this id, if its puts are pending.
+    pub(super) fn pending(&mut self, id: &str) -> Option<&mut PastLoad> {
+        self.loads.iter_mut().find(|load| load.id == id && load.state == LoadState::PutsPending)
     }
 
     /// Adds a load, and forgets the oldest loads while there are too many files.
@@ -259,6 +274,7 @@ mod tests {
                 id: loaded_at_ms.to_string(),
                 loaded_at_ms,
                 state: LoadState::CompleteOffline,
+                has_all_rows: true,
                 features: 2,
                 files: vec![LoadedFile::default(); files],
                 fingerprint: None,

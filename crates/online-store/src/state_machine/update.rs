@@ -72,7 +72,7 @@ impl Inner {
         let key = cell::key(write.slot, write.group, write.record.as_bytes());
         if let Some(revert) = update.revert {
             let stored = self.rows.get(&key).inspect_err(|error| self.fail(error.clone()))?;
-            if stored.map(|stored| cell::changed_at(&stored)) != Some(WriteStamp(revert.changed_at)) {
+            if stored.map(|stored| cell::changed_at(&stored)).unwrap_or_default() != WriteStamp(revert.changed_at) {
                 return Ok(settled(Status::Changed, 0, 0));
             }
             return Ok(MergeResult::Write(wire::Write { based_on: based_on.0, ..update.clone() }));

@@ -12,14 +12,14 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::{
     EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, PRINCIPAL,
-    REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME, load_stream,
+    REVERTED_STAMP, SEQUENCE, WRITE_ID, WRITE_STAMP, WRITE_TIME,
 };
 use granary_proto::v1::RevertRequest;
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
 
 use crate::Error;
 
-/// The column that says whether a revert selects an event.
+/// The column that says whether a request selects an event.
 pub const SELECTED: &str = "granary_selected";
 
 type Batches = BoxStream<'static, Result<RecordBatch, Error>>;
@@ -81,9 +81,9 @@ impl TableHistory {
         })
     }
 
-    /// The record identifier, `granary_event_time`, `granary_event_nanos` and `granary_sequence` of the events that have one
-    /// of these write ids, and of the puts, deletes and loaded or imported rows from the stamp `since` on. The rows in the files
-    /// of the load with the id `load` are left out.
+    /// The events that have one of these write ids, for which [`SELECTED`] is true, and the hard deletes and markers of
+    /// reverts after the stamp `since`. The columns are the record identifier, [`SELECTED`], and the event's time, stamp and
+    /// reverted stamp.
     ///
     /// # Errors
     /// If the query cannot be planned.
@@ -91,17 +91,18 @@ impl TableHistory {
         self,
         ids: Range<u128>,
         since: WriteStamp,
-        load: &str,
     ) -> BoxFuture<'static, Result<Batches, Error>> {
-        let is_of_load = ident(STREAM).eq(lit(load_stream(load)));
         Box::pin(async move {
             let [from, until] = [ids.start, ids.end].map(|id| lit(format!("{id:032x}")));
             let has_id = ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until));
-            let is_marker = ident(OPERATION).in_list(vec![lit("expire"), lit("revert")], false);
-            let is_later = ident(WRITE_STAMP).gt_eq(lit(since.0.cast_signed())).and(is_of_load.is_not_true());
-            let events = self.rows.filter(has_id.or(is_later.and(!is_marker)))?;
-            let columns = [&self.group.record_identifier_feature().name, EVENT_TIME, EVENT_NANOS, SEQUENCE];
-            execute(events.select(columns.map(ident))?).await
+            let is_later = ident(WRITE_STAMP).gt(lit(since.0.cast_signed()));
+            let is_delete_or_marker =
+                ident(OPERATION).eq(lit(Operation::Reset.as_str())).or(ident(REVERTED_STAMP).is_not_null());
+            let is_wanted = has_id.clone().or(is_later.and(is_delete_or_marker));
+            let identifier = self.group.record_identifier_feature().name.as_str();
+            let columns = [identifier, EVENT_TIME, EVENT_NANOS, WRITE_STAMP, REVERTED_STAMP].map(ident);
+            let columns: Vec<Expr> = columns.into_iter().chain([has_id.is_true().alias(SELECTED)]).collect();
+            execute(self.rows.filter(is_wanted)?.select(columns)?).await
         })
     }
 }

@@ -1,0 +1,246 @@
+//! Completes a load with `online` that was interrupted among its puts.
+//!
+//! A put would undo a correction or a delete that has come since the load's commit. So the remaining rows are *backdated*: both
+//! stores get them with the stamp of the commit, as if they had been put then. The history gets them first, in one commit. An
+//! online record then gets its row by a conditional write, unless it has something newer. That is safe to repeat.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use arrow::array::{Array, AsArray, BooleanArray, RecordBatch};
+use arrow::compute::{cast, filter};
+use arrow::datatypes::{DataType, Int32Type, Int64Type, TimestampMicrosecondType};
+use futures::{StreamExt, TryStreamExt, stream};
+use granary_auth::Caller;
+use granary_ingest::LocalZone;
+use granary_ingest::columns::values_of;
+use granary_offline_store::{EVENT_NANOS, EVENT_TIME, Load, PastLoad, REVERTED_STAMP, WRITE_STAMP};
+use granary_query::SELECTED;
+use granary_router::{OnlineState, RevertTarget, RevertWrite};
+use granary_types::record::RawValue;
+use granary_types::{ApiError, ErrorKind, FeatureGroup, Version, WriteId, WriteKind, WriteStamp};
+
+use super::check::CheckedRows;
+use super::online::{PUT_ROWS, SplitRows, first_write_id};
+use crate::job::RunningJob;
+use crate::retry::with_retries;
+use crate::{Context, Error};
+
+/// The number of backdated rows that are written to the online store at a time.
+const WRITES_IN_FLIGHT: usize = 256;
+/// How often a backdated row is offered to an online record that other writes keep changing.
+const ROUNDS_MAX: usize = 10;
+
+/// What the history says about the newest rows of a load. Rows are named by their index.
+struct Progress {
+    hasher: ahash::RandomState,
+    /// Each row and its event time in nanoseconds, by a hash of its identifier.
+    rows: HashMap<u64, (usize, i128)>,
+    was_put: Vec<bool>,
+    /// The hard deletes since the commit that were not reverted, by row and stamp. True if the delete ends that row.
+    hard_deletes: BTreeMap<(usize, WriteStamp), bool>,
+}
+
+/// A row for the online store.
+struct BackdatedRow {
+    index: usize,
+    identifier: String,
+    version: Version,
+    values: Vec<(String, RawValue)>,
+}
+
+/// One attempt to complete a load.
+pub(super) struct Resumption<'a> {
+    pub(super) context: &'a Context,
+    pub(super) job: &'a RunningJob,
+    pub(super) rows: &'a SplitRows,
+    pub(super) earlier: &'a PastLoad,
+}
+
+impl Resumption<'_> {
+    /// Writes the newest rows that were not put. `load` is a new load with the same id.
+    pub(super) async fn run(&self, mut load: Load) -> Result<(), Error> {
+        let mut progress = Progress::new(self.rows)?;
+        self.read_history(&mut progress).await?;
+        let is_missing: Vec<bool> = progress.was_put.iter().map(|was_put| !was_put).collect();
+        if !self.earlier.has_all_rows {
+            self.job.step("write the files");
+            for batch in self.missing_rows(&is_missing)? {
+                let (_, CheckedRows { features, event_times }) = batch?;
+                load.write_backdated(&features, &event_times, self.earlier.stamp()).await?;
+            }
+            load.commit_backdated().await?;
+        }
+        self.job.counted_step("put the newest rows", is_missing.iter().filter(|it| **it).count(), "rows");
+        for batch in self.missing_rows(&is_missing)? {
+            let (indexes, batch) = batch?;
+            for rows in backdated_rows(self.rows, &indexes, batch, self.earlier.stamp())?.chunks(PUT_ROWS) {
+                self.write_online(rows, &mut progress).await?;
+                self.job.advance(rows.len());
+            }
+        }
+        Ok(())
+    }
+
+    /// Batches of the rows that were not put, each with the indexes of its rows.
+    fn missing_rows<'a>(
+        &'a self,
+        is_missing: &'a [bool],
+    ) -> Result<impl Iterator<Item = Result<(Vec<usize>, CheckedRows), Error>> + Send + 'a, Error> {
+        let mut first = 0;
+        let batches = self.rows.read(true)?.map(move |batch| {
+            let batch = batch?;
+            let range = first..first + batch.event_times.len();
+            first = range.end;
+            Ok((
+                range.clone().filter(|index| is_missing[*index]).collect::<Vec<_>>(),
+                select(batch, &is_missing[range])?,
+            ))
+        });
+        Ok(batches.filter(|batch| !matches!(batch, Ok((indexes, _)) if indexes.is_empty())))
+    }
+
+    /// Finds the puts in the history, because shards remember write ids only for minutes.
+    async fn read_history(&self, progress: &mut Progress) -> Result<(), Error> {
+        let (query, group) = (&self.context.query, &self.rows.group);
+        query.wait_until_flushed().await?;
+        let first_id = first_write_id(group, &self.earlier.id);
+        let ids = first_id..first_id + self.rows.newest_count() as u128;
+        let mut batches = query.history(group).await?.writes_with_ids_or_since(ids, self.earlier.stamp()).await?;
+        let mut reverted = Vec::new();
+        while let Some(batch) = batches.try_next().await? {
+            progress.add(&batch, &mut reverted)?;
+        }
+        for event in reverted {
+            progress.hard_deletes.remove(&event);
+        }
+        Ok(())
+    }
+
+    /// Gives the rows to those online records that have nothing newer.
+    async fn write_online(&self, rows: &[BackdatedRow], progress: &mut Progress) -> Result<(), Error> {
+        let (Context { router, runtime, .. }, group) = (self.context, &self.rows.group);
+        // A loader need not be allowed to read, and learns nothing from these versions.
+        let (reader, writer) = (router.for_caller(Caller::trusted()), &router.for_caller(self.job.caller.clone()));
+        let identifiers: Vec<String> = rows.iter().map(|row| row.identifier.clone()).collect();
+        for _ in 0..ROUNDS_MAX {
+            let states = with_retries(runtime, || reader.online_states(group, &identifiers)).await?;
+            if rows.iter().zip(&states).any(|(row, state)| progress.has_unknown_delete(row, *state)) {
+                self.read_history(progress).await?;
+            }
+            let write = |(row, state): (&BackdatedRow, OnlineState)| {
+                let write = row.write(state, group, WriteId(runtime.random_id()));
+                progress
+                    .is_newest(row, state)
+                    .then(|| with_retries(runtime, move || writer.write_revert(write.clone())))
+            };
+            let writes: Vec<_> = rows.iter().zip(states).filter_map(write).collect();
+            let results: Vec<Result<(), ApiError>> =
+                stream::iter(writes).buffer_unordered(WRITES_IN_FLIGHT).collect().await;
+            let mut errors = results.into_iter().filter_map(Result::err).peekable();
+            if errors.peek().is_none() {
+                return Ok(());
+            }
+            if let Some(failure) = errors.find(|error| error.kind != ErrorKind::Conflict) {
+                return Err(failure.into());
+            }
+        }
+        Err(ApiError::new(ErrorKind::Conflict, "other writes keep changing a record of the load").into())
+    }
+}
+
+impl Progress {
+    fn new(newest: &SplitRows) -> Result<Self, Error> {
+        let (hasher, mut rows, mut indexes) = (ahash::RandomState::new(), HashMap::new(), 0..);
+        for batch in newest.read(true)? {
+            let CheckedRows { features, event_times } = batch?;
+            let identifiers = cast(&features[usize::from(newest.group.record_identifier.0)], &DataType::Utf8)?;
+            for ((identifier, time), index) in identifiers.as_string::<i32>().iter().zip(event_times).zip(&mut indexes)
+            {
+                rows.insert(hasher.hash_one(identifier), (index, time.nanos()));
+            }
+        }
+        let was_put = vec![false; newest.newest_count()];
+        Ok(Self { hasher, rows, was_put, hard_deletes: BTreeMap::new() })
+    }
+
+    /// Takes note of events from [`granary_query::TableHistory::writes_with_ids_or_since`], and adds to `reverted` the events
+    /// that their markers name.
+    fn add(&mut self, events: &RecordBatch, reverted: &mut Vec<(usize, WriteStamp)>) -> Result<(), Error> {
+        let column = |name| events.column_by_name(name).expect("it was selected");
+        let identifiers = cast(events.column(0), &DataType::Utf8)?;
+        let micros = column(EVENT_TIME).as_primitive::<TimestampMicrosecondType>();
+        let nanos = column(EVENT_NANOS).as_primitive::<Int32Type>();
+        let stamp = |name, event| WriteStamp(column(name).as_primitive::<Int64Type>().value(event).cast_unsigned());
+        let (has_id, names_event) = (column(SELECTED).as_boolean(), column(REVERTED_STAMP));
+        for (event, identifier) in identifiers.as_string::<i32>().iter().enumerate() {
+            let Some(&(row, row_time)) = self.rows.get(&self.hasher.hash_one(identifier)) else { continue };
+            let time = i128::from(micros.value(event)) * 1_000 + i128::from(nanos.value(event));
+            if has_id.value(event) {
+                self.was_put[row] |= time == row_time;
+            } else if names_event.is_valid(event) {
+                reverted.push((row, stamp(REVERTED_STAMP, event)));
+            } else {
+                self.hard_deletes.insert((row, stamp(WRITE_STAMP, event)), time >= row_time);
+            }
+        }
+        Ok(())
+    }
+
+    fn has_unknown_delete(&self, row: &BackdatedRow, online: OnlineState) -> bool {
+        online
+            .hard_delete
+            .is_some_and(|stamp| stamp > row.version.stamp && !self.hard_deletes.contains_key(&(row.index, stamp)))
+    }
+
+    /// Whether a record would serve the row, had the row been put at the commit. The online store does not keep the event time
+    /// of a hard delete, so a hard delete that is not in the history ends the row.
+    fn is_newest(&self, row: &BackdatedRow, online: OnlineState) -> bool {
+        let mut deletes = self.hard_deletes.range((row.index, WriteStamp(0))..(row.index + 1, WriteStamp(0)));
+        online.version < Some(row.version) && !self.has_unknown_delete(row, online) && !deletes.any(|(_, ends)| *ends)
+    }
+}
+
+impl BackdatedRow {
+    /// The write that gives this row to a record, if the record is still in the state `online`.
+    fn write(&self, online: OnlineState, group: &Arc<FeatureGroup>, write_id: WriteId) -> RevertWrite {
+        RevertWrite {
+            group: Arc::clone(group),
+            kind: WriteKind::Put,
+            values: self.values.clone(),
+            ttl_seconds: group.ttl_seconds(),
+            target: RevertTarget::Online { changed_at: online.changed_at, origin: self.version.stamp },
+            write_id,
+        }
+    }
+}
+
+fn select(CheckedRows { features, event_times }: CheckedRows, is_wanted: &[bool]) -> Result<CheckedRows, Error> {
+    let mask = BooleanArray::from(is_wanted.to_vec());
+    Ok(CheckedRows {
+        features: features.iter().map(|column| filter(column, &mask)).collect::<Result<_, _>>()?,
+        event_times: event_times.into_iter().zip(is_wanted).filter(|(_, it)| **it).map(|(time, _)| time).collect(),
+    })
+}
+
+fn backdated_rows(
+    newest: &SplitRows,
+    indexes: &[usize],
+    batch: CheckedRows,
+    stamp: WriteStamp,
+) -> Result<Vec<BackdatedRow>, Error> {
+    let (group, event_times) = (&newest.group, batch.event_times.clone());
+    let columns = values_of(group, &newest.to_batch(batch)?, LocalZone::default())?;
+    let row = |(row, event_time): (usize, _)| {
+        let values =
+            columns.iter().filter_map(|(feature, values)| Some((feature.name.clone(), Option::clone(&values[row])?)));
+        let identifier: &Option<RawValue> = &columns[usize::from(group.record_identifier.0)].1[row];
+        BackdatedRow {
+            index: indexes[row],
+            identifier: identifier.clone().expect("a checked row has an identifier").into_texts().concat(),
+            version: Version { event_time, stamp },
+            values: values.collect(),
+        }
+    };
+    Ok(event_times.into_iter().enumerate().map(row).collect())
+}
