@@ -3,23 +3,28 @@
 //! As texts, `…:00Z` comes after `…:00.5Z`, and differs from `…:00.000000000Z`. A record can have both forms, because a put
 //! keeps its text and Granary writes nine digits. A query for the latest row would then pick an overwritten row. This analyzer
 //! rule gives such texts nine digits in the keys of sorts and windows, in `min` and `max`, and where they are compared with other texts.
+//! [`groups`] does the same where equal values are put together, and [`same_digits`] refuses what is left.
+
+mod fractional;
+mod groups;
+mod same_digits;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::compute::cast;
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
-use datafusion::logical_expr::expr::{AggregateFunction, InList, InSubquery, SetComparison};
+use datafusion::logical_expr::expr::{AggregateFunction, InList, InSubquery, SetComparison, WindowFunctionParams};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Between, BinaryExpr, Case, Distinct, DistinctOn, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator,
-    Sort, Subquery, binary_expr, lit, when,
+    Projection, Sort, SortExpr, Subquery, binary_expr, lit, when,
 };
 use datafusion::optimizer::AnalyzerRule;
 use granary_catalog::CatalogView;
@@ -33,40 +38,51 @@ use crate::trino::{COMPARABLE, VARCHAR};
 const TUPLES: [&str; 3] = ["struct", "row", "named_struct"];
 /// The functions that return one of their arguments.
 const PASSING: [&str; 6] = ["coalesce", "greatest", "least", "nullif", COMPARABLE, VARCHAR];
+/// The functions of arrays that return some of their elements, besides those whose names begin with `array_`.
+const OF_ARRAYS: [&str; 7] = ["make_array", "element_at", "filter", "flatten", "reverse", "slice", "trim_array"];
 /// The length of `2026-01-01T00:00:00`.
 const WHOLE_SECONDS_LEN: usize = 19;
-/// The aggregates and window functions that return one of their values.
-const SELECTING: [&str; 8] = ["min", "max", "first_value", "last_value", "nth_value", "any_value", "lag", "lead"];
+/// The aggregates and window functions that return some of their values.
+const SELECTING: [&str; 9] =
+    ["array_agg", "min", "max", "first_value", "last_value", "nth_value", "any_value", "lag", "lead"];
 
 /// The analyzer rule, with the names of the event time features in lower case. It finds columns by these names, and by the
 /// names that a query gives them. In another column of such a name, texts that are no event time keep their order.
 ///
 /// It must run before the rules that add casts or columns of their own.
 #[derive(Debug, Clone)]
-pub(crate) struct OrderEventTimes(HashSet<String>);
+pub(crate) struct OrderEventTimes {
+    texts: HashSet<String>,
+    fractional: HashSet<String>,
+}
 
 impl OrderEventTimes {
     pub(crate) fn new(catalog: &CatalogView) -> Self {
-        let features = catalog.groups().map(|group| group.event_time_feature());
-        Self(features.filter(|it| it.kind == FeatureType::String).map(|it| it.name.to_lowercase()).collect())
+        let names = |kind| {
+            let features = catalog.groups().map(|group| group.event_time_feature());
+            features.filter(|it| it.kind == kind).map(|it| it.name.to_lowercase()).collect()
+        };
+        Self { texts: names(FeatureType::String), fractional: names(FeatureType::Fractional) }
     }
 
     fn is_event_time(&self, expr: &Expr, schema: &DFSchema) -> bool {
         self.has_event_times(expr) && expr.get_type(schema).is_ok_and(|kind| kind.is_string())
     }
 
-    /// Whether the values of an expression are those of an event time column, by the names alone.
+    /// Whether the values of an expression, or its elements, are those of an event time column, by the names alone.
     fn has_event_times(&self, expr: &Expr) -> bool {
         let of_first = |arguments: &[Expr]| arguments.first().is_some_and(|first| self.has_event_times(first));
         match expr {
             Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => {
-                self.0.contains(&column.name.to_lowercase())
+                self.texts.contains(&column.name.to_lowercase())
             }
             Expr::Cast(cast) => cast.field.data_type().is_string() && self.has_event_times(&cast.expr),
             Expr::Alias(alias) => self.has_event_times(&alias.expr),
-            Expr::ScalarSubquery(query) => self.0.contains(&query.subquery.schema().field(0).name().to_lowercase()),
+            Expr::ScalarSubquery(query) => self.texts.contains(&query.subquery.schema().field(0).name().to_lowercase()),
             Expr::ScalarFunction(call) => {
-                PASSING.contains(&call.name()) && call.args.iter().any(|argument| self.has_event_times(argument))
+                let name = call.name();
+                (PASSING.contains(&name) || OF_ARRAYS.contains(&name) || name.starts_with("array_"))
+                    && call.args.iter().any(|argument| self.has_event_times(argument))
             }
             Expr::Case(case) => {
                 let results = case.when_then_expr.iter().map(|(_, result)| result);
@@ -81,21 +97,17 @@ impl OrderEventTimes {
     /// Adds the names under which a plan passes event times on.
     fn add_aliases(&mut self, plan: &LogicalPlan) -> Result<()> {
         let mut known = 0;
-        while known < self.0.len() {
-            known = self.0.len();
+        while known < self.texts.len() {
+            known = self.texts.len();
             plan.apply_with_subqueries(|node| {
-                if let LogicalPlan::Union(union) = node {
-                    let columns =
-                        union.inputs.iter().flat_map(|it| it.schema().fields().iter().zip(union.schema.fields()));
-                    for (input, output) in columns {
-                        if self.0.contains(&input.name().to_lowercase()) {
-                            self.0.insert(output.name().to_lowercase());
-                        }
+                for (input, output) in renamed_columns(node) {
+                    if self.texts.contains(&input.name().to_lowercase()) {
+                        self.texts.insert(output.name().to_lowercase());
                     }
                 }
                 node.apply_expressions(|expr| {
                     if !matches!(expr, Expr::Column(_)) && self.has_event_times(expr) {
-                        self.0.insert(expr.qualified_name().1.to_lowercase());
+                        self.texts.insert(expr.qualified_name().1.to_lowercase());
                     }
                     Ok(TreeNodeRecursion::Continue)
                 })
@@ -127,6 +139,10 @@ impl OrderEventTimes {
             }
         }
         Ok(is_changed)
+    }
+
+    fn rewrite_order(&self, keys: &mut Vec<SortExpr>, schema: &DFSchema) -> Result<bool> {
+        Ok(self.pad(keys.iter_mut().map(|sort| &mut sort.expr), schema)? | self.add_exact_time(keys, schema)?)
     }
 
     /// Gives nine digits to all operands of a comparison, if they are texts and any is an event time.
@@ -211,12 +227,17 @@ impl OrderEventTimes {
     fn rewrite_expr(&self, mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         let is_changed = match &mut expr {
             Expr::WindowFunction(call) => {
-                let order = call.params.order_by.iter_mut().map(|sort| &mut sort.expr);
-                self.pad(call.params.partition_by.iter_mut().chain(order), schema)?
+                let WindowFunctionParams { args, partition_by, order_by, distinct, .. } = &mut call.params;
+                let is_matched = *distinct && args.iter().any(|argument| self.is_event_time(argument, schema));
+                if is_matched {
+                    same_digits::check_together(args, schema)?;
+                }
+                self.pad(partition_by, schema)? | self.rewrite_order(order_by, schema)? | is_matched
             }
+            Expr::AggregateFunction(call) if only_counts_values(call) => self.pad(&mut call.params.args, schema)?,
             Expr::AggregateFunction(call) => {
                 self.extreme_by_order(call, schema);
-                !call.params.distinct && self.pad(call.params.order_by.iter_mut().map(|sort| &mut sort.expr), schema)?
+                !call.params.distinct && self.rewrite_order(&mut call.params.order_by, schema)?
             }
             Expr::InSubquery(InSubquery { expr, subquery, .. })
             | Expr::SetComparison(SetComparison { expr, subquery, .. }) => self.pad_subquery(expr, subquery, schema)?,
@@ -235,6 +256,7 @@ impl OrderEventTimes {
                 }
                 false
             }
+            Expr::ScalarFunction(call) => self.check_digits_of_arrays(call.func.name(), &mut call.args, schema)?,
             _ => return self.rewrite_comparison(expr, schema),
         };
         Ok(Transformed::new_transformed(expr, is_changed))
@@ -242,15 +264,25 @@ impl OrderEventTimes {
 
     fn rewrite_node(&self, mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let inputs = plan.inputs();
-        if !inputs.iter().flat_map(|input| input.schema().fields()).any(|field| field.data_type().is_string()) {
+        let may_be_time = |field: &FieldRef| {
+            field.data_type().is_string()
+                || field.data_type().is_list()
+                || self.fractional.contains(&field.name().to_lowercase())
+        };
+        if !inputs.iter().flat_map(|input| input.schema().fields()).any(may_be_time) {
             return Ok(Transformed::no(plan));
         }
         let (schema, names) = (merge_schema(&inputs), NamePreserver::new(&plan));
-        if let LogicalPlan::Sort(Sort { expr: keys, .. })
-        | LogicalPlan::Distinct(Distinct::On(DistinctOn { sort_expr: Some(keys), .. })) = &mut plan
-        {
-            let is_changed = self.pad(keys.iter_mut().map(|sort| &mut sort.expr), &schema)?;
-            return Ok(Transformed::new_transformed(plan, is_changed));
+        match plan {
+            LogicalPlan::Sort(sort) => return self.rewrite_sort(sort),
+            LogicalPlan::Distinct(Distinct::On(DistinctOn { ref mut on_expr, ref mut sort_expr, .. })) => {
+                let mut is_changed = self.pad(on_expr, &schema)?;
+                if let Some(keys) = sort_expr {
+                    is_changed |= self.rewrite_order(keys, &schema)?;
+                }
+                return Ok(Transformed::new_transformed(plan, is_changed));
+            }
+            _ => {}
         }
         let mut extremes = HashSet::new();
         let rewritten = plan.map_expressions(|mut expr| {
@@ -264,7 +296,19 @@ impl OrderEventTimes {
                 rewritten
             })
         })?;
-        rewritten.map_data(|plan| without_prefixes(plan, &extremes))
+        rewritten.map_data(|plan| without_prefixes(plan, &extremes))?.transform_data(|plan| self.rewrite_groups(plan))
+    }
+
+    fn rewrite_sort(&self, mut sort: Sort) -> Result<Transformed<LogicalPlan>> {
+        let is_changed = self.rewrite_order(&mut sort.expr, sort.input.schema())?;
+        if let LogicalPlan::Projection(Projection { input, .. }) = &*sort.input
+            && self.add_exact_time(&mut sort.expr, input.schema())?
+        {
+            // The builder fetches the columns that the projection has left out.
+            let sorted = LogicalPlanBuilder::from(sort.input).sort_with_limit(sort.expr, sort.fetch)?;
+            return sorted.build().map(Transformed::yes);
+        }
+        Ok(Transformed::new_transformed(LogicalPlan::Sort(sort), is_changed))
     }
 
     /// Puts the nine digits before the argument of `min` or `max` over a window, which has no `ORDER BY` for its arguments.
@@ -281,7 +325,7 @@ impl OrderEventTimes {
 
 impl AnalyzerRule for OrderEventTimes {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        if self.0.is_empty() {
+        if self.texts.is_empty() && self.fractional.is_empty() {
             return Ok(plan);
         }
         let mut rule = self.clone();
@@ -291,6 +335,20 @@ impl AnalyzerRule for OrderEventTimes {
 
     fn name(&self) -> &str {
         "order_event_times"
+    }
+}
+
+/// The columns that a node passes on under another name without an expression, each with the column that it becomes.
+fn renamed_columns(node: &LogicalPlan) -> Vec<(&FieldRef, &FieldRef)> {
+    let outputs = node.schema().fields();
+    match node {
+        LogicalPlan::Union(union) => {
+            union.inputs.iter().flat_map(|it| it.schema().fields().iter().zip(outputs)).collect()
+        }
+        LogicalPlan::Unnest(unnest) => {
+            unnest.dependency_indices.iter().map(|index| unnest.input.schema().field(*index)).zip(outputs).collect()
+        }
+        _ => Vec::new(),
     }
 }
 
@@ -333,6 +391,10 @@ fn parts_of_tuple(expr: &mut Expr) -> Option<&mut Vec<Expr>> {
         return parts_of_tuple(call.args.first_mut()?);
     }
     TUPLES.contains(&call.name()).then_some(&mut call.args)
+}
+
+fn only_counts_values(call: &AggregateFunction) -> bool {
+    call.func.name() == "approx_distinct" || (call.func.name() == "count" && call.params.distinct)
 }
 
 fn is_constant(expr: &Expr) -> bool {
