@@ -92,6 +92,20 @@ impl OfflineTable {
         Ok(seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs))
     }
 
+    /// The event time in microseconds up to which rows have come too late: the retention has removed newer rows, and will
+    /// remove these. `None` if the table has no such rows.
+    ///
+    /// # Errors
+    /// Those of [`Self::removed_history`].
+    pub fn overdue_until_us(&self) -> Result<Option<i64>, Error> {
+        let (Some(removed), Some(horizon)) = (self.removed_history()?, self.retention_horizon()?) else {
+            return Ok(None);
+        };
+        // A file that is in no time directory may have any rows.
+        let has_none = self.expired_files().is_ok_and(|files| files.is_empty());
+        Ok((!has_none).then(|| removed.last_event_us.min(horizon.micros())))
+    }
+
     /// Sets the retention, in whole seconds. Zero keeps rows forever. [`Self::apply_retention`] removes them.
     ///
     /// # Errors
@@ -166,10 +180,14 @@ impl OfflineTable {
         self.try_commit(vec![action], operation).await.map(drop)
     }
 
-    fn expired_files(&self) -> Result<Vec<TableFile>, Error> {
+    /// The earliest event time that the retention keeps now.
+    fn retention_horizon(&self) -> Result<Option<EventTime>, Error> {
         let retention_us = self.retention()?.and_then(|retention| i64::try_from(retention.as_micros()).ok());
-        let horizon = retention_us.map(|micros| EventTime::from_micros(self.warehouse.runtime().now_micros() - micros));
-        let Some(Ok(horizon)) = horizon else { return Ok(Vec::new()) };
+        Ok(retention_us.and_then(|micros| EventTime::from_micros(self.warehouse.runtime().now_micros() - micros).ok()))
+    }
+
+    fn expired_files(&self) -> Result<Vec<TableFile>, Error> {
+        let Some(horizon) = self.retention_horizon()? else { return Ok(Vec::new()) };
         // The names of directories have a fixed width, so their order is that of their periods.
         let (first_kept, mut expired) = (directory(&self.group, horizon), Vec::new());
         for view in self.delta.snapshot()?.log_data().iter() {

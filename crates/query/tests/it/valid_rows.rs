@@ -1,6 +1,8 @@
 //! What a query for a record's latest row relies on: SQL leaves out reverted events and outdated markers of expiries, and orders
 //! event times as instants.
 
+use std::time::Duration;
+
 use granary_offline_store::{Operation, RejectedFiles};
 use granary_types::{Ttl, TtlUnit, WriteStamp};
 
@@ -117,4 +119,38 @@ async fn texts_of_event_times_are_ordered_as_instants_whatever_their_digits() {
     ] {
         assert_eq!(fixture.sql(sql).await.expect(sql).concat().join(" "), ages, "{sql}");
     }
+}
+
+#[tokio::test]
+async fn the_latest_row_goes_by_fractional_event_times_that_a_double_cannot_tell_apart() {
+    let mut fixture = Fixture::new().await;
+    let event = |(stamp, time): (u64, &str)| {
+        let values = vec![("id", "a".to_owned()), ("value", stamp.to_string()), ("event_time", time.to_owned())];
+        Event { operation: Operation::Put, stamp: stamp * 1_000, ttl: None, values }
+    };
+    let times = ["1700000000.00000005", "1700000000.00000005", "1700000000.00000001"];
+    fixture.append("readings", (1..).zip(times).map(event).collect()).await;
+    let order = "ORDER BY event_time DESC, api_invocation_time DESC, write_time DESC";
+    for sql in [
+        format!("SELECT value FROM readings {order} LIMIT 1"),
+        format!("SELECT DISTINCT ON (id) value FROM readings {}", order.replace("BY", "BY id,")),
+        format!("SELECT first_value(value {order}) FROM readings"),
+        format!(
+            "SELECT value FROM (SELECT *, row_number() OVER (PARTITION BY id {order}) AS n FROM readings r) WHERE n = 1"
+        ),
+    ] {
+        assert_eq!(fixture.sql(&sql).await.expect(&sql), [["2.0"]], "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn a_late_event_does_not_stand_in_for_the_newer_event_that_retention_has_removed() {
+    let mut fixture = Fixture::new().await;
+    fixture.append("customers", vec![event(1, "a", 5, 0)]).await;
+    let mut table = fixture.table("customers").await;
+    table.set_retention(Duration::from_hours(24)).await.expect("a retention");
+    assert_eq!(table.apply_retention().await.expect("a removal"), 1);
+    fixture.append("customers", vec![event(2, "a", 3, 0), event(3, "b", 6, 0)]).await;
+    assert_eq!(rows(&mut fixture, "customers").await, "b06p");
+    assert_eq!(rows(&mut fixture, r#""customers$raw""#).await, "a03p b06p");
 }

@@ -282,7 +282,8 @@ impl QueryTables {
                 (Content::Rows, _) => {
                     let Scannable { provider, table } = self.open_scannable(group, as_of).await?;
                     let markers = table.as_ref().map(OfflineTable::markers).transpose()?.unwrap_or_default();
-                    Ok(valid_rows::provider(provider, group, &markers)?)
+                    let overdue_until_us = table.as_ref().map(OfflineTable::overdue_until_us).transpose()?.flatten();
+                    Ok(valid_rows::provider(provider, group, &markers, overdue_until_us)?)
                 }
                 (Content::RawRows, _) => Ok(self.open_scannable(group, as_of).await?.provider),
                 (Content::Versions, _) => self.open_versions(group, as_of).await,

@@ -4,8 +4,10 @@
 //! * The marker of an expiry counts only if the record's newest event until then is a put that expires at that moment. An
 //!   event that arrived later may have kept the record alive, and a query for the latest row would then miss a record that is
 //!   served. The put may also have been reverted, or removed by the retention.
+//! * A late event that is older than events which the retention has removed would seem to be its record's latest. It is
+//!   left out until the retention removes it too.
 //!
-//! Both steps sort, and do not join, because only a sort can spill. They sort only rows that may be affected.
+//! The first two steps sort, and do not join, because only a sort can spill. They sort only rows that may be affected.
 //! `"<name>$raw"` has all rows, and point-in-time joins and jobs read those.
 
 use std::sync::Arc;
@@ -35,16 +37,22 @@ const RANGES_MAX: usize = 16;
 const RUNNING: &str = "granary_running";
 const PREVIOUS: &str = "granary_previous";
 
-/// The rows of `table` that count. `markers` are those of its files.
+/// The rows of `table` that count. `markers` are those of its files, and `overdue_until_us` is
+/// [`granary_offline_store::OfflineTable::overdue_until_us`].
 pub(super) fn provider(
     table: Arc<dyn TableProvider>,
     group: &FeatureGroup,
     markers: &[Markers],
+    overdue_until_us: Option<i64>,
 ) -> Result<Arc<dyn TableProvider>> {
-    if markers.is_empty() {
+    if markers.is_empty() && overdue_until_us.is_none() {
         return Ok(table);
     }
     let mut rows = LogicalPlanBuilder::scan("raw", provider_as_source(table), None)?.build()?;
+    if overdue_until_us.is_some() {
+        let until = lit(ScalarValue::TimestampMicrosecond(overdue_until_us, Some("UTC".into())));
+        rows = LogicalPlanBuilder::new(rows).filter(ident(EVENT_TIME).gt(until))?.build()?;
+    }
     let ranges = join_ranges(markers.iter().filter_map(|markers| markers.reverted_stamps).collect());
     let is_in = |(first, last): (WriteStamp, WriteStamp)| {
         ident(WRITE_STAMP).between(lit(first.0.cast_signed()), lit(last.0.cast_signed()))
