@@ -26,6 +26,7 @@ mod in_subqueries;
 pub(crate) mod is_distinct_from;
 mod kept_limits;
 mod lag_defaults;
+mod lateral_unnest;
 mod lost_constants;
 mod named_windows;
 mod optimizations;
@@ -44,6 +45,7 @@ mod window_aggregates;
 /// For a clause that DataFusion would get wrong, and that cannot be repaired.
 pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     ignored_clauses::resolve(statement)?;
+    lateral_unnest::add_arrays(statement);
     fetch_first::to_limit(statement)?;
     row_comparisons::to_fields(statement)?;
     lag_defaults::to_case(statement)?;
@@ -73,6 +75,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
     rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));
+    rules.insert(0, Arc::new(lateral_unnest::UnnestLeftSide));
     rules.push(Arc::new(correlated_subqueries::PrepareCorrelatedSubqueries));
     rules.push(Arc::new(in_subqueries::ThreeValuedIn));
     rules.push(Arc::new(set_operations::CountCopies));

@@ -14,7 +14,7 @@ use arrow::array::{
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{SortOptions, concat, take};
-use arrow::datatypes::{DataType, Field, Fields, Float64Type};
+use arrow::datatypes::{DataType, Field, Fields, Float64Type, Int64Type};
 use datafusion::error::Result;
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::logical_expr::binary::comparison_coercion;
@@ -23,6 +23,8 @@ use super::udf::{function, integers, invalid_argument, is_text, strict_cast, tex
 
 /// The function for `x[i]` and `m[k]`. Unlike `element_at`, it fails if there is no such element.
 pub(crate) const SUBSCRIPT: &str = "granary_subscript";
+/// Implements `WITH ORDINALITY`: the numbers from 1 to the length of the longest argument.
+pub(crate) const POSITIONS: &str = "granary_positions";
 /// Implements `map_agg`.
 pub(crate) const MAP_OF_PAIRS: &str = "granary_map_of_pairs";
 /// Implements `multimap_agg`.
@@ -49,6 +51,7 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
         function("contains", &[2], |name, types| search_type(name, types, DataType::Boolean), contains),
         function("element_at", &[2], member_type, |a| members(a, false)),
         function(SUBSCRIPT, &[2], |_, types| member_type("[]", types), |a| members(a, true)),
+        function(POSITIONS, &[1, 2, 3, 4, 5, 6, 7, 8], |_, _| Ok(DataType::new_list(DataType::Int64, true)), positions),
         function("cardinality", &[1], cardinality_type, cardinality),
         function("slice", &[3], list_type, slice),
         function("trim_array", &[2], list_type, trim_array),
@@ -293,6 +296,13 @@ fn values_of_keys(maps: &MapArray, wanted: &ArrayRef, strict: bool) -> Result<Ar
         }
     });
     Ok(take(maps.values(), &found.collect::<Result<UInt64Array>>()?, None)?)
+}
+
+fn positions(arguments: &[ArrayRef]) -> Result<ArrayRef> {
+    let lists = arguments.iter().map(as_list).collect::<Result<Vec<_>>>()?;
+    let longest = |row| lists.iter().filter(|list| list.is_valid(row)).map(|list| list.value_length(row)).max();
+    let rows = (0..arguments[0].len()).map(|row| Some((1..=i64::from(longest(row).unwrap_or(0))).map(Some)));
+    Ok(Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(rows)))
 }
 
 fn cardinality(arguments: &[ArrayRef]) -> Result<ArrayRef> {
