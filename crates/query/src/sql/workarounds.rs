@@ -31,6 +31,7 @@ mod lost_constants;
 mod named_windows;
 mod optimizations;
 mod range_frames;
+mod recursive_queries;
 mod row_comparisons;
 mod set_operations;
 mod unnested_keys;
@@ -46,6 +47,7 @@ mod window_aggregates;
 pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     ignored_clauses::resolve(statement)?;
     lateral_unnest::add_arrays(statement);
+    recursive_queries::wrap_steps(statement)?;
     fetch_first::to_limit(statement)?;
     row_comparisons::to_fields(statement)?;
     lag_defaults::to_case(statement)?;
@@ -76,6 +78,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
     rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));
     rules.insert(0, Arc::new(lateral_unnest::UnnestLeftSide));
+    rules.push(Arc::new(recursive_queries::CheckStepTypes));
     rules.push(Arc::new(correlated_subqueries::PrepareCorrelatedSubqueries));
     rules.push(Arc::new(in_subqueries::ThreeValuedIn));
     rules.push(Arc::new(set_operations::CountCopies));
