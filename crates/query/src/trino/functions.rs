@@ -21,6 +21,7 @@ mod json;
 mod json_path;
 pub(crate) mod numbers;
 mod regexp;
+mod sequence;
 pub(crate) mod strings;
 pub(crate) mod try_function;
 mod type_of;
@@ -40,6 +41,7 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     functions.extend(json::all());
     functions.extend(numbers::all());
     functions.extend(regexp::all());
+    functions.push(sequence::sequence());
     functions.extend(strings::all());
     functions.extend(urls::all());
     functions

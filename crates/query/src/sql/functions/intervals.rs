@@ -39,7 +39,8 @@ pub fn interval_texts(array: &ArrayRef) -> Result<Option<StringArray>, ArrowErro
     Ok(Some(parts.iter().map(|parts| parts.map(text)).collect()))
 }
 
-fn month_day_nanos(array: &ArrayRef) -> Result<PrimitiveArray<IntervalMonthDayNanoType>, ArrowError> {
+/// Converts intervals of any type. A duration is split into its days and the rest.
+pub(crate) fn month_day_nanos(array: &ArrayRef) -> Result<PrimitiveArray<IntervalMonthDayNanoType>, ArrowError> {
     if let DataType::Duration(unit) = array.data_type() {
         let units = cast(array, &DataType::Int64)?;
         let (per_day, nanos) = (86_400 * per_second(*unit), 1_000_000_000 / per_second(*unit));

@@ -14,7 +14,7 @@ use super::ast::{binary, null, number};
 use super::visitor::Rewriter;
 
 /// Functions whose step must have DataFusion's own type of intervals.
-const STEP_FUNCTIONS: [&str; 4] = ["sequence", "generate_series", "range", "date_bin"];
+const STEP_FUNCTIONS: [&str; 3] = ["generate_series", "range", "date_bin"];
 
 /// Rewrites the interval literals of a statement.
 pub(crate) struct IntervalRewriter;

@@ -16,7 +16,7 @@ use crate::trino::functions::numbers::COMPARABLE;
 use crate::trino::functions::try_function::TRY;
 
 /// Functions that have other names in DataFusion.
-const RENAMED: [(&str, &str); 14] = [
+const RENAMED: [(&str, &str); 13] = [
     ("approx_percentile", "approx_percentile_cont"),
     ("arbitrary", "any_value"),
     ("array_join", "array_to_string"),
@@ -28,7 +28,6 @@ const RENAMED: [(&str, &str); 14] = [
     ("every", "bool_and"),
     ("filter", "array_filter"),
     ("rand", "random"),
-    ("sequence", "generate_series"),
     ("transform", "array_transform"),
     ("truncate", "trunc"),
 ];
