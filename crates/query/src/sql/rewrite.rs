@@ -31,6 +31,7 @@ pub(crate) mod constants;
 pub(crate) mod describe;
 pub(crate) mod duplicate_columns;
 pub(crate) mod event_time_order;
+pub(crate) mod expressions;
 mod interval_literals;
 pub(crate) mod relation;
 pub(crate) mod time_travel;

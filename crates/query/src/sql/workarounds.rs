@@ -14,6 +14,7 @@ use datafusion::sql::parser::Statement;
 mod aggregates;
 pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
+mod duration_parts;
 mod equal_column_names;
 mod fetch_first;
 pub(crate) mod file_statistics;
@@ -79,6 +80,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));
     rules.insert(0, Arc::new(lateral_unnest::UnnestLeftSide));
     rules.push(Arc::new(recursive_queries::CheckStepTypes));
+    rules.push(Arc::new(duration_parts::SplitDurations));
     rules.push(Arc::new(correlated_subqueries::PrepareCorrelatedSubqueries));
     rules.push(Arc::new(in_subqueries::ThreeValuedIn));
     rules.push(Arc::new(set_operations::CountCopies));

@@ -5,14 +5,16 @@
 //! with a text literal is still allowed, because the literal is converted once, while the query is planned.
 //!
 //! For a comparison with a date, DataFusion would cut the time of day off a text. In structs it takes two nulls for equal.
+//! It compares intervals part by part, so a month would be longer than 45 days.
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::plan_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::expr::{InList, InSubquery};
 use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator};
 
+use crate::sql::functions::intervals::is_interval;
 use crate::sql::type_names::type_name;
 
 /// The operators that compare two values.
@@ -89,12 +91,12 @@ impl Types<'_> {
         if matches!(kind, DataType::Struct(_)) && !operator.contains("DISTINCT") {
             return plan_err!("'{operator}' cannot be applied to these rows: compare their fields");
         }
-        if !is_text(&kind) && !is_number_or_date(&kind) {
+        if !is_text(&kind) && !is_number_or_date(&kind) && !is_interval(&kind) {
             return Ok(());
         }
         for right in others.filter(|right| !matches!(right, Expr::BinaryExpr(_))) {
             let text = if is_text(&kind) { left } else { right };
-            if !matches!(text, Expr::Literal(..))
+            if (is_interval(&kind) || !matches!(text, Expr::Literal(..)))
                 && let Some(other) = self.of(right)
             {
                 differ(operator, &kind, &other)?;
@@ -120,6 +122,17 @@ fn is_number_or_date(kind: &DataType) -> bool {
 }
 
 fn differ(operator: &str, left: &DataType, right: &DataType) -> Result<()> {
+    let have_one_unit = matches!(
+        (left, right),
+        (DataType::Duration(_), DataType::Duration(_))
+            | (DataType::Interval(IntervalUnit::YearMonth), DataType::Interval(IntervalUnit::YearMonth))
+    );
+    if is_interval(left) && (is_interval(right) || is_text(right)) && !have_one_unit {
+        return plan_err!(
+            "'{operator}' compares intervals only if both are written as INTERVAL in days or less, or both in months: \
+             add them to a time, and compare the times"
+        );
+    }
     if (is_text(left) && is_number_or_date(right)) || (is_number_or_date(left) && is_text(right)) {
         let mut message = format!("'{operator}' cannot be applied to {}, {}", type_name(left), type_name(right));
         if [left, right].contains(&&DataType::Date32) {

@@ -8,7 +8,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray, Date32Array, Float64Array, Int64Array, StringArray, TimestampMicrosecondArray,
 };
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Date32Type, Float64Type, TimeUnit, TimestampMicrosecondType};
+use arrow::datatypes::{DataType, Date32Type, Float64Type, Int64Type, TimeUnit, TimestampMicrosecondType};
 use chrono::{Datelike, Days, Months, NaiveDate, NaiveDateTime, TimeDelta, Timelike};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::ScalarUDF;
@@ -57,15 +57,15 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         part("week_of_year", |a| date_part(a, |time| time.iso_week().week().into())),
         function("year_of_week", &[1], integer_of_time, |a| date_part(a, |time| time.iso_week().year().into())),
         function("yow", &[1], integer_of_time, |a| date_part(a, |time| time.iso_week().year().into())),
-        part("day", |a| date_part(a, |time| time.day().into())),
+        part("day", |a| time_part(a, |time| time.day().into(), |length| length.num_days())),
         part("day_of_month", |a| date_part(a, |time| time.day().into())),
         part("day_of_week", |a| date_part(a, |time| time.weekday().number_from_monday().into())),
         function("dow", &[1], integer_of_time, |a| date_part(a, |time| time.weekday().number_from_monday().into())),
         part("day_of_year", |a| date_part(a, |time| time.ordinal().into())),
         function("doy", &[1], integer_of_time, |a| date_part(a, |time| time.ordinal().into())),
-        part("hour", |a| date_part(a, |time| time.hour().into())),
-        part("minute", |a| date_part(a, |time| time.minute().into())),
-        part("second", |a| date_part(a, |time| time.second().into())),
+        part("hour", |a| time_part(a, |time| time.hour().into(), |length| length.num_hours() % 24)),
+        part("minute", |a| time_part(a, |time| time.minute().into(), |length| length.num_minutes() % 60)),
+        part("second", |a| time_part(a, |time| time.second().into(), |length| length.num_seconds() % 60)),
         function("millisecond", &[1], integer_of_time, |a| {
             date_part(a, |time| i64::from(time.nanosecond() / 1_000_000 % 1_000))
         }),
@@ -344,10 +344,22 @@ fn date_part(arguments: &[ArrayRef], part: fn(NaiveDateTime) -> i64) -> Result<A
     Ok(Arc::new(datetimes(&arguments[0])?.into_iter().map(|time| time.map(part)).collect::<Int64Array>()))
 }
 
+/// A part that differences of times have too.
+fn time_part(
+    arguments: &[ArrayRef],
+    of_time: fn(NaiveDateTime) -> i64,
+    of_length: fn(TimeDelta) -> i64,
+) -> Result<ArrayRef> {
+    if !matches!(arguments[0].data_type(), DataType::Duration(_)) {
+        return date_part(arguments, of_time);
+    }
+    let micros = cast(&cast(&arguments[0], &DataType::Duration(TimeUnit::Microsecond))?, &DataType::Int64)?;
+    let part = |micros| of_length(TimeDelta::microseconds(micros));
+    Ok(Arc::new(micros.as_primitive::<Int64Type>().unary::<_, Int64Type>(part)))
+}
+
 #[cfg(test)]
 mod tests {
-    use arrow::datatypes::Int64Type;
-
     use super::*;
 
     fn at(micros: i64) -> ArrayRef {
