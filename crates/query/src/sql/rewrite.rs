@@ -25,7 +25,7 @@ use datafusion::sql::parser::Statement;
 
 pub(crate) mod ast;
 pub(crate) mod column_case;
-mod comparison_check;
+pub(crate) mod comparison_check;
 pub(crate) mod constant_rows;
 pub(crate) mod constants;
 pub(crate) mod describe;

@@ -16,6 +16,7 @@ pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
 mod duration_parts;
 mod equal_column_names;
+mod far_dates;
 mod fetch_first;
 pub(crate) mod file_statistics;
 mod filters_on_totals;
@@ -76,6 +77,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
 
 fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
+    rules.insert(0, Arc::new(far_dates::CompareFarDates));
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
     rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));
     rules.insert(0, Arc::new(lateral_unnest::UnnestLeftSide));

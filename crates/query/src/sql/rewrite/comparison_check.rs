@@ -18,7 +18,7 @@ use crate::sql::functions::intervals::is_interval;
 use crate::sql::type_names::type_name;
 
 /// The operators that compare two values.
-pub(super) const COMPARING: [Operator; 8] = [
+pub(crate) const COMPARING: [Operator; 8] = [
     Operator::Eq,
     Operator::NotEq,
     Operator::Lt,
