@@ -32,6 +32,7 @@ mod lateral_unnest;
 mod lost_constants;
 mod named_windows;
 mod optimizations;
+mod ordered_aggregates;
 mod patterns;
 mod range_frames;
 mod recursive_queries;
@@ -52,6 +53,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     lateral_unnest::add_arrays(statement);
     recursive_queries::wrap_steps(statement)?;
     patterns::repair(statement)?;
+    ordered_aggregates::to_aliases(statement);
     fetch_first::to_limit(statement)?;
     row_comparisons::to_fields(statement)?;
     lag_defaults::to_case(statement)?;
