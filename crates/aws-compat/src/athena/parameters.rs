@@ -19,7 +19,10 @@ pub(super) fn bind(sql: &str, parameters: &[String]) -> Result<String, String> {
         let (here, after) = rest.split_at(len);
         if c == '?' {
             marks += 1;
-            out.push_str(values.next().map_or(here, String::as_str));
+            match values.next() {
+                Some(value) if needs_parentheses(value) => out.extend(["(", value, ")"]),
+                value => out.push_str(value.map_or(here, String::as_str)),
+            }
         } else {
             out.push_str(here);
         }
@@ -29,6 +32,15 @@ pub(super) fn bind(sql: &str, parameters: &[String]) -> Result<String, String> {
         return Ok(out);
     }
     Err(format!("SYNTAX_ERROR: Incorrect number of parameters: expected {marks} but found {}", parameters.len()))
+}
+
+/// Whether a value is more than one literal or name, so that an operator beside it could take a part of it. Other values get
+/// no parentheses, because `LIMIT` and `INTERVAL` take none.
+fn needs_parentheses(value: &str) -> bool {
+    let value = value.trim();
+    let text = value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
+    text.is_none_or(|text| text.replace("''", "").contains('\''))
+        && !value.chars().all(|c| c.is_alphanumeric() || "._".contains(c))
 }
 
 #[cfg(test)]
@@ -42,6 +54,8 @@ mod tests {
             bind("SELECT '?', \"a?\" -- ?\nWHERE x = ? AND y = ?", &parameters)
         };
         assert_eq!(of(&["1", "'b?'"]).as_deref(), Ok("SELECT '?', \"a?\" -- ?\nWHERE x = 1 AND y = 'b?'"));
+        let of_expressions = bind("SELECT ? * 2, 1 -?, ? LIMIT ?", &["1 + 1", "-1", "'it''s'", "5"].map(str::to_owned));
+        assert_eq!(of_expressions.as_deref(), Ok("SELECT (1 + 1) * 2, 1 -(-1), 'it''s' LIMIT 5"));
         let commented = bind("SELECT /* ' ? */ ?, 'it''s ?' -- it's ?", &["1".to_owned()]);
         assert_eq!(commented.as_deref(), Ok("SELECT /* ' ? */ 1, 'it''s ?' -- it's ?"));
         assert!(of(&["1"]).is_err() && of(&["1", "2", "3"]).is_err() && of(&[]).is_ok());
