@@ -45,6 +45,7 @@ pub(crate) use functions::casts::{CASTABLE, NAMED_CAST, VARCHAR};
 use functions::greatest_least::{self, NullIfAnyNull};
 pub(crate) use functions::numbers::{COMPARABLE, is_nan};
 pub(crate) use functions::try_function::try_function;
+use functions::whole_numbers::{self, KeepIntegers};
 use rewrite::column_labels::ColumnLabels;
 pub(crate) use rewrite::rewrite_missing_function;
 pub use user_tables::{UserFormat, UserTable, UserTables};
@@ -105,6 +106,9 @@ pub(crate) fn template(datafusion: &SessionState) -> SessionState {
         if let Some(function) = datafusion.scalar_functions().get(name) {
             context.register_udf(ScalarUDF::from(NullIfAnyNull(Arc::clone(function))));
         }
+    }
+    for function in whole_numbers::FUNCTIONS.iter().filter_map(|name| datafusion.scalar_functions().get(*name)) {
+        context.register_udf(ScalarUDF::from(KeepIntegers::new(Arc::clone(function))));
     }
     context.state()
 }

@@ -27,6 +27,7 @@ pub(crate) mod try_function;
 mod type_of;
 mod udf;
 mod urls;
+pub(crate) mod whole_numbers;
 
 /// All scalar functions except `greatest` and `least`, which only Trino's dialect has.
 pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {

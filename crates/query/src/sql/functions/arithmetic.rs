@@ -10,7 +10,8 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Date32Array, RecordBatch, RecordBatchOptions};
 use arrow::compute::{cast, kernels::numeric::neg};
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Field, Float64Type, IntervalMonthDayNanoType, IntervalUnit, Schema, TimeUnit,
+    DECIMAL128_MAX_PRECISION, DataType, Date32Type, Decimal128Type, Field, Float64Type, IntervalMonthDayNanoType,
+    IntervalUnit, Schema, TimeUnit,
 };
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::error::{DataFusionError, Result};
@@ -159,6 +160,20 @@ struct Operation {
     kind: OperationKind,
 }
 
+impl Operation {
+    /// In Trino a quotient of decimals has the greater scale of its sides, and is rounded. DataFusion computes four more
+    /// digits than the left side has.
+    fn with_trinos_digits(self) -> Self {
+        let (&DataType::Decimal128(digits, left), &DataType::Decimal128(_, right)) = (&self.left, &self.right) else {
+            return self;
+        };
+        let scale = left.max(right);
+        let decimal =
+            |more: i8| DataType::Decimal128(digits.saturating_add_signed(more).min(DECIMAL128_MAX_PRECISION), scale);
+        Self { left: decimal(scale - left), result: decimal(scale - left + right), ..self }
+    }
+}
+
 enum OperationKind {
     /// DataFusion's implementation.
     DataFusion,
@@ -211,7 +226,9 @@ impl Arithmetic {
             Dialect::Native => datafusion(&with_own_intervals(left), &with_own_intervals(right)),
             Dialect::Trino => None,
         };
-        datafusion(left, right).or_else(converted).ok_or_else(unsupported)
+        let operation = datafusion(left, right).or_else(converted).ok_or_else(unsupported)?;
+        let is_trinos_division = self.dialect == Dialect::Trino && self.operator == Operator::Divide;
+        Ok(if is_trinos_division { operation.with_trinos_digits() } else { operation })
     }
 
     /// The operations that DataFusion lacks or defines differently. All involve intervals.
@@ -338,7 +355,8 @@ impl ScalarUDFImpl for Arithmetic {
             if operation.result == DataType::Date32 && (has_time(left)? || has_time(right)?) {
                 return Err(invalid(TIME_PLUS_DATE));
             }
-            return self.evaluate_checked([left, right], args.number_rows);
+            let result = self.evaluate_checked([left, right], args.number_rows)?;
+            return if operation.result.is_decimal() { result.cast_to(&operation.result, None) } else { Ok(result) };
         }
         let scalars = [left, right].iter().all(|side| matches!(side, ColumnarValue::Scalar(_)));
         let arrays = ColumnarValue::values_to_arrays(&args.args)?;

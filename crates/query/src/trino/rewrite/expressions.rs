@@ -5,16 +5,32 @@
 //! * `LIKE`: a backslash is an escape character only in DataFusion.
 //! * `x[i]`: Trino fails if there is no such element, DataFusion returns null.
 //! * `extract`: becomes a call of the function for the field, such as `year(x)`.
+//! * `trim`, `ltrim` and `rtrim`: Trino removes all white space, DataFusion only spaces.
 //! * `AT TIME ZONE`: becomes a call of `at_timezone`, which refuses other zones than UTC.
 
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, CastKind, DataType, Expr, Ident, ObjectName, Subscript, UnaryOperator, Value, ValueWithSpan,
+    AccessExpr, CastKind, DataType, Expr, Function, FunctionArguments, Ident, ObjectName, Subscript, UnaryOperator,
+    Value, ValueWithSpan,
 };
 
 use crate::sql::functions::arithmetic::rewrite_negation;
-use crate::sql::rewrite::ast::{call, null, number, text};
+use crate::sql::rewrite::ast::{argument, call, null, number, text};
 use crate::trino::functions::arrays::SUBSCRIPT;
 use crate::trino::functions::casts::{CASTABLE, VARCHAR};
+
+/// What Java takes for white space.
+const WHITE_SPACE: &str = " \t\n\x0b\x0c\r\x1c\x1d\x1e\x1f\u{1680}\u{2000}\u{2001}\u{2002}\u{2003}\u{2004}\u{2005}\u{2006}\
+                           \u{2008}\u{2009}\u{200a}\u{2028}\u{2029}\u{205f}\u{3000}";
+
+/// Adds the white space to a call of `ltrim` or `rtrim` that names no characters.
+pub(super) fn add_white_space(function: &mut Function) {
+    if let FunctionArguments::List(list) = &mut function.args
+        && list.args.len() == 1
+        && ["ltrim", "rtrim"].contains(&function.name.to_string().to_lowercase().as_str())
+    {
+        list.args.push(argument(text(WHITE_SPACE)));
+    }
+}
 
 /// Translates an expression.
 pub(crate) fn rewrite(expr: &mut Expr) {
@@ -29,6 +45,7 @@ pub(crate) fn rewrite(expr: &mut Expr) {
             let arguments = [timestamp, time_zone].map(|argument| std::mem::replace(argument.as_mut(), null()));
             *expr = call("at_timezone", arguments.into());
         }
+        Expr::Trim { trim_what: what @ None, trim_characters: None, .. } => *what = Some(Box::new(text(WHITE_SPACE))),
         Expr::Like { pattern, escape_char, .. } => like(pattern, escape_char),
         Expr::CompoundFieldAccess { .. } => subscripts(expr),
         _ => {}
