@@ -15,6 +15,7 @@ DUCKDB_SETUP = [
 # * A date plus an interval is a timestamp in DuckDB, and a date in Granary. The grammar casts the result.
 # * NaN equals itself in DuckDB, and nothing in Granary. Only queries that need no reference compute NaN.
 # * The place of nulls in a sort differs by default, and so does `count_if` of no rows.
+# * In comparisons of rows, DuckDB takes null for a value. The grammar replaces these nulls.
 # * `array_to_string` of only nulls is null in DuckDB, and empty in Granary.
 
 

@@ -85,6 +85,8 @@ FORMS = {
         ("(- {})", INT), ("abs({})", INT), ("length({})", TEXT), ("CAST(floor({}) AS bigint)", DOUBLE),
         ("CAST({} AS integer)", INT), ("CAST({} AS bigint)", BOOLEAN), ("extract(day FROM {})", DATE),
         ("extract(hour FROM {})", TIME), ("CAST(cardinality({}) AS bigint)", LIST), ("strpos({}, 'b')", TEXT),
+        ("({} - {} * {} - {})", INT, INT, INT, INT), ("(- {} * {} % 3 + {})", INT, INT, INT), ("sign({})", INT),
+        ("extract(hour FROM {} - {})", TIME, TIME), ("date_diff('day', {}, {})", DATE, DATE),
     ],
     DOUBLE: [
         ("({} + {})", DOUBLE, DOUBLE), ("({} * {})", DOUBLE, INT), ("({} / 4e0)", DOUBLE), ("CAST({} AS double)", INT),
@@ -110,6 +112,15 @@ FORMS = {
         ("({} = {})", DECIMAL, INT), ("({} > {})", DECIMAL, DOUBLE), ("(CASE {} WHEN {} THEN true END)", INT, INT),
     ],
 }
+# Several operators without parentheses, which the parser must group by their precedence.
+CHAINS = [
+    ("({} OR {} AND NOT {})", BOOLEAN, BOOLEAN, BOOLEAN), ("(NOT {} = {} OR {})", INT, INT, BOOLEAN),
+    ("({} IS DISTINCT FROM {} + {} AND {})", INT, INT, INT, BOOLEAN), ("({} OR {} IS NOT DISTINCT FROM {} OR {})", BOOLEAN, TEXT, TEXT, BOOLEAN),
+    ("({} + {} BETWEEN {} AND {} * 2 AND {})", INT, INT, INT, INT, BOOLEAN), ("(NOT {} IN ({}, {}) AND {})", INT, INT, INT, BOOLEAN),
+    ("({} || {} LIKE 'a' || '%' OR {})", TEXT, TEXT, BOOLEAN), ("(NOT {} || {} IS NULL AND {})", TEXT, TEXT, BOOLEAN),
+    ("({} + INTERVAL '1' day > {} - INTERVAL '2' hour AND {})", TIME, TIME, BOOLEAN), ("({} || {} < {})", TEXT, TEXT, TEXT),
+    ("({} - {} <= INTERVAL '30' hour OR {})", TIME, TIME, BOOLEAN), ("({} BETWEEN {} AND DATE '9999-12-31')", TIME, DATE),
+]
 # Forms for every type, which is that of all arguments.
 CHOICES = [("coalesce({}, {})", 2), ("nullif({}, {})", 2)]
 TESTS = [
@@ -202,10 +213,19 @@ class Grammar:
     def test(self, scope, depth, subqueries):
         if subqueries and self.chance(0.5):
             return self.subquery_test(scope)
+        if depth and self.chance(0.2):
+            template, *arguments = self.pick(CHAINS)
+            return node(template, *(self.value(scope, argument, depth - 1) for argument in arguments), kind=BOOLEAN)
+        if self.chance(0.05):
+            return self.test_of_rows(scope, scope)
         kind = self.pick(SCALARS if depth else [INT, INT, TEXT, DOUBLE, TIME])
         template, count = self.pick(TESTS) if self.chance(0.45) else (f"({{}} {self.pick(COMPARISONS)} {{}})", 2)
         others = (self.literal(kind) if self.chance(0.6) else self.value(scope, kind, depth) for _ in range(count - 1))
         return node(template, self.value(scope, kind, depth), *others, kind=BOOLEAN)
+
+    def test_of_rows(self, left, right):
+        row = lambda scope: node("(coalesce({}, 0), coalesce({}, ''))", self.value(scope, INT, 0), self.value(scope, TEXT, 0))
+        return node(f"({{}} {self.pick(COMPARISONS)} {{}})", row(left), row(right), kind=BOOLEAN)
 
     # Subqueries in expressions
 
@@ -340,7 +360,7 @@ class Grammar:
     def source(self, depth):
         if depth and self.chance(0.45):
             return self.derived_table(depth - 1)
-        return self.pick([self.table] * 5 + [lambda: self.join(depth)] * 3 + [self.using_join, self.lateral_join])()
+        return self.pick([self.table] * 5 + [lambda: self.join(depth)] * 3 + [self.using_join, self.lateral_join, self.unnest])()
 
     def derived_table(self, depth):
         kinds, alias = [INT] + [self.pick(SCALARS) for _ in range(self.random.randint(1, 2))], self.alias()
@@ -359,6 +379,7 @@ class Grammar:
             kind = self.pick([INT, INT, INT, TEXT])
             operator = self.pick(["="] * 6 + ["<", "IS NOT DISTINCT FROM"])
             on = node(f"({{}} {operator} {{}})", self.value(scope, kind), self.value(columns, kind), kind=BOOLEAN)
+            on = self.test_of_rows(scope, columns) if self.chance(0.05) else on
             scope += columns
             if self.chance(0.4):
                 on = node(f"({{}} {self.pick(['AND', 'AND', 'OR'])} {{}})", on, self.expression(scope, BOOLEAN, 1), kind=BOOLEAN)
@@ -388,6 +409,13 @@ class Grammar:
         join = self.pick(["JOIN", "LEFT JOIN"])
         return node(f"{{}} {join} LATERAL (SELECT {{}} AS c0{{}}) {alias} ON true", left, value, source), scope
 
+    def unnest(self):
+        (left, outer), alias = self.table() if self.chance(0.7) else self.join(0), self.alias()
+        join = self.pick(["CROSS JOIN {}", "CROSS JOIN {}", "LEFT JOIN {} ON true"])
+        elements = node(f"UNNEST({{}}) WITH ORDINALITY AS {alias} (word, place)", self.value(outer, LIST))
+        scope = Scope([(f"{alias}.word", TEXT), (f"{alias}.place", INT)] * 3, [f"{alias}.place"])
+        return node(f"{{}} {join}", left, elements), outer + scope
+
     # Queries
 
     def query(self, kinds, depth, is_final=False):
@@ -396,6 +424,8 @@ class Grammar:
             operator = self.pick(["UNION", "EXCEPT", "INTERSECT"]) + self.pick(["", " ALL"])
             sides = (self.query(kinds, max(depth - 1, 0)) for _ in range(2))
             query = node(f"({{}}) {operator} ({{}})", *sides, kind=str(kinds))
+        elif depth and self.chance(0.08):
+            query = self.used_twice(kinds, depth - 1)
         else:
             query = self.select(kinds, depth, is_final)
         if self.chance(0.15):
@@ -406,6 +436,13 @@ class Grammar:
             return node(f"SELECT {names} FROM ({{}}) {self.alias()} ORDER BY {{}} {limit}", query, order, kind=str(kinds))
         return query
 
+    def used_twice(self, kinds, depth):
+        """A query of `WITH` that is joined with itself."""
+        name, left, right = self.alias(), self.alias(), self.alias()
+        items = ", ".join(f"{self.pick([left, right])}.c{at}" for at in range(len(kinds)))
+        join = f"{name} {left} {self.join_kind()} {name} {right} ON {left}.c0 {self.pick(COMPARISONS)} {right}.c0"
+        return node(f"WITH {name} AS ({{}}) SELECT {items} FROM {join}", self.query(kinds, depth), kind=str(kinds))
+
     def select(self, kinds, depth, is_final):
         source, scope = self.source(depth)
         where = optional(" WHERE {}", self.expression(scope, BOOLEAN, 2, self.chance(0.4))) if self.chance(0.6) else NOTHING
@@ -415,7 +452,8 @@ class Grammar:
         return node("SELECT {}{} FROM {}{}{}", distinct, items, source, where, tail, kind=str(kinds))
 
     def plain(self, scope, kinds, _is_final):
-        return [self.value(scope, kind, 2, self.chance(0.3)) for kind in kinds], NOTHING
+        # An outer join or a union makes a constant column vary.
+        return [self.literal(kind) if self.chance(0.15) else self.value(scope, kind, 2, self.chance(0.3)) for kind in kinds], NOTHING
 
     def grouped(self, scope, kinds, is_final):
         keys = list({text: kind for text, kind in self.random.choices(scope.columns, k=self.pick([0, 1, 1, 2])) if kind != LIST}.items())
