@@ -23,7 +23,7 @@ def day(number):
 
 
 def now():
-    return datetime.datetime.now(datetime.timezone.utc).isoformat().replace("+00:00", "Z")
+    return datetime.datetime.now(datetime.timezone.utc).isoformat()
 
 
 def put(client, group, record, time, trips, **more):

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use granary_ingest::LocalZone;
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_proto::v1::{
     DescribeFeatureGroupRequest, Distribution, Drift, DriftMeasure, ExpectationResult, ExpectationState, Expectations,
@@ -67,9 +68,9 @@ pub(crate) enum TimeArg {
 impl TimeArg {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let ago = if text == "now" { Ok(Duration::ZERO) } else { parse_duration(text) };
-        let parsed = ago.map(Self::Ago).or_else(|_| EventTime::parse_iso(text).map(Self::At));
-        parsed.map_err(|_| {
-            "expected a time in UTC such as 2026-01-31T08:30:00Z, `now`, or 15m for so long ago".to_owned()
+        let at = || LocalZone::default().parse_time("time", text).ok().flatten().map(Self::At);
+        ago.ok().map(Self::Ago).or_else(at).ok_or_else(|| {
+            "expected a time with its zone such as 2026-01-31T08:30:00Z, `now`, or 15m for so long ago".to_owned()
         })
     }
 
