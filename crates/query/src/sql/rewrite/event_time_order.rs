@@ -10,7 +10,7 @@ mod groups;
 mod same_digits;
 
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::compute::cast;
@@ -24,22 +24,23 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Between, BinaryExpr, Case, Distinct, DistinctOn, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator,
-    Projection, Sort, SortExpr, Subquery, binary_expr, lit, when,
+    Projection, ScalarUDF, Sort, SortExpr, Subquery, Volatility, binary_expr, lit, when,
 };
 use datafusion::optimizer::AnalyzerRule;
 use granary_catalog::CatalogView;
 use granary_types::{EventTime, FeatureType};
 
 use super::comparison_check::COMPARING;
-use crate::sql::tables::computed_column::derive;
-use crate::trino::{COMPARABLE, VARCHAR};
+use crate::sql::tables::computed_column::{derive, function};
+use crate::trino::{COMPARABLE, SUBSCRIPT, VARCHAR};
 
 /// The functions that put values together, which are then compared one after the other.
 const TUPLES: [&str; 3] = ["struct", "row", "named_struct"];
 /// The functions that return one of their arguments.
 const PASSING: [&str; 6] = ["coalesce", "greatest", "least", "nullif", COMPARABLE, VARCHAR];
 /// The functions of arrays that return some of their elements, besides those whose names begin with `array_`.
-const OF_ARRAYS: [&str; 7] = ["make_array", "element_at", "filter", "flatten", "reverse", "slice", "trim_array"];
+const OF_ARRAYS: [&str; 8] =
+    [SUBSCRIPT, "make_array", "element_at", "filter", "flatten", "reverse", "slice", "trim_array"];
 /// The length of `2026-01-01T00:00:00`.
 const WHOLE_SECONDS_LEN: usize = 19;
 /// The aggregates and window functions that return some of their values.
@@ -381,8 +382,12 @@ fn without_prefix(time: Expr) -> Expr {
 }
 
 fn instant(time: Expr, schema: &DFSchema) -> Result<Expr> {
-    let kind = time.get_type(schema)?;
-    Ok(derive("granary_instant", time, kind, DataType::Utf8, |texts| map_texts(texts, nine_digits)))
+    // One instance, because `DISTINCT ON` needs its keys to equal those of its order.
+    static INSTANT: LazyLock<ScalarUDF> = LazyLock::new(|| {
+        let types = (DataType::Utf8, DataType::Utf8);
+        function("granary_instant", types, Volatility::Immutable, |texts| map_texts(texts, nine_digits))
+    });
+    Ok(INSTANT.call(vec![time.cast_to(&DataType::Utf8, schema)?]))
 }
 
 fn parts_of_tuple(expr: &mut Expr) -> Option<&mut Vec<Expr>> {

@@ -6,7 +6,7 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::ScalarValue;
 use datafusion::error::Result;
-use datafusion::logical_expr::{ColumnarValue, Expr, Volatility, create_udf};
+use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, create_udf};
 
 /// A column with the URL of the file that a row is in. No feature may have this name.
 pub(crate) const FILE: &str = "granary_file";
@@ -24,11 +24,21 @@ pub(crate) fn derive(
     to: DataType,
     run: impl Fn(&ArrayRef) -> Result<ArrayRef> + Send + Sync + 'static,
 ) -> Expr {
+    function(name, (from, to), Volatility::Immutable, run).call(vec![column])
+}
+
+/// The function of [`derive()`]. Its calls are equal only if they use the same instance.
+pub(crate) fn function(
+    name: &str,
+    (from, to): (DataType, DataType),
+    volatility: Volatility,
+    run: impl Fn(&ArrayRef) -> Result<ArrayRef> + Send + Sync + 'static,
+) -> ScalarUDF {
     let run = move |arguments: &[ColumnarValue]| match &arguments[0] {
         ColumnarValue::Array(column) => run(column).map(ColumnarValue::Array),
         ColumnarValue::Scalar(value) => {
             ScalarValue::try_from_array(&run(&value.to_array()?)?, 0).map(ColumnarValue::Scalar)
         }
     };
-    create_udf(&format!("{name}_of"), vec![from], to, Volatility::Immutable, Arc::new(run)).call(vec![column])
+    create_udf(&format!("{name}_of"), vec![from], to, volatility, Arc::new(run))
 }

@@ -9,14 +9,16 @@ use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, exec_err};
-use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, Filter, LogicalPlan};
+use datafusion::logical_expr::{Aggregate, Expr, ExprSchemable, Filter, LogicalPlan, Volatility};
 use granary_types::EventTime;
 
 use super::OrderEventTimes;
-use crate::sql::tables::computed_column::derive;
+use crate::sql::tables::computed_column::{derive, function};
+use crate::trino::SUBSCRIPT;
 
 /// The functions of arrays that neither order nor match their elements.
-const INDIFFERENT: [&str; 9] = [
+const INDIFFERENT: [&str; 10] = [
+    SUBSCRIPT,
     "array_element",
     "array_join",
     "array_length",
@@ -66,7 +68,8 @@ impl OrderEventTimes {
                 check(texts, &first)?;
                 Ok(Arc::new(BooleanArray::from(vec![true; texts.len()])) as ArrayRef)
             };
-            Ok(derive("granary_same_digits", time, kind, DataType::Boolean, run))
+            // A volatile function stays above the filters, and so sees only the rows that count.
+            Ok(function("granary_same_digits", (kind, DataType::Boolean), Volatility::Volatile, run).call(vec![time]))
         });
         let Some(checks) = checks.collect::<Result<Vec<_>>>()?.into_iter().reduce(Expr::and) else {
             return Ok(Transformed::no(aggregate));
