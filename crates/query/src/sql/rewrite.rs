@@ -39,6 +39,7 @@ pub(crate) mod visitor;
 mod wide_selects;
 pub(crate) mod with_names;
 
+use super::workarounds::array_literals::ArrayLiterals;
 use super::workarounds::unsigned_results::SignedResults;
 use interval_literals::IntervalRewriter;
 use visitor::rewrite_statement;
@@ -51,6 +52,7 @@ use wide_selects::remove_pipe_traces;
 pub(crate) async fn plan(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
     let _ = rewrite_statement(&mut statement, &mut IntervalRewriter);
     let _ = rewrite_statement(&mut statement, &mut SignedResults);
+    let _ = rewrite_statement(&mut statement, &mut ArrayLiterals);
     let plan = remove_pipe_traces(state.statement_to_plan(statement).await?)?;
     comparison_check::check(&plan)?;
     Ok(plan)

@@ -12,6 +12,7 @@ use datafusion::optimizer::{Analyzer, AnalyzerRule, Optimizer, OptimizerRule};
 use datafusion::sql::parser::Statement;
 
 mod aggregates;
+pub(crate) mod array_literals;
 pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
 mod duration_parts;
