@@ -41,7 +41,7 @@ use crate::sql::{Dialect, workarounds};
 pub(crate) use catalog::TrinoCatalog;
 pub(crate) use functions::all as all_functions;
 pub(crate) use functions::arrays::{POSITIONS, SUBSCRIPT};
-pub(crate) use functions::casts::{CASTABLE, NAMED_CAST, VARCHAR};
+pub(crate) use functions::casts::{CASTABLE, NAMED_CAST};
 use functions::greatest_least::{self, NullIfAnyNull};
 pub(crate) use functions::numbers::{COMPARABLE, is_nan};
 pub(crate) use functions::try_function::try_function;

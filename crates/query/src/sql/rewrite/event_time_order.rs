@@ -23,29 +23,36 @@ use datafusion::logical_expr::expr::{AggregateFunction, InList, InSubquery, SetC
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Between, BinaryExpr, Case, Distinct, DistinctOn, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator,
-    Projection, ScalarUDF, Sort, SortExpr, Subquery, Volatility, binary_expr, lit, when,
+    Between, BinaryExpr, Case, Cast, Distinct, DistinctOn, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder,
+    Operator, Projection, ScalarUDF, Sort, SortExpr, Subquery, TryCast, Volatility, binary_expr, lit, when,
 };
 use datafusion::optimizer::AnalyzerRule;
 use granary_catalog::CatalogView;
 use granary_types::{EventTime, FeatureType};
 
+use self::same_digits::{check_together, has_texts, nests_texts};
 use super::comparison_check::COMPARING;
 use crate::sql::tables::computed_column::{derive, function};
-use crate::trino::{COMPARABLE, SUBSCRIPT, VARCHAR};
+use crate::trino::{CASTABLE, COMPARABLE};
 
 /// The functions that put values together, which are then compared one after the other.
 const TUPLES: [&str; 3] = ["struct", "row", "named_struct"];
-/// The functions that return one of their arguments.
-const PASSING: [&str; 6] = ["coalesce", "greatest", "least", "nullif", COMPARABLE, VARCHAR];
-/// The functions of arrays that return some of their elements, besides those whose names begin with `array_`.
-const OF_ARRAYS: [&str; 8] =
-    [SUBSCRIPT, "make_array", "element_at", "filter", "flatten", "reverse", "slice", "trim_array"];
+/// Common functions whose results have no event time, whatever their arguments. Any other function may pass one on. To take
+/// another text for an event time only costs time.
+const CONSUMING: [&str; 10] = [
+    CASTABLE,
+    "count",
+    "date_format",
+    "from_iso8601_timestamp",
+    "granary_substr",
+    "left",
+    "length",
+    "split_part",
+    "substr",
+    "to_timestamp",
+];
 /// The length of `2026-01-01T00:00:00`.
 const WHOLE_SECONDS_LEN: usize = 19;
-/// The aggregates and window functions that return some of their values.
-const SELECTING: [&str; 9] =
-    ["array_agg", "min", "max", "first_value", "last_value", "nth_value", "any_value", "lag", "lead"];
 
 /// The analyzer rule, with the names of the event time features in lower case. It finds columns by these names, and by the
 /// names that a query gives them. In another column of such a name, texts that are no event time keep their order.
@@ -70,27 +77,37 @@ impl OrderEventTimes {
         self.has_event_times(expr) && expr.get_type(schema).is_ok_and(|kind| kind.is_string())
     }
 
-    /// Whether the values of an expression, or its elements, are those of an event time column, by the names alone.
+    /// Whether an expression is an array, a map or a row with event times.
+    fn nests_event_times(&self, expr: &Expr, schema: &DFSchema) -> bool {
+        self.has_event_times(expr) && nests_texts(expr, schema)
+    }
+
+    /// Whether the values of an expression, or its elements, may be those of an event time column, by the names alone.
     fn has_event_times(&self, expr: &Expr) -> bool {
-        let of_first = |arguments: &[Expr]| arguments.first().is_some_and(|first| self.has_event_times(first));
+        let passes = |name: &str, arguments: &[Expr]| {
+            !CONSUMING.contains(&name) && arguments.iter().any(|it| self.has_event_times(it))
+        };
         match expr {
             Expr::Column(column) | Expr::OuterReferenceColumn(_, column) => {
                 self.texts.contains(&column.name.to_lowercase())
             }
-            Expr::Cast(cast) => cast.field.data_type().is_string() && self.has_event_times(&cast.expr),
+            Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field }) => {
+                has_texts(field.data_type()) && self.has_event_times(expr)
+            }
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::StringConcat, right }) => {
+                self.has_event_times(left) || self.has_event_times(right)
+            }
+            Expr::Lambda(lambda) => self.has_event_times(&lambda.body),
             Expr::Alias(alias) => self.has_event_times(&alias.expr),
             Expr::ScalarSubquery(query) => self.texts.contains(&query.subquery.schema().field(0).name().to_lowercase()),
-            Expr::ScalarFunction(call) => {
-                let name = call.name();
-                (PASSING.contains(&name) || OF_ARRAYS.contains(&name) || name.starts_with("array_"))
-                    && call.args.iter().any(|argument| self.has_event_times(argument))
-            }
+            Expr::ScalarFunction(call) => passes(call.name(), &call.args),
+            Expr::HigherOrderFunction(call) => passes(call.name(), &call.args),
             Expr::Case(case) => {
                 let results = case.when_then_expr.iter().map(|(_, result)| result);
                 results.chain(&case.else_expr).any(|result| self.has_event_times(result))
             }
-            Expr::AggregateFunction(call) => SELECTING.contains(&call.func.name()) && of_first(&call.params.args),
-            Expr::WindowFunction(call) => SELECTING.contains(&call.fun.name()) && of_first(&call.params.args),
+            Expr::AggregateFunction(call) => passes(call.func.name(), &call.params.args),
+            Expr::WindowFunction(call) => passes(call.fun.name(), &call.params.args),
             _ => false,
         }
     }
@@ -137,6 +154,9 @@ impl OrderEventTimes {
             } else if self.is_event_time(key, schema) {
                 *key = instant(key.clone(), schema)?;
                 is_changed = true;
+            } else if self.nests_event_times(key, schema) {
+                check_together([key], schema)?;
+                is_changed = true;
             }
         }
         Ok(is_changed)
@@ -148,6 +168,9 @@ impl OrderEventTimes {
 
     /// Gives nine digits to all operands of a comparison, if they are texts and any is an event time.
     fn pad_operands(&self, operands: Vec<&mut Expr>, schema: &DFSchema) -> Result<bool> {
+        if operands.iter().any(|operand| self.nests_event_times(operand, schema)) {
+            return check_together(operands, schema).map(|()| true);
+        }
         // A text such as '2026-01-01' compares in the same way with every form of a time.
         let may_be_time = |operand: &Expr| match operand {
             Expr::Literal(value, _) => value.try_as_str().flatten().is_some_and(|it| EventTime::parse_iso(it).is_ok()),
@@ -228,10 +251,14 @@ impl OrderEventTimes {
     fn rewrite_expr(&self, mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         let is_changed = match &mut expr {
             Expr::WindowFunction(call) => {
+                let is_extreme = ["min", "max"].contains(&call.fun.name());
                 let WindowFunctionParams { args, partition_by, order_by, distinct, .. } = &mut call.params;
-                let is_matched = *distinct && args.iter().any(|argument| self.is_event_time(argument, schema));
+                let is_matched = args.iter().any(|argument| {
+                    (*distinct && self.has_event_times(argument))
+                        || (is_extreme && self.nests_event_times(argument, schema))
+                });
                 if is_matched {
-                    same_digits::check_together(args, schema)?;
+                    check_together(args, schema)?;
                 }
                 self.pad(partition_by, schema)? | self.rewrite_order(order_by, schema)? | is_matched
             }
@@ -258,6 +285,7 @@ impl OrderEventTimes {
                 false
             }
             Expr::ScalarFunction(call) => self.check_digits_of_arrays(call.func.name(), &mut call.args, schema)?,
+            Expr::HigherOrderFunction(call) => self.check_digits_of_arrays(call.func.name(), &mut call.args, schema)?,
             _ => return self.rewrite_comparison(expr, schema),
         };
         Ok(Transformed::new_transformed(expr, is_changed))
@@ -265,12 +293,11 @@ impl OrderEventTimes {
 
     fn rewrite_node(&self, mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let inputs = plan.inputs();
-        let may_be_time = |field: &FieldRef| {
-            field.data_type().is_string()
-                || field.data_type().is_list()
-                || self.fractional.contains(&field.name().to_lowercase())
-        };
-        if !inputs.iter().flat_map(|input| input.schema().fields()).any(may_be_time) {
+        let may_be_time =
+            |field: &FieldRef| has_texts(field.data_type()) || self.fractional.contains(&field.name().to_lowercase());
+        let has_subquery =
+            || plan.apply_subqueries(|_| Ok(TreeNodeRecursion::Stop)).is_ok_and(|it| it == TreeNodeRecursion::Stop);
+        if !inputs.iter().flat_map(|input| input.schema().fields()).any(may_be_time) && !has_subquery() {
             return Ok(Transformed::no(plan));
         }
         let (schema, names) = (merge_schema(&inputs), NamePreserver::new(&plan));
@@ -411,7 +438,8 @@ fn is_constant(expr: &Expr) -> bool {
 }
 
 fn nine_digits(text: &str) -> String {
-    EventTime::parse_iso(text).map_or_else(|_| text.to_owned(), |time| time.text(FeatureType::String))
+    let time = text.ends_with('Z').then(|| EventTime::parse_iso(text).ok()).flatten();
+    time.map_or_else(|| text.to_owned(), |time| time.text(FeatureType::String))
 }
 
 fn map_texts(texts: &ArrayRef, change: impl Fn(&str) -> String) -> Result<ArrayRef> {

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, JoinConstraint, Result};
 use datafusion::functions_aggregate::min_max::max;
+use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Aggregate, Distinct, Expr, ExprSchemable, Join, LogicalPlan, Projection, ident};
 
+use super::same_digits::check_together;
 use super::{OrderEventTimes, instant};
 
 impl OrderEventTimes {
@@ -16,9 +18,15 @@ impl OrderEventTimes {
             |keys: &[Expr], input: &LogicalPlan| keys.iter().any(|key| self.is_event_time(key, input.schema()));
         let columns = |input: &LogicalPlan| input.schema().columns().into_iter().map(Expr::Column).collect::<Vec<_>>();
         match plan {
-            LogicalPlan::Distinct(Distinct::All(input)) if has_time(&columns(&input), &input) => {
+            LogicalPlan::Distinct(Distinct::All(input))
+                if columns(&input)
+                    .iter()
+                    .any(|it| self.is_event_time(it, input.schema()) || self.nests_event_times(it, input.schema())) =>
+            {
                 let keys = columns(&input);
-                self.group_by_instants(Aggregate::try_new(input, keys, Vec::new())?).map(Transformed::yes)
+                let groups =
+                    self.rewrite_groups(LogicalPlan::Aggregate(Aggregate::try_new(input, keys, Vec::new())?))?;
+                Ok(Transformed::yes(groups.data))
             }
             LogicalPlan::Aggregate(aggregate) => {
                 let aggregate = self.check_digits_of_groups(aggregate)?;
@@ -28,6 +36,9 @@ impl OrderEventTimes {
                 aggregate.map_data(|aggregate| Ok(LogicalPlan::Aggregate(aggregate)))
             }
             LogicalPlan::Join(join) => self.join_on_instants(join)?.map_data(|join| Ok(LogicalPlan::Join(join))),
+            LogicalPlan::RecursiveQuery(query) if query.is_distinct => {
+                Ok(Transformed::yes(LogicalPlan::RecursiveQuery(self.check_digits_of_recursion(query)?)))
+            }
             other => Ok(Transformed::no(other)),
         }
     }
@@ -57,6 +68,9 @@ impl OrderEventTimes {
                 || (self.is_event_time(right, of_right) && left.get_type(of_left)?.is_string())
             {
                 (*left, *right) = (instant(left.clone(), of_left)?, instant(right.clone(), of_right)?);
+                (join.join_constraint, is_changed) = (JoinConstraint::On, true);
+            } else if self.nests_event_times(left, of_left) || self.nests_event_times(right, of_right) {
+                check_together([left, right], &merge_schema(&[&join.left, &join.right]))?;
                 (join.join_constraint, is_changed) = (JoinConstraint::On, true);
             }
         }
