@@ -29,6 +29,7 @@ mod in_subqueries;
 pub(crate) mod is_distinct_from;
 mod kept_limits;
 mod lag_defaults;
+mod lambdas;
 mod lateral_unnest;
 mod lost_constants;
 mod named_windows;
@@ -95,6 +96,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.push(Arc::new(ignore_nulls::ShiftWholePartitions));
     rules.push(Arc::new(float_keys::NormalizeFloatKeys::new()));
     rules.push(Arc::new(volatile_calls::PinVolatileCalls));
+    rules.push(Arc::new(lambdas::HideLambdas));
     rules
 }
 

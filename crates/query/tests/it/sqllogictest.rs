@@ -165,7 +165,7 @@ impl Engine {
                 }
                 Ok(batches)
             }
-            Self::Bare(context) => Ok(context.sql(&sql).await?.collect().await?),
+            Self::Bare(context) => Ok(with_dialect_for(context, &sql).sql(&sql).await?.collect().await?),
         }
     }
 }
@@ -222,4 +222,13 @@ impl UserTables for ExternalTable {
     async fn forbidden(&self) -> Result<BTreeSet<(String, String)>, Error> {
         Ok(BTreeSet::new())
     }
+}
+
+/// DataFusion's default dialect has no lambdas.
+fn with_dialect_for(context: &SessionContext, sql: &str) -> SessionContext {
+    let mut state = context.state();
+    if sql.contains("->") {
+        state.config_mut().options_mut().set("datafusion.sql_parser.dialect", "databricks").expect("a dialect");
+    }
+    SessionContext::new_with_state(state)
 }

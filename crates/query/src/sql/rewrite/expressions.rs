@@ -6,7 +6,7 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
-/// Applies `rewrite` to each expression that `is_wanted` selects, with the columns that the expression can use. `rewrite` must
+/// Applies `rewrite` from the outside in to each expression that `is_wanted` selects, with the columns that the expression can use. `rewrite` must
 /// keep the type. The names of columns stay.
 ///
 /// # Errors
@@ -31,7 +31,7 @@ pub(crate) fn rewrite_expressions(
         node.map_expressions(|expr| {
             let name = names.save(&expr);
             let rewritten =
-                expr.transform_up(
+                expr.transform_down(
                     |part| if is_wanted(&part) { rewrite(part, &schema) } else { Ok(Transformed::no(part)) },
                 )?;
             Ok(if rewritten.transformed { rewritten.update_data(|expr| name.restore(expr)) } else { rewritten })
