@@ -6,13 +6,18 @@
 //!
 //! For a comparison with a date, DataFusion would cut the time of day off a text. In structs it takes two nulls for equal.
 //! It compares intervals part by part, so a month would be longer than 45 days.
+//!
+//! The same pass refuses arrays as arguments of functions of texts.
+
+use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::plan_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
+use datafusion::functions::{string, unicode};
 use datafusion::logical_expr::expr::{InList, InSubquery};
-use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator};
+use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, ScalarUDF};
 
 use crate::sql::functions::intervals::is_interval;
 use crate::sql::type_names::type_name;
@@ -28,6 +33,10 @@ pub(crate) const COMPARING: [Operator; 8] = [
     Operator::IsDistinctFrom,
     Operator::IsNotDistinctFrom,
 ];
+
+/// DataFusion's functions that would take an array for its printed text.
+static TEXT_FUNCTIONS: LazyLock<[Arc<ScalarUDF>; 4]> =
+    LazyLock::new(|| [string::concat(), string::concat_ws(), unicode::character_length(), unicode::reverse()]);
 
 /// Checks all comparisons of a plan. Must be called before DataFusion adds casts to the plan.
 ///
@@ -73,6 +82,14 @@ impl Types<'_> {
             }
             Expr::Case(Case { expr: Some(expr), when_then_expr, .. }) => {
                 self.check_all("=", expr, when_then_expr.iter().map(|(when, _)| when.as_ref()))
+            }
+            Expr::ScalarFunction(call) if TEXT_FUNCTIONS.contains(&call.func) => {
+                match call.args.iter().filter_map(|argument| self.of(argument)).find(DataType::is_nested) {
+                    Some(kind) => {
+                        plan_err!("{} takes texts, not {}: use a function of arrays", call.name(), type_name(&kind))
+                    }
+                    None => Ok(()),
+                }
             }
             _ => Ok(()),
         }
