@@ -542,6 +542,10 @@ def test_the_same_requests_succeed_for_those_who_may(cluster):
                 expected = "NOT_FOUND" if name.endswith(("/GetJob", "/CancelJob")) else "OK"
                 if is_refused or (needs != PEER and status != expected):
                     mistakes.append((kind, name, status, text))
+                # A purge outlives its first response, and deletes the log files that the next request may be reading.
+                if name.endswith("/Purge"):
+                    for job in admin.call("ListJobs", only_running=True).get("jobs", []):
+                        admin.ended(job)
     for service in AWS:
         admin = client_of(cluster, service, cluster.admin)
         for operation in served(service):
