@@ -4,6 +4,7 @@
 //! call to a wider input. The lambda then fails, or reads a column in place of its variable. Inside of the function the call has
 //! an input of its own, which no optimization changes.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
@@ -11,14 +12,15 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::execution_props::ExecutionProps;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature,
     Volatility, ident,
 };
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::simplify_expressions::{ExprSimplifier, SimplifyContext};
-use datafusion::physical_expr::PhysicalExpr;
-use datafusion::prelude::{SessionConfig, SessionContext};
+use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 
 use crate::sql::rewrite::expressions::rewrite_expressions;
 
@@ -29,7 +31,8 @@ pub(super) struct HideLambdas;
 impl AnalyzerRule for HideLambdas {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
         let has_lambda = |expr: &Expr| matches!(expr, Expr::HigherOrderFunction(_));
-        rewrite_expressions(plan, &has_lambda, &|call, schema| hide(call, schema, options).map(Transformed::yes))
+        let options = LazyCell::new(|| Arc::new(options.clone()));
+        rewrite_expressions(plan, &has_lambda, &|call, schema| hide(call, schema, &options).map(Transformed::yes))
     }
 
     fn name(&self) -> &'static str {
@@ -37,7 +40,7 @@ impl AnalyzerRule for HideLambdas {
     }
 }
 
-fn hide(call: Expr, schema: &DFSchema, options: &ConfigOptions) -> Result<Expr> {
+fn hide(call: Expr, schema: &DFSchema, options: &Arc<ConfigOptions>) -> Result<Expr> {
     let volatility = if call.is_volatile() { Volatility::Volatile } else { Volatility::Immutable };
     let (mut arguments, mut fields) = (Vec::new(), Vec::new());
     let call = call.transform_down(|part| {
@@ -51,11 +54,12 @@ fn hide(call: Expr, schema: &DFSchema, options: &ConfigOptions) -> Result<Expr> 
     })?;
     let input = Arc::new(DFSchema::try_from(Schema::new(fields))?);
     // Some functions, such as `coalesce`, only run in their simplified form.
-    let context =
-        SimplifyContext::builder().with_schema(Arc::clone(&input)).with_config_options(Arc::new(options.clone()));
+    let context = SimplifyContext::builder().with_schema(Arc::clone(&input)).with_config_options(Arc::clone(options));
     let call = ExprSimplifier::new(context.build()).simplify(call.data)?;
-    let planner = SessionContext::new_with_config(SessionConfig::from(options.clone()));
-    let (call, input) = (planner.create_physical_expr(call, &input)?, Arc::clone(input.inner()));
+    let mut properties = ExecutionProps::new();
+    properties.config_options = Some(Arc::clone(options));
+    let call = create_physical_expr(&call, &input, &properties, &PhysicalPlanningContext::default())?;
+    let input = Arc::clone(input.inner());
     let signature =
         if arguments.is_empty() { Signature::nullary(volatility) } else { Signature::any(arguments.len(), volatility) };
     Ok(ScalarUDF::from(HiddenCall { call, input, signature }).call(arguments))
