@@ -2,8 +2,8 @@
 //!
 //! The table's load history says which files were loaded before, and these are skipped. With `online`, the newest row of
 //! each record is put instead of written, after the files of all others are committed. Its write id follows from the
-//! load's id, so a repeated call finds in the table which puts were made. The rows to put are stored with the job before
-//! the commit, so that another process can put them.
+//! load's id, so a repeated call finds in the table which puts were made, and [`resume`] writes the other rows. The rows to
+//! put are stored with the job before the commit, so that another process can write them.
 
 mod check;
 mod online;

@@ -6,8 +6,8 @@ use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
-/// Applies `rewrite` from the outside in to each expression that `is_wanted` selects, with the columns that the expression can use. `rewrite` must
-/// keep the type. The names of columns stay.
+/// Applies `rewrite` from the outside in to each expression that `is_wanted` selects, with the columns that
+/// the expression can use. `rewrite` must keep the type. The names of columns stay.
 ///
 /// # Errors
 /// Those of `rewrite`.
