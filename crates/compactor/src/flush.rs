@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 use granary_catalog::CatalogView;
+use granary_offline_store::Error::LogReplaced;
 use granary_runtime::Runtime;
 use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
@@ -127,8 +128,9 @@ async fn commit_all(
                 tables.failing.clear(group.id);
                 committed.insert(group.id, batch);
             }
-            Err(error @ Error::OffsetConflict { .. }) => {
-                tracing::info!(%error, "retrying from the committed offsets");
+            // An erasure has replaced the log. If the table has lost events, the next flush finds that out.
+            Err(error @ (Error::OffsetConflict { .. } | Error::Table { source: LogReplaced { .. }, .. })) => {
+                tracing::info!(error = with_causes(&error), "retrying from the committed offsets");
             }
             Err(error) => tables.failing.record(&group, &error),
         }

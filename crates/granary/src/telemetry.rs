@@ -25,8 +25,9 @@ use repeated_warnings::RepeatedWarnings;
 ///
 /// openraft warns of every message that does not arrive, a hundred lines for each restart of a node, and logs as errors
 /// that a group was stopped. Metrics and `granary status` show unreachable nodes, and the supervisor logs failures.
+/// Delta's kernel logs each error that it returns, also those that are expected when a purge deletes files of the log.
 const LIBRARY_FILTER: &str = "openraft=error,openraft::raft=off,openraft::core::heartbeat=off,chunked_wal=warn,\
-                              raft_log=warn,h2=warn,hyper_util=warn,buoyant_kernel=warn,deltalake_core=warn,\
+                              raft_log=warn,h2=warn,hyper_util=warn,buoyant_kernel=off,deltalake_core=warn,\
                               object_store=warn";
 
 /// Keeps the audit log on whatever the level of the log is.

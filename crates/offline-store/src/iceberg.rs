@@ -199,8 +199,7 @@ struct DeltaCommit {
 
 async fn newest_commit(table: &OfflineTable) -> Result<DeltaCommit, Error> {
     let version = table.version();
-    let missing = || Error::LogReplaced { location: table.url().to_string(), version };
-    let bytes = table.delta.log_store().read_commit_entry(version).await?.ok_or_else(missing)?;
+    let bytes = table.delta.log_store().read_commit_entry(version).await?.ok_or_else(|| table.log_replaced())?;
     let timestamp = get_actions(version, &bytes)?.into_iter().find_map(|action| match action {
         Action::CommitInfo(info) => info.in_commit_timestamp.or(info.timestamp),
         _ => None,

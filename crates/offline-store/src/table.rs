@@ -123,16 +123,24 @@ impl OfflineTable {
         log_store: LogStoreRef,
         warehouse: &Warehouse,
     ) -> Result<Option<Self>, Error> {
-        let mut delta = DeltaTable::new(log_store.clone());
         if !log_store.is_delta_table_location().await? {
             return Ok(None);
         }
-        delta.load().await?;
-        let mut table = Self::of_loaded(group, delta, warehouse).await?;
+        let mut table = match Self::load_newest(group, log_store.clone(), warehouse).await {
+            Ok(table) if table.last_commit.is_some() => table,
+            // An erasure may have deleted the log's files while they were read. Its checkpoint is complete by then.
+            _ => Self::load_newest(group, log_store, warehouse).await?,
+        };
         table.check_owner()?;
         table.adopt().await?;
         table.add_missing_columns().await?;
         Ok(Some(table))
+    }
+
+    async fn load_newest(group: &FeatureGroup, log_store: LogStoreRef, warehouse: &Warehouse) -> Result<Self, Error> {
+        let mut delta = DeltaTable::new(log_store);
+        delta.load().await?;
+        Self::of_loaded(group, delta, warehouse).await
     }
 
     /// A handle at the version that `delta` has loaded. Writes nothing, and does not check the owner: an earlier
@@ -201,12 +209,14 @@ impl OfflineTable {
     pub fn refresh(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.warehouse.owner()?;
-            let (version, (commit, has_later)) = (self.version(), self.find_commit().await?);
+            let (commit, has_later) = self.find_commit().await?;
             if commit.is_none() || commit != self.last_commit {
-                return Err(Error::LogReplaced { location: self.url().to_string(), version });
+                return Err(self.log_replaced());
             }
             if has_later {
-                self.delta.update_incremental(None).await?;
+                if let Err(error) = self.delta.update_incremental(None).await {
+                    return Err(self.explain_unreadable_log(error.into()).await);
+                }
                 if let Some(known) = std::mem::take(&mut self.import_stamps).get() {
                     self.older_import_stamps = known.clone();
                 }

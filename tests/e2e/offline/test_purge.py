@@ -78,7 +78,7 @@ def test_no_file_has_the_identifier_after_a_purge(name, tmp_path, engine, create
         assert files_with(server.data_dir, PERSON) == []
         put(server, name, PERSON, 0)
         assert trips(server, name)[0] == 0 and server.run("get", name, PERSON).returncode == 0, "a new record"
-        assert "ERROR" not in (tmp_path / "server.log").read_text()
+        assert [line for line in server.log.read_text().splitlines() if "ERROR" in line] == []
 
 
 def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, tmp_path):

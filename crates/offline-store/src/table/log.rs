@@ -77,6 +77,20 @@ impl OfflineTable {
         Ok((commit, has_later))
     }
 
+    /// The error which says that the handle is useless, and that the table must be opened again.
+    pub(crate) fn log_replaced(&self) -> Error {
+        Error::LogReplaced { location: self.url().to_string(), version: self.version() }
+    }
+
+    /// Replaces the error of a read of the log with [`Error::LogReplaced`] if there is a checkpoint at or after the
+    /// loaded version: an erasure deletes all files before its checkpoint, in any order.
+    pub(super) async fn explain_unreadable_log(&self, error: Error) -> Error {
+        match last_checkpoint(&self.delta.object_store()).await {
+            Ok(checkpoint) if checkpoint >= self.version().max(1) => self.log_replaced(),
+            _ => error,
+        }
+    }
+
     /// Whether [`Self::checkpoint_if_due`] may have work to do. Makes no request.
     pub fn may_need_checkpoint(&self) -> bool {
         let known = self.known_checkpoint.load(Ordering::Relaxed);

@@ -56,7 +56,10 @@ impl OfflineTable {
             None => {
                 let (engine, url) = (self.delta.log_store().engine(None), self.url().clone());
                 let replay = move || Ok(replay(engine.as_ref(), &url, version).map_err(DeltaTableError::from)?);
-                run_blocking(replay).await?
+                match run_blocking(replay).await {
+                    Ok(replayed) => replayed,
+                    Err(error) => return Err(self.explain_unreadable_log(error).await),
+                }
             }
         });
         let mut cache = self.transactions.lock();

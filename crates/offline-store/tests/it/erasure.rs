@@ -76,6 +76,26 @@ async fn a_rewrite_that_began_before_cannot_bring_the_record_back() {
 }
 
 #[tokio::test]
+async fn a_reader_whose_log_is_deleted_must_be_told_to_open_the_table_again() {
+    let warehouse = memory_warehouse().await;
+    let mut table = six_files(&warehouse).await;
+    let reader = warehouse.table(&group()).await.expect("the table");
+    erase(&mut table, WriteStamp(u64::MAX)).await;
+    let read = reader.last_erasure().await;
+    assert!(matches!(read, Err(Error::LogReplaced { .. })), "{read:?}");
+}
+
+#[tokio::test]
+async fn a_table_must_open_although_a_file_of_its_log_vanishes_while_it_is_read() {
+    let store = FaultyStore::default();
+    let warehouse = warehouse(Arc::new(store.clone())).await;
+    let version = six_files(&warehouse).await.version();
+    store.inject(Fault::LoseRequest, |request, path| request == Request::Get && path.ends_with("01.json"), 0..1);
+    assert_eq!(warehouse.table(&group()).await.expect("the table").version(), version);
+    assert_eq!(*store.faults.borrow(), 1);
+}
+
+#[tokio::test]
 async fn a_load_is_committed_once_and_not_across_an_erasure() {
     let warehouse = memory_warehouse().await;
     let mut table = six_files(&warehouse).await;
