@@ -40,6 +40,7 @@ use crate::sql::rewrite::time_travel;
 use crate::sql::{Dialect, workarounds};
 pub(crate) use catalog::TrinoCatalog;
 pub(crate) use functions::all as all_functions;
+pub(crate) use functions::array_operators::ArrayPlanner;
 pub(crate) use functions::arrays::{POSITIONS, SUBSCRIPT};
 pub(crate) use functions::casts::{CASTABLE, NAMED_CAST};
 use functions::greatest_least::{self, NullIfAnyNull};
@@ -95,7 +96,8 @@ pub(crate) fn template(datafusion: &SessionState) -> SessionState {
     // Trino sorts nulls last in both directions.
     options.sql_parser.default_null_ordering = "nulls_last".to_owned();
     options.execution.time_zone = Some("UTC".to_owned());
-    let mut planners: Vec<Arc<dyn ExprPlanner>> = vec![Arc::new(ArithmeticPlanner::new(Dialect::Trino))];
+    let mut planners: Vec<Arc<dyn ExprPlanner>> =
+        vec![Arc::new(ArrayPlanner(Dialect::Trino)), Arc::new(ArithmeticPlanner::new(Dialect::Trino))];
     planners.extend(datafusion.expr_planners().iter().cloned());
     let builder = SessionStateBuilder::new_from_existing(datafusion.clone()).with_config(config);
     let context = SessionContext::new_with_state(builder.with_expr_planners(planners).build());
@@ -110,6 +112,7 @@ pub(crate) fn template(datafusion: &SessionState) -> SessionState {
     for function in whole_numbers::FUNCTIONS.iter().filter_map(|name| datafusion.scalar_functions().get(*name)) {
         context.register_udf(ScalarUDF::from(KeepIntegers::new(Arc::clone(function))));
     }
+    context.register_udaf(workarounds::aggregates::average_with_same_digits());
     context.state()
 }
 

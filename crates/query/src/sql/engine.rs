@@ -30,7 +30,7 @@ use super::type_erased::TypeErased;
 use super::workarounds::{self, function_aliases};
 use super::{CATALOG, Dialect, SCHEMA};
 use crate::trim_watermarks::TrimWatermarks;
-use crate::trino::{self, TrinoCatalog, TrinoQuery};
+use crate::trino::{self, ArrayPlanner, TrinoCatalog, TrinoQuery};
 use crate::{Error, GroupAccess, Settings};
 
 /// The name of SageMaker's data catalog, which the AWS SDKs write in queries.
@@ -188,16 +188,19 @@ fn template(
     extension: &dyn SqlExtension,
 ) -> Result<SessionState, Error> {
     let builder = SessionStateBuilder::new()
-        .with_expr_planners(vec![Arc::new(ArithmeticPlanner::new(Dialect::Native))])
+        .with_expr_planners(vec![
+            Arc::new(ArrayPlanner(Dialect::Native)),
+            Arc::new(ArithmeticPlanner::new(Dialect::Native)),
+        ])
         .with_default_features()
         .with_config(config(settings))
         .with_runtime_env(Arc::clone(environment))
         .with_query_planner(extension.query_planner());
     let mut template = workarounds::build_state(builder)?;
-    // Adds Trino's functions that DataFusion lacks. `sqrt` is replaced, because DataFusion's fails for negative
-    // numbers, and `element_at`, because DataFusion's takes no arrays.
+    // Adds Trino's functions that DataFusion lacks. Three are replaced: DataFusion's `sqrt` fails for negative numbers,
+    // its `element_at` takes no arrays, and its `to_unixtime` drops the fraction of a second.
     for function in trino::all_functions() {
-        if matches!(function.name(), "sqrt" | "element_at")
+        if matches!(function.name(), "sqrt" | "element_at" | "to_unixtime")
             || !template.scalar_functions().contains_key(function.name())
         {
             template.register_udf(function)?;

@@ -11,7 +11,7 @@ use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::optimizer::{Analyzer, AnalyzerRule, Optimizer, OptimizerRule};
 use datafusion::sql::parser::Statement;
 
-mod aggregates;
+pub(crate) mod aggregates;
 pub(crate) mod array_literals;
 pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
@@ -36,6 +36,7 @@ mod named_windows;
 mod optimizations;
 mod ordered_aggregates;
 mod patterns;
+mod random_aggregates;
 mod range_frames;
 mod recursive_queries;
 mod row_comparisons;
@@ -55,6 +56,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     lateral_unnest::add_arrays(statement);
     recursive_queries::wrap_steps(statement)?;
     patterns::repair(statement)?;
+    random_aggregates::check(statement)?;
     ordered_aggregates::to_aliases(statement);
     fetch_first::to_limit(statement)?;
     row_comparisons::to_fields(statement)?;

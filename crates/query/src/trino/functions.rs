@@ -9,6 +9,7 @@ use datafusion::logical_expr::ScalarUDF;
 
 use crate::sql::functions::arithmetic::Negative;
 
+pub(crate) mod array_operators;
 pub(crate) mod arrays;
 mod binary;
 pub(crate) mod casts;
@@ -33,6 +34,7 @@ pub(crate) mod whole_numbers;
 pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
     let mut functions =
         vec![Arc::new(ScalarUDF::from(type_of::TypeOf::new())), Arc::new(ScalarUDF::from(Negative::new()))];
+    functions.push(array_operators::arrays_overlap());
     functions.extend(arrays::all());
     functions.extend(binary::all());
     functions.extend(casts::all());

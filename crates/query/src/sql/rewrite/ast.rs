@@ -71,6 +71,11 @@ pub(crate) fn first_argument(function: &Function) -> Option<Expr> {
     list.args.first().and_then(argument_expression)
 }
 
+/// Whether this is a call of a function that returns a random value.
+pub(crate) fn is_random_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(call) if ["random", "rand", "uuid"].contains(&call.name.to_string().to_lowercase().as_str()))
+}
+
 /// `parameter -> body`
 pub(crate) fn lambda(parameter: &str, body: Expr) -> Expr {
     let parameter = LambdaFunctionParameter { name: Ident::new(parameter), data_type: None };

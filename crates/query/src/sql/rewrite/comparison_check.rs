@@ -7,7 +7,8 @@
 //! For a comparison with a date, DataFusion would cut the time of day off a text. In structs it takes two nulls for equal.
 //! It compares intervals part by part, so a month would be longer than 45 days.
 //!
-//! The same pass refuses arrays as arguments of functions of texts.
+//! The same pass refuses arrays as arguments of functions of texts, formats of `to_char` that would be returned as they are,
+//! and `AT TIME ZONE` of a time without a zone.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,7 +16,7 @@ use arrow::datatypes::{DataType, IntervalUnit};
 use datafusion::common::plan_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
-use datafusion::functions::{string, unicode};
+use datafusion::functions::{datetime, string, unicode};
 use datafusion::logical_expr::expr::{InList, InSubquery};
 use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, ScalarUDF};
 
@@ -83,6 +84,8 @@ impl Types<'_> {
             Expr::Case(Case { expr: Some(expr), when_then_expr, .. }) => {
                 self.check_all("=", expr, when_then_expr.iter().map(|(when, _)| when.as_ref()))
             }
+            Expr::Cast(cast) => self.check_time_zone(&cast.expr, cast.field.data_type()),
+            Expr::ScalarFunction(call) if call.func == datetime::to_char() => check_time_format(call.args.get(1)),
             Expr::ScalarFunction(call) if TEXT_FUNCTIONS.contains(&call.func) => {
                 match call.args.iter().filter_map(|argument| self.of(argument)).find(DataType::is_nested) {
                     Some(kind) => {
@@ -90,6 +93,19 @@ impl Types<'_> {
                     }
                     None => Ok(()),
                 }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// `AT TIME ZONE` is planned as a cast, which would leave the hours of a time without a zone as they are.
+    fn check_time_zone(&self, time: &Expr, target: &DataType) -> Result<()> {
+        match target {
+            DataType::Timestamp(_, Some(zone))
+                if !["UTC", "+00:00"].contains(&zone.as_ref())
+                    && matches!(self.of(time), Some(DataType::Timestamp(_, None) | DataType::Date32)) =>
+            {
+                plan_err!("the time has no zone to convert from: write (t AT TIME ZONE 'UTC') AT TIME ZONE '{zone}'")
             }
             _ => Ok(()),
         }
@@ -127,6 +143,14 @@ impl Types<'_> {
             return Some(value.data_type());
         }
         self.0.iter().find_map(|input| expr.get_type(input.schema()).ok())
+    }
+}
+
+fn check_time_format(format: Option<&Expr>) -> Result<()> {
+    let format = format.and_then(Expr::as_literal).and_then(|format| format.try_as_str()?);
+    match format.filter(|format| !format.contains('%') && !["pretty", "ISO8601"].contains(format)) {
+        Some(format) => plan_err!("to_char takes a format such as '%Y-%m-%d %H:%M:%S': format={format}"),
+        None => Ok(()),
     }
 }
 

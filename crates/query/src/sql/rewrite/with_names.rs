@@ -10,10 +10,8 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{Expr, Ident, ObjectNamePart, Query, TableFactor};
 
-use super::ast::folded;
+use super::ast::{folded, is_random_call};
 use super::visitor::{Rewriter, rewrite_statement};
-
-const VOLATILE: [&str; 3] = ["random", "rand", "uuid"];
 
 /// # Errors
 /// For a name that differs only in case, and for a second use of a random query.
@@ -76,8 +74,7 @@ impl Rewriter for WithNames {
     }
 
     fn enter_expression(&mut self, expression: &mut Expr) {
-        if matches!(expression, Expr::Function(call) if VOLATILE.contains(&call.name.to_string().to_lowercase().as_str()))
-        {
+        if is_random_call(expression) {
             self.mark_random();
         }
     }

@@ -19,6 +19,7 @@ use datafusion::common::ScalarValue;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::FunctionRegistry;
 use datafusion::execution::session_state::SessionState;
+use datafusion::functions_aggregate::average::avg_udaf;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
@@ -39,15 +40,24 @@ pub(crate) fn register(state: &mut SessionState) -> Result<()> {
         if let Some(function) = state.aggregate_functions().get(name).map(Arc::clone)
             && function.name() == name
         {
-            state.register_udaf(Arc::new(AggregateUDF::from(EncodedAggregate(function))))?;
+            state.register_udaf(Arc::new(AggregateUDF::from(EncodedAggregate { function, keeps_digits: false })))?;
         }
     }
     Ok(())
 }
 
+/// Trino's `avg`, which rounds an average of decimals to their type. DataFusion's has four more digits.
+pub(crate) fn average_with_same_digits() -> AggregateUDF {
+    AggregateUDF::from(EncodedAggregate { function: avg_udaf(), keeps_digits: true })
+}
+
 /// One of DataFusion's functions, with arguments in another [`Encoding`].
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct EncodedAggregate(Arc<AggregateUDF>);
+struct EncodedAggregate {
+    function: Arc<AggregateUDF>,
+    /// Whether a result of decimals has their type.
+    keeps_digits: bool,
+}
 
 /// How values are converted before DataFusion's function gets them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +70,8 @@ enum Encoding {
     NanLast,
     /// Integers and decimals are converted to wider decimals, so that their sum cannot overflow.
     Decimal,
+    /// Decimals also get one more digit after the point, by which the result is rounded.
+    RoundedDecimal,
 }
 
 impl Encoding {
@@ -67,8 +79,8 @@ impl Encoding {
         match self {
             Self::Same => kind.clone(),
             Self::NanFirst | Self::NanLast => DataType::Int64,
-            Self::Decimal => match kind {
-                DataType::Decimal128(_, scale) => DataType::Decimal256(76, *scale),
+            Self::Decimal | Self::RoundedDecimal => match kind {
+                DataType::Decimal128(_, scale) => DataType::Decimal256(76, scale + i8::from(self != Self::Decimal)),
                 _ => DataType::Decimal128(38, 0),
             },
         }
@@ -77,7 +89,7 @@ impl Encoding {
     fn encode(self, values: &ArrayRef) -> Result<ArrayRef> {
         let nan = match self {
             Self::Same => return Ok(Arc::clone(values)),
-            Self::Decimal => return Ok(cast(values, &self.inner_type(values.data_type()))?),
+            Self::Decimal | Self::RoundedDecimal => return Ok(cast(values, &self.inner_type(values.data_type()))?),
             Self::NanFirst => i64::MIN,
             Self::NanLast => i64::MAX,
         };
@@ -99,12 +111,13 @@ impl Encoding {
                 let doubles = values.as_primitive::<Int64Type>().unary::<_, Float64Type>(number);
                 Ok(cast(&doubles, kind)?)
             }
-            Self::Decimal => cast_with_options(values, kind, &CastOptions { safe: false, ..CastOptions::default() })
-                .map_err(|_| {
+            Self::Decimal | Self::RoundedDecimal => {
+                cast_with_options(values, kind, &CastOptions { safe: false, ..CastOptions::default() }).map_err(|_| {
                     let message =
                         format!("the result is out of the range of {}: aggregate doubles instead", type_name(kind));
                     DataFusionError::External(Box::new(granary_types::Error::invalid(message)))
-                }),
+                })
+            }
         }
     }
 
@@ -121,9 +134,10 @@ fn to_ordered_bits(bits: i64) -> i64 {
 impl EncodedAggregate {
     /// The encoding for a result of this type.
     fn encoding(&self, result: &DataType) -> Encoding {
-        match (self.0.name(), result) {
+        match (self.function.name(), result) {
             ("max", kind) if kind.is_floating() => Encoding::NanFirst,
             ("min", kind) if kind.is_floating() => Encoding::NanLast,
+            ("avg", DataType::Decimal128(..)) if self.keeps_digits => Encoding::RoundedDecimal,
             ("sum", DataType::Int64 | DataType::UInt64) | ("sum" | "avg", DataType::Decimal128(..)) => {
                 Encoding::Decimal
             }
@@ -140,7 +154,7 @@ impl EncodedAggregate {
         let encoding = self.encoding(args.return_field.data_type());
         let fields: Vec<FieldRef> = args.expr_fields.iter().map(|field| encoded_field(field, encoding)).collect();
         let return_field = encoded_field(&args.return_field, encoding);
-        method(&self.0, AccumulatorArgs { return_field, expr_fields: &fields, ..args })
+        method(&self.function, AccumulatorArgs { return_field, expr_fields: &fields, ..args })
     }
 }
 
@@ -153,39 +167,42 @@ fn encoded_field(field: &FieldRef, encoding: Encoding) -> FieldRef {
 
 impl AggregateUDFImpl for EncodedAggregate {
     fn name(&self) -> &str {
-        self.0.name()
+        self.function.name()
     }
 
     fn aliases(&self) -> &[String] {
-        self.0.aliases()
+        self.function.aliases()
     }
 
     fn signature(&self) -> &Signature {
-        self.0.signature()
+        self.function.signature()
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
-        self.0.return_type(arguments)
+        match arguments {
+            [decimal @ DataType::Decimal128(..)] if self.keeps_digits => Ok(decimal.clone()),
+            _ => self.function.return_type(arguments),
+        }
     }
 
     fn is_nullable(&self) -> bool {
-        self.0.is_nullable()
+        self.function.is_nullable()
     }
 
     fn coerce_types(&self, arguments: &[DataType]) -> Result<Vec<DataType>> {
-        self.0.coerce_types(arguments)
+        self.function.coerce_types(arguments)
     }
 
     fn default_value(&self, kind: &DataType) -> Result<ScalarValue> {
-        self.0.default_value(kind)
+        self.function.default_value(kind)
     }
 
     fn order_sensitivity(&self) -> AggregateOrderSensitivity {
-        self.0.order_sensitivity()
+        self.function.order_sensitivity()
     }
 
     fn reverse_expr(&self) -> ReversedUDAF {
-        match self.0.reverse_udf() {
+        match self.function.reverse_udf() {
             ReversedUDAF::Identical => ReversedUDAF::Identical,
             _ => ReversedUDAF::NotSupported,
         }
@@ -194,14 +211,14 @@ impl AggregateUDFImpl for EncodedAggregate {
     /// The statistics of files are not used for encoded values: the minimum and maximum may be NaN, and sums may have
     /// wrapped around.
     fn value_from_stats(&self, args: &StatisticsArgs) -> Option<ScalarValue> {
-        if self.encoding(args.return_type) == Encoding::Same { self.0.value_from_stats(args) } else { None }
+        if self.encoding(args.return_type) == Encoding::Same { self.function.value_from_stats(args) } else { None }
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         let encoding = self.encoding(args.return_field.data_type());
         let fields: Vec<FieldRef> = args.input_fields.iter().map(|field| encoded_field(field, encoding)).collect();
         let return_field = encoded_field(&args.return_field, encoding);
-        self.0.state_fields(StateFieldsArgs { return_field, input_fields: &fields, ..args })
+        self.function.state_fields(StateFieldsArgs { return_field, input_fields: &fields, ..args })
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {

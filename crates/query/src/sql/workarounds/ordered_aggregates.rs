@@ -36,7 +36,7 @@ impl Rewriter for OrderedAggregates {
     }
 }
 
-fn is_aggregate(expr: &Expr) -> bool {
+pub(super) fn is_aggregate(expr: &Expr) -> bool {
     matches!(expr, Expr::Function(call) if call.over.is_none() && AGGREGATES.contains(&call.name.to_string().to_lowercase()))
 }
 

@@ -74,7 +74,7 @@ pub(crate) fn all() -> Vec<Arc<ScalarUDF>> {
 }
 
 /// The type of an array's elements. `None` for other types.
-fn element_of(kind: &DataType) -> Option<&DataType> {
+pub(super) fn element_of(kind: &DataType) -> Option<&DataType> {
     match kind {
         DataType::List(field) | DataType::LargeList(field) | DataType::FixedSizeList(field, _) => {
             Some(field.data_type())
@@ -104,7 +104,7 @@ fn search_type(function: &str, types: &[DataType], result: DataType) -> Result<D
 
 /// The type to which two values are converted for a comparison. `None` if they are not comparable: texts can only be
 /// compared with texts.
-fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
+pub(super) fn common_type(left: &DataType, right: &DataType) -> Option<DataType> {
     let has_null = left.is_null() || right.is_null();
     if !has_null && is_text(left) != is_text(right) {
         return None;
@@ -140,40 +140,40 @@ fn cardinality_type(function: &str, types: &[DataType]) -> Result<DataType> {
     Err(unsupported_types(function, types))
 }
 
-fn as_list(array: &ArrayRef) -> Result<ListArray> {
+pub(super) fn as_list(array: &ArrayRef) -> Result<ListArray> {
     let element = element_of(array.data_type()).cloned().unwrap_or(DataType::Null);
     Ok(strict_cast(array, &DataType::new_list(element, true))?.as_list::<i32>().clone())
 }
 
 /// The start and end of each row's elements.
-fn ranges(offsets: &OffsetBuffer<i32>) -> impl Iterator<Item = (usize, usize)> {
+pub(super) fn ranges(offsets: &OffsetBuffer<i32>) -> impl Iterator<Item = (usize, usize)> {
     let index = |offset: i32| usize::try_from(offset).unwrap_or_default();
     offsets.windows(2).map(move |pair| (index(pair[0]), index(pair[1])))
 }
 
 /// Builds arrays from elements of existing arrays, given by their indexes.
 #[derive(Default)]
-struct ListSelection {
+pub(super) struct ListSelection {
     elements: Vec<Option<u64>>,
     lengths: Vec<usize>,
     valid: Vec<bool>,
 }
 
 impl ListSelection {
-    fn add(&mut self, elements: impl IntoIterator<Item = usize>) {
+    pub(super) fn add(&mut self, elements: impl IntoIterator<Item = usize>) {
         let before = self.elements.len();
         self.elements.extend(elements.into_iter().map(|at| Some(at as u64)));
         self.lengths.push(self.elements.len() - before);
         self.valid.push(true);
     }
 
-    fn add_null(&mut self) {
+    pub(super) fn add_null(&mut self) {
         self.lengths.push(0);
         self.valid.push(false);
     }
 
     /// Copies the selected elements of `values`.
-    fn take_from(self, values: &ArrayRef) -> Result<ArrayRef> {
+    pub(super) fn take_from(self, values: &ArrayRef) -> Result<ArrayRef> {
         let field = Arc::new(Field::new_list_field(values.data_type().clone(), true));
         let values = take(values, &UInt64Array::from(self.elements), None)?;
         let (offsets, nulls) = (OffsetBuffer::from_lengths(self.lengths), NullBuffer::from(self.valid));
@@ -181,7 +181,7 @@ impl ListSelection {
     }
 }
 
-fn comparator(left: &ArrayRef, right: &ArrayRef) -> Result<DynComparator> {
+pub(super) fn comparator(left: &ArrayRef, right: &ArrayRef) -> Result<DynComparator> {
     Ok(make_comparator(left, right, SortOptions { descending: false, nulls_first: false })?)
 }
 

@@ -19,6 +19,9 @@ use super::udf::{function, integers_or_null, invalid_argument, is_text, texts, u
 /// The function for literals such as `timestamp '2024-01-31 08:30:00'`, and for timestamps in text files.
 pub(crate) const TIMESTAMP_LITERAL: &str = "granary_timestamp";
 
+/// Rounds a timestamp to the digits after the second that the second argument has, for a cast to `timestamp(3)`.
+pub(crate) const ROUND_TIME: &str = "granary_round_time";
+
 /// Trino's type `timestamp`, which has no time zone. Trino has milliseconds, but event times are more precise, so this
 /// type has microseconds.
 pub(crate) fn timestamp() -> DataType {
@@ -35,6 +38,7 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     let part = |name, part: fn(&[ArrayRef]) -> Result<ArrayRef>| function(name, &[1], |_, _| Ok(DataType::Int64), part);
     vec![
         function(TIMESTAMP_LITERAL, &[1], |_, _| Ok(timestamp()), parse_literal),
+        function(ROUND_TIME, &[2], |_, types| Ok(types[0].clone()), round_time),
         function("from_unixtime", &[1], |_, _| Ok(timestamp_utc()), |a| with_utc(from_unixtime(&a[0])?)),
         function("to_unixtime", &[1], |_, _| Ok(DataType::Float64), to_unixtime),
         function("date_diff", &[3], |_, _| Ok(DataType::Int64), date_diff),
@@ -94,6 +98,9 @@ pub(super) fn datetimes(array: &ArrayRef) -> Result<Vec<Option<NaiveDateTime>>> 
             "this function takes only times in UTC, so use extract: time_zone={zone}"
         )));
     }
+    if array.data_type().is_numeric() {
+        return Err(invalid_argument("this function takes a time and not a number: convert it with from_unixtime"));
+    }
     let array = if is_text(array.data_type()) {
         parse_literal(std::slice::from_ref(array))?
     } else {
@@ -125,6 +132,15 @@ fn parse_literal(arguments: &[ArrayRef]) -> Result<ArrayRef> {
         micros.map(Some).ok_or_else(|| DataFusionError::Execution(message()))
     };
     timestamp_array(texts(&arguments[0])?.iter().map(|text| text.map_or(Ok(None), parse)))
+}
+
+fn round_time(arguments: &[ArrayRef]) -> Result<ArrayRef> {
+    let (micros, digits) = (integers_or_null(&arguments[0])?, integers_or_null(&arguments[1])?);
+    let rounded = micros.iter().zip(&digits).map(|(micros, digits)| {
+        let step = 10_i64.checked_pow(u32::try_from(6 - digits?).ok()?)?;
+        Some(micros?.saturating_add(step / 2).div_euclid(step) * step)
+    });
+    Ok(cast(&rounded.collect::<Int64Array>(), arguments[0].data_type())?)
 }
 
 /// Parses ISO 8601 texts, with microseconds or truncated to milliseconds.

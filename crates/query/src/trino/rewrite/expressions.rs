@@ -17,6 +17,7 @@ use crate::sql::functions::arithmetic::rewrite_negation;
 use crate::sql::rewrite::ast::{argument, call, null, number, text};
 use crate::trino::functions::arrays::SUBSCRIPT;
 use crate::trino::functions::casts::{CASTABLE, VARCHAR};
+use crate::trino::functions::dates::ROUND_TIME;
 
 /// What Java takes for white space.
 const WHITE_SPACE: &str = " \t\n\x0b\x0c\r\x1c\x1d\x1e\x1f\u{1680}\u{2000}\u{2001}\u{2002}\u{2003}\u{2004}\u{2005}\u{2006}\
@@ -35,6 +36,11 @@ pub(super) fn add_white_space(function: &mut Function) {
 /// Translates an expression.
 pub(crate) fn rewrite(expr: &mut Expr) {
     match expr {
+        Expr::Cast { data_type: DataType::Timestamp(Some(digits @ ..6), _), .. } => {
+            let digits = number(&digits.to_string());
+            cast(expr);
+            *expr = call(ROUND_TIME, vec![std::mem::replace(expr, null()), digits]);
+        }
         Expr::Cast { .. } => cast(expr),
         Expr::UnaryOp { op: UnaryOperator::Minus, .. } => rewrite_negation(expr),
         Expr::Extract { field, expr: time, .. } => {

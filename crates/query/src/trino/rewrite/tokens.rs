@@ -5,7 +5,28 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Whitespace, Wo
 
 /// Applies all changes except [`to_lower_case`].
 pub(super) fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    add_row_parentheses(tokens.into_iter().flat_map(split_joined_words).collect())
+    let mut tokens: Vec<TokenWithSpan> = tokens.into_iter().flat_map(split_joined_words).collect();
+    to_angle_brackets(&mut tokens);
+    add_row_parentheses(tokens)
+}
+
+/// Writes the type in `CAST(x AS array(bigint))` as `array<bigint>`.
+fn to_angle_brackets(tokens: &mut [TokenWithSpan]) {
+    // Whether each open parenthesis was replaced, and the two tokens before this one.
+    let (mut replaced, mut before) = (Vec::new(), [Token::EOF, Token::EOF]);
+    for TokenWithSpan { token, .. } in tokens.iter_mut().filter(|it| !matches!(it.token, Token::Whitespace(_))) {
+        let begins_type = keyword(&before[0]) == Keyword::AS || replaced.last() == Some(&true);
+        match token {
+            Token::LParen => {
+                let is_type = begins_type && keyword(&before[1]) == Keyword::ARRAY;
+                replaced.push(is_type);
+                *token = if is_type { Token::Lt } else { Token::LParen };
+            }
+            Token::RParen => *token = if replaced.pop() == Some(true) { Token::Gt } else { Token::RParen },
+            _ => {}
+        }
+        before = [std::mem::replace(&mut before[1], Token::EOF), token.clone()];
+    }
 }
 
 /// Splits `is_deletedAND` into two words. The dataset builder of the SageMaker Python SDK 3 writes that.
