@@ -41,6 +41,7 @@ mod range_frames;
 mod recursive_queries;
 mod row_comparisons;
 mod set_operations;
+mod sorted_functions;
 mod unnested_keys;
 pub(crate) mod unsigned_results;
 pub(crate) mod using_joins;
@@ -80,6 +81,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
     optimizations::switch_off(state.config_mut().options_mut());
     file_statistics::distrust(state.config_mut().options_mut());
     aggregates::register(&mut state)?;
+    sorted_functions::register(&mut state)?;
     Ok(state)
 }
 
