@@ -42,6 +42,7 @@ mod recursive_queries;
 mod row_comparisons;
 mod set_operations;
 mod sorted_functions;
+mod string_views;
 mod unnested_keys;
 pub(crate) mod unsigned_results;
 pub(crate) mod using_joins;
@@ -82,6 +83,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
     file_statistics::distrust(state.config_mut().options_mut());
     aggregates::register(&mut state)?;
     sorted_functions::register(&mut state)?;
+    string_views::register(&mut state)?;
     Ok(state)
 }
 
