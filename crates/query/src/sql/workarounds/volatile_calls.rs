@@ -12,7 +12,7 @@ use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{JoinType, Result};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
-use datafusion::logical_expr::{Aggregate, Expr, Filter, LogicalPlan, Projection, Volatility};
+use datafusion::logical_expr::{Aggregate, Expr, Filter, LogicalPlan, Projection, Volatility, Window};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::prelude::ident;
 
@@ -46,6 +46,9 @@ impl AnalyzerRule for PinVolatileCalls {
                 let (input, mut exprs) = named_calls_as_columns(Arc::unwrap_or_clone(input), exprs)?;
                 let aggregates = exprs.split_off(keys);
                 Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(input), exprs, aggregates)?)))
+            }
+            LogicalPlan::Window(window) if needs_columns(&window.window_expr, &window.input) => {
+                window_of_columns(window).map(Transformed::yes)
             }
             other => Ok(Transformed::no(other)),
         };
@@ -100,6 +103,13 @@ fn filter_by_columns(input: LogicalPlan, conditions: Vec<Expr>) -> Result<Logica
     let columns = columns_of(&input);
     let (input, conditions) = calls_as_columns(input, conditions)?;
     project(filtered(input, conditions)?, columns)
+}
+
+/// Otherwise the sort and the window would each call the function, and the window's rows would not be in its order.
+fn window_of_columns(window: Window) -> Result<LogicalPlan> {
+    let columns = window.schema.columns().into_iter().map(Expr::Column).collect();
+    let (input, exprs) = named_calls_as_columns(Arc::unwrap_or_clone(window.input), window.window_expr)?;
+    project(LogicalPlan::Window(Window::try_new(exprs, Arc::new(input))?), columns)
 }
 
 /// Adds a column to a plan for each volatile call in `exprs`, and returns the expressions with these columns in their place.
