@@ -20,7 +20,9 @@ pub(super) fn bind(sql: &str, parameters: &[String]) -> Result<String, String> {
         if c == '?' {
             marks += 1;
             match values.next() {
-                Some(value) if needs_parentheses(value) => out.extend(["(", value, ")"]),
+                Some(value) if needs_parentheses(value) || (is_number(value) && may_be_sort_key(&out)) => {
+                    out.extend(["(", value, ")"])
+                }
                 value => out.push_str(value.map_or(here, String::as_str)),
             }
         } else {
@@ -32,6 +34,16 @@ pub(super) fn bind(sql: &str, parameters: &[String]) -> Result<String, String> {
         return Ok(out);
     }
     Err(format!("SYNTAX_ERROR: Incorrect number of parameters: expected {marks} but found {}", parameters.len()))
+}
+
+fn is_number(value: &str) -> bool {
+    value.trim().parse::<u64>().is_ok()
+}
+
+/// Whether a sort key may follow this text. A number without parentheses would be the position of a column there.
+fn may_be_sort_key(before: &str) -> bool {
+    let last_word = before.split_whitespace().next_back().unwrap_or_default();
+    last_word.ends_with(',') || last_word.eq_ignore_ascii_case("by")
 }
 
 /// Whether a value is more than one literal or name, so that an operator beside it could take a part of it. Other values get
@@ -56,6 +68,8 @@ mod tests {
         assert_eq!(of(&["1", "'b?'"]).as_deref(), Ok("SELECT '?', \"a?\" -- ?\nWHERE x = 1 AND y = 'b?'"));
         let of_expressions = bind("SELECT ? * 2, 1 -?, ? LIMIT ?", &["1 + 1", "-1", "'it''s'", "5"].map(str::to_owned));
         assert_eq!(of_expressions.as_deref(), Ok("SELECT (1 + 1) * 2, 1 -(-1), 'it''s' LIMIT 5"));
+        let sorted = bind("ORDER BY ?, x, ? LIMIT ?", &["1", "2", "3"].map(str::to_owned));
+        assert_eq!(sorted.as_deref(), Ok("ORDER BY (1), x, (2) LIMIT 3"));
         let commented = bind("SELECT /* ' ? */ ?, 'it''s ?' -- it's ?", &["1".to_owned()]);
         assert_eq!(commented.as_deref(), Ok("SELECT /* ' ? */ 1, 'it''s ?' -- it's ?"));
         assert!(of(&["1"]).is_err() && of(&["1", "2", "3"]).is_err() && of(&[]).is_ok());
