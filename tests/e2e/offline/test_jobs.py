@@ -194,6 +194,25 @@ def test_a_load_puts_nothing_into_a_new_group_of_the_same_name(cluster, name, tm
     assert ended(cluster, load)["state"] == "JOB_STATE_FAILED" and count(cluster, name) == 0
 
 
+def correct_during_takeover(cluster, load, group, records):
+    """Puts 6 into some of the records, with the event time of the load's rows, while the second attempt writes them."""
+    def shown():
+        return cluster.history.call("GetJob", id=load["id"])
+
+    def is_writing():
+        now = shown()
+        return now["attempts"] == 2 and (now["state"] != "JOB_STATE_RUNNING" or "put" in now.get("progress", {}).get("step", ""))
+
+    wait_until(is_writing, 120, "the writes of the takeover")
+    corrected = []
+    for record in records:
+        cluster.good.call("PutRecord", **person(group, id=record, at=TIME, trips=6))
+        corrected.insert(0, record)
+        if shown()["state"] != "JOB_STATE_RUNNING":
+            break
+    return corrected
+
+
 def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, name, tmp_path):
     """Four jobs wait for the same lease: a load among its puts, a load before its commit, a revert and a purge."""
     loaded, unloaded, reverted, purged = groups = [f"{name}-{what}" for what in ("a", "b", "c", "d")]
@@ -230,10 +249,12 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
     cluster.good.call("CreateFeatureGroup", **definition(purged))
     assert online(cluster, loaded, [RECORDS - 1]) == [None]
 
+    raced = correct_during_takeover(cluster, load, loaded, range(RECORDS - 10, RECORDS - 110, -1))
     for started in (load, revert, purge):
         end = ended(cluster, started)
         assert (end["state"], end["attempts"]) == ("JOB_STATE_SUCCEEDED", 2), end
-    assert online(cluster, loaded, corrected) == [None, 8, 2] and count(cluster, loaded) == 2 * RECORDS + 4
+    assert online(cluster, loaded, corrected) == [None, 8, 2] and count(cluster, loaded) == 2 * RECORDS + 4 + len(raced)
+    assert (online(cluster, loaded, raced), trained(cluster, loaded, raced, [28])) == ([6] * len(raced), [[6]] * len(raced))
     assert online(cluster, loaded, [RECORDS - 5, RECORDS - 4]) == [9, 2], "an online-only put stays, an older delete ends nothing"
     assert trained(cluster, loaded, corrected, [28]) == [[None], [8], [7]], "the corrections stay"
     for window, trips in [((corrected_since, corrected_until), 2), ((since, corrected_since), None)]:
