@@ -110,8 +110,11 @@ pub(crate) fn of_datafusion(error: &DataFusionError) -> granary_types::Error {
         DataFusionError::ArrowError(error, _) => of_arrow(error),
         DataFusionError::ResourcesExhausted(_) => ErrorKind::Overloaded,
         DataFusionError::ObjectStore(_) | DataFusionError::IoError(_) => ErrorKind::Unavailable,
-        DataFusionError::ParquetError(error) if is_cast_error(&error.to_string()) => ErrorKind::Invalid,
-        DataFusionError::ParquetError(_) => ErrorKind::Corrupt,
+        DataFusionError::ParquetError(error) => match error_messages::failed_condition(&error.to_string()) {
+            Some(message) => return granary_types::Error::invalid(error_messages::for_users(&message)),
+            None if is_cast_error(&error.to_string()) => ErrorKind::Invalid,
+            None => ErrorKind::Corrupt,
+        },
         _ => ErrorKind::Internal,
     };
     let message = root.strip_backtrace();
@@ -124,8 +127,7 @@ pub(crate) fn of_datafusion(error: &DataFusionError) -> granary_types::Error {
     granary_types::Error::new(kind, error_messages::for_users(&message))
 }
 
-/// Whether the Parquet reader failed because of a condition of the query, which it evaluates while it reads: for
-/// example if a text is no time.
+/// Whether the Parquet reader failed because a value has not the type that the query asks for.
 fn is_cast_error(message: &str) -> bool {
     ["CastError", "ParseError", "Cast error", "Parser error"].iter().any(|kind| message.contains(kind))
 }

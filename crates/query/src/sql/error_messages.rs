@@ -52,6 +52,17 @@ pub(crate) fn is_type_mismatch(message: &str) -> bool {
     function_mismatch(message).or_else(|| operator_mismatch(message)).is_some()
 }
 
+/// Why a condition of the query has failed, which the Parquet reader evaluates while it reads. That is no damage of the file.
+/// The reader's message has the cause only in Rust's debug form.
+pub(crate) fn failed_condition(message: &str) -> Option<String> {
+    let (_, cause) = message.split_once("Error evaluating filter predicate: ")?;
+    if cause.starts_with("ArrowError(DivideByZero") {
+        return Some("Divide by zero error".to_owned());
+    }
+    let quoted = cause.find('"').map(|at| serde_json::Deserializer::from_str(&cause[at..]).into_iter::<String>());
+    Some(quoted.and_then(|mut texts| texts.next()?.ok()).unwrap_or_else(|| cause.to_owned()))
+}
+
 /// Translates a message for users.
 pub(crate) fn for_users(message: &str) -> String {
     let known = function_mismatch(message).or_else(|| operator_mismatch(message)).or_else(|| invalid_regex(message));

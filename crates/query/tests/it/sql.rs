@@ -111,6 +111,20 @@ async fn number_of_concurrent_queries_must_be_limited() {
 }
 
 #[tokio::test]
+async fn condition_that_fails_in_a_scan_must_not_be_reported_as_damage() {
+    let mut fixture = Fixture::new().await;
+    fixture.append("customers", customers()).await;
+    for (condition, says) in [
+        ("1 / (age - 20) > 0", "Divide by zero error"),
+        ("age + 9223372036854775807 > 0", "Overflow happened on"),
+        ("CAST(id AS bigint) > 0", "Cannot cast string"),
+    ] {
+        let refused = fixture.sql(&format!("SELECT id FROM customers WHERE {condition}")).await.expect_err(condition);
+        assert!(refused.code() == Code::InvalidArgument && refused.message().starts_with(says), "{refused}");
+    }
+}
+
+#[tokio::test]
 async fn memory_of_queries_must_be_limited() {
     let settings = Settings { memory_bytes_max: 1 << 20, spill_bytes_max: 1 << 10, ..Settings::default() };
     let mut fixture = Fixture::with(settings, Default::default()).await;
