@@ -25,10 +25,11 @@ use repeated_warnings::RepeatedWarnings;
 ///
 /// openraft warns of every message that does not arrive, a hundred lines for each restart of a node, and logs as errors
 /// that a group was stopped. Metrics and `granary status` show unreachable nodes, and the supervisor logs failures.
-/// Delta's kernel logs each error that it returns, also those that are expected when a purge deletes files of the log.
+/// Delta's kernel logs each error that it returns, also those that are expected when a purge deletes files of the log,
+/// and delta-rs logs as an error each commit that another commit has overtaken, which Granary repeats.
 const LIBRARY_FILTER: &str = "openraft=error,openraft::raft=off,openraft::core::heartbeat=off,chunked_wal=warn,\
                               raft_log=warn,h2=warn,hyper_util=warn,buoyant_kernel=off,deltalake_core=warn,\
-                              object_store=warn";
+                              deltalake_core::kernel::transaction=off,object_store=warn";
 
 /// Keeps the audit log on whatever the level of the log is.
 const AUDIT_FILTER: &str = "audit=info";

@@ -59,7 +59,9 @@ pub enum Error {
     },
     /// The table's log is not the one that this handle has read: its newest commit was deleted, truncated or replaced.
     /// A new handle reads the log as it is now.
-    #[error("table log was deleted, cut or replaced: location={location} version={version}")]
+    #[error(
+        "a purge, a drop or a restore has replaced the table's log meanwhile, so try again: location={location} version={version}"
+    )]
     LogReplaced {
         /// The URL of the table.
         location: String,
