@@ -120,7 +120,17 @@ impl Inner {
             }
             Err(error) => return Err(error.into()),
         }
-        if set.pinned { self.set_pinned(unpinned, true).await.map(drop) } else { Ok(()) }
+        if set.pinned { self.pin_new_set(unpinned).await } else { Ok(()) }
+    }
+
+    /// A purge or a vacuum may have deleted a version since the join has read it.
+    async fn pin_new_set(&self, set: SavedTrainingSet) -> Result<(), Error> {
+        match self.set_pinned(set.clone(), true).await {
+            Err(Error::Table(lost)) if lost.kind() == ErrorKind::NotFound => {
+                self.discard(&set, &lost.to_string()).await
+            }
+            pinned => pinned.map(drop),
+        }
     }
 
     /// The sets of [`Self::visible_sets`], which say whether they can be rebuilt.
@@ -188,6 +198,11 @@ impl Inner {
     pub(in crate::service) async fn discard_if_lost(&self, set: &SavedTrainingSet) -> Result<(), Error> {
         let session = self.session(&Caller::trusted(), Cancellation::default())?;
         let Some(reason) = self.why_lost(&session, set).await? else { return Ok(()) };
+        self.discard(set, &reason).await
+    }
+
+    /// Deletes a set that was just saved, and returns the error that says so.
+    async fn discard(&self, set: &SavedTrainingSet, reason: &str) -> Result<(), Error> {
         self.delete_set(set.clone()).await?;
         Err(ApiError::new(ErrorKind::Conflict, format!("the training set is not saved, because {reason}; repeat it"))
             .into())
