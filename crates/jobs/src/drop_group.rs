@@ -68,6 +68,7 @@ impl Context {
     async fn drop_all(&self, job: &RunningJob) -> Result<u64, Error> {
         let (router, groups) = (self.router.for_caller(job.caller.clone()), &job.groups);
         let Some(first) = groups.first() else { return Ok(0) };
+        job.stop_writers_of_files(&self.runtime).await?;
         job.step("delete the tables");
         for group in groups {
             router.record_drop(group, false).await?;

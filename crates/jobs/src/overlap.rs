@@ -69,6 +69,34 @@ impl RunningJob {
         Ok(())
     }
 
+    /// Stops the jobs that write files of this job's groups, and waits for their ends. The groups must be deleted, so that no
+    /// such job begins. Otherwise a job could write files after the drop, and nothing would delete them if it were killed.
+    pub(crate) async fn stop_writers_of_files(&self, runtime: &Runtime) -> Result<(), Error> {
+        while let Some(job) = with_retries(runtime, || self.writer_of_files()).await? {
+            self.step(&format!("wait for the {} of job {}", job.kind().word(), job.id));
+            if job.is_cancellable {
+                let reason = Error::new(ErrorKind::NotFound, "the feature group was deleted and dropped");
+                with_retries(runtime, || self.store.decide(&job.id, Decision::Stop(reason.clone().into()))).await?;
+            }
+            runtime.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn writer_of_files(&self) -> Result<Option<Job>, Error> {
+        for id in self.store.running().await?.into_keys() {
+            if let Some(job) = self.other_job_of_group(&id).await?
+                && job.state() == JobState::Running
+                && (writes_rows(job.kind()) || job.kind() == JobKind::Optimize)
+                && let Some(input) = self.store.input(&id).await?
+                && self.groups.iter().any(|group| input.feature_group_ids.contains(&group.id.0))
+            {
+                return Ok(Some(job));
+            }
+        }
+        Ok(None)
+    }
+
     /// A running job of the same group and of a selected kind that has begun its change.
     pub(crate) async fn writing_job(&self, is_selected: fn(JobKind) -> bool) -> Result<Option<Job>, Error> {
         for (id, _) in self.store.running().await?.into_iter().filter(|(_, objects)| objects.has_decision()) {

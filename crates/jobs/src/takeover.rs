@@ -6,16 +6,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use granary_auth::{Action, Caller, Resource};
 use granary_proto::internal::JobInput;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::{Job, JobKind, JobState};
-use granary_types::{Error, ErrorKind};
+use granary_types::{Error, ErrorKind, with_causes};
 use serde_json::json;
 
+use crate::Context;
 use crate::job::reason_to_stop;
 use crate::operation::Operation;
 use crate::retry::with_retries;
@@ -67,6 +68,9 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
     }
     runner.metrics.takeovers.inc();
     tracing::info!(job = id, kind = job.kind().word(), attempts, "taking over a job whose process has died");
+    if let Err(error) = remove_unfinished_files(&runner.context, &input).await {
+        tracing::warn!(job = id, error = with_causes(&error), "cannot delete the files that the process was writing");
+    }
     let decision = decision_of(&store, id, &input).await?;
     let job = Job { attempts, is_cancellable: decision.is_none(), progress: None, ..job };
     let prepared = with_retries(runtime, || async {
@@ -83,6 +87,19 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
             audit_failure(runner, &job, &input, &error);
             runner.end(&store, ended(job, Err(error), decision.as_ref())).await;
         }
+    }
+    Ok(())
+}
+
+/// A file that the dead process was writing in a local warehouse is in no listing, and may have a record that was purged meanwhile.
+async fn remove_unfinished_files(context: &Context, input: &JobInput) -> Result<(), crate::Error> {
+    let catalog = Arc::clone(&context.catalog.borrow());
+    let abandoned_at = UNIX_EPOCH + Duration::from_millis(context.runtime.now_millis()) - LEASE / 2;
+    for group in
+        catalog.groups_with_deleted().filter(|it| it.offline.is_some() && input.feature_group_ids.contains(&it.id.0))
+    {
+        let directory = context.warehouse.group_directory(group)?;
+        context.warehouse.remove_unfinished_puts(&directory, move |_, written| written < abandoned_at).await?;
     }
     Ok(())
 }

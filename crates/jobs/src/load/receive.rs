@@ -6,7 +6,7 @@ use granary_ingest::{CsvEscape, CsvOptions, TextDecoder};
 use granary_offline_store::{Load, LoadedFile};
 use granary_proto::v1::load_request::Part;
 use granary_proto::v1::{self, InvalidRow, LoadOptions, LoadRequest, LoadResponse};
-use granary_types::ApiError;
+use granary_types::{ApiError, ErrorKind};
 use ring::digest::{Context, SHA256};
 use tonic::Streaming;
 
@@ -221,6 +221,10 @@ fn out_of_order() -> Error {
 }
 
 pub(super) async fn next_part(messages: &mut Streaming<LoadRequest>) -> Result<Part, ApiError> {
-    let part = next_message(messages, "the load").await?.and_then(|message| message.part);
+    let broken = |error: ApiError| match error.kind {
+        ErrorKind::Unknown => ApiError::new(ErrorKind::Unavailable, format!("nothing was loaded: {}", error.message)),
+        _ => error,
+    };
+    let part = next_message(messages, "the load").await.map_err(broken)?.and_then(|message| message.part);
     part.ok_or_else(|| ApiError::invalid("the load ended without the message `commit`, so nothing was loaded"))
 }
