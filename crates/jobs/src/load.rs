@@ -28,6 +28,7 @@ use tokio::sync::oneshot;
 use tonic::Streaming;
 
 use self::check::RowChecker;
+pub(crate) use self::online::write_ids;
 use self::online::{NewestRows, SplitRows};
 use self::plan::{ListedFile, Plan, plan};
 use self::receive::{Destination, Received, Receiver, next_part};
@@ -104,7 +105,7 @@ impl Context {
                 return Err(ApiError::new(ErrorKind::Unknown, message).into());
             };
             if load.state == LoadState::PutsPending {
-                check_resumable(&load, load.fingerprint, table.last_erasure().await?)?;
+                check_resumable(&mut table, &load, load.fingerprint).await?;
                 let rows = self.query.download_rows(&job.store.rows_path(&job.id)).await;
                 let rows = SplitRows::of_newest(&job.groups[0], rows.map_err(|error| unfinished("load", error))?)?;
                 let (rest, _memory) = self.begin_load(&job, &table, &id).await?;
@@ -193,17 +194,19 @@ impl Context {
         let prepared = async {
             job.watch_purges().await?;
             match &call.plan.earlier {
-                Some(earlier) => {
-                    call.table.refresh().await?;
-                    check_resumable(earlier, Some(rows.fingerprint), call.table.last_erasure().await?)?;
-                }
+                Some(earlier) => check_resumable(&mut call.table, earlier, Some(rows.fingerprint)).await?,
                 None => {
                     rows.write_older(job, &mut load).await?;
                     response.files = load.flush().await? as u64;
                 }
             }
             rows.spool_newest(&self.query)?.upload(&*job.store.objects, &job.store.rows_path(&job.id)).await?;
-            Ok(job.begin_writes(response.clone()).await?)
+            job.begin_writes(response.clone()).await?;
+            // A revert marks the load, and then looks for its job. So at least one of the two sees the other.
+            match &call.plan.earlier {
+                Some(earlier) => check_resumable(&mut call.table, earlier, Some(rows.fingerprint)).await,
+                None => Ok(()),
+            }
         };
         if let Err(error) = prepared.await {
             load.abort().await;
@@ -322,13 +325,16 @@ impl Call {
 }
 
 /// Checks that a call may make the remaining puts of an interrupted load.
-fn check_resumable(earlier: &PastLoad, fingerprint: Option<u32>, last_erasure: Option<u64>) -> Result<(), ApiError> {
+async fn check_resumable(table: &mut OfflineTable, earlier: &PastLoad, fingerprint: Option<u32>) -> Result<(), Error> {
+    table.refresh().await?;
     let reason = if earlier.fingerprint != fingerprint {
         "was begun with other rows, in another order, or with other options"
-    } else if earlier.last_erasure != last_erasure {
+    } else if earlier.last_erasure != table.last_erasure().await? {
         "was interrupted before a purge, and its remaining puts could bring an erased record back"
+    } else if table.load_history().await?.find(&earlier.id).is_some_and(|load| load.is_reverted) {
+        "was interrupted and then reverted, so leave its files out"
     } else {
         return Ok(());
     };
-    Err(ApiError::new(ErrorKind::InUse, format!("load {} {reason}; `again` starts anew", earlier.id)))
+    Err(ApiError::new(ErrorKind::InUse, format!("load {} {reason}; `again` starts anew", earlier.id)).into())
 }

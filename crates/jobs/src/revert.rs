@@ -17,8 +17,8 @@ use granary_auth::{Action, Caller, Resource};
 use granary_ingest::LocalZone;
 use granary_ingest::columns::values_of;
 use granary_offline_store::{
-    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, REVERTED_STAMP,
-    SEQUENCE, WRITE_STAMP, ttl_of,
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, LoadState, MERGED_STAMP, OPERATION, OfflineTable, Operation,
+    REVERTED_STAMP, SEQUENCE, WRITE_STAMP, ttl_of,
 };
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
@@ -34,6 +34,7 @@ use crate::Context;
 use crate::Error;
 use crate::error::unfinished;
 use crate::job::RunningJob;
+use crate::load::write_ids;
 use crate::operation::{self, work};
 
 /// The most rounds that write. Records that are written to all the time may be left after them.
@@ -85,11 +86,11 @@ impl Context {
         group: &Arc<FeatureGroup>,
         request: &RevertRequest,
     ) -> Result<RevertResponse, Error> {
-        if !job.has_begun_change()
-            && let Some(load) = job.writing_job(|kind| kind == JobKind::Load).await?
-        {
-            let message = format!("a load of the group is still writing: repeat the revert after job {}", load.id);
-            return Err(ApiError::new(ErrorKind::Conflict, message).into());
+        if !job.has_begun_change() {
+            check_no_load(job).await?;
+        }
+        if request.apply {
+            self.mark_interrupted_loads(job, group, request).await?;
         }
         let first = self.revert_round(job, group, request, request.apply).await?;
         if !request.apply {
@@ -114,6 +115,31 @@ impl Context {
             unrestored_examples: last.unrestored_examples,
             ..first
         })
+    }
+
+    /// Keeps a repetition of an interrupted load from writing the rest of what `request` takes back.
+    async fn mark_interrupted_loads(
+        &self,
+        job: &RunningJob,
+        group: &Arc<FeatureGroup>,
+        request: &RevertRequest,
+    ) -> Result<(), Error> {
+        let Some(mut table) = self.warehouse.existing_table(group).await? else { return Ok(()) };
+        let loads = table.load_history().await?.loads;
+        for load in loads.iter().filter(|load| load.state == LoadState::PutsPending && !load.is_reverted) {
+            self.query.wait_until_flushed().await?;
+            // The rows that are missing would get the write time of the commit.
+            let selects_missing_rows = (request.written_from_us..request.written_until_us)
+                .contains(&load.stamp().micros())
+                && (request.principal.is_empty() || load.principal.as_ref() == Some(&request.principal));
+            let (history, ids) = (self.query.history(group).await?, write_ids(group, &load.id));
+            if selects_missing_rows || history.has_selected_row_of_load(request, load.stream(), ids).await? {
+                job.begin_writes(Default::default()).await?;
+                table.mark_load_reverted(&load.id).await?;
+                check_no_load(job).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn revert_round(
@@ -170,6 +196,13 @@ impl Context {
         table.optimize(&plan, &|_| true).await?;
         Ok(())
     }
+}
+
+/// A revert would miss the later puts of a load that is writing.
+async fn check_no_load(job: &RunningJob) -> Result<(), ApiError> {
+    let Some(load) = job.writing_job(|kind| kind == JobKind::Load).await? else { return Ok(()) };
+    let message = format!("a load of the group is still writing: repeat the revert after job {}", load.id);
+    Err(ApiError::new(ErrorKind::Conflict, message))
 }
 
 /// The canonical identifier, the event and the value of the event time feature of each row.

@@ -40,6 +40,7 @@ const DURATION_MAX: Duration = Duration::from_secs(ORPHAN_AGE_MIN.as_secs() / 2)
 pub struct Load {
     table: OfflineTable,
     id: String,
+    principal: Option<Arc<str>>,
     /// The columns that differ between rows.
     varying: SchemaRef,
     writer: FileWriter,
@@ -93,7 +94,7 @@ impl OfflineTable {
             let varying = Arc::new(Schema::new(varying.cloned().collect::<Vec<_>>()));
             let writer = FileWriter::for_load(&table, memory_bytes, Constants { schema, columns });
             let (id, next_write_us) = (id.to_owned(), first.micros());
-            Ok(Load { table, id, varying, writer, next_write_us, began_at_ms, last_erasure })
+            Ok(Load { table, id, principal, varying, writer, next_write_us, began_at_ms, last_erasure })
         })
     }
 
@@ -102,17 +103,32 @@ impl OfflineTable {
     /// # Errors
     /// [`Error::Table`], [`Error::ObjectStore`], [`Error::Busy`].
     pub fn complete_load<'a>(&'a mut self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            let attempts = self.warehouse.settings().commit_attempts_max;
-            self.refresh().await?;
-            for _ in 0..attempts {
-                let mut history = self.load_history().await?;
-                let Some(pending) = history.pending(id) else { return Ok(()) };
-                pending.state = LoadState::CompleteOnline;
-                self.commit_with_history(history, &[]).await?;
+        Box::pin(self.change_pending_load(id, |load| {
+            load.state = LoadState::CompleteOnline;
+            true
+        }))
+    }
+
+    /// Sets [`PastLoad::is_reverted`], if the puts of the load are pending.
+    ///
+    /// # Errors
+    /// Those of [`Self::complete_load`].
+    pub fn mark_load_reverted<'a>(&'a mut self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.change_pending_load(id, |load| !std::mem::replace(&mut load.is_reverted, true)))
+    }
+
+    /// Commits until `change` returns false, because it finds nothing to change, or the puts are no longer pending.
+    async fn change_pending_load(&mut self, id: &str, change: fn(&mut PastLoad) -> bool) -> Result<(), Error> {
+        let attempts = self.warehouse.settings().commit_attempts_max;
+        self.refresh().await?;
+        for _ in 0..attempts {
+            let mut history = self.load_history().await?;
+            if !history.pending(id).is_some_and(change) {
+                return Ok(());
             }
-            Err(Error::Busy { attempts })
-        })
+            self.commit_with_history(history, &[]).await?;
+        }
+        Err(Error::Busy { attempts })
     }
 }
 
@@ -230,6 +246,8 @@ impl Load {
                     loaded_at_ms,
                     state,
                     has_all_rows,
+                    is_reverted: false,
+                    principal: self.principal.as_deref().map(str::to_owned),
                     features,
                     files,
                     fingerprint,
@@ -308,6 +326,10 @@ fn has_any(history: &LoadHistory, files: &[LoadedFile]) -> bool {
     history.loads.iter().flat_map(|load| &load.files).any(|file| files.contains(&(file.content, file.partition)))
 }
 
+fn stream_of(id: &str) -> String {
+    format!("load-{id}")
+}
+
 fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Error> {
     let text =
         |text: Option<&str>| -> ArrayRef { Arc::new(std::iter::repeat_n(text, BATCH_ROWS).collect::<StringArray>()) };
@@ -315,7 +337,7 @@ fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Er
         (IS_DELETED, Arc::new(BooleanArray::from(vec![false; BATCH_ROWS])) as ArrayRef),
         (OPERATION, text(Some("put"))),
         (WRITE_ID, text(None)),
-        (STREAM, text(Some(&format!("load-{id}")))),
+        (STREAM, text(Some(&stream_of(id)))),
         (SEQUENCE, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (PRINCIPAL, text(principal)),
         (REVERTED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),

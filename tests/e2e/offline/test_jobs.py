@@ -194,6 +194,45 @@ def test_a_load_puts_nothing_into_a_new_group_of_the_same_name(cluster, name, tm
     assert ended(cluster, load)["state"] == "JOB_STATE_FAILED" and count(cluster, name) == 0
 
 
+def test_a_drop_stops_a_load_that_could_still_write_files(cluster, name):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    with open_load(cluster, cluster.history, name) as load:
+        cluster.good.call("DeleteFeatureGroup", name=name)
+        cluster.history.granary("offline", "drop", name)
+        assert cluster.history.call("GetJob", id=load["id"])["state"] == "JOB_STATE_FAILED"
+
+
+def failed_load(cluster, client, group, tmp_path):
+    """Creates a group, and makes a load fail among its puts. Returns the command that repeats the load."""
+    cluster.good.call("CreateFeatureGroup", **definition(group))
+    load = putting_load(cluster, client, group, tmp_path)
+    with paused(cluster.victim):
+        cluster.good.call("PutPolicy", name="no-puts", text='forbid (principal == User::"frank", action, resource);')
+    assert ended(cluster, load)["state"] == "JOB_STATE_FAILED"
+    cluster.good.call("DeletePolicy", name="no-puts")
+    return "load", group, tmp_path / "rows.csv", "--online"
+
+
+def test_a_repeated_load_heeds_the_reverts_since_its_failure(cluster, name, tmp_path):
+    frank, last = cluster.victim.client(cluster.add_key("frank", "loaders")), [RECORDS - 2, RECORDS - 1]
+
+    def revert(group, since):
+        cluster.history.granary("feature-group", "revert", group, "--written-between", since, "now", "--apply")
+
+    repeat, since = failed_load(cluster, frank, name, tmp_path), now()
+    cluster.good.granary("delete", name, str(last[0]), f"--event-time={TIME}", "--hard")
+    revert(name, since)
+    cluster.good.granary("delete", name, str(last[1]), f"--event-time={TIME}", "--hard", "--target=offline")
+    cluster.history.granary(*repeat)
+    assert online(cluster, name, last) == [2, 2], "neither a reverted delete nor a delete in the history alone ends a row"
+
+    since, bad = now(), f"{name}-bad"
+    repeat = failed_load(cluster, frank, bad, tmp_path)
+    revert(bad, since)
+    assert "interrupted and then reverted" in cluster.history.granary(*repeat, code=5)
+    assert online(cluster, bad, [0, *last]) == [None] * 3 and count(cluster, bad) == 0
+
+
 def correct_during_takeover(cluster, load, group, records):
     """Puts 6 into some of the records, with the event time of the load's rows, while the second attempt writes them."""
     def shown():
@@ -236,6 +275,8 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
             load = putting_load(cluster, dana, loaded, tmp_path)
             cluster.victim.kill()
     (cluster.directory / f"lake/_granary/jobs/running/{unsent['id']}.rows#17").write_text("left by a killed put")
+    [table] = (path for path in cluster.directory.glob("lake/**/data") if loaded in str(path))
+    (table / "left-by-a-killed-load.parquet#17").write_text(str(erased))
     (tmp_path / "correction.csv").write_text(rows([RECORDS - 1], 7))
     corrected, corrected_since = [RECORDS - 3, RECORDS - 2, RECORDS - 1], now()
     cluster.history.granary("load", loaded, tmp_path / "correction.csv")

@@ -1,6 +1,7 @@
 //! The part of a load that goes to the online store: finds the newest row of each record, and puts it.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, RecordBatch, StringArray};
@@ -177,7 +178,7 @@ impl SplitRows {
 impl Context {
     /// Puts the newest rows of a load that was just committed.
     pub(super) async fn put_newest(&self, job: &RunningJob, rows: &SplitRows, id: &str) -> Result<(), Error> {
-        let (router, mut next_id) = (self.router.for_caller(job.caller.clone()), first_write_id(&rows.group, id));
+        let (router, mut next_id) = (self.router.for_caller(job.caller.clone()), write_ids(&rows.group, id).start);
         job.counted_step("put the newest rows", rows.newest_count(), "rows");
         for batch in rows.read(true)? {
             let batch = rows.to_batch(batch?)?;
@@ -213,9 +214,10 @@ impl Context {
     }
 }
 
-/// The write id of the first newest row of a load.
-pub(super) fn first_write_id(group: &FeatureGroup, load_id: &str) -> u128 {
+/// The write ids that the newest rows of a load get, in their order.
+pub(crate) fn write_ids(group: &FeatureGroup, load_id: &str) -> Range<u128> {
     let hash = digest(&SHA256, format!("{}/{load_id}", group.id).as_bytes());
     let bits = u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a hash has 32 bytes"));
-    bits >> COUNTER_BITS << COUNTER_BITS
+    let counter = (1 << COUNTER_BITS) - 1;
+    bits & !counter..bits | counter
 }

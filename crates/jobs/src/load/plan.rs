@@ -272,6 +272,8 @@ mod tests {
             loaded_at_ms: 1,
             state: LoadState::CompleteOffline,
             has_all_rows: true,
+            is_reverted: false,
+            principal: None,
             features: 3,
             files: vec![listed("/month=3/country=DE/0.csv", &before).entry],
             fingerprint: None,

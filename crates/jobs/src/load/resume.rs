@@ -21,7 +21,7 @@ use granary_types::record::RawValue;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, Version, WriteId, WriteKind, WriteStamp};
 
 use super::check::CheckedRows;
-use super::online::{PUT_ROWS, SplitRows, first_write_id};
+use super::online::{PUT_ROWS, SplitRows, write_ids};
 use crate::job::RunningJob;
 use crate::retry::with_retries;
 use crate::{Context, Error};
@@ -37,7 +37,7 @@ struct Progress {
     /// Each row and its event time in nanoseconds, by a hash of its identifier.
     rows: HashMap<u64, (usize, i128)>,
     was_put: Vec<bool>,
-    /// The hard deletes since the commit that were not reverted, by row and stamp. True if the delete ends that row.
+    /// The hard deletes since the commit, by row and stamp. True if the delete ends that row, and was not reverted.
     hard_deletes: BTreeMap<(usize, WriteStamp), bool>,
 }
 
@@ -104,15 +104,14 @@ impl Resumption<'_> {
     async fn read_history(&self, progress: &mut Progress) -> Result<(), Error> {
         let (query, group) = (&self.context.query, &self.rows.group);
         query.wait_until_flushed().await?;
-        let first_id = first_write_id(group, &self.earlier.id);
-        let ids = first_id..first_id + self.rows.newest_count() as u128;
+        let ids = write_ids(group, &self.earlier.id);
         let mut batches = query.history(group).await?.writes_with_ids_or_since(ids, self.earlier.stamp()).await?;
         let mut reverted = Vec::new();
         while let Some(batch) = batches.try_next().await? {
             progress.add(&batch, &mut reverted)?;
         }
         for event in reverted {
-            progress.hard_deletes.remove(&event);
+            progress.hard_deletes.entry(event).and_modify(|ends_row| *ends_row = false);
         }
         Ok(())
     }
@@ -194,9 +193,11 @@ impl Progress {
     }
 
     /// Whether a record would serve the row, had the row been put at the commit. The online store does not keep the event time
-    /// of a hard delete, so a hard delete that is not in the history ends the row.
+    /// of a hard delete, so a hard delete that is not in the history ends the row. A hard delete after the last one that the
+    /// online store knows went to the offline store alone, and ends nothing. After a revert, only the history knows the deletes.
     fn is_newest(&self, row: &BackdatedRow, online: OnlineState) -> bool {
-        let mut deletes = self.hard_deletes.range((row.index, WriteStamp(0))..(row.index + 1, WriteStamp(0)));
+        let last = if online.is_reverted { WriteStamp(u64::MAX) } else { online.hard_delete.unwrap_or_default() };
+        let mut deletes = self.hard_deletes.range((row.index, WriteStamp(0))..=(row.index, last));
         online.version < Some(row.version) && !self.has_unknown_delete(row, online) && !deletes.any(|(_, ends)| *ends)
     }
 }

@@ -48,6 +48,11 @@ pub struct PastLoad {
     /// Whether its files have all rows that were not put.
     #[serde(default)]
     pub has_all_rows: bool,
+    /// Whether a revert has taken back some of its rows while its puts were pending. The other rows are then never put.
+    #[serde(default)]
+    pub is_reverted: bool,
+    /// The principal that has committed it.
+    pub principal: Option<String>,
     /// The number of features that the group had.
     pub features: usize,
     /// The input, at least one file.
@@ -64,6 +69,11 @@ impl PastLoad {
     /// The stamp of the commit: later than the stamps of its rows, and earlier than those of the writes that follow it.
     pub fn stamp(&self) -> WriteStamp {
         WriteStamp(self.loaded_at_ms * 1_000_000)
+    }
+
+    /// The `granary_stream` of the rows in its files.
+    pub fn stream(&self) -> String {
+        super::stream_of(&self.id)
     }
 }
 
@@ -275,6 +285,8 @@ mod tests {
                 loaded_at_ms,
                 state: LoadState::CompleteOffline,
                 has_all_rows: true,
+                is_reverted: false,
+                principal: None,
                 features: 2,
                 files: vec![LoadedFile::default(); files],
                 fingerprint: None,

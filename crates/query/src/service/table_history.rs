@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::{
     EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, PRINCIPAL,
-    REVERTED_STAMP, SEQUENCE, WRITE_ID, WRITE_STAMP, WRITE_TIME,
+    REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME,
 };
 use granary_proto::v1::RevertRequest;
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
@@ -43,14 +43,7 @@ impl TableHistory {
         Box::pin(async move {
             let group = &self.group;
             let history = self.rows.filter(ident(OPERATION).not_eq(lit(Operation::Expire.as_str())))?;
-            let time = |micros| lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())));
-            let mut is_selected = ident(WRITE_TIME)
-                .gt_eq(time(request.written_from_us))
-                .and(ident(WRITE_TIME).lt(time(request.written_until_us)))
-                .and(ident(REVERTED_STAMP).is_null());
-            if !request.principal.is_empty() {
-                is_selected = is_selected.and(ident(PRINCIPAL).eq(lit(&request.principal)));
-            }
+            let is_selected = is_selected_by(request);
             let identifier = &group.record_identifier_feature().name;
             let key = match group.record_identifier_feature().kind {
                 // The sum makes 0 of -0, which is the same record.
@@ -93,8 +86,7 @@ impl TableHistory {
         since: WriteStamp,
     ) -> BoxFuture<'static, Result<Batches, Error>> {
         Box::pin(async move {
-            let [from, until] = [ids.start, ids.end].map(|id| lit(format!("{id:032x}")));
-            let has_id = ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until));
+            let has_id = has_write_id(ids);
             let is_later = ident(WRITE_STAMP).gt(lit(since.0.cast_signed()));
             let is_delete_or_marker =
                 ident(OPERATION).eq(lit(Operation::Reset.as_str())).or(ident(REVERTED_STAMP).is_not_null());
@@ -105,6 +97,40 @@ impl TableHistory {
             execute(self.rows.filter(is_wanted)?.select(columns)?).await
         })
     }
+
+    /// Whether `request` selects a row of a load: a row with this `granary_stream`, or a put with one of these write ids.
+    ///
+    /// # Errors
+    /// If the query fails.
+    pub fn has_selected_row_of_load(
+        self,
+        request: &RevertRequest,
+        stream: String,
+        ids: Range<u128>,
+    ) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let is_of_load = ident(STREAM).eq(lit(stream)).or(has_write_id(ids));
+            let rows = self.rows.filter(is_selected_by(request).and(is_of_load))?.select([ident(WRITE_STAMP)])?;
+            Ok(rows.limit(0, Some(1))?.count().await? > 0)
+        })
+    }
+}
+
+fn is_selected_by(request: &RevertRequest) -> Expr {
+    let time = |micros| lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())));
+    let is_in_period = ident(WRITE_TIME)
+        .gt_eq(time(request.written_from_us))
+        .and(ident(WRITE_TIME).lt(time(request.written_until_us)))
+        .and(ident(REVERTED_STAMP).is_null());
+    match request.principal.as_str() {
+        "" => is_in_period,
+        principal => is_in_period.and(ident(PRINCIPAL).eq(lit(principal))),
+    }
+}
+
+fn has_write_id(ids: Range<u128>) -> Expr {
+    let [from, until] = [ids.start, ids.end].map(|id| lit(format!("{id:032x}")));
+    ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until))
 }
 
 async fn execute(query: DataFrame) -> Result<Batches, Error> {
