@@ -86,7 +86,8 @@ pub(crate) fn for_users(message: &str) -> String {
 /// Whether a subquery is left after the optimizer has turned the others into joins.
 fn is_unsupported_subquery(message: &str) -> bool {
     let Some((_, part)) = message.split_once("does not support logical expression ") else {
-        return message.contains("does not support undecorrelated Subquery");
+        let signs = ["does not support undecorrelated Subquery", "subquery can only be used in", "granary_key_"];
+        return signs.iter().any(|sign| message.contains(sign));
     };
     ["Exists", "InSubquery", "ScalarSubquery", "SetComparison", "OuterReference"].iter().any(|it| part.starts_with(it))
 }

@@ -9,7 +9,7 @@ use datafusion::sql::sqlparser::ast::Expr;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 
-use super::workarounds::is_distinct_from;
+use super::workarounds::{is_distinct_from, misread_syntax};
 
 /// The generic dialect with lambda functions.
 #[derive(Debug)]
@@ -30,7 +30,11 @@ impl Dialect for ParserDialect {
     }
 
     fn parse_infix(&self, parser: &mut Parser, left: &Expr, precedence: u8) -> Option<Result<Expr, ParserError>> {
-        is_distinct_from::parse(parser, left, precedence)
+        misread_syntax::refuse_caret(parser).or_else(|| is_distinct_from::parse(parser, left, precedence))
+    }
+
+    fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+        misread_syntax::refuse_split_number(parser)
     }
 
     fn is_delimited_identifier_start(&self, c: char) -> bool {

@@ -6,9 +6,11 @@
 
 use std::sync::Arc;
 
+use datafusion::common::tree_node::Transformed;
 use datafusion::error::Result;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
-use datafusion::optimizer::{Analyzer, AnalyzerRule, Optimizer, OptimizerRule};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::optimizer::{Analyzer, AnalyzerRule, ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 use datafusion::sql::parser::Statement;
 
 pub(crate) mod aggregates;
@@ -32,7 +34,10 @@ mod lag_defaults;
 mod lambdas;
 mod lateral_unnest;
 mod lost_constants;
+mod merged_lists;
+pub(crate) mod misread_syntax;
 mod named_windows;
+mod null_safe_joins;
 mod optimizations;
 mod ordered_aggregates;
 mod patterns;
@@ -102,14 +107,43 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.push(Arc::new(ignore_nulls::ShiftWholePartitions));
     rules.push(Arc::new(float_keys::NormalizeFloatKeys::new()));
     rules.push(Arc::new(volatile_calls::PinVolatileCalls));
+    rules.push(Arc::new(merged_lists::HideLists));
     rules.push(Arc::new(lambdas::HideLambdas));
     rules
 }
 
 fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
-    filters_on_totals::replace_rule(&mut rules);
+    skip_rule(&mut rules, "push_down_filter", filters_on_totals::filters_total_without_column);
+    skip_rule(&mut rules, "extract_equijoin_predicate", null_safe_joins::is_null_safe_join);
+    skip_rule(&mut rules, "eliminate_cross_join", null_safe_joins::has_null_safe_inner_join);
     let at = rules.iter().position(|rule| rule.name() == "decorrelate_predicate_subquery");
     rules.insert(at.expect("DataFusion has this rule"), Arc::new(in_subqueries::JoinSubqueriesOfColumns));
     rules
+}
+
+/// Makes the rule with this name leave alone the plans for which `skips` is true.
+fn skip_rule(rules: &mut [Arc<dyn OptimizerRule + Send + Sync>], name: &str, skips: fn(&LogicalPlan) -> bool) {
+    let rule = rules.iter_mut().find(|rule| rule.name() == name).expect("DataFusion has this rule");
+    *rule = Arc::new(SkippedRule { rule: Arc::clone(rule), skips });
+}
+
+#[derive(Debug)]
+struct SkippedRule {
+    rule: Arc<dyn OptimizerRule + Send + Sync>,
+    skips: fn(&LogicalPlan) -> bool,
+}
+
+impl OptimizerRule for SkippedRule {
+    fn name(&self) -> &str {
+        self.rule.name()
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        self.rule.apply_order()
+    }
+
+    fn rewrite(&self, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
+        if (self.skips)(&plan) { Ok(Transformed::no(plan)) } else { self.rule.rewrite(plan, config) }
+    }
 }

@@ -9,8 +9,8 @@
 //! * `AT TIME ZONE`: becomes a call of `at_timezone`, which refuses other zones than UTC.
 
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, CastKind, DataType, Expr, Function, FunctionArguments, Ident, ObjectName, Subscript, UnaryOperator,
-    Value, ValueWithSpan,
+    AccessExpr, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArguments, Ident, ObjectName, Subscript,
+    UnaryOperator, Value, ValueWithSpan,
 };
 
 use crate::sql::functions::arithmetic::rewrite_negation;
@@ -72,6 +72,9 @@ fn cast(expr: &mut Expr) {
         DataType::Timestamp(precision, _) => {
             *precision = Some(6);
             "timestamp"
+        }
+        DataType::Decimal(digits @ ExactNumberInfo::None) => {
+            return *digits = ExactNumberInfo::PrecisionAndScale(38, 0);
         }
         DataType::Date => "date",
         DataType::Time(..) => "time",
