@@ -219,9 +219,17 @@ class Grammar:
         if self.chance(0.05):
             return self.test_of_rows(scope, scope)
         kind = self.pick(SCALARS if depth else [INT, INT, TEXT, DOUBLE, TIME])
-        template, count = self.pick(TESTS) if self.chance(0.45) else (f"({{}} {self.pick(COMPARISONS)} {{}})", 2)
-        others = (self.literal(kind) if self.chance(0.6) else self.value(scope, kind, depth) for _ in range(count - 1))
-        return node(template, self.value(scope, kind, depth), *others, kind=BOOLEAN)
+        value = self.value(scope, kind, depth)
+
+        def test_of_value(chance_of_tests):
+            template, count = self.pick(TESTS) if self.chance(chance_of_tests) else (f"({{}} {self.pick(COMPARISONS)} {{}})", 2)
+            others = (self.literal(kind) if self.chance(0.6) else self.value(scope, kind, depth) for _ in range(count - 1))
+            return node(template, value, *others, kind=BOOLEAN)
+
+        if self.chance(0.2):
+            # An optimizer merges two tests of one value.
+            return node(f"({{}} {self.pick(['AND', 'OR'])} {{}})", test_of_value(0.75), test_of_value(0.75), kind=BOOLEAN)
+        return test_of_value(0.45)
 
     def test_of_rows(self, left, right):
         row = lambda scope: node("(coalesce({}, 0), coalesce({}, ''))", self.value(scope, INT, 0), self.value(scope, TEXT, 0))
@@ -374,16 +382,18 @@ class Grammar:
     def join(self, depth):
         side = lambda: self.derived_table(depth - 1) if depth and self.chance(0.4) else self.table()
         source, scope = side()
-        for _ in range(self.pick([1, 1, 1, 2])):
+        # Only inner joins are put into another order.
+        is_inner = self.chance(0.25)
+        for _ in range(self.pick([1, 2] if is_inner else [1, 1, 1, 2])):
             other, columns = side()
             kind = self.pick([INT, INT, INT, TEXT])
-            operator = self.pick(["="] * 6 + ["<", "IS NOT DISTINCT FROM"])
+            operator = self.pick(["="] * 6 + ["<"] + ["IS NOT DISTINCT FROM"] * 3)
             on = node(f"({{}} {operator} {{}})", self.value(scope, kind), self.value(columns, kind), kind=BOOLEAN)
             on = self.test_of_rows(scope, columns) if self.chance(0.05) else on
             scope += columns
             if self.chance(0.4):
                 on = node(f"({{}} {self.pick(['AND', 'AND', 'OR'])} {{}})", on, self.expression(scope, BOOLEAN, 1), kind=BOOLEAN)
-            source = node(f"{{}} {self.join_kind()} {{}} ON {{}}", source, other, on)
+            source = node(f"{{}} {'JOIN' if is_inner else self.join_kind()} {{}} ON {{}}", source, other, on)
         return source, scope
 
     def using_join(self):
