@@ -190,9 +190,11 @@ impl History {
             Some(_) => present.is_some(),
             None => online.is_reverted || resets().any(|event| Some(event.version.stamp) == online.hard_delete),
         };
+        // A later hard delete than the last of the online store went to the offline store alone.
+        let applied = resets().filter(|event| Some(event.version.stamp) <= online.hard_delete);
         // What an earlier round has chosen is checked again, because a put may have arrived meanwhile.
         let is_affected =
-            online.is_reverted || present.into_iter().chain(resets()).any(|event| self.is_taken_back(event));
+            online.is_reverted || present.into_iter().chain(applied).any(|event| self.is_taken_back(event));
         is_known && is_affected && online.version != self.online_version().map(|index| self.events[index].version)
     }
 }
@@ -344,6 +346,15 @@ mod tests {
         assert!(history.must_replace(deleted(3)));
         assert!(!history.must_replace(deleted(4)) && !history.must_replace(online(&event(2, 4, Operation::Put))));
         assert!(!history.must_replace(OnlineState::default()), "the online store has never had the record");
+    }
+
+    #[test]
+    fn the_revert_of_a_hard_delete_in_the_offline_store_alone_does_not_change_what_is_served() {
+        let events = written(&[(1, Operation::Put), (2, Operation::Put), (3, Operation::Reset)]);
+        assert!(!select(&events, &[3]).must_replace(online(&events[0])));
+        let events = written(&[(1, Operation::Reset), (2, Operation::Put), (3, Operation::Reset)]);
+        let deleted = OnlineState { hard_delete: Some(WriteStamp(1)), ..OnlineState::default() };
+        assert!(!select(&events, &[3]).must_replace(deleted));
     }
 
     #[test]
