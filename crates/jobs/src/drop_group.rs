@@ -67,7 +67,9 @@ impl Context {
     /// Returns the number of deleted files.
     async fn drop_all(&self, job: &RunningJob) -> Result<u64, Error> {
         let (router, groups) = (self.router.for_caller(job.caller.clone()), &job.groups);
-        let Some(first) = groups.first() else { return Ok(0) };
+        if groups.is_empty() {
+            return Ok(0);
+        }
         job.stop_writers_of_files(&self.runtime).await?;
         job.step("delete the tables");
         for group in groups {
@@ -89,8 +91,8 @@ impl Context {
         .await?;
         // A process with an older catalog may have written some meanwhile.
         deleted_files += self.delete_files(groups).await?;
-        job.store.erase_records(&first.name, None).await?;
         for group in groups {
+            job.store.erase_records(group, None).await?;
             router.record_drop(group, true).await?;
         }
         Ok(deleted_files)

@@ -123,7 +123,7 @@ impl Context {
             self.erase_in_table(group, &stamped, &mentions, &mut receipt).await?;
             self.erase_in_statistics(group, records).await?;
             self.query.delete_labels_of_lost_sets(group).await?;
-            job.store.erase_records(&group.name, Some(&mentions)).await?;
+            job.store.erase_records(group, Some(&mentions)).await?;
         }
         receipt.erased_queries = self.query.erase_queries_that_name(&mentions).await?;
         let ErasedDocuments { queries, not_reached } = self.documents.erase_queries(&mentions).await?;

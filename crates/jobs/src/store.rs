@@ -21,7 +21,7 @@ use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::{JobDecision, JobInput};
 use granary_proto::v1::Job;
 use granary_proto::v1::job::Outcome;
-use granary_types::{Error, ErrorKind};
+use granary_types::{Error, ErrorKind, FeatureGroup};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use prost::Message;
@@ -149,10 +149,12 @@ impl JobStore {
 
     /// Erases the values of records from the jobs of a group: the rows that a load has yet to put, the examples of reverts,
     /// and the invalid rows of loads. Other texts are erased if `mentions` finds an identifier in them, or is `None`.
-    pub(crate) async fn erase_records(&self, group: &str, mentions: Option<&Mentions>) -> Result<(), Error> {
-        let is_of_group = |job: &Job| job.feature_group.eq_ignore_ascii_case(group);
+    pub(crate) async fn erase_records(&self, group: &FeatureGroup, mentions: Option<&Mentions>) -> Result<(), Error> {
+        let is_of_group = |job: &Job| job.feature_group.eq_ignore_ascii_case(&group.name);
+        // A new group may have the name of a deleted group, and its loads need their rows.
+        let has_id = |input: JobInput| input.feature_group_ids.contains(&group.id.0);
         for (id, objects) in self.running().await? {
-            if objects.0.contains_key("rows") && self.job(&id).await?.is_none_or(|job| is_of_group(&job)) {
+            if objects.0.contains_key("rows") && self.input(&id).await?.is_none_or(has_id) {
                 self.delete(&self.rows_path(&id)).await?;
             }
         }

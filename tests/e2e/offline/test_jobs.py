@@ -255,6 +255,8 @@ def correct_during_takeover(cluster, load, group, records):
 def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, name, tmp_path):
     """Four jobs wait for the same lease: a load among its puts, a load before its commit, a revert and a purge."""
     loaded, unloaded, reverted, purged = groups = [f"{name}-{what}" for what in ("a", "b", "c", "d")]
+    cluster.good.call("CreateFeatureGroup", **definition(loaded))
+    cluster.good.call("DeleteFeatureGroup", name=loaded)
     for group in groups:
         cluster.good.call("CreateFeatureGroup", **definition(group))
     put(cluster.good, reverted, 1, 1, 10)
@@ -275,8 +277,9 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
             load = putting_load(cluster, dana, loaded, tmp_path)
             cluster.victim.kill()
     (cluster.directory / f"lake/_granary/jobs/running/{unsent['id']}.rows#17").write_text("left by a killed put")
-    [table] = (path for path in cluster.directory.glob("lake/**/data") if loaded in str(path))
+    table = max(path for path in cluster.directory.glob("lake/**/data") if loaded in str(path))
     (table / "left-by-a-killed-load.parquet#17").write_text(str(erased))
+    old_group_dropped = job(cluster.history, "offline", "drop", loaded, "--detach")
     (tmp_path / "correction.csv").write_text(rows([RECORDS - 1], 7))
     corrected, corrected_since = [RECORDS - 3, RECORDS - 2, RECORDS - 1], now()
     cluster.history.granary("load", loaded, tmp_path / "correction.csv")
@@ -302,6 +305,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
         cluster.history.granary("feature-group", "revert", loaded, "--written-between", *window, "--apply")
         assert (online(cluster, loaded, corrected), trained(cluster, loaded, corrected, [28])) == ([trips] * 3, [[trips]] * 3)
     assert ended(cluster, load)["load"]["files"] == "1"
+    assert ended(cluster, old_group_dropped)["state"] == "JOB_STATE_SUCCEEDED", "and has left the new group's load its rows"
     assert audited(cluster, load["id"]) == [("dana", "WriteHistory", "ok")]
     assert (online(cluster, reverted, [1]), trained(cluster, reverted, [1], [3])) == ([10], [[10]])
     assert "repeat the load" in cluster.history.ended(unsent)["error"]["message"] and count(cluster, unloaded) == 0
