@@ -336,5 +336,6 @@ async fn check_resumable(table: &mut OfflineTable, earlier: &PastLoad, fingerpri
     } else {
         return Ok(());
     };
-    Err(ApiError::new(ErrorKind::InUse, format!("load {} {reason}; `again` starts anew", earlier.id)).into())
+    Err(ApiError::new(ErrorKind::InUse, format!("load {} {reason}; `again` with a new id starts anew", earlier.id))
+        .into())
 }
