@@ -9,7 +9,7 @@ use arrow::array::{Array, ArrayRef, Int64Array, ListBuilder, StringArray, String
 use arrow::datatypes::DataType;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::ScalarUDF;
-use regex::{Regex, RegexBuilder};
+use regex::{Captures, Regex, RegexBuilder};
 
 use super::udf::{function, integers_or_null, invalid_argument, texts};
 
@@ -81,6 +81,15 @@ fn regexp_extract(arguments: &[ArrayRef]) -> Result<ArrayRef> {
     Ok(Arc::new(found.collect::<Result<StringArray>>()?))
 }
 
+/// All matches, as Java finds them. The `regex` crate's own iterator leaves out an empty match at the end of another match.
+fn matches<'a>(expression: &'a Regex, text: &'a str) -> impl Iterator<Item = Captures<'a>> {
+    std::iter::successors(expression.captures(text), move |last| {
+        let last = last.get_match();
+        let skipped = if last.is_empty() { text[last.end()..].chars().next()?.len_utf8() } else { 0 };
+        expression.captures_at(text, last.end() + skipped)
+    })
+}
+
 /// `regexp_extract_all(text, pattern[, group])` returns a group of each match.
 fn regexp_extract_all(arguments: &[ArrayRef]) -> Result<ArrayRef> {
     let (values, patterns, groups) = (texts(&arguments[0])?, texts(&arguments[1])?, groups(arguments)?);
@@ -93,7 +102,7 @@ fn regexp_extract_all(arguments: &[ArrayRef]) -> Result<ArrayRef> {
         };
         let expression = expressions.get(pattern)?;
         let group = checked_group(expression, group)?;
-        for found in expression.captures_iter(text) {
+        for found in matches(expression, text) {
             lists.values().append_option(found.get(group).map(|part| part.as_str()));
         }
         lists.append(true);
@@ -115,7 +124,13 @@ fn regexp_replace(arguments: &[ArrayRef]) -> Result<ArrayRef> {
         ((Some(text), Some(pattern)), Some(replacement)) => {
             let expression = expressions.get(pattern)?;
             let replacement = from_java(replacement, expression)?;
-            Ok(Some(expression.replace_all(text, replacement).into_owned()))
+            let (mut replaced, mut end) = (String::with_capacity(text.len()), 0);
+            for found in matches(expression, text) {
+                replaced.push_str(&text[end..found.get_match().start()]);
+                found.expand(&replacement, &mut replaced);
+                end = found.get_match().end();
+            }
+            Ok(Some(replaced + &text[end..]))
         }
         _ => Ok(None),
     });
