@@ -34,7 +34,7 @@ impl Dialect for ParserDialect {
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-        misread_syntax::refuse_split_number(parser)
+        misread_syntax::refuse_other_number(parser)
     }
 
     fn is_delimited_identifier_start(&self, c: char) -> bool {
