@@ -41,6 +41,7 @@ mod null_safe_joins;
 mod optimizations;
 mod ordered_aggregates;
 mod patterns;
+mod percentiles;
 mod random_aggregates;
 mod range_frames;
 mod recursive_queries;
@@ -65,6 +66,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     patterns::repair(statement)?;
     random_aggregates::check(statement)?;
     ordered_aggregates::to_aliases(statement);
+    percentiles::to_arrays(statement);
     fetch_first::to_limit(statement)?;
     row_comparisons::to_fields(statement)?;
     lag_defaults::to_case(statement)?;
@@ -87,6 +89,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
     optimizations::switch_off(state.config_mut().options_mut());
     file_statistics::distrust(state.config_mut().options_mut());
     aggregates::register(&mut state)?;
+    percentiles::register(&mut state)?;
     sorted_functions::register(&mut state)?;
     string_views::register(&mut state)?;
     Ok(state)
