@@ -36,6 +36,9 @@ impl AnalyzerRule for PrepareCorrelatedSubqueries {
                 let right = Arc::unwrap_or_clone(Arc::clone(&join.right));
                 join.right = Arc::new(keys.prepare_lateral(right)?);
             }
+            if let LogicalPlan::Window(window) = &mut plan {
+                window.input = with_fixed_columns(Arc::clone(&window.input))?;
+            }
             let names = NamePreserver::new(&plan);
             plan.map_expressions(|expr| {
                 if !expr.exists(|part| Ok(is_subquery(part)))? {
@@ -52,6 +55,14 @@ impl AnalyzerRule for PrepareCorrelatedSubqueries {
     fn name(&self) -> &'static str {
         "prepare_correlated_subqueries"
     }
+}
+
+/// DataFusion adds columns to a `LATERAL` join when it removes the correlation, and a window above the join then fails.
+fn with_fixed_columns(input: Arc<LogicalPlan>) -> Result<Arc<LogicalPlan>> {
+    if !input.exists(|node| Ok(matches!(node, LogicalPlan::Subquery(_))))? {
+        return Ok(input);
+    }
+    project(input.schema().columns().into_iter().map(Expr::Column).collect(), input).map(Arc::new)
 }
 
 /// What the outer query takes from a subquery.
