@@ -94,6 +94,7 @@ impl DecodedEvents {
             event_time: write.event_time,
             operation: Operation::of(write.kind, reverted_stamp),
             merged_stamp,
+            is_online: write.targets.online,
             write_id: write.id,
             row: write.row,
             principal: write.principal,

@@ -108,7 +108,7 @@ impl Context {
                 check_resumable(&mut table, &load, load.fingerprint).await?;
                 let rows = self.query.download_rows(&job.store.rows_path(&job.id)).await;
                 let rows = SplitRows::of_newest(&job.groups[0], rows.map_err(|error| unfinished("load", error))?)?;
-                let (rest, _memory) = self.begin_load(&job, &table, &id).await?;
+                let (rest, _memory) = self.begin_load(&job, &table, &id, true).await?;
                 let resumption = Resumption { context: &self, job: &job, rows: &rows, earlier: &load };
                 complete(&mut table, &id, Box::pin(resumption.run(rest)).await).await?;
             }
@@ -124,7 +124,7 @@ impl Context {
             }
             return Ok(call.into_plan());
         }
-        let (load, _memory) = self.begin_load(job, &call.table, &call.options.load_id).await?;
+        let (load, _memory) = self.begin_load(job, &call.table, &call.options.load_id, call.options.online).await?;
         let response = match call.options.online {
             false => Box::pin(call.load_offline(job, messages, load)).await?,
             true => Box::pin(self.load_online(job, &mut call, messages, load)).await?,
@@ -138,11 +138,12 @@ impl Context {
         job: &RunningJob,
         table: &OfflineTable,
         id: &str,
+        is_online: bool,
     ) -> Result<(Load, MemoryReservation), Error> {
         // Two loads leave some memory for the identifiers of their records, and for queries.
         let memory = self.reserve_memory(job, MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3)).await?;
         let principal = job.caller.principal().map(|it| Arc::clone(it.name()));
-        Ok((table.begin_load(id, principal, memory.size()).await?, memory))
+        Ok((table.begin_load(id, principal, is_online, memory.size()).await?, memory))
     }
 
     async fn begin_call(&self, caller: &Caller, options: LoadOptions, is_preview: bool) -> Result<Call, Error> {

@@ -23,7 +23,7 @@ use crate::file_writer::FileWriter;
 use crate::parquet_file::BATCH_ROWS;
 use crate::sorted_file::Constants;
 use crate::table::schema::{
-    IS_DELETED, MERGED_STAMP, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
+    IS_DELETED, IS_ONLINE, MERGED_STAMP, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
 };
 use crate::table_file::{event_time_columns, expiry_column};
 use crate::vacuum::ORPHAN_AGE_MIN;
@@ -74,7 +74,7 @@ pub enum LoadOutcome {
 
 impl OfflineTable {
     /// Begins a load that needs about `memory_bytes`. Its rows win over those in the table that have the same event time,
-    /// and get the time to live of the group.
+    /// and get the time to live of the group. `is_online` says whether the load also puts the newest row of each record.
     ///
     /// # Errors
     /// [`Error::Table`], [`Error::ObjectStore`].
@@ -82,6 +82,7 @@ impl OfflineTable {
         &'a self,
         id: &'a str,
         principal: Option<Arc<str>>,
+        is_online: bool,
         memory_bytes: usize,
     ) -> BoxFuture<'a, Result<Load, Error>> {
         Box::pin(async move {
@@ -89,7 +90,7 @@ impl OfflineTable {
             let first = table.latest_stamp().await?.next(WriteStamp(runtime.now_nanos()));
             let (began_at_ms, last_erasure, schema) =
                 (runtime.now_millis(), table.last_erasure().await?, table.schema());
-            let columns = constant_columns(id, principal.as_deref())?;
+            let columns = constant_columns(id, principal.as_deref(), is_online)?;
             let varying = schema.fields().iter().filter(|field| columns.column_by_name(field.name()).is_none());
             let varying = Arc::new(Schema::new(varying.cloned().collect::<Vec<_>>()));
             let writer = FileWriter::for_load(&table, memory_bytes, Constants { schema, columns });
@@ -330,7 +331,7 @@ fn stream_of(id: &str) -> String {
     format!("load-{id}")
 }
 
-fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Error> {
+fn constant_columns(id: &str, principal: Option<&str>, is_online: bool) -> Result<RecordBatch, Error> {
     let text =
         |text: Option<&str>| -> ArrayRef { Arc::new(std::iter::repeat_n(text, BATCH_ROWS).collect::<StringArray>()) };
     Ok(RecordBatch::try_from_iter([
@@ -342,5 +343,6 @@ fn constant_columns(id: &str, principal: Option<&str>) -> Result<RecordBatch, Er
         (PRINCIPAL, text(principal)),
         (REVERTED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (MERGED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
+        (IS_ONLINE, Arc::new(BooleanArray::from(vec![is_online; BATCH_ROWS]))),
     ])?)
 }

@@ -94,6 +94,8 @@ pub struct OfflineRow {
     pub operation: Operation,
     /// For an update, the stamp of the version from which it has its other values.
     pub merged_stamp: Option<WriteStamp>,
+    /// Whether the write was meant for the online store too.
+    pub is_online: bool,
     /// The id of the write.
     pub write_id: WriteId,
     /// Who made the write, if that is known.
@@ -324,6 +326,7 @@ struct Provenance {
     expires_at: TimestampMicrosecondBuilder,
     reverted_stamp: Int64Builder,
     merged_stamp: Int64Builder,
+    is_online: BooleanBuilder,
     /// The streams as text. There are few of them.
     streams: HashMap<StreamId, String>,
 }
@@ -346,9 +349,10 @@ impl Provenance {
         self.expires_at.append_option(ttl_seconds.map(|seconds| expires_at(row.event_time, seconds).micros()));
         self.reverted_stamp.append_option(row.operation.reverted_stamp().map(|stamp| stamp.0.cast_signed()));
         self.merged_stamp.append_option(row.merged_stamp.map(|stamp| stamp.0.cast_signed()));
+        self.is_online.append_value(row.is_online);
     }
 
-    fn finish(mut self) -> [ArrayRef; 14] {
+    fn finish(mut self) -> [ArrayRef; 15] {
         let timestamps = |column: TimestampMicrosecondBuilder| column.with_timezone("UTC").finish();
         let write_time: ArrayRef = Arc::new(timestamps(self.write_time));
         [
@@ -366,6 +370,7 @@ impl Provenance {
             Arc::new(timestamps(self.expires_at)),
             Arc::new(self.reverted_stamp.finish()),
             Arc::new(self.merged_stamp.finish()),
+            Arc::new(self.is_online.finish()),
         ]
     }
 }

@@ -193,11 +193,9 @@ impl Progress {
     }
 
     /// Whether a record would serve the row, had the row been put at the commit. The online store does not keep the event time
-    /// of a hard delete, so a hard delete that is not in the history ends the row. A hard delete after the last one that the
-    /// online store knows went to the offline store alone, and ends nothing. After a revert, only the history knows the deletes.
+    /// of a hard delete, so a hard delete that is not in the history ends the row.
     fn is_newest(&self, row: &BackdatedRow, online: OnlineState) -> bool {
-        let last = if online.is_reverted { WriteStamp(u64::MAX) } else { online.hard_delete.unwrap_or_default() };
-        let mut deletes = self.hard_deletes.range((row.index, WriteStamp(0))..=(row.index, last));
+        let mut deletes = self.hard_deletes.range((row.index, WriteStamp(0))..=(row.index, WriteStamp(u64::MAX)));
         online.version < Some(row.version) && !self.has_unknown_delete(row, online) && !deletes.any(|(_, ends)| *ends)
     }
 }

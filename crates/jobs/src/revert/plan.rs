@@ -19,6 +19,8 @@ pub(super) struct Event {
     pub(super) operation: Operation,
     /// Whether it is from a change log, and not from a load or an imported file.
     pub(super) is_logged: bool,
+    /// Whether it was meant for the online store too.
+    pub(super) is_online: bool,
     /// Whether the request selects it.
     pub(super) is_selected: bool,
     pub(super) ttl_seconds: Option<u64>,
@@ -154,11 +156,15 @@ impl History {
         (marker.source.map(|source| &self.events[source].values) != present).then_some(marker)
     }
 
-    /// The index of the event whose version the online store must have; `None` for no version. As online, a hard delete
-    /// hides the older puts that were written before it.
+    /// The index of the event whose version an online record gets if it is replaced; `None` for no version.
     pub(super) fn online_version(&self) -> Option<usize> {
+        self.newest(|event| self.stays(event))
+    }
+
+    /// The index of the newest of some events. As online, a hard delete hides the older puts that were written before it.
+    fn newest(&self, counts: impl Fn(&Event) -> bool) -> Option<usize> {
         let mut last_reset = None;
-        for (index, event) in self.events.iter().enumerate().rev().filter(|(_, event)| self.stays(event)) {
+        for (index, event) in self.events.iter().enumerate().rev().filter(|(_, event)| counts(event)) {
             if event.operation == Operation::Reset {
                 last_reset = last_reset.max(Some(event.version.stamp));
             } else if last_reset.is_none_or(|reset| event.is_logged && event.version.stamp > reset) {
@@ -184,18 +190,28 @@ impl History {
     /// Whether the online record must get [`Self::online_version`]. A record whose last change is not in the history is
     /// left alone: that change went to the online store alone, or came after the history was read.
     pub(super) fn must_replace(&self, online: OnlineState) -> bool {
-        let resets = || self.events.iter().filter(|event| event.operation == Operation::Reset);
-        let present = online.version.and_then(|version| self.events.iter().find(|event| event.version == version));
-        let is_known = match online.version {
-            Some(_) => present.is_some(),
-            None => online.is_reverted || resets().any(|event| Some(event.version.stamp) == online.hard_delete),
+        let source = match online.version {
+            Some(version) => self.events.iter().find(|event| event.version == version),
+            None => self.events.iter().find(|event| Some(event.version.stamp) == online.hard_delete),
         };
-        // A later hard delete than the last of the online store went to the offline store alone.
-        let applied = resets().filter(|event| Some(event.version.stamp) <= online.hard_delete);
-        // What an earlier round has chosen is checked again, because a put may have arrived meanwhile.
-        let is_affected =
-            online.is_reverted || present.into_iter().chain(applied).any(|event| self.is_taken_back(event));
+        let is_known = source.is_some() || online.version.is_none() && online.is_reverted;
+        let is_affected = source.is_some_and(|event| self.is_taken_back(event)) || self.lacks_newer_write(online);
         is_known && is_affected && online.version != self.online_version().map(|index| self.events[index].version)
+    }
+
+    /// Whether the online record would have a newer write without the events that are taken back: a write that a hard delete
+    /// has removed, or a put that a bad event has superseded during an earlier round.
+    fn lacks_newer_write(&self, online: OnlineState) -> bool {
+        let is_reverted_delete =
+            |event: &Event| event.operation == Operation::Reset && event.is_online && self.is_taken_back(event);
+        if !online.is_reverted && !self.events.iter().any(is_reverted_delete) {
+            return false;
+        }
+        // It may have gone to the online store alone.
+        let last_delete = online.hard_delete.filter(|stamp| !self.taken_back.contains(stamp));
+        let newest =
+            self.newest(|event| event.is_online && self.stays(event) && Some(event.version.stamp) > last_delete);
+        newest.map(|index| self.events[index].version) > online.version
     }
 }
 
@@ -210,7 +226,16 @@ mod tests {
         let version =
             Version { event_time: EventTime::from_parts(time, 0).expect("valid"), stamp: WriteStamp(stamp as u64) };
         let values = vec![(operation == Operation::Put).then_some(RawValue::Integral(stamp as i64))];
-        Event { version, operation, is_logged: true, is_selected: false, ttl_seconds: None, merged_stamp: None, values }
+        Event {
+            version,
+            operation,
+            is_logged: true,
+            is_online: true,
+            is_selected: false,
+            ttl_seconds: None,
+            merged_stamp: None,
+            values,
+        }
     }
 
     /// Events in the order of their stamps, which count from 1.
@@ -349,12 +374,26 @@ mod tests {
     }
 
     #[test]
-    fn the_revert_of_a_hard_delete_in_the_offline_store_alone_does_not_change_what_is_served() {
-        let events = written(&[(1, Operation::Put), (2, Operation::Put), (3, Operation::Reset)]);
-        assert!(!select(&events, &[3]).must_replace(online(&events[0])));
-        let events = written(&[(1, Operation::Reset), (2, Operation::Put), (3, Operation::Reset)]);
-        let deleted = OnlineState { hard_delete: Some(WriteStamp(1)), ..OnlineState::default() };
-        assert!(!select(&events, &[3]).must_replace(deleted));
+    fn a_write_to_the_offline_store_alone_is_not_served_because_another_event_is_reverted() {
+        let mut events =
+            written(&[(1, Operation::Reset), (2, Operation::Reset), (3, Operation::Put), (9, Operation::Put)]);
+        events[3].is_online = false;
+        let served = OnlineState { hard_delete: Some(WriteStamp(2)), ..online(&events[2]) };
+        for is_online in [true, false] {
+            events[0].is_online = is_online;
+            assert!(!select(&events, &[1]).must_replace(served) && !select(&events, &[2]).must_replace(served));
+        }
+        assert!(!select(&events, &[1]).must_replace(OnlineState { is_reverted: true, ..online(&events[2]) }));
+        assert!(select(&events, &[3]).must_replace(served));
+    }
+
+    #[test]
+    fn the_revert_of_a_hard_delete_restores_what_no_later_hard_delete_has_removed() {
+        let mut events = written(&[(5, Operation::Put), (6, Operation::Reset)]);
+        events.push(event(1, 4, Operation::Put));
+        let after = |stamp| OnlineState { hard_delete: Some(WriteStamp(stamp)), ..online(&events[2]) };
+        assert!(select(&events, &[2]).must_replace(after(2)));
+        assert!(!select(&events, &[2]).must_replace(after(3)), "that delete went to the online store alone");
     }
 
     #[test]

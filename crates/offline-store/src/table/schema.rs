@@ -37,6 +37,8 @@ pub const EXPIRES_AT: &str = "granary_expires_at";
 pub const REVERTED_STAMP: &str = "granary_reverted_stamp";
 /// In the row of an update: the write stamp of the version from which it has its other values.
 pub const MERGED_STAMP: &str = "granary_merged_stamp";
+/// Whether the write was meant for the online store too.
+pub const IS_ONLINE: &str = "granary_is_online";
 
 /// The type of a timestamp column.
 pub(crate) fn timestamp() -> DataType {
@@ -77,6 +79,7 @@ pub fn arrow_schema(group: &FeatureGroup) -> SchemaRef {
         (EXPIRES_AT, timestamp()),
         (REVERTED_STAMP, DataType::Int64),
         (MERGED_STAMP, DataType::Int64),
+        (IS_ONLINE, DataType::Boolean),
     ];
     let fields = features.chain(added).map(|(name, kind)| Field::new(name, kind, true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))

@@ -44,7 +44,7 @@ async fn load_of_the_record(table: &OfflineTable) -> Load {
             _ => new_null_array(schema.field(index).data_type(), 1),
         }
     };
-    let mut load = table.begin_load("one", None, 0).await.expect("a load");
+    let mut load = table.begin_load("one", None, false, 0).await.expect("a load");
     load.write(&(0..group.schema.features().len()).map(column).collect::<Vec<_>>(), &[at(TIME)]).await.expect("rows");
     load
 }

@@ -86,6 +86,7 @@ pub(crate) fn put(group: &FeatureGroup, stream: StreamId, sequence: u64, texts: 
         event_time: record.event_time,
         operation: Operation::Put,
         merged_stamp: None,
+        is_online: true,
         write_id: WriteId(u128::from(sequence)),
         principal: None,
         row: granary_row::encode(&record, group.schema.version),

@@ -11,8 +11,8 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::{
-    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, MERGED_STAMP, OPERATION, OfflineTable, Operation, PRINCIPAL,
-    REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME,
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, MERGED_STAMP, OPERATION, OfflineTable, Operation,
+    PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME,
 };
 use granary_proto::v1::RevertRequest;
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
@@ -66,6 +66,7 @@ impl TableHistory {
                 EXPIRES_AT,
                 REVERTED_STAMP,
                 MERGED_STAMP,
+                IS_ONLINE,
             ];
             let columns = features.chain(provenance).map(ident).chain([is_selected.alias(SELECTED)]);
             let history = history.select(columns.collect::<Vec<Expr>>())?;
@@ -74,9 +75,9 @@ impl TableHistory {
         })
     }
 
-    /// The events that have one of these write ids, for which [`SELECTED`] is true, and the hard deletes and markers of
-    /// reverts after the stamp `since`. The columns are the record identifier, [`SELECTED`], and the event's time, stamp and
-    /// reverted stamp.
+    /// The events that have one of these write ids, for which [`SELECTED`] is true, and the hard deletes in both stores
+    /// and markers of reverts after the stamp `since`. The columns are the record identifier, [`SELECTED`], and the event's
+    /// time, stamp and reverted stamp.
     ///
     /// # Errors
     /// If the query cannot be planned.
@@ -88,8 +89,8 @@ impl TableHistory {
         Box::pin(async move {
             let has_id = has_write_id(ids);
             let is_later = ident(WRITE_STAMP).gt(lit(since.0.cast_signed()));
-            let is_delete_or_marker =
-                ident(OPERATION).eq(lit(Operation::Reset.as_str())).or(ident(REVERTED_STAMP).is_not_null());
+            let is_delete = ident(OPERATION).eq(lit(Operation::Reset.as_str())).and(ident(IS_ONLINE));
+            let is_delete_or_marker = is_delete.or(ident(REVERTED_STAMP).is_not_null());
             let is_wanted = has_id.clone().or(is_later.and(is_delete_or_marker));
             let identifier = self.group.record_identifier_feature().name.as_str();
             let columns = [identifier, EVENT_TIME, EVENT_NANOS, WRITE_STAMP, REVERTED_STAMP].map(ident);

@@ -174,6 +174,7 @@ impl Fixture {
                 event_time: record.event_time,
                 operation: event.operation,
                 merged_stamp: None,
+                is_online: true,
                 write_id: WriteId(u128::from(self.sequence)),
                 principal: None,
                 row: granary_row::encode(&record, SchemaVersion(1)),
