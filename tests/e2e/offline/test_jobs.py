@@ -223,8 +223,11 @@ def test_a_repeated_load_heeds_the_reverts_since_its_failure(cluster, name, tmp_
     cluster.good.granary("delete", name, str(last[0]), f"--event-time={TIME}", "--hard")
     revert(name, since)
     cluster.good.granary("delete", name, str(last[1]), f"--event-time={TIME}", "--hard", "--target=offline")
+    for record, time in [(RECORDS - 4, "2023-01-01T00:00:00Z"), (RECORDS - 3, TIME)]:
+        cluster.good.granary("delete", name, str(record), f"--event-time={time}", "--hard", "--target=online")
     cluster.history.granary(*repeat)
     assert online(cluster, name, last) == [2, 2], "neither a reverted delete nor a delete in the history alone ends a row"
+    assert online(cluster, name, [RECORDS - 4, RECORDS - 3]) == [2, None], "the event time of an online delete decides"
 
     since, bad = now(), f"{name}-bad"
     repeat = failed_load(cluster, frank, bad, tmp_path)

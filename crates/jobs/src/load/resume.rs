@@ -124,7 +124,7 @@ impl Resumption<'_> {
         let identifiers: Vec<String> = rows.iter().map(|row| row.identifier.clone()).collect();
         for _ in 0..ROUNDS_MAX {
             let states = with_retries(runtime, || reader.online_states(group, &identifiers)).await?;
-            if rows.iter().zip(&states).any(|(row, state)| progress.has_unknown_delete(row, *state)) {
+            if rows.iter().zip(&states).any(|(row, state)| progress.unknown_delete(row, *state).is_some()) {
                 self.read_history(progress).await?;
             }
             let write = |(row, state): (&BackdatedRow, OnlineState)| {
@@ -186,17 +186,16 @@ impl Progress {
         Ok(())
     }
 
-    fn has_unknown_delete(&self, row: &BackdatedRow, online: OnlineState) -> bool {
-        online
-            .hard_delete
-            .is_some_and(|stamp| stamp > row.version.stamp && !self.hard_deletes.contains_key(&(row.index, stamp)))
+    /// A hard delete since the commit that is not in the history: it is recent, or went to the online store alone.
+    fn unknown_delete(&self, row: &BackdatedRow, online: OnlineState) -> Option<Version> {
+        let is_unknown = |stamp| stamp > row.version.stamp && !self.hard_deletes.contains_key(&(row.index, stamp));
+        online.hard_delete.filter(|delete| is_unknown(delete.stamp))
     }
 
-    /// Whether a record would serve the row, had the row been put at the commit. The online store does not keep the event time
-    /// of a hard delete, so a hard delete that is not in the history ends the row.
+    /// Whether a record would serve the row, had the row been put at the commit.
     fn is_newest(&self, row: &BackdatedRow, online: OnlineState) -> bool {
         let mut deletes = self.hard_deletes.range((row.index, WriteStamp(0))..=(row.index, WriteStamp(u64::MAX)));
-        online.version < Some(row.version) && !self.has_unknown_delete(row, online) && !deletes.any(|(_, ends)| *ends)
+        online.version.max(self.unknown_delete(row, online)) < Some(row.version) && !deletes.any(|(_, ends)| *ends)
     }
 }
 

@@ -190,10 +190,7 @@ impl History {
     /// Whether the online record must get [`Self::online_version`]. A record whose last change is not in the history is
     /// left alone: that change went to the online store alone, or came after the history was read.
     pub(super) fn must_replace(&self, online: OnlineState) -> bool {
-        let source = match online.version {
-            Some(version) => self.events.iter().find(|event| event.version == version),
-            None => self.events.iter().find(|event| Some(event.version.stamp) == online.hard_delete),
-        };
+        let source = self.events.iter().find(|event| Some(event.version) == online.version.or(online.hard_delete));
         let is_known = source.is_some() || online.version.is_none() && online.is_reverted;
         let is_affected = source.is_some_and(|event| self.is_taken_back(event)) || self.lacks_newer_write(online);
         is_known && is_affected && online.version != self.online_version().map(|index| self.events[index].version)
@@ -208,9 +205,9 @@ impl History {
             return false;
         }
         // It may have gone to the online store alone.
-        let last_delete = online.hard_delete.filter(|stamp| !self.taken_back.contains(stamp));
-        let newest =
-            self.newest(|event| event.is_online && self.stays(event) && Some(event.version.stamp) > last_delete);
+        let delete = online.hard_delete.filter(|delete| !self.taken_back.contains(&delete.stamp));
+        let is_deleted = |version: Version| delete.is_some_and(|it| version < it && version.stamp < it.stamp);
+        let newest = self.newest(|event| event.is_online && self.stays(event) && !is_deleted(event.version));
         newest.map(|index| self.events[index].version) > online.version
     }
 }
@@ -367,7 +364,10 @@ mod tests {
     fn a_write_to_the_online_store_alone_is_not_overwritten() {
         let events = written(&[(1, Operation::Put), (2, Operation::Put), (3, Operation::Reset)]);
         let history = select(&events, &[2, 3]);
-        let deleted = |stamp| OnlineState { hard_delete: Some(WriteStamp(stamp)), ..OnlineState::default() };
+        let deleted = |stamp| OnlineState {
+            hard_delete: Some(event(3, stamp, Operation::Reset).version),
+            ..OnlineState::default()
+        };
         assert!(history.must_replace(deleted(3)));
         assert!(!history.must_replace(deleted(4)) && !history.must_replace(online(&event(2, 4, Operation::Put))));
         assert!(!history.must_replace(OnlineState::default()), "the online store has never had the record");
@@ -378,7 +378,7 @@ mod tests {
         let mut events =
             written(&[(1, Operation::Reset), (2, Operation::Reset), (3, Operation::Put), (9, Operation::Put)]);
         events[3].is_online = false;
-        let served = OnlineState { hard_delete: Some(WriteStamp(2)), ..online(&events[2]) };
+        let served = OnlineState { hard_delete: Some(events[1].version), ..online(&events[2]) };
         for is_online in [true, false] {
             events[0].is_online = is_online;
             assert!(!select(&events, &[1]).must_replace(served) && !select(&events, &[2]).must_replace(served));
@@ -391,9 +391,12 @@ mod tests {
     fn the_revert_of_a_hard_delete_restores_what_no_later_hard_delete_has_removed() {
         let mut events = written(&[(5, Operation::Put), (6, Operation::Reset)]);
         events.push(event(1, 4, Operation::Put));
-        let after = |stamp| OnlineState { hard_delete: Some(WriteStamp(stamp)), ..online(&events[2]) };
+        let after =
+            |stamp| OnlineState { hard_delete: Some(event(6, stamp, Operation::Reset).version), ..online(&events[2]) };
         assert!(select(&events, &[2]).must_replace(after(2)));
         assert!(!select(&events, &[2]).must_replace(after(3)), "that delete went to the online store alone");
+        let older = OnlineState { hard_delete: Some(event(0, 3, Operation::Reset).version), ..after(3) };
+        assert!(select(&events, &[2]).must_replace(older));
     }
 
     #[test]

@@ -98,7 +98,7 @@ impl Inner {
 
 /// The result of reading a stored cell.
 fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Result<RowResult, Error> {
-    let StoredCell { cell, is_expired, is_reverted, origin, .. } = StoredCell::decode(key, stored)?;
+    let StoredCell { cell, is_expired, is_reverted, origin, delete_time, .. } = StoredCell::decode(key, stored)?;
     let version = cell.latest.as_ref().map(|latest| latest.version);
     let without_row = RowResult {
         event_seconds: version.map_or(0, |version| version.event_time.seconds()),
@@ -108,6 +108,8 @@ fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Resu
         origin: origin.map(|origin| origin.0),
         reset: cell.reset.map_or(0, |reset| reset.0),
         reverted: is_reverted,
+        reset_seconds: delete_time.map_or(0, |time| time.seconds()),
+        reset_nanos: delete_time.map_or(0, |time| time.subsec_nanos()),
         ..status(Status::NotFound)
     };
     let Some(row) = cell.latest.and_then(|latest| latest.value) else { return Ok(without_row) };

@@ -187,7 +187,7 @@ impl Apply<'_> {
             (WriteKind::Expiry { .. }, _) => old.expire(stamp),
             (_, Some(revert)) => old.revert(stamp, reverted_to(write, revert)),
             (WriteKind::HardDelete, None) => match old.hard_delete(stamp, write.event_time) {
-                HardDelete::Reset => old.reset(stamp),
+                HardDelete::Reset => old.delete(version),
                 HardDelete::Done => return Ok((Status::Applied, None)),
                 HardDelete::Stale => return Ok((Status::StaleHardDelete, newer_event_time(&old, write))),
                 HardDelete::Unknown => return Err(Error::RowsAhead { index: self.index }),

@@ -7,13 +7,14 @@
 //! | bytes | what |
 //! |---|---|
 //! | 16 | digest: xxh3-128 of everything that follows, seeded with xxh3-64 of the key |
-//! | 1 | format version, 2 |
-//! | 1 | flags: 1 has a reset, 2 has a latest version, 4 that version has no row, 8 even earlier resets are forgotten, 16 the version has expired, 32 the reset is a revert's, 64 has an origin |
+//! | 1 | format version, 3 |
+//! | 1 | flags: 1 has a reset, 2 has a latest version, 4 that version has no row, 8 even earlier resets are forgotten, 16 the version has expired, 32 the reset is a revert's, 64 has an origin, 128 has the event time of a hard delete |
 //! | 1 | n, the number of earlier resets |
 //! | 8 | the reset's stamp, if there is one |
 //! | 8 n | stamps of earlier resets, ascending |
 //! | 20 | the latest version, if there is one: event time seconds (i64), nanoseconds (u32), stamp (u64) |
 //! | 8 | the origin, if there is one: the stamp of the version's event |
+//! | 12 | the event time of the hard delete, if the reset is one |
 //! | rest | the row, for a live record |
 //!
 //! The digest is both a checksum and an identity. It verifies that the cell is intact and stored under its own key. And
@@ -32,10 +33,11 @@ use crate::Error;
 /// Slot and feature group in front of a record's identifier.
 pub(crate) const PREFIX_LEN: usize = 6;
 
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 3;
 const DIGEST_LEN: usize = 16;
 const HEADER_LEN: usize = DIGEST_LEN + 3;
-const VERSION_LEN: usize = 20;
+const TIME_LEN: usize = 12;
+const VERSION_LEN: usize = TIME_LEN + 8;
 const HAS_RESET: u8 = 1;
 const HAS_LATEST: u8 = 2;
 const NO_ROW: u8 = 4;
@@ -43,7 +45,7 @@ const FORGOT_RESETS: u8 = 8;
 const EXPIRED: u8 = 16;
 const REVERTED: u8 = 32;
 const HAS_ORIGIN: u8 = 64;
-const UNKNOWN_FLAGS: u8 = 128;
+const HAS_DELETE_TIME: u8 = 128;
 
 /// How many resets before the last one a cell remembers. Only this many hard deletes of one record between two
 /// snapshots can be replayed when the rows are ahead. With more, the rows are rebuilt ([`Error::RowsAhead`]).
@@ -145,6 +147,8 @@ pub(crate) struct StoredCell {
     pub(crate) is_reverted: bool,
     /// The stamp of the latest version's event, if an expiry or a revert has given the version a later stamp.
     pub(crate) origin: Option<WriteStamp>,
+    /// The event time of the reset, if that is a hard delete. No write is compared with it.
+    pub(crate) delete_time: Option<EventTime>,
 }
 
 impl StoredCell {
@@ -174,7 +178,11 @@ impl StoredCell {
     }
 
     /// Merges a hard delete.
-    pub(crate) fn reset(mut self, stamp: WriteStamp) -> Self {
+    pub(crate) fn delete(self, Version { event_time, stamp }: Version) -> Self {
+        Self { delete_time: Some(event_time), ..self.reset(stamp) }
+    }
+
+    fn reset(mut self, stamp: WriteStamp) -> Self {
         if let Some(earlier) = self.cell.reset {
             self.earlier_resets.push(earlier);
             let surplus = self.earlier_resets.len().saturating_sub(EARLIER_RESETS);
@@ -182,7 +190,7 @@ impl StoredCell {
             self.earlier_resets.drain(..surplus);
         }
         let cell = self.cell.merge(Cell::reset_at(stamp)).drop_shadowed();
-        Self { cell, is_expired: false, is_reverted: false, origin: None, ..self }
+        Self { cell, is_expired: false, is_reverted: false, origin: None, delete_time: None, ..self }
     }
 
     /// Decides the outcome of a hard delete with `stamp`, or reads the earlier decision from the cell if the cell is
@@ -210,7 +218,8 @@ impl StoredCell {
     pub(crate) fn encode(&self, key: &[u8]) -> Bytes {
         let row = self.cell.live();
         let stamps = self.cell.reset.iter().chain(&self.origin).count() + self.earlier_resets.len();
-        let mut out = Vec::with_capacity(HEADER_LEN + 8 * stamps + VERSION_LEN + row.map_or(0, Bytes::len));
+        let times = VERSION_LEN + self.delete_time.map_or(0, |_| TIME_LEN);
+        let mut out = Vec::with_capacity(HEADER_LEN + 8 * stamps + times + row.map_or(0, Bytes::len));
         out.put_bytes(0, DIGEST_LEN);
         out.put_u8(FORMAT);
         out.put_u8(self.flags());
@@ -219,12 +228,14 @@ impl StoredCell {
             out.put_u64_le(reset.0);
         }
         if let Some(Versioned { version, .. }) = &self.cell.latest {
-            out.put_i64_le(version.event_time.seconds());
-            out.put_u32_le(version.event_time.subsec_nanos());
+            put_time(&mut out, version.event_time);
             out.put_u64_le(version.stamp.0);
         }
         if let Some(origin) = self.origin {
             out.put_u64_le(origin.0);
+        }
+        if let Some(time) = self.delete_time {
+            put_time(&mut out, time);
         }
         if let Some(row) = row {
             out.put_slice(row);
@@ -244,6 +255,7 @@ impl StoredCell {
             (EXPIRED, self.is_expired),
             (REVERTED, self.is_reverted),
             (HAS_ORIGIN, self.origin.is_some()),
+            (HAS_DELETE_TIME, self.delete_time.is_some()),
         ];
         flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum()
     }
@@ -261,7 +273,7 @@ impl StoredCell {
         let format = body.try_get_u8().ok()?;
         let flags = body.try_get_u8().ok()?;
         let earlier_count = body.try_get_u8().ok()?;
-        if format != FORMAT || flags & UNKNOWN_FLAGS != 0 {
+        if format != FORMAT {
             return None;
         }
         let has = |flag| flags & flag != 0;
@@ -269,12 +281,12 @@ impl StoredCell {
         let reset = if has(HAS_RESET) { Some(stamp(&mut body)?) } else { None };
         let earlier_resets = (0..earlier_count).map(|_| stamp(&mut body)).collect::<Option<_>>()?;
         let version = if has(HAS_LATEST) {
-            let event_time = EventTime::from_parts(body.try_get_i64_le().ok()?, body.try_get_u32_le().ok()?).ok()?;
-            Some(Version { event_time, stamp: stamp(&mut body)? })
+            Some(Version { event_time: get_time(&mut body)?, stamp: stamp(&mut body)? })
         } else {
             None
         };
         let origin = if has(HAS_ORIGIN) { Some(stamp(&mut body)?) } else { None };
+        let delete_time = if has(HAS_DELETE_TIME) { Some(get_time(&mut body)?) } else { None };
         let latest = version.map(|version| Versioned { version, value: (!has(NO_ROW)).then_some(body) });
         Some(Self {
             cell: Cell { reset, latest, shadowed: Vec::new() },
@@ -283,8 +295,18 @@ impl StoredCell {
             is_expired: has(EXPIRED),
             is_reverted: has(REVERTED),
             origin,
+            delete_time,
         })
     }
+}
+
+fn put_time(out: &mut Vec<u8>, time: EventTime) {
+    out.put_i64_le(time.seconds());
+    out.put_u32_le(time.subsec_nanos());
+}
+
+fn get_time(body: &mut Bytes) -> Option<EventTime> {
+    EventTime::from_parts(body.try_get_i64_le().ok()?, body.try_get_u32_le().ok()?).ok()
 }
 
 #[cfg(test)]
@@ -305,7 +327,8 @@ mod tests {
     #[test]
     fn cell_survives_encoding() {
         let key = key(Slot(7), FeatureGroupId(3), b"r");
-        let live = put(StoredCell::default().reset(WriteStamp(1)).reset(WriteStamp(2)), -5, 3);
+        let delete = Version { event_time: time(4), stamp: WriteStamp(2) };
+        let live = put(StoredCell::default().reset(WriteStamp(1)).delete(delete), -5, 3);
         let deleted =
             live.clone().write(Version { event_time: time(9), stamp: WriteStamp(4) }, None).reset(WriteStamp(5));
         let forgetful = (1..=20).fold(StoredCell::default(), |cell, stamp| cell.reset(WriteStamp(stamp)));

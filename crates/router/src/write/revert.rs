@@ -48,8 +48,8 @@ pub enum RevertTarget {
 pub struct OnlineState {
     /// The version of the put or soft delete that the record has, even if it has expired.
     pub version: Option<Version>,
-    /// The stamp of the last hard delete, unless a revert has changed the record since.
-    pub hard_delete: Option<WriteStamp>,
+    /// The last hard delete, unless a revert has changed the record since.
+    pub hard_delete: Option<Version>,
     /// Whether a revert has changed the record since its last hard delete.
     pub is_reverted: bool,
     /// The stamp of the last change; zero if the online store has never had the record.
@@ -60,9 +60,11 @@ impl OnlineState {
     fn of(read: &RowResult) -> Result<Self, Error> {
         let event_time = EventTime::from_parts(read.event_seconds, read.event_nanos)?;
         let stamp = WriteStamp(read.origin.unwrap_or(read.stamp));
+        let reset = WriteStamp(read.reset);
+        let delete = Version { event_time: EventTime::from_parts(read.reset_seconds, read.reset_nanos)?, stamp: reset };
         Ok(Self {
             version: (read.stamp > 0).then_some(Version { event_time, stamp }),
-            hard_delete: (read.reset > 0 && !read.reverted).then_some(WriteStamp(read.reset)),
+            hard_delete: (read.reset > 0 && !read.reverted).then_some(delete),
             is_reverted: read.reverted,
             changed_at: WriteStamp(read.stamp.max(read.reset)),
         })
