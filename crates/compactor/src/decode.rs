@@ -69,6 +69,8 @@ impl DecodedEvents {
     fn add(&mut self, event: ChangeEvent, catalog: &CatalogView) -> Result<(), String> {
         let write = event.write.ok_or("it holds no write")?;
         let (reverted_stamp, merged_stamp) = (write.reverted_stamp.map(WriteStamp), write.merged_stamp.map(WriteStamp));
+        let backdated_stamp = write.backdated_stamp;
+        let effective_stamp = write.effective_stamp.or(backdated_stamp.and(Some(event.stamp))).map(WriteStamp);
         let write = write_from_wire(write).map_err(|error| error.message)?;
         let blocked = BlockedEvent { sequence: event.sequence, group: write.group };
         if catalog.is_dropped(write.group) {
@@ -89,12 +91,13 @@ impl DecodedEvents {
         let row = OfflineRow {
             stream: self.stream,
             sequence: event.sequence,
-            stamp: WriteStamp(event.stamp),
+            stamp: WriteStamp(backdated_stamp.unwrap_or(event.stamp)),
             invoked_at_us: write.invoked_at_us,
             event_time: write.event_time,
             operation: Operation::of(write.kind, reverted_stamp),
             merged_stamp,
-            is_online: write.targets.online,
+            is_online: write.targets.online || backdated_stamp.is_some(),
+            effective_stamp,
             write_id: write.id,
             row: write.row,
             principal: write.principal,

@@ -108,9 +108,8 @@ impl Context {
                 check_resumable(&mut table, &load, load.fingerprint).await?;
                 let rows = self.query.download_rows(&job.store.rows_path(&job.id)).await;
                 let rows = SplitRows::of_newest(&job.groups[0], rows.map_err(|error| unfinished("load", error))?)?;
-                let (rest, _memory) = self.begin_load(&job, &table, &id, true).await?;
                 let resumption = Resumption { context: &self, job: &job, rows: &rows, earlier: &load };
-                complete(&mut table, &id, Box::pin(resumption.run(rest)).await).await?;
+                complete(&mut table, &id, Box::pin(resumption.run()).await).await?;
             }
             Ok(Outcome::Load(response))
         });
@@ -124,26 +123,25 @@ impl Context {
             }
             return Ok(call.into_plan());
         }
-        let (load, _memory) = self.begin_load(job, &call.table, &call.options.load_id, call.options.online).await?;
-        let response = match call.options.online {
-            false => Box::pin(call.load_offline(job, messages, load)).await?,
-            true => Box::pin(self.load_online(job, &mut call, messages, load)).await?,
+        let response = match (call.plan.earlier.clone(), call.options.online) {
+            (Some(earlier), _) => Box::pin(self.repeat_load(job, &mut call, messages, &earlier)).await?,
+            (None, is_online) => {
+                let (load, _memory) = self.begin_load(job, &call).await?;
+                match is_online {
+                    false => Box::pin(call.load_offline(job, messages, load)).await?,
+                    true => Box::pin(self.load_online(job, &mut call, messages, load)).await?,
+                }
+            }
         };
         Ok(LoadResponse { known_files: call.plan.known_files, ..response })
     }
 
     /// Waits for memory, and returns a load with the reservation that must outlive it.
-    async fn begin_load(
-        &self,
-        job: &RunningJob,
-        table: &OfflineTable,
-        id: &str,
-        is_online: bool,
-    ) -> Result<(Load, MemoryReservation), Error> {
+    async fn begin_load(&self, job: &RunningJob, call: &Call) -> Result<(Load, MemoryReservation), Error> {
         // Two loads leave some memory for the identifiers of their records, and for queries.
         let memory = self.reserve_memory(job, MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3)).await?;
         let principal = job.caller.principal().map(|it| Arc::clone(it.name()));
-        Ok((table.begin_load(id, principal, is_online, memory.size()).await?, memory))
+        Ok((call.table.begin_load(&call.options.load_id, principal, call.options.online, memory.size()).await?, memory))
     }
 
     async fn begin_call(&self, caller: &Caller, options: LoadOptions, is_preview: bool) -> Result<Call, Error> {
@@ -184,39 +182,18 @@ impl Context {
         messages: Messages,
         mut load: Load,
     ) -> Result<LoadResponse, Error> {
-        let mut newest = NewestRows::new(&call.checker.group, &self.query)?;
-        let Received { response, files } = call.receive(job, messages, Destination::TemporaryFile(&mut newest)).await?;
-        if response.invalid_rows > 0 {
-            return Ok(response);
-        }
-        let rows = newest.finish()?;
-        let mut response = LoadResponse { online_records: rows.newest_count() as u64, ..response };
+        let (Received { mut response, files }, rows) = self.receive_and_split(job, call, messages).await?;
+        let Some(rows) = rows else { return Ok(response) };
         job.step("write the files");
         let prepared = async {
             job.watch_purges().await?;
-            match &call.plan.earlier {
-                Some(earlier) => check_resumable(&mut call.table, earlier, Some(rows.fingerprint)).await?,
-                None => {
-                    rows.write_older(job, &mut load).await?;
-                    response.files = load.flush().await? as u64;
-                }
-            }
-            rows.spool_newest(&self.query)?.upload(&*job.store.objects, &job.store.rows_path(&job.id)).await?;
-            job.begin_writes(response.clone()).await?;
-            // A revert marks the load, and then looks for its job. So at least one of the two sees the other.
-            match &call.plan.earlier {
-                Some(earlier) => check_resumable(&mut call.table, earlier, Some(rows.fingerprint)).await,
-                None => Ok(()),
-            }
+            rows.write_older(job, &mut load).await?;
+            response.files = load.flush().await? as u64;
+            self.begin_puts(job, &rows, &response).await
         };
         if let Err(error) = prepared.await {
             load.abort().await;
             return Err(error);
-        }
-        if let Some(earlier) = &call.plan.earlier {
-            let resumed = Box::pin(Resumption { context: self, job, rows: &rows, earlier }.run(load)).await;
-            complete(&mut call.table, &earlier.id, resumed).await?;
-            return Ok(response);
         }
         let (state, fingerprint) = (LoadState::PutsPending, Some(rows.fingerprint));
         let record = LoadRecord { state, files: files.clone(), fingerprint, again: call.loads_again() };
@@ -226,6 +203,51 @@ impl Context {
         let put = Box::pin(self.put_newest(job, &rows, &call.options.load_id)).await;
         complete(&mut call.table, &call.options.load_id, put).await?;
         Ok(response)
+    }
+
+    /// Makes the remaining puts of a load whose files are committed.
+    async fn repeat_load(
+        &self,
+        job: &RunningJob,
+        call: &mut Call,
+        messages: Messages,
+        earlier: &PastLoad,
+    ) -> Result<LoadResponse, Error> {
+        let (Received { response, .. }, rows) = self.receive_and_split(job, call, messages).await?;
+        let Some(rows) = rows else { return Ok(response) };
+        job.wait_for_same_load(&self.runtime, &earlier.id).await?;
+        job.watch_purges().await?;
+        check_resumable(&mut call.table, earlier, Some(rows.fingerprint)).await?;
+        self.begin_puts(job, &rows, &response).await?;
+        job.check_no_same_load(&earlier.id).await?;
+        // A revert marks the load, and then looks for its job. So at least one of the two sees the other.
+        check_resumable(&mut call.table, earlier, Some(rows.fingerprint)).await?;
+        let resumed = Box::pin(Resumption { context: self, job, rows: &rows, earlier }.run()).await;
+        complete(&mut call.table, &earlier.id, resumed).await?;
+        Ok(response)
+    }
+
+    /// Receives the rows of a load with `online`. Returns no rows if some are invalid.
+    async fn receive_and_split(
+        &self,
+        job: &RunningJob,
+        call: &Call,
+        messages: Messages,
+    ) -> Result<(Received, Option<SplitRows>), Error> {
+        let mut newest = NewestRows::new(&call.checker.group, &self.query)?;
+        let mut received = call.receive(job, messages, Destination::TemporaryFile(&mut newest)).await?;
+        if received.response.invalid_rows > 0 {
+            return Ok((received, None));
+        }
+        let rows = newest.finish(self.runtime.now_micros())?;
+        received.response.online_records = rows.newest_count() as u64;
+        Ok((received, Some(rows)))
+    }
+
+    /// Stores the newest rows for a takeover. After that the job cannot be cancelled.
+    async fn begin_puts(&self, job: &RunningJob, rows: &SplitRows, response: &LoadResponse) -> Result<(), Error> {
+        rows.spool_newest(&self.query)?.upload(&*job.store.objects, &job.store.rows_path(&job.id)).await?;
+        Ok(job.begin_writes(response.clone()).await?)
     }
 }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use granary_proto::internal::job_decision::Decision;
+use granary_proto::internal::job_input::Request;
 use granary_proto::v1::{Job, JobKind, JobState, LoadResponse};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
@@ -69,6 +70,34 @@ impl RunningJob {
         Ok(())
     }
 
+    /// Waits while another job makes the puts of this load. Two jobs would write some rows twice.
+    pub(crate) async fn wait_for_same_load(&self, runtime: &Runtime, load_id: &str) -> Result<(), Error> {
+        while let Some(job) = with_retries(runtime, || self.job_of_load(load_id)).await? {
+            self.step(&format!("wait for the load of job {}", job.id));
+            self.check_not_stopped()?;
+            runtime.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// # Errors
+    /// `Conflict` if another job has begun the puts of this load.
+    pub(crate) async fn check_no_same_load(&self, load_id: &str) -> Result<(), Error> {
+        let Some(job) = self.job_of_load(load_id).await? else { return Ok(()) };
+        let message = format!("the same load was repeated at the same time: repeat this job after job {}", job.id);
+        Err(Error::new(ErrorKind::Conflict, message))
+    }
+
+    async fn job_of_load(&self, load_id: &str) -> Result<Option<Job>, Error> {
+        for job in self.writing_jobs(|kind| kind == JobKind::Load).await? {
+            let request = self.store.input(&job.id).await?.and_then(|input| input.request);
+            if matches!(request, Some(Request::Load(options)) if options.load_id == load_id) {
+                return Ok(Some(job));
+            }
+        }
+        Ok(None)
+    }
+
     /// Stops the jobs that write files of this job's groups, and waits for their ends. The groups must be deleted, so that no
     /// such job begins. Otherwise a job could write files after the drop, and nothing would delete them if it were killed.
     pub(crate) async fn stop_writers_of_files(&self, runtime: &Runtime) -> Result<(), Error> {
@@ -99,16 +128,21 @@ impl RunningJob {
 
     /// A running job of the same group and of a selected kind that has begun its change.
     pub(crate) async fn writing_job(&self, is_selected: fn(JobKind) -> bool) -> Result<Option<Job>, Error> {
+        Ok(self.writing_jobs(is_selected).await?.into_iter().next())
+    }
+
+    async fn writing_jobs(&self, is_selected: fn(JobKind) -> bool) -> Result<Vec<Job>, Error> {
+        let mut jobs = Vec::new();
         for (id, _) in self.store.running().await?.into_iter().filter(|(_, objects)| objects.has_decision()) {
             if let Some(job) = self.other_job_of_group(&id).await?
                 && job.state() == JobState::Running
                 && is_selected(job.kind())
                 && let Some(Decision::Complete(_)) = self.store.decision(&id).await?
             {
-                return Ok(Some(job));
+                jobs.push(job);
             }
         }
-        Ok(None)
+        Ok(jobs)
     }
 
     async fn other_job_of_group(&self, id: &str) -> Result<Option<Job>, Error> {

@@ -17,8 +17,8 @@ use granary_auth::{Action, Caller, Resource};
 use granary_ingest::LocalZone;
 use granary_ingest::columns::values_of;
 use granary_offline_store::{
-    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, LoadState, MERGED_STAMP, OPERATION, OfflineTable,
-    Operation, REVERTED_STAMP, SEQUENCE, WRITE_STAMP, ttl_of,
+    EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, LoadState, MERGED_STAMP, OPERATION,
+    OfflineTable, Operation, REVERTED_STAMP, SEQUENCE, WRITE_STAMP, ttl_of,
 };
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
@@ -251,6 +251,7 @@ fn event_of(
         operation,
         is_logged: valid(SEQUENCE).is_some(),
         is_online: is_true(IS_ONLINE),
+        effective_stamp: stamp(EFFECTIVE_STAMP),
         is_selected: is_true(SELECTED),
         ttl_seconds: micros(EXPIRES_AT).map(|end| ttl_of(event_us, end)),
         merged_stamp: stamp(MERGED_STAMP),

@@ -23,7 +23,7 @@ use crate::file_writer::FileWriter;
 use crate::parquet_file::BATCH_ROWS;
 use crate::sorted_file::Constants;
 use crate::table::schema::{
-    IS_DELETED, IS_ONLINE, MERGED_STAMP, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
+    IS_DELETED, IS_ONLINE, MERGED_STAMP, NOT_SERVED, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
 };
 use crate::table_file::{event_time_columns, expiry_column};
 use crate::vacuum::ORPHAN_AGE_MIN;
@@ -139,40 +139,45 @@ impl Load {
     /// # Errors
     /// [`Error::Arrow`] for other columns, [`Error::ObjectStore`], [`Error::Parquet`].
     pub fn write(&mut self, features: &[ArrayRef], event_times: &[EventTime]) -> BoxFuture<'_, Result<(), Error>> {
-        let identifiers = &features[usize::from(self.table.group.record_identifier.0)];
-        let write_times = self.write_times(identifiers, event_times);
-        let rows = self.with_provenance(features, event_times, write_times);
-        Box::pin(async move { self.writer.write(rows?).await })
+        self.write_older(features, event_times, &vec![false; event_times.len()])
     }
 
-    /// As [`Self::write`], for rows that an interrupted load has not put. They count as written at that load's
-    /// [`PastLoad::stamp`], so they lose against the corrections that have come since. [`Self::commit_backdated`] commits them.
+    /// As [`Self::write`], for a load that puts a newer row of each record. The rows that this put supersedes at once are
+    /// marked as [`NOT_SERVED`].
     ///
     /// # Errors
     /// Those of [`Self::write`].
-    pub fn write_backdated(
+    pub fn write_older(
         &mut self,
         features: &[ArrayRef],
         event_times: &[EventTime],
-        stamp: WriteStamp,
+        is_superseded: &[bool],
     ) -> BoxFuture<'_, Result<(), Error>> {
-        let write_times = TimestampMicrosecondArray::from_value(stamp.micros(), event_times.len());
-        let rows = self.with_provenance(features, event_times, write_times);
+        let effective_stamps = is_superseded.iter().map(|it| it.then_some(NOT_SERVED)).collect();
+        let rows = self.with_provenance(features, event_times, effective_stamps);
         Box::pin(async move { self.writer.write(rows?).await })
     }
 
     fn with_provenance(
-        &self,
+        &mut self,
         features: &[ArrayRef],
         event_times: &[EventTime],
-        write_times: TimestampMicrosecondArray,
+        effective_stamps: Int64Array,
     ) -> Result<RecordBatch, Error> {
+        let write_times = self.write_times(&features[usize::from(self.table.group.record_identifier.0)], event_times);
         let stamps: Int64Array = write_times.unary(|micros| micros * 1_000);
         let write_times: ArrayRef = Arc::new(write_times.with_timezone("UTC"));
         let [micros, nanos] = event_time_columns(&event_times.iter().copied().map(Some).collect::<Vec<_>>());
         let expiries = expiry_column(&micros, self.table.group.ttl_seconds());
-        let provenance: [ArrayRef; 6] =
-            [Arc::clone(&write_times), write_times, micros, nanos, Arc::new(stamps), expiries];
+        let provenance: [ArrayRef; 7] = [
+            Arc::clone(&write_times),
+            write_times,
+            micros,
+            nanos,
+            Arc::new(stamps),
+            expiries,
+            Arc::new(effective_stamps),
+        ];
         Ok(RecordBatch::try_new(Arc::clone(&self.varying), features.iter().cloned().chain(provenance).collect())?)
     }
 
@@ -224,7 +229,7 @@ impl Load {
             let (runtime, attempts) =
                 (self.table.warehouse.runtime().clone(), self.table.warehouse.settings().commit_attempts_max);
             let (call, features) = (runtime.random_id() as u64, self.table.group.schema.features().len());
-            let actions = self.actions();
+            let actions: Vec<_> = self.writer.files.iter().map(|file| Action::Add(file.to_add())).collect();
             for _ in 0..attempts {
                 let mut history = self.table.load_history().await?;
                 if history.find(&self.id).is_some_and(|load| load.call == call) {
@@ -241,12 +246,10 @@ impl Load {
                 let LoadRecord { state, files, fingerprint, .. } = record.clone();
                 let loaded_at_ms = runtime.now_millis().max(self.next_write_us.cast_unsigned().div_ceil(1_000));
                 let (id, last_erasure) = (self.id.clone(), self.last_erasure);
-                let has_all_rows = state == LoadState::CompleteOffline;
                 history.push(PastLoad {
                     id,
                     loaded_at_ms,
                     state,
-                    has_all_rows,
                     is_reverted: false,
                     principal: self.principal.as_deref().map(str::to_owned),
                     features,
@@ -259,34 +262,6 @@ impl Load {
             }
             Err(Error::Busy { attempts })
         })
-    }
-
-    /// Adds the rows to the interrupted load with the same id, and sets its [`PastLoad::has_all_rows`]. If another call has
-    /// done that, or has completed the load, the files stay as orphans.
-    ///
-    /// # Errors
-    /// Those of [`Self::commit`].
-    pub fn commit_backdated(mut self) -> BoxFuture<'static, Result<(), Error>> {
-        Box::pin(async move {
-            self.writer.flush().await?;
-            self.table.refresh().await?;
-            let (actions, attempts) = (self.actions(), self.table.warehouse.settings().commit_attempts_max);
-            for _ in 0..attempts {
-                let mut history = self.table.load_history().await?;
-                let Some(pending) = history.pending(&self.id).filter(|load| !load.has_all_rows) else { return Ok(()) };
-                pending.has_all_rows = true;
-                if let Some(reason) = self.why_outdated().await? {
-                    self.abort().await;
-                    return Err(Error::LoadOutdated { reason });
-                }
-                self.table.commit_with_history(history, &actions).await?;
-            }
-            Err(Error::Busy { attempts })
-        })
-    }
-
-    fn actions(&self) -> Vec<Action> {
-        self.writer.files.iter().map(|file| Action::Add(file.to_add())).collect()
     }
 
     /// Writes the last files, and waits until the clock has passed all write times. A put that follows the load then has

@@ -96,6 +96,8 @@ pub struct OfflineRow {
     pub merged_stamp: Option<WriteStamp>,
     /// Whether the write was meant for the online store too.
     pub is_online: bool,
+    /// When the event has had its effect on what is served, if not at `stamp`.
+    pub effective_stamp: Option<WriteStamp>,
     /// The id of the write.
     pub write_id: WriteId,
     /// Who made the write, if that is known.
@@ -327,6 +329,7 @@ struct Provenance {
     reverted_stamp: Int64Builder,
     merged_stamp: Int64Builder,
     is_online: BooleanBuilder,
+    effective_stamp: Int64Builder,
     /// The streams as text. There are few of them.
     streams: HashMap<StreamId, String>,
 }
@@ -350,9 +353,10 @@ impl Provenance {
         self.reverted_stamp.append_option(row.operation.reverted_stamp().map(|stamp| stamp.0.cast_signed()));
         self.merged_stamp.append_option(row.merged_stamp.map(|stamp| stamp.0.cast_signed()));
         self.is_online.append_value(row.is_online);
+        self.effective_stamp.append_option(row.effective_stamp.map(|stamp| stamp.0.cast_signed()));
     }
 
-    fn finish(mut self) -> [ArrayRef; 15] {
+    fn finish(mut self) -> [ArrayRef; 16] {
         let timestamps = |column: TimestampMicrosecondBuilder| column.with_timezone("UTC").finish();
         let write_time: ArrayRef = Arc::new(timestamps(self.write_time));
         [
@@ -371,6 +375,7 @@ impl Provenance {
             Arc::new(self.reverted_stamp.finish()),
             Arc::new(self.merged_stamp.finish()),
             Arc::new(self.is_online.finish()),
+            Arc::new(self.effective_stamp.finish()),
         ]
     }
 }

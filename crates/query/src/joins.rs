@@ -82,10 +82,11 @@ const HISTORY: &str = "the feature group's history";
 /// The columns of offline tables that say when and how an event was written. No feature may have these names.
 pub mod provenance {
     pub use granary_offline_store::{
-        EVENT_NANOS, EVENT_TIME, EXPIRES_AT, OPERATION, REVERTED_STAMP, SEQUENCE, WRITE_STAMP,
+        EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, OPERATION, REVERTED_STAMP, SEQUENCE, WRITE_STAMP,
     };
 
-    /// The columns that describe an event. [`REVERTED_STAMP`] is only read for markers.
+    /// The columns that describe an event. [`REVERTED_STAMP`] is only read for markers, and [`EFFECTIVE_STAMP`] only
+    /// with `only_written_by_cut_off`.
     pub const ALL: [&str; 6] = [EVENT_TIME, EVENT_NANOS, WRITE_STAMP, OPERATION, SEQUENCE, EXPIRES_AT];
 }
 

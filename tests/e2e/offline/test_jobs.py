@@ -12,7 +12,7 @@ import pytest
 from file_search import files_with
 from secured import TIME, Cluster, definition, person
 from servers import wait_until
-from test_revert import now, online, put, trained
+from test_revert import known_then, now, online, put, trained
 
 POLICY = """permit (principal in Role::"loaders", action in [Action::"Write", Action::"Read", Action::"Describe"], resource);"""
 RECORDS = 8_000
@@ -294,7 +294,8 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
     cluster.remove_key(erin)
     cluster.good.call("DeleteFeatureGroup", name=purged)
     cluster.good.call("CreateFeatureGroup", **definition(purged))
-    assert online(cluster, loaded, [RECORDS - 1]) == [None]
+    assert online(cluster, loaded, [RECORDS - 1, RECORDS - 200]) == [None] * 2
+    interrupted = now()
 
     raced = correct_during_takeover(cluster, load, loaded, range(RECORDS - 10, RECORDS - 110, -1))
     for started in (load, revert, purge):
@@ -304,6 +305,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
     assert (online(cluster, loaded, raced), trained(cluster, loaded, raced, [28])) == ([6] * len(raced), [[6]] * len(raced))
     assert online(cluster, loaded, [RECORDS - 5, RECORDS - 4]) == [9, 2], "an online-only put stays, an older delete ends nothing"
     assert trained(cluster, loaded, corrected, [28]) == [[None], [8], [7]], "the corrections stay"
+    assert known_then(cluster, loaded, RECORDS - 200, [interrupted, now()]) == [None, 2]
     for window, trips in [((corrected_since, corrected_until), 2), ((since, corrected_since), None)]:
         cluster.history.granary("feature-group", "revert", loaded, "--written-between", *window, "--apply")
         assert (online(cluster, loaded, corrected), trained(cluster, loaded, corrected, [28])) == ([trips] * 3, [[trips]] * 3)

@@ -132,7 +132,7 @@ def test_a_load_that_is_killed_among_its_puts_is_completed_by_the_next(server, n
     assert server.run("load", name, other, "--online", "--id=one").returncode == 5
     assert server.run("load", name, file).returncode == 5
     assert server.granary("load", name, tmp_path, "--online")["online_records"] == 12_001
-    assert counts(server, name) == (24_003, 24_003, put + 3)
+    assert counts(server, name) == (24_003, 24_003, 12_003)
     assert server.run("get", name, "r11998").returncode == 0
     assert value(server, name, "r11999") == -3, "the correction wins over the row"
     assert server.granary("load", name, file, "--online", "--id=one")["already_loaded"]

@@ -52,6 +52,15 @@ def trained(cluster, group, records, days):
     return [trips[first:first + len(days)] for first in range(0, len(trips), len(days))]
 
 
+def known_then(cluster, group, record, moments):
+    """The trips that a training set of what was known then gets for a record at each moment."""
+    rows = ", ".join(f"({record}, {index}, CAST('{moment}' AS timestamp))" for index, moment in enumerate(moments))
+    spine = f"SELECT * FROM (VALUES {rows}) AS labels (id, position, cut) ORDER BY position"
+    lines = cluster.history.granary(
+        "training-set", "--spine", spine, "--cut-off=cut", f"--with={group}:trips", "--known-then", "--wait", "--output=json")
+    return [json.loads(line).get("trips") for line in lines.splitlines()]
+
+
 def revert(cluster, group, since, *flags, until="now", code=0):
     command = ["feature-group", "revert", group, "--written-between", since, until, *flags, "--output=json"]
     return json.loads(cluster.history.granary(*command, code=code).splitlines()[0])
@@ -97,6 +106,23 @@ def test_a_value_that_is_itself_reverted_does_not_stay(cluster, name):
     assert online(cluster, name, [1]) == [666]
     revert(cluster, name, times[1], "--apply", until=times[2])
     assert (online(cluster, name, [1]), trained(cluster, name, [1], [1, 2, 3])) == ([10], [[10, 10, 10]])
+
+
+def test_what_was_known_then_follows_the_online_record_through_a_load_and_its_revert(cluster, name, tmp_path):
+    def stamp(column, condition):
+        query = f'SELECT to_timestamp_micros({column} / 1000) AS at FROM "{name}$raw" WHERE {condition}'
+        return json.loads(cluster.history.granary("sql", query, "--wait", "--output=json").splitlines()[0])["at"] + "Z"
+
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    put(cluster.good, name, 1, 1, 10)
+    (tmp_path / "rows.csv").write_text(f"id,at,trips\n1,{day(2)},20\n1,{day(3)},30\n")
+    cluster.history.granary("load", name, tmp_path / "rows.csv", "--online")
+    file_written, was_put = (stamp("granary_write_stamp", f"trips = {trips}") for trips in (20, 30))
+    revert(cluster, name, was_put, "--apply")
+    # The online change is earlier than the marker.
+    before_marker = stamp("(granary_write_stamp - 1000)", "granary_operation = 'revert'")
+    assert online(cluster, name, [1]) == [20]
+    assert known_then(cluster, name, 1, [file_written, was_put, before_marker]) == [10, 30, 20]
 
 
 def test_an_update_that_has_copied_a_bad_value_is_reported_and_taken_back_on_request(cluster, name):

@@ -1,6 +1,6 @@
 //! The part of a load that goes to the online store: finds the newest row of each record, and puts it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -47,6 +47,8 @@ pub(super) struct SplitRows {
     pub(super) group: Arc<FeatureGroup>,
     file: SpooledRows,
     is_newest: BooleanArray,
+    /// The records whose newest rows have event times in the future. Training sets need their older rows until then.
+    in_future: HashSet<Box<str>>,
     /// Equal for loads whose rows get the same write ids.
     pub(super) fingerprint: u32,
 }
@@ -93,10 +95,12 @@ impl NewestRows {
         Ok(self.file.write(&RecordBatch::try_new(Arc::clone(&self.schema), features)?)?)
     }
 
-    pub(super) fn finish(self) -> Result<SplitRows, Error> {
+    pub(super) fn finish(self, now_us: i64) -> Result<SplitRows, Error> {
         let mut is_newest = vec![false; self.rows];
         self.newest.values().for_each(|(_, row)| is_newest[*row] = true);
+        let in_future = self.newest.into_iter().filter(|(_, (time, _))| time.micros() > now_us);
         Ok(SplitRows {
+            in_future: in_future.map(|(identifier, _)| identifier).collect(),
             group: self.group,
             file: self.file.finish()?,
             is_newest: is_newest.into(),
@@ -109,7 +113,13 @@ impl SplitRows {
     /// The rows of [`Self::spool_newest`], which get the same write ids as before. They have no fingerprint.
     pub(super) fn of_newest(group: &Arc<FeatureGroup>, file: SpooledRows) -> Result<Self, Error> {
         let rows = file.read()?.map(|batch| batch.map(|batch| batch.num_rows())).sum::<Result<usize, _>>()?;
-        Ok(Self { group: Arc::clone(group), file, is_newest: vec![true; rows].into(), fingerprint: 0 })
+        Ok(Self {
+            group: Arc::clone(group),
+            file,
+            is_newest: vec![true; rows].into(),
+            in_future: HashSet::new(),
+            fingerprint: 0,
+        })
     }
 
     pub(super) fn newest_count(&self) -> usize {
@@ -154,7 +164,10 @@ impl SplitRows {
         for rows in self.read(false)? {
             job.check_not_stopped()?;
             let CheckedRows { features, event_times } = rows?;
-            load.write(&features, &event_times).await?;
+            let identifiers = cast(&features[usize::from(self.group.record_identifier.0)], &DataType::Utf8)?;
+            let is_superseded: Vec<bool> =
+                identifiers.as_string::<i32>().iter().flatten().map(|it| !self.in_future.contains(it)).collect();
+            load.write_older(&features, &event_times, &is_superseded).await?;
         }
         Ok(())
     }

@@ -271,7 +271,6 @@ mod tests {
             id: "first".to_owned(),
             loaded_at_ms: 1,
             state: LoadState::CompleteOffline,
-            has_all_rows: true,
             is_reverted: false,
             principal: None,
             features: 3,

@@ -1,8 +1,8 @@
 //! Completes a load with `online` that was interrupted among its puts.
 //!
 //! A put would undo a correction or a delete that has come since the load's commit. So the remaining rows are *backdated*: both
-//! stores get them with the stamp of the commit, as if they had been put then. The history gets them first, in one commit. An
-//! online record then gets its row by a conditional write, unless it has something newer. That is safe to repeat.
+//! stores get them with the stamp of the commit, as if they had been put then. One conditional write gives a row to the
+//! history and to its online record, unless that record has something newer. The write has the id of the missing put.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::Caller;
 use granary_ingest::LocalZone;
 use granary_ingest::columns::values_of;
-use granary_offline_store::{EVENT_NANOS, EVENT_TIME, Load, PastLoad, REVERTED_STAMP, WRITE_STAMP};
+use granary_offline_store::{EVENT_NANOS, EVENT_TIME, PastLoad, REVERTED_STAMP, WRITE_STAMP};
 use granary_query::SELECTED;
 use granary_router::{OnlineState, RevertTarget, RevertWrite};
 use granary_types::record::RawValue;
@@ -26,7 +26,7 @@ use crate::job::RunningJob;
 use crate::retry::with_retries;
 use crate::{Context, Error};
 
-/// The number of backdated rows that are written to the online store at a time.
+/// The number of backdated rows that are written at a time.
 const WRITES_IN_FLIGHT: usize = 256;
 /// How often a backdated row is offered to an online record that other writes keep changing.
 const ROUNDS_MAX: usize = 10;
@@ -41,7 +41,7 @@ struct Progress {
     hard_deletes: BTreeMap<(usize, WriteStamp), bool>,
 }
 
-/// A row for the online store.
+/// A row that was not put.
 struct BackdatedRow {
     index: usize,
     identifier: String,
@@ -58,24 +58,16 @@ pub(super) struct Resumption<'a> {
 }
 
 impl Resumption<'_> {
-    /// Writes the newest rows that were not put. `load` is a new load with the same id.
-    pub(super) async fn run(&self, mut load: Load) -> Result<(), Error> {
+    /// Writes the newest rows that were not put.
+    pub(super) async fn run(&self) -> Result<(), Error> {
         let mut progress = Progress::new(self.rows)?;
         self.read_history(&mut progress).await?;
         let is_missing: Vec<bool> = progress.was_put.iter().map(|was_put| !was_put).collect();
-        if !self.earlier.has_all_rows {
-            self.job.step("write the files");
-            for batch in self.missing_rows(&is_missing)? {
-                let (_, CheckedRows { features, event_times }) = batch?;
-                load.write_backdated(&features, &event_times, self.earlier.stamp()).await?;
-            }
-            load.commit_backdated().await?;
-        }
         self.job.counted_step("put the newest rows", is_missing.iter().filter(|it| **it).count(), "rows");
         for batch in self.missing_rows(&is_missing)? {
             let (indexes, batch) = batch?;
             for rows in backdated_rows(self.rows, &indexes, batch, self.earlier.stamp())?.chunks(PUT_ROWS) {
-                self.write_online(rows, &mut progress).await?;
+                self.write(rows, &mut progress).await?;
                 self.job.advance(rows.len());
             }
         }
@@ -116,35 +108,54 @@ impl Resumption<'_> {
         Ok(())
     }
 
-    /// Gives the rows to those online records that have nothing newer.
-    async fn write_online(&self, rows: &[BackdatedRow], progress: &mut Progress) -> Result<(), Error> {
+    /// Writes the rows, and again those whose online records have changed meanwhile.
+    async fn write(&self, rows: &[BackdatedRow], progress: &mut Progress) -> Result<(), Error> {
+        let mut rows: Vec<&BackdatedRow> = rows.iter().collect();
+        for _ in 0..ROUNDS_MAX {
+            let errors = self.write_once(&rows, progress).await?;
+            if let Some((index, failure)) = errors.into_iter().find(|(_, error)| error.kind != ErrorKind::Conflict) {
+                // The shard refuses the write id if a late put of the interrupted attempt has used it.
+                if failure.kind == ErrorKind::Invalid {
+                    self.read_history(progress).await?;
+                }
+                if !progress.was_put[index] {
+                    return Err(failure.into());
+                }
+            }
+            rows.retain(|row| !progress.was_put[row.index]);
+            if rows.is_empty() {
+                return Ok(());
+            }
+        }
+        Err(ApiError::new(ErrorKind::Conflict, "other writes keep changing a record of the load").into())
+    }
+
+    /// Returns the indexes and errors of the rows that were not written.
+    async fn write_once(
+        &self,
+        rows: &[&BackdatedRow],
+        progress: &mut Progress,
+    ) -> Result<Vec<(usize, ApiError)>, Error> {
         let (Context { router, runtime, .. }, group) = (self.context, &self.rows.group);
         // A loader need not be allowed to read, and learns nothing from these versions.
         let (reader, writer) = (router.for_caller(Caller::trusted()), &router.for_caller(self.job.caller.clone()));
         let identifiers: Vec<String> = rows.iter().map(|row| row.identifier.clone()).collect();
-        for _ in 0..ROUNDS_MAX {
-            let states = with_retries(runtime, || reader.online_states(group, &identifiers)).await?;
-            if rows.iter().zip(&states).any(|(row, state)| progress.unknown_delete(row, *state).is_some()) {
-                self.read_history(progress).await?;
-            }
-            let write = |(row, state): (&BackdatedRow, OnlineState)| {
-                let write = row.write(state, group, WriteId(runtime.random_id()));
-                progress
-                    .is_newest(row, state)
-                    .then(|| with_retries(runtime, move || writer.write_revert(write.clone())))
-            };
-            let writes: Vec<_> = rows.iter().zip(states).filter_map(write).collect();
-            let results: Vec<Result<(), ApiError>> =
-                stream::iter(writes).buffer_unordered(WRITES_IN_FLIGHT).collect().await;
-            let mut errors = results.into_iter().filter_map(Result::err).peekable();
-            if errors.peek().is_none() {
-                return Ok(());
-            }
-            if let Some(failure) = errors.find(|error| error.kind != ErrorKind::Conflict) {
-                return Err(failure.into());
+        let states = with_retries(runtime, || reader.online_states(group, &identifiers)).await?;
+        if rows.iter().zip(&states).any(|(row, state)| progress.unknown_delete(row, *state).is_some()) {
+            self.read_history(progress).await?;
+        }
+        let (first_id, mut writes) = (write_ids(group, &self.earlier.id).start, Vec::new());
+        for (row, state) in rows.iter().zip(states) {
+            progress.was_put[row.index] |= state.version == Some(row.version);
+            if !progress.was_put[row.index] {
+                let changed_at = progress.is_newest(row, state).then_some(state.changed_at);
+                let (index, write) = (row.index, row.write(group, first_id, changed_at));
+                writes.push(async move { (index, with_retries(runtime, || writer.write_revert(write.clone())).await) });
             }
         }
-        Err(ApiError::new(ErrorKind::Conflict, "other writes keep changing a record of the load").into())
+        let results: Vec<_> = stream::iter(writes).buffer_unordered(WRITES_IN_FLIGHT).collect().await;
+        results.iter().for_each(|(index, result)| progress.was_put[*index] = result.is_ok());
+        Ok(results.into_iter().filter_map(|(index, result)| Some((index, result.err()?))).collect())
     }
 }
 
@@ -200,15 +211,15 @@ impl Progress {
 }
 
 impl BackdatedRow {
-    /// The write that gives this row to a record, if the record is still in the state `online`.
-    fn write(&self, online: OnlineState, group: &Arc<FeatureGroup>, write_id: WriteId) -> RevertWrite {
+    /// With `changed_at`, the write also goes to the online record, if that was last changed then.
+    fn write(&self, group: &Arc<FeatureGroup>, first_id: u128, changed_at: Option<WriteStamp>) -> RevertWrite {
         RevertWrite {
             group: Arc::clone(group),
             kind: WriteKind::Put,
             values: self.values.clone(),
             ttl_seconds: group.ttl_seconds(),
-            target: RevertTarget::Online { changed_at: online.changed_at, origin: self.version.stamp },
-            write_id,
+            target: RevertTarget::Backdated { stamp: self.version.stamp, changed_at },
+            write_id: WriteId(first_id + self.index as u128),
         }
     }
 }

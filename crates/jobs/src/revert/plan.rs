@@ -21,6 +21,8 @@ pub(super) struct Event {
     pub(super) is_logged: bool,
     /// Whether it was meant for the online store too.
     pub(super) is_online: bool,
+    /// When it has had its effect on what is served, if not at its write stamp.
+    pub(super) effective_stamp: Option<WriteStamp>,
     /// Whether the request selects it.
     pub(super) is_selected: bool,
     pub(super) ttl_seconds: Option<u64>,
@@ -78,9 +80,10 @@ impl Event {
 /// The stamp of the put that was served before a write to the online store alone. That write may have been an update, which
 /// has copied the values of the put.
 fn served_before(events: &[Event], stamp: WriteStamp) -> Option<WriteStamp> {
-    let earlier = || events.iter().filter(|event| event.is_logged && event.version.stamp < stamp);
+    let is_earlier = |event: &&Event| event.is_logged && event.effective_stamp.unwrap_or(event.version.stamp) < stamp;
+    let earlier = || events.iter().filter(is_earlier);
     let reverted: HashSet<WriteStamp> = earlier().filter_map(|event| event.operation.reverted_stamp()).collect();
-    let served = earlier().rfind(|event| !event.is_marker() && !reverted.contains(&event.version.stamp));
+    let served = earlier().rfind(|event| event.is_online && !reverted.contains(&event.version.stamp));
     served.filter(|event| event.operation == Operation::Put).map(|event| event.version.stamp)
 }
 
@@ -191,9 +194,16 @@ impl History {
     /// left alone: that change went to the online store alone, or came after the history was read.
     pub(super) fn must_replace(&self, online: OnlineState) -> bool {
         let source = self.events.iter().find(|event| Some(event.version) == online.version.or(online.hard_delete));
-        let is_known = source.is_some() || online.version.is_none() && online.is_reverted;
+        let is_known = source.is_some() || online.version.is_none() && online.reverted_at.is_some();
         let is_affected = source.is_some_and(|event| self.is_taken_back(event)) || self.lacks_newer_write(online);
         is_known && is_affected && online.version != self.online_version().map(|index| self.events[index].version)
+    }
+
+    /// When a revert has taken an event out of the online record, if the record shows that. The event's marker counts from then,
+    /// however much later it is written.
+    pub(super) fn unserved_since(&self, index: usize, online: OnlineState) -> Option<WriteStamp> {
+        let Event { version, is_online, .. } = self.events[index];
+        online.reverted_at.filter(|stamp| is_online && version.stamp < *stamp && online.version < Some(version))
     }
 
     /// Whether the online record would have a newer write without the events that are taken back: a write that a hard delete
@@ -201,7 +211,7 @@ impl History {
     fn lacks_newer_write(&self, online: OnlineState) -> bool {
         let is_reverted_delete =
             |event: &Event| event.operation == Operation::Reset && event.is_online && self.is_taken_back(event);
-        if !online.is_reverted && !self.events.iter().any(is_reverted_delete) {
+        if online.reverted_at.is_none() && !self.events.iter().any(is_reverted_delete) {
             return false;
         }
         // It may have gone to the online store alone.
@@ -227,7 +237,8 @@ mod tests {
             version,
             operation,
             is_logged: true,
-            is_online: true,
+            is_online: operation.reverted_stamp().is_none(),
+            effective_stamp: None,
             is_selected: false,
             ttl_seconds: None,
             merged_stamp: None,
@@ -324,6 +335,10 @@ mod tests {
         let online_only = event(3, 10, Operation::Put);
         assert!(select(&events, &[2]).may_serve_copy(online(&online_only)));
         assert!(!select(&events, &[1]).may_serve_copy(online(&online_only)));
+        let offline_only = Event { is_online: false, ..event(3, 3, Operation::Put) };
+        assert!(select(&[&events[..], &[offline_only]].concat(), &[2]).may_serve_copy(online(&online_only)));
+        let backdated = Event { effective_stamp: Some(WriteStamp(11)), ..events[1].clone() };
+        assert!(!select(&[events[0].clone(), backdated], &[2]).may_serve_copy(online(&online_only)));
         let update = Event { merged_stamp: Some(online_only.version.stamp), ..event(4, 11, Operation::Put) };
         assert_eq!(select(&[&events[..], std::slice::from_ref(&update)].concat(), &[2]).dependent_updates, 1);
 
@@ -383,7 +398,10 @@ mod tests {
             events[0].is_online = is_online;
             assert!(!select(&events, &[1]).must_replace(served) && !select(&events, &[2]).must_replace(served));
         }
-        assert!(!select(&events, &[1]).must_replace(OnlineState { is_reverted: true, ..online(&events[2]) }));
+        assert!(
+            !select(&events, &[1])
+                .must_replace(OnlineState { reverted_at: Some(WriteStamp(20)), ..online(&events[2]) })
+        );
         assert!(select(&events, &[3]).must_replace(served));
     }
 
@@ -402,8 +420,12 @@ mod tests {
     #[test]
     fn a_put_that_a_bad_event_has_superseded_during_the_revert_becomes_the_online_value() {
         let mut events = written(&[(1, Operation::Put), (9, Operation::Put)]);
-        let restored = OnlineState { is_reverted: true, ..online(&events[0]) };
+        let restored = OnlineState { reverted_at: Some(WriteStamp(20)), ..online(&events[0]) };
         assert!(!select(&events, &[2]).must_replace(restored));
+        assert_eq!(
+            [0, 1].map(|index| select(&events, &[2]).unserved_since(index, restored)),
+            [None, restored.reverted_at]
+        );
         events.push(event(5, 3, Operation::Put));
         assert!(select(&events, &[2]).must_replace(restored));
     }

@@ -93,25 +93,39 @@ impl<'a> Round<'a> {
     }
 
     async fn flush(&mut self) -> Result<(), ApiError> {
-        let (records, router) = (std::mem::take(&mut self.pending), self.router);
+        let records = std::mem::take(&mut self.pending);
         self.pending_values = 0;
-        let identifiers: Vec<String> = records.iter().map(|record| record.identifier.clone()).collect();
-        let states = match self.group.online.is_some() && !records.is_empty() {
-            true => with_retries(router.runtime(), || router.online_states(self.group, &identifiers)).await?,
-            false => vec![OnlineState::default(); records.len()],
-        };
-        let writes: Vec<_> = records.iter().zip(states).map(|(record, online)| self.plan(record, online)).collect();
-        if writes.iter().any(|writes| !writes.is_empty()) {
+        let mut states = self.online_states(&records).await?;
+        let (online_writes, markers): (Vec<_>, Vec<_>) =
+            records.iter().zip(&states).map(|(record, online)| self.plan(record, *online)).unzip();
+        let online_writes: Vec<_> = online_writes.into_iter().flatten().map(|write| vec![write]).collect();
+        if !online_writes.is_empty() || markers.iter().any(|markers| !markers.is_empty()) {
             self.job.begin_writes(Default::default()).await?;
         }
-        let writes: Vec<_> = writes.into_iter().map(|writes| write_record(router, writes)).collect();
-        stream::iter(writes).buffer_unordered(RECORDS_IN_FLIGHT).try_collect::<()>().await?;
+        // Models get the bad values until the online writes are made, so these come first.
+        if !online_writes.is_empty() {
+            write_records(self.router, online_writes).await?;
+            states = self.online_states(&records).await?;
+        }
+        let marker_writes = |((record, markers), online): ((&Record, Vec<Marker>), OnlineState)| {
+            markers.iter().map(|marker| self.marker_write(record, marker, online)).collect()
+        };
+        let marker_writes = records.iter().zip(markers).zip(states).map(marker_writes).collect();
+        write_records(self.router, marker_writes).await?;
         self.job.advance(records.len());
         Ok(())
     }
 
-    /// Counts what a record needs, and returns the writes to make.
-    fn plan(&mut self, record: &Record, online: OnlineState) -> Vec<RevertWrite> {
+    async fn online_states(&self, records: &[Record]) -> Result<Vec<OnlineState>, ApiError> {
+        if self.group.online.is_none() || records.is_empty() {
+            return Ok(vec![OnlineState::default(); records.len()]);
+        }
+        let identifiers: Vec<String> = records.iter().map(|record| record.identifier.clone()).collect();
+        with_retries(self.router.runtime(), || self.router.online_states(self.group, &identifiers)).await
+    }
+
+    /// Counts what a record needs, and returns the online write and the markers to write.
+    fn plan(&mut self, record: &Record, online: OnlineState) -> (Option<RevertWrite>, Vec<Marker>) {
         let (plan, replaces_online) = (record.history.plan(), record.history.must_replace(online));
         let response = &mut self.response;
         response.events += plan.selected_events;
@@ -128,11 +142,11 @@ impl<'a> Round<'a> {
             response.unrestored_examples.extend(has_room.then(|| record.identifier.clone()));
         }
         if is_blocked {
-            return Vec::new();
+            return (None, Vec::new());
         }
         response.online_records += u64::from(replaces_online);
         // Also after the online write, because the call that made it may have been killed before its report.
-        let is_reverted = replaces_online || online.is_reverted;
+        let is_reverted = replaces_online || online.reverted_at.is_some();
         if is_reverted && self.removed.is_some_and(|removed| record.history.may_lack_online_version(removed)) {
             response.records_beyond_retention += 1;
             let has_room = response.examples_beyond_retention.len() < EXAMPLES_MAX;
@@ -145,11 +159,9 @@ impl<'a> Round<'a> {
                 .extend((response.examples.len() < EXAMPLES_MAX).then(|| example(self.group, record, marker)));
         }
         if !self.writes {
-            return Vec::new();
+            return (None, Vec::new());
         }
-        // Models get the bad value until the online write is made, so it comes first.
-        let online = replaces_online.then(|| self.online_write(record, online));
-        online.into_iter().chain(plan.markers.iter().map(|marker| self.marker_write(record, marker))).collect()
+        (replaces_online.then(|| self.online_write(record, online)), plan.markers)
     }
 
     fn online_write(&self, record: &Record, online: OnlineState) -> RevertWrite {
@@ -163,8 +175,10 @@ impl<'a> Round<'a> {
         RevertWrite { kind: if version.is_some() { write.kind } else { WriteKind::HardDelete }, ..write }
     }
 
-    fn marker_write(&self, record: &Record, marker: &Marker) -> RevertWrite {
-        let target = RevertTarget::History(record.history.events[marker.reverted].version.stamp);
+    fn marker_write(&self, record: &Record, marker: &Marker, online: OnlineState) -> RevertWrite {
+        let reverted = record.history.events[marker.reverted].version.stamp;
+        let target =
+            RevertTarget::History { reverted, effective: record.history.unserved_since(marker.reverted, online) };
         self.write(record, marker.reverted, marker.source, marker.ttl_seconds, target)
     }
 
@@ -197,6 +211,11 @@ impl<'a> Round<'a> {
             write_id: WriteId(self.router.runtime().random_id()),
         }
     }
+}
+
+async fn write_records(router: &Router, writes: Vec<Vec<RevertWrite>>) -> Result<(), ApiError> {
+    let writes: Vec<_> = writes.into_iter().map(|writes| write_record(router, writes)).collect();
+    stream::iter(writes).buffer_unordered(RECORDS_IN_FLIGHT).try_collect().await
 }
 
 /// Makes the writes of a record one after the other. If the online record has changed, it is left to the next round.

@@ -45,9 +45,6 @@ pub struct PastLoad {
     pub loaded_at_ms: u64,
     /// How far it has come.
     pub state: LoadState,
-    /// Whether its files have all rows that were not put.
-    #[serde(default)]
-    pub has_all_rows: bool,
     /// Whether a revert has taken back some of its rows while its puts were pending. The other rows are then never put.
     #[serde(default)]
     pub is_reverted: bool,
@@ -284,7 +281,6 @@ mod tests {
                 id: loaded_at_ms.to_string(),
                 loaded_at_ms,
                 state: LoadState::CompleteOffline,
-                has_all_rows: true,
                 is_reverted: false,
                 principal: None,
                 features: 2,

@@ -39,6 +39,10 @@ pub const REVERTED_STAMP: &str = "granary_reverted_stamp";
 pub const MERGED_STAMP: &str = "granary_merged_stamp";
 /// Whether the write was meant for the online store too.
 pub const IS_ONLINE: &str = "granary_is_online";
+/// The stamp from which the row has had its effect on what is served, if that is not its write stamp.
+pub const EFFECTIVE_STAMP: &str = "granary_effective_stamp";
+/// The [`EFFECTIVE_STAMP`] of a row that a load has written together with a newer put. Only a revert can make it the online value.
+pub const NOT_SERVED: i64 = i64::MAX;
 
 /// The type of a timestamp column.
 pub(crate) fn timestamp() -> DataType {
@@ -80,6 +84,7 @@ pub fn arrow_schema(group: &FeatureGroup) -> SchemaRef {
         (REVERTED_STAMP, DataType::Int64),
         (MERGED_STAMP, DataType::Int64),
         (IS_ONLINE, DataType::Boolean),
+        (EFFECTIVE_STAMP, DataType::Int64),
     ];
     let fields = features.chain(added).map(|(name, kind)| Field::new(name, kind, true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))

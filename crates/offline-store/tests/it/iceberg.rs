@@ -435,7 +435,7 @@ async fn columns_and_partition_fields_have_unique_names_and_ids() {
     let fields = document["schemas"][0]["fields"].as_array().expect("fields");
     let ids = fields.iter().flat_map(|field| [&field["id"], &field["type"]["element-id"]]).filter_map(Value::as_i64);
     let ids: Vec<i64> = ids.collect();
-    assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), 14 + 4 + 1);
+    assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), 16 + 4 + 1);
     assert!(document["last-column-id"].as_i64() >= ids.into_iter().max());
     let one = &reader.avro(document["snapshots"][0]["manifest-list"].as_str().expect("a list")).await[0];
     let entry = &reader.avro(text(&one["manifest_path"])).await[0];

@@ -87,6 +87,7 @@ pub(crate) fn put(group: &FeatureGroup, stream: StreamId, sequence: u64, texts: 
         operation: Operation::Put,
         merged_stamp: None,
         is_online: true,
+        effective_stamp: None,
         write_id: WriteId(u128::from(sequence)),
         principal: None,
         row: granary_row::encode(&record, group.schema.version),

@@ -164,7 +164,7 @@ impl Candidates {
 
     #[cold]
     fn wins_tie(&self, one: &Candidate, other: &Candidate) -> Result<bool, Error> {
-        let rank = |candidate: &Candidate| (candidate.event.is_imported, candidate.event.operation == Operation::Put);
+        let rank = |candidate: &Candidate| (candidate.event.is_imported(), candidate.event.operation == Operation::Put);
         let mut order = rank(one).cmp(&rank(other));
         let [ones, others] = [one, other].map(|candidate| self.batches[candidate.batch as usize].columns());
         for (ones, others) in ones.iter().zip(others) {

@@ -6,7 +6,7 @@ use arrow::array::{Array, AsArray, Int32Array, Int64Array, RecordBatch, StringAr
 use arrow::buffer::NullBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, Int64Type, TimeUnit, TimestampMicrosecondType};
-use granary_offline_store::ttl_of;
+use granary_offline_store::{NOT_SERVED, ttl_of};
 use granary_types::ttl::expires_at;
 use granary_types::{EventTime, Version, WriteStamp};
 
@@ -18,20 +18,34 @@ use super::{Error, HISTORY, provenance};
 pub(super) struct Event {
     pub(super) version: Version,
     pub(super) operation: Operation,
-    /// Whether the row was imported from an external file, so that it is in no change log.
-    pub(super) is_imported: bool,
+    pub(super) source: Source,
     /// The time to live of a put in seconds, little endian; 0 for none. It fits into the padding, and a join keeps an
     /// event for each row of its block.
     ttl_seconds: [u8; 6],
 }
 
 impl Event {
+    /// Whether the row is in no change log.
+    pub(super) fn is_imported(&self) -> bool {
+        self.source != Source::ChangeLog
+    }
+
     /// When the event expires, if it has a time to live.
     pub(super) fn expires_at(&self) -> Option<EventTime> {
         let [a, b, c, d, e, f] = self.ttl_seconds;
         let seconds = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
         (seconds > 0).then(|| expires_at(self.version.event_time, seconds))
     }
+}
+
+/// How a row has come into the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    ChangeLog,
+    /// A load or an external file.
+    File,
+    /// A load that has put a newer row of the record. Only a join with `only_written_by_cut_off` tells it from a file.
+    SupersededInLoad,
 }
 
 /// The operation of an event.
@@ -54,15 +68,18 @@ pub(super) struct EventColumns {
     operations: StringArray,
     sequences: Option<NullBuffer>,
     expiries: TimestampMicrosecondArray,
+    effective_stamps: Option<Int64Array>,
 }
 
 impl EventColumns {
     /// Finds the columns of [`provenance`] in a batch.
-    pub(super) fn of(batch: &RecordBatch) -> Result<Self, Error> {
+    pub(super) fn of(batch: &RecordBatch, only_written_by_cut_off: bool) -> Result<Self, Error> {
         let find = |name: &str| column_index(HISTORY, batch.schema_ref(), name).map(|index| batch.column(index));
         let column = |name: &str, kind: &DataType| Ok::<_, Error>(cast(find(name)?, kind)?);
         let microseconds = DataType::Timestamp(TimeUnit::Microsecond, None);
+        let effective = only_written_by_cut_off.then(|| column(provenance::EFFECTIVE_STAMP, &DataType::Int64));
         Ok(Self {
+            effective_stamps: effective.transpose()?.map(|stamps| stamps.as_primitive::<Int64Type>().clone()),
             micros: column(provenance::EVENT_TIME, &microseconds)?.as_primitive::<TimestampMicrosecondType>().clone(),
             nanos: column(provenance::EVENT_NANOS, &DataType::Int32)?.as_primitive::<Int32Type>().clone(),
             stamps: column(provenance::WRITE_STAMP, &DataType::Int64)?.as_primitive::<Int64Type>().clone(),
@@ -75,7 +92,7 @@ impl EventColumns {
     /// The event in a row.
     #[inline]
     pub(super) fn event(&self, row: usize) -> Result<Event, Error> {
-        let Self { micros, nanos, stamps, operations, sequences, expiries } = self;
+        let Self { micros, nanos, stamps, operations, sequences, expiries, .. } = self;
         let is_imported = sequences.as_ref().is_some_and(|sequences| sequences.is_null(row));
         let nulls = [micros.is_null(row), nanos.is_null(row), stamps.is_null(row), operations.is_null(row)];
         if let Some(index) = nulls.iter().position(|null| *null) {
@@ -89,7 +106,23 @@ impl EventColumns {
         let version = Version { event_time, stamp: stamp(stamps.value(row))? };
         let seconds = if expiries.is_valid(row) { ttl_of(micros.value(row), expiries.value(row)) } else { 0 };
         let ttl_seconds = *seconds.to_le_bytes().first_chunk().expect("the seconds of i64 microseconds have 45 bits");
-        Ok(Event { version, operation: operation(operations.value(row))?, is_imported, ttl_seconds })
+        let source = match is_imported {
+            false => Source::ChangeLog,
+            true if self.effective(row) == Some(NOT_SERVED) => Source::SupersededInLoad,
+            true => Source::File,
+        };
+        Ok(Event { version, operation: operation(operations.value(row))?, source, ttl_seconds })
+    }
+
+    /// When the event in a row has had its effect on what is served, if that is known and not its write stamp.
+    #[inline]
+    pub(super) fn effective_stamp(&self, row: usize) -> Result<Option<WriteStamp>, Error> {
+        self.effective(row).filter(|value| *value != NOT_SERVED).map(stamp).transpose()
+    }
+
+    #[inline]
+    fn effective(&self, row: usize) -> Option<i64> {
+        self.effective_stamps.as_ref().filter(|stamps| stamps.is_valid(row)).map(|stamps| stamps.value(row))
     }
 }
 

@@ -58,7 +58,7 @@ impl<'a> GroupJoin<'a> {
     /// `MissingColumn`, `Damaged`.
     pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<usize, Error> {
         let mut events = self.lookups.visible_events(batch)?;
-        events.retain(|visible| is_version(self.spec, &visible.event));
+        events.retain_mut(|visible| is_version(self.spec, &visible.event) && self.hidden.limit_to_served(visible));
         if !self.hidden.is_empty() {
             for VisibleEvent { row, event, lookups: all, .. } in std::mem::take(&mut events) {
                 self.hidden.visible_ranges(&event, all.clone(), |lookups| {
@@ -149,7 +149,7 @@ fn check_invariants(spec: &JoinSpec, hidden: &HiddenEvents, newest: &Newest) {
         for lookup in of_key.clone() {
             let (cut_off, found) = (lookups.cut_off(lookup), newest.of(lookup).map(|candidate| &candidate.event));
             let counts = |event: &Event| hidden.is_empty() || !hidden.hides(event, lookup, of_key.end);
-            let is_visible = found.is_none_or(|event| lookups.visible_at(event) <= cut_off);
+            let is_visible = found.is_none_or(|event| lookups.visible_at(event, None) <= cut_off);
             check(Invariant::NothingAfterCutOff, is_visible, || format!("{found:?} was joined as of {cut_off}"));
             let could_be_online = found.is_none_or(|event| is_version(spec, event) && counts(event));
             check(Invariant::TrainingEqualsServing, could_be_online, || format!("{found:?} is hidden as of {cut_off}"));

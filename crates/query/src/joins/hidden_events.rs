@@ -1,7 +1,9 @@
 //! The events that other events hide from a lookup, although they may be the newest.
 //!
 //! The marker of a revert hides the events that it names. With `only_written_by_cut_off` it does so from when it was
-//! written, and a hard delete hides the older versions that were written before it. Both are read before the history.
+//! written, and a hard delete hides the older versions that were written before it. An older row of a load with `online`
+//! is then hidden until a revert, because nothing else can make it the online value. Reverts and hard deletes are read before
+//! the history.
 
 use std::collections::HashMap;
 use std::mem::size_of;
@@ -13,7 +15,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int64Type};
 use granary_types::{Version, WriteStamp, supersedes};
 
-use super::event::{Event, Operation, stamp};
+use super::event::{Event, Operation, Source, stamp};
 use super::lookups::{Lookups, VisibleEvent};
 use super::spine::column_index;
 use super::{Error, HISTORY, provenance};
@@ -29,6 +31,9 @@ pub(super) struct HiddenEvents {
     reverts: HashMap<(Key, WriteStamp), usize, ahash::RandomState>,
     /// Only with `only_written_by_cut_off`. After [`Self::finish`] they are sorted by key and by first lookup.
     resets: Vec<Reset>,
+    /// Only with `only_written_by_cut_off`: the key, the stamp and the first lookup of each marker of a revert. After
+    /// [`Self::finish`] they are sorted, and each has the first lookup that sees it or a later marker of its key.
+    markers: Vec<(Key, WriteStamp, usize)>,
 }
 
 /// A hard delete.
@@ -44,7 +49,7 @@ struct Reset {
 
 impl HiddenEvents {
     pub(super) fn new(lookups: Arc<Lookups>) -> Self {
-        Self { lookups, reverts: HashMap::default(), resets: Vec::new() }
+        Self { lookups, reverts: HashMap::default(), resets: Vec::new(), markers: Vec::new() }
     }
 
     /// Adds the reverts and hard deletes in a batch of the history, and ignores its other events. Batches can come in any
@@ -58,6 +63,11 @@ impl HiddenEvents {
                 let first =
                     self.reverts.entry((key, stamp(reverted.as_primitive::<Int64Type>().value(row))?)).or_insert(key);
                 *first = first_lookup.min(*first);
+                self.markers.extend(self.lookups.only_written_by_cut_off().then_some((
+                    key,
+                    version.stamp,
+                    first_lookup,
+                )));
             } else if event.operation == Operation::Reset && self.lookups.only_written_by_cut_off() {
                 self.resets.push(Reset {
                     key,
@@ -73,6 +83,12 @@ impl HiddenEvents {
 
     /// Prepares [`Self::visible_ranges`], after all batches were added.
     pub(super) fn finish(&mut self) {
+        self.markers.sort_unstable();
+        for of_key in self.markers.chunk_by_mut(|one, other| one.0 == other.0) {
+            for index in (1..of_key.len()).rev() {
+                of_key[index - 1].2 = of_key[index - 1].2.min(of_key[index].2);
+            }
+        }
         self.resets.sort_unstable_by_key(|reset| (reset.key, reset.first_lookup));
         for of_key in self.resets.chunk_by_mut(|one, other| one.key == other.key) {
             for index in 1..of_key.len() {
@@ -85,6 +101,18 @@ impl HiddenEvents {
     /// Whether no event is hidden.
     pub(super) fn is_empty(&self) -> bool {
         self.reverts.is_empty() && self.resets.is_empty()
+    }
+
+    /// Leaves an older row of a load only to the lookups that see a later revert. Returns whether the event has lookups.
+    #[inline]
+    pub(super) fn limit_to_served(&self, VisibleEvent { event, lookups, .. }: &mut VisibleEvent) -> bool {
+        if event.source != Source::SupersededInLoad {
+            return true;
+        }
+        let next = self.markers.partition_point(|(key, stamp, _)| (*key, *stamp) <= (lookups.end, event.version.stamp));
+        let Some((_, _, first)) = self.markers.get(next).filter(|(key, ..)| *key == lookups.end) else { return false };
+        lookups.start = lookups.start.max(*first);
+        true
     }
 
     /// Calls `found` with each part of `lookups` from which `event` is not hidden. `lookups` end with those of their key.
@@ -122,7 +150,7 @@ impl HiddenEvents {
     /// time of their writing does not matter: an old file must not bring back a deleted record.
     fn resets_hiding<'a>(&'a self, key: Key, event: &'a Event) -> impl Iterator<Item = &'a Reset> {
         let hides = |version: &Version, stamp: WriteStamp| {
-            supersedes(version, &event.version) && (event.is_imported || stamp > event.version.stamp)
+            supersedes(version, &event.version) && (event.is_imported() || stamp > event.version.stamp)
         };
         let is_before =
             |reset: &Reset| reset.key < key || (reset.key == key && !hides(&reset.latest_version, reset.latest_stamp));
@@ -132,6 +160,8 @@ impl HiddenEvents {
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.reverts.capacity() * size_of::<((Key, WriteStamp), usize)>() + self.resets.capacity() * size_of::<Reset>()
+        self.reverts.capacity() * size_of::<((Key, WriteStamp), usize)>()
+            + self.resets.capacity() * size_of::<Reset>()
+            + self.markers.capacity() * size_of::<(Key, WriteStamp, usize)>()
     }
 }

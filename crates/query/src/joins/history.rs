@@ -92,9 +92,13 @@ impl History {
         let mut seen = HashSet::new();
         features
             .chain([self.spec.identifier.as_str()])
-            .chain(provenance::ALL)
+            .chain(self.provenance())
             .filter(|name| seen.insert(*name))
             .collect()
+    }
+
+    fn provenance<'a>(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        provenance::ALL.into_iter().chain(self.spec.only_written_by_cut_off.then_some(provenance::EFFECTIVE_STAMP))
     }
 
     /// The schema of [`Self::event_columns`].
@@ -194,7 +198,7 @@ impl History {
     ) -> Result<SendableRecordBatchStream, Error> {
         let filter = filter.and(self.is_in_range(lookups.key_range())?);
         names.push(&self.spec.identifier);
-        names.extend(provenance::ALL);
+        names.extend(self.provenance());
         names.sort_unstable();
         names.dedup();
         let columns: Vec<Expr> = names.into_iter().map(ident).collect();

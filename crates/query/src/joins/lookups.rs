@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::DataType;
-use granary_types::EventTime;
+use granary_types::{EventTime, WriteStamp};
 
 use super::event::{Event, EventColumns};
 use super::key_index::{KeyIndex, KeyRange};
@@ -101,12 +101,13 @@ impl Lookups {
         self.of_rows.iter().map(|lookup| lookup.map(|lookup| lookup as usize))
     }
 
-    /// The earliest cut-off at which an event is visible.
-    pub(super) fn visible_at(&self, event: &Event) -> EventTime {
+    /// The earliest cut-off at which an event is visible, if the event has this [`EventColumns::effective_stamp`].
+    pub(super) fn visible_at(&self, event: &Event, effective: Option<WriteStamp>) -> EventTime {
         if !self.only_written_by_cut_off {
             return event.version.event_time;
         }
-        let written = EventTime::from_nanos(i128::from(event.version.stamp.0)).expect("u64 nanoseconds end in 2554");
+        let stamp = effective.unwrap_or(event.version.stamp);
+        let written = EventTime::from_nanos(i128::from(stamp.0)).expect("u64 nanoseconds end in 2554");
         event.version.event_time.max(written)
     }
 
@@ -116,13 +117,13 @@ impl Lookups {
     /// `MissingColumn`; `Damaged` for an invalid event of one of the spine's keys.
     pub(super) fn visible_events(&self, batch: &RecordBatch) -> Result<Vec<VisibleEvent>, Error> {
         let keys = self.keys.find(batch.column(column_index(HISTORY, batch.schema_ref(), &self.identifier)?))?;
-        let columns = EventColumns::of(batch)?;
+        let columns = EventColumns::of(batch, self.only_written_by_cut_off)?;
         let mut visible = Vec::with_capacity(keys.len());
         for (row, key) in keys.into_iter().enumerate() {
             let Some(key) = key else { continue };
             let event = columns.event(row)?;
             let (start, end) = (self.starts[key as usize], self.starts[key as usize + 1]);
-            let visible_at = self.visible_at(&event);
+            let visible_at = self.visible_at(&event, columns.effective_stamp(row)?);
             let first = start + self.cut_offs[start..end].partition_point(|cut_off| *cut_off < visible_at);
             if first < end {
                 visible.push(VisibleEvent { row, event, lookups: first..end, is_cut_short: false });

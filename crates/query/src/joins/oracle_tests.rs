@@ -11,6 +11,7 @@ use arrow::array::{
 };
 use arrow::compute::concat_batches;
 use arrow::datatypes::{DataType, Field, Int64Type, Schema, SchemaRef, TimeUnit};
+use granary_offline_store::NOT_SERVED;
 use granary_types::{Cell, EventTime, Version, WriteStamp, supersedes};
 use proptest::prelude::*;
 
@@ -39,6 +40,7 @@ struct Row {
     /// Only puts and soft deletes are imported.
     imported: bool,
     ttl_seconds: Option<i64>,
+    effective_stamp: Option<i64>,
 }
 
 /// One row of a spine.
@@ -59,12 +61,19 @@ struct Rules {
 fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
     let (key, cut_off) = (spine.key?, i128::from(spine.cut_off?));
     let is_known = |row: &Row| {
-        let is_written = i128::from(row.version.stamp.0) <= cut_off || !rules.only_written_by_cut_off;
+        let stamp =
+            row.effective_stamp.filter(|stamp| *stamp != NOT_SERVED).unwrap_or(row.version.stamp.0.cast_signed());
+        let is_written = i128::from(stamp) <= cut_off || !rules.only_written_by_cut_off;
         row.key == key && row.version.event_time.nanos() <= cut_off && is_written
     };
     let reverts: Vec<&Row> = rows.iter().filter(|row| matches!(row.kind, Kind::Revert(_)) && is_known(row)).collect();
     let is_reverted = |row: &Row| reverts.iter().any(|marker| marker.kind == Kind::Revert(row.version.stamp));
-    let mut events: Vec<_> = (0..).zip(rows).filter(|(_, row)| is_known(row) && !is_reverted(row)).collect();
+    let was_served = |row: &Row| {
+        let may_be_restored = reverts.iter().any(|marker| marker.version.stamp > row.version.stamp);
+        row.effective_stamp != Some(NOT_SERVED) || may_be_restored || !rules.only_written_by_cut_off
+    };
+    let mut events: Vec<_> =
+        (0..).zip(rows).filter(|(_, row)| is_known(row) && was_served(row) && !is_reverted(row)).collect();
     events.sort_by_key(|(_, row)| row.version);
     let mut online = Cell::default();
     for (arrival, (number, row)) in (1..).zip(&events) {
@@ -157,6 +166,7 @@ fn history_schema() -> SchemaRef {
         (provenance::SEQUENCE, DataType::Int64),
         (provenance::EXPIRES_AT, micros),
         (provenance::REVERTED_STAMP, DataType::Int64),
+        (provenance::EFFECTIVE_STAMP, DataType::Int64),
     ];
     Arc::new(Schema::new(columns.map(|(name, kind)| Field::new(name, kind, true)).to_vec()))
 }
@@ -185,6 +195,7 @@ fn history_batch(rows: &[Row], first: usize) -> RecordBatch {
         Arc::new(rows.iter().map(|row| (!row.imported).then_some(1)).collect::<Int64Array>()),
         Arc::new(rows.iter().map(expiry).collect::<TimestampMicrosecondArray>().with_timezone("UTC")),
         Arc::new(rows.iter().map(reverted).collect::<Int64Array>()),
+        Arc::new(rows.iter().map(|row| row.effective_stamp).collect::<Int64Array>()),
     ];
     RecordBatch::try_new(history_schema(), columns).expect("columns of one length")
 }
@@ -199,20 +210,25 @@ fn instants() -> impl Strategy<Value = i64> {
 fn histories(imported: f64) -> impl Strategy<Value = Vec<Row>> {
     let kinds = prop::sample::select([[Kind::Put; 4], [Kind::Delete, Kind::Reset, Kind::Reset, Kind::Expire]].concat());
     let (ttl_seconds, reverted_at) = (prop::option::of(1_i64..4), prop::option::weighted(0.2, instants()));
-    let row = (0_u8..3, instants(), instants(), kinds, prop::bool::weighted(imported), ttl_seconds, reverted_at);
+    let (imported, delay) =
+        (prop::bool::weighted(imported), prop::option::weighted(0.3, instants().prop_map(i64::abs)));
+    let row = (0_u8..3, instants(), instants(), kinds, imported, ttl_seconds, reverted_at, delay);
     prop::collection::vec(row, 0..40).prop_flat_map(|rows| {
         let mut taken = std::collections::BTreeSet::new();
         let mut free =
             |stamp: i64| (stamp.max(0).unsigned_abs()..).find(|it| taken.insert(*it)).map(WriteStamp).expect("endless");
         let mut history = Vec::new();
-        for (key, event, stamp, kind, imported, ttl_seconds, reverted_at) in rows {
+        for (key, event, stamp, kind, imported, ttl_seconds, reverted_at, delay) in rows {
             let version =
                 Version { event_time: EventTime::from_nanos(event.into()).expect("near 1970"), stamp: free(stamp) };
             let imported = imported && matches!(kind, Kind::Put | Kind::Delete);
-            history.push(Row { key, version, kind, imported, ttl_seconds });
+            let effective_stamp =
+                delay.map(|delay| if imported { NOT_SERVED } else { version.stamp.0.cast_signed() + delay });
+            history.push(Row { key, version, kind, imported, ttl_seconds, effective_stamp });
             if let Some(stamp) = reverted_at {
                 let (kind, version) = (Kind::Revert(version.stamp), Version { stamp: free(stamp), ..version });
-                history.push(Row { key, version, kind, imported: false, ttl_seconds });
+                let effective_stamp = delay.map(|delay| (version.stamp.0.cast_signed() - delay).max(0));
+                history.push(Row { key, version, kind, imported: false, ttl_seconds, effective_stamp });
             }
         }
         Just(history).prop_shuffle()
@@ -254,6 +270,7 @@ fn winner_among_equal_versions_must_not_depend_on_their_order() {
         kind,
         imported: true,
         ttl_seconds: None,
+        effective_stamp: None,
     };
     let found = |rows: [(usize, Kind); 3]| {
         let spine = spine(vec![spine_batch(&[SpineRow { key: Some(1), cut_off: Some(1_000) }])]);
@@ -287,6 +304,7 @@ fn memory_must_not_grow_with_the_history() {
                 kind: Kind::Put,
                 imported: false,
                 ttl_seconds: None,
+                effective_stamp: None,
             }
         };
         let rows: Vec<Row> = (0..events).map(row).collect();
@@ -305,7 +323,10 @@ fn rows_without_an_operation_must_be_refused() {
     let asked = [SpineRow { key: Some(1), cut_off: Some(0) }];
     let spine = spine(vec![spine_batch(&asked)]);
     let version = Version { event_time: EventTime::from_parts(0, 0).expect("1970"), stamp: WriteStamp(1) };
-    let batch = history_batch(&[Row { key: 1, version, kind: Kind::Put, imported: false, ttl_seconds: None }], 0);
+    let batch = history_batch(
+        &[Row { key: 1, version, kind: Kind::Put, imported: false, ttl_seconds: None, effective_stamp: None }],
+        0,
+    );
     let mut columns = batch.columns().to_vec();
     columns[6] = arrow::array::new_null_array(&DataType::Utf8, 1);
     let batch = RecordBatch::try_new(batch.schema(), columns).expect("columns of one length");

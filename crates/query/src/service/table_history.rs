@@ -11,8 +11,8 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::{
-    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, MERGED_STAMP, OPERATION, OfflineTable, Operation,
-    PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME,
+    EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, MERGED_STAMP, OPERATION, OfflineTable,
+    Operation, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME,
 };
 use granary_proto::v1::RevertRequest;
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
@@ -67,6 +67,7 @@ impl TableHistory {
                 REVERTED_STAMP,
                 MERGED_STAMP,
                 IS_ONLINE,
+                EFFECTIVE_STAMP,
             ];
             let columns = features.chain(provenance).map(ident).chain([is_selected.alias(SELECTED)]);
             let history = history.select(columns.collect::<Vec<Expr>>())?;

@@ -175,6 +175,7 @@ impl Fixture {
                 operation: event.operation,
                 merged_stamp: None,
                 is_online: true,
+                effective_stamp: None,
                 write_id: WriteId(u128::from(self.sequence)),
                 principal: None,
                 row: granary_row::encode(&record, SchemaVersion(1)),

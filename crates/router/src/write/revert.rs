@@ -1,4 +1,4 @@
-//! The reads and writes of a revert (`docs/adr/0033-revert.md`).
+//! The reads and writes of a revert (`docs/adr/0033-revert.md`), with which an interrupted load is completed too.
 
 use std::sync::Arc;
 
@@ -32,8 +32,13 @@ pub struct RevertWrite {
 /// What a write of a revert does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RevertTarget {
-    /// Adds a marker to the history, which takes back the record's events with this stamp.
-    History(WriteStamp),
+    /// Adds a marker to the history.
+    History {
+        /// The stamp of the record's events that the marker takes back.
+        reverted: WriteStamp,
+        /// When the revert has taken them out of the online store, if it has.
+        effective: Option<WriteStamp>,
+    },
     /// Replaces the online version, also by an older one.
     Online {
         /// [`OnlineState::changed_at`], which must still hold.
@@ -41,6 +46,24 @@ pub enum RevertTarget {
         /// The stamp of the event whose version the record gets.
         origin: WriteStamp,
     },
+    /// Adds a put to the history that counts as written earlier, so that it loses against the corrections since.
+    Backdated {
+        /// The write stamp of the put.
+        stamp: WriteStamp,
+        /// If the put also replaces the online version: [`OnlineState::changed_at`], which must still hold.
+        changed_at: Option<WriteStamp>,
+    },
+}
+
+impl RevertTarget {
+    fn online_revert(self) -> Option<OnlineRevert> {
+        let (changed_at, origin) = match self {
+            Self::History { .. } => return None,
+            Self::Online { changed_at, origin } => (changed_at, origin),
+            Self::Backdated { stamp, changed_at } => (changed_at?, stamp),
+        };
+        Some(OnlineRevert { changed_at: changed_at.0, origin: origin.0 })
+    }
 }
 
 /// Where the online value of a record has come from.
@@ -50,8 +73,8 @@ pub struct OnlineState {
     pub version: Option<Version>,
     /// The last hard delete, unless a revert has changed the record since.
     pub hard_delete: Option<Version>,
-    /// Whether a revert has changed the record since its last hard delete.
-    pub is_reverted: bool,
+    /// When a revert has last changed the record, unless there was a hard delete since.
+    pub reverted_at: Option<WriteStamp>,
     /// The stamp of the last change; zero if the online store has never had the record.
     pub changed_at: WriteStamp,
 }
@@ -65,7 +88,7 @@ impl OnlineState {
         Ok(Self {
             version: (read.stamp > 0).then_some(Version { event_time, stamp }),
             hard_delete: (read.reset > 0 && !read.reverted).then_some(delete),
-            is_reverted: read.reverted,
+            reverted_at: read.reverted.then_some(reset),
             changed_at: WriteStamp(read.stamp.max(read.reset)),
         })
     }
@@ -104,16 +127,19 @@ impl Router {
         self.caller.authorize(action, Resource::Group(&group))?;
         let record =
             EncodedRecord { kind, ..EncodedRecord::from_named(&group, values, ttl_seconds.map(Ttl::at_least))? };
-        let online = matches!(target, RevertTarget::Online { .. });
-        let write = self.complete_unchecked(&group, record, Targets { online, offline: !online }, Some(write_id));
+        let online = target.online_revert();
+        let targets = Targets { online: online.is_some(), offline: !matches!(target, RevertTarget::Online { .. }) };
+        let write = self.complete_unchecked(&group, record, targets, Some(write_id));
         let mut message = write_to_wire(&write);
+        message.revert = online;
         match target {
-            RevertTarget::History(stamp) => message.reverted_stamp = Some(stamp.0),
-            RevertTarget::Online { changed_at, origin } => {
-                message.revert = Some(OnlineRevert { changed_at: changed_at.0, origin: origin.0 });
+            RevertTarget::History { reverted, effective } => {
+                (message.reverted_stamp, message.effective_stamp) = (Some(reverted.0), effective.map(|stamp| stamp.0));
             }
+            RevertTarget::Backdated { stamp, .. } => message.backdated_stamp = Some(stamp.0),
+            RevertTarget::Online { .. } => {}
         }
-        let class = if online { WriteClass::Updates } else { WriteClass::Plain };
+        let class = if targets.online { WriteClass::Updates } else { WriteClass::Plain };
         self.write(class, write.slot, message, self.context.deadline(None)).await.map(drop)
     }
 }
