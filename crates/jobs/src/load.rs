@@ -105,7 +105,7 @@ impl Context {
                 return Err(ApiError::new(ErrorKind::Unknown, message).into());
             };
             if load.state == LoadState::PutsPending {
-                check_resumable(&mut table, &load, load.fingerprint).await?;
+                let load = check_resumable(&mut table, &load, load.fingerprint).await?;
                 let rows = self.query.download_rows(&job.store.rows_path(&job.id)).await;
                 let rows = SplitRows::of_newest(&job.groups[0], rows.map_err(|error| unfinished("load", error))?)?;
                 let resumption = Resumption { context: &self, job: &job, rows: &rows, earlier: &load };
@@ -221,7 +221,10 @@ impl Context {
         self.begin_puts(job, &rows, &response).await?;
         job.check_no_same_load(&earlier.id).await?;
         // A revert marks the load, and then looks for its job. So at least one of the two sees the other.
-        check_resumable(&mut call.table, earlier, Some(rows.fingerprint)).await?;
+        let earlier = &check_resumable(&mut call.table, earlier, Some(rows.fingerprint)).await?;
+        if earlier.state != LoadState::PutsPending {
+            return Ok(response);
+        }
         let resumed = Box::pin(Resumption { context: self, job, rows: &rows, earlier }.run()).await;
         complete(&mut call.table, &earlier.id, resumed).await?;
         Ok(response)
@@ -347,17 +350,23 @@ impl Call {
     }
 }
 
-/// Checks that a call may make the remaining puts of an interrupted load.
-async fn check_resumable(table: &mut OfflineTable, earlier: &PastLoad, fingerprint: Option<u32>) -> Result<(), Error> {
+/// Returns the present state of an interrupted load, if a call may make its remaining puts.
+async fn check_resumable(
+    table: &mut OfflineTable,
+    earlier: &PastLoad,
+    fingerprint: Option<u32>,
+) -> Result<PastLoad, Error> {
     table.refresh().await?;
-    let reason = if earlier.fingerprint != fingerprint {
-        "was begun with other rows, in another order, or with other options"
-    } else if earlier.last_erasure != table.last_erasure().await? {
-        "was interrupted before a purge, and its remaining puts could bring an erased record back"
-    } else if table.load_history().await?.find(&earlier.id).is_some_and(|load| load.is_reverted) {
-        "was interrupted and then reverted, so leave its files out"
-    } else {
-        return Ok(());
+    let reason = match table.load_history().await?.find(&earlier.id) {
+        None => "is no longer remembered",
+        Some(load) if load.fingerprint != fingerprint => {
+            "was begun with other rows, in another order, or with other options"
+        }
+        Some(load) if load.is_reverted => "was interrupted and then reverted, so leave its files out",
+        Some(load) if load.erased.is_overflown => {
+            "was interrupted before too many purges, and its remaining puts could bring an erased record back"
+        }
+        Some(load) => return Ok(load.clone()),
     };
     Err(ApiError::new(ErrorKind::InUse, format!("load {} {reason}; `again` with a new id starts anew", earlier.id))
         .into())

@@ -57,7 +57,7 @@ pub use erasure::{ErasureSummary, RemainingFile};
 pub use error::Error;
 pub use iceberg::is_proposed_metadata;
 pub use import::{ImportReport, ImportSummary, ImportedFile, OutsideFile, RejectedFiles, is_data_file};
-pub use load::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
+pub use load::history::{ErasedSinceLoad, LoadHistory, LoadState, LoadedFile, PastLoad};
 pub use load::{Load, LoadOutcome, LoadRecord};
 pub use markers::Markers;
 pub use mentions::Mentions;

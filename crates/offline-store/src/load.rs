@@ -18,7 +18,7 @@ use deltalake_core::kernel::Action;
 use futures::future::BoxFuture;
 use granary_types::{EventTime, WriteStamp};
 
-use self::history::{LoadHistory, LoadState, LoadedFile, PastLoad};
+use self::history::{ErasedSinceLoad, LoadHistory, LoadState, LoadedFile, PastLoad};
 use crate::file_writer::FileWriter;
 use crate::parquet_file::BATCH_ROWS;
 use crate::sorted_file::Constants;
@@ -104,8 +104,9 @@ impl OfflineTable {
     /// # Errors
     /// [`Error::Table`], [`Error::ObjectStore`], [`Error::Busy`].
     pub fn complete_load<'a>(&'a mut self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.change_pending_load(id, |load| {
-            load.state = LoadState::CompleteOnline;
+        Box::pin(self.change_load_history(|history| {
+            let Some(load) = history.pending(id) else { return false };
+            (load.state, load.erased) = (LoadState::CompleteOnline, ErasedSinceLoad::default());
             true
         }))
     }
@@ -115,16 +116,28 @@ impl OfflineTable {
     /// # Errors
     /// Those of [`Self::complete_load`].
     pub fn mark_load_reverted<'a>(&'a mut self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.change_pending_load(id, |load| !std::mem::replace(&mut load.is_reverted, true)))
+        Box::pin(self.change_load_history(|history| {
+            let Some(load) = history.pending(id).filter(|load| !load.is_reverted) else { return false };
+            (load.is_reverted, load.erased) = (true, ErasedSinceLoad::default());
+            true
+        }))
     }
 
-    /// Commits until `change` returns false, because it finds nothing to change, or the puts are no longer pending.
-    async fn change_pending_load(&mut self, id: &str, change: fn(&mut PastLoad) -> bool) -> Result<(), Error> {
+    /// Keeps interrupted loads from putting the records with these canonical identifiers.
+    pub(crate) async fn exclude_from_pending_loads(&mut self, identifiers: &[&str]) -> Result<(), Error> {
+        self.change_load_history(|history| {
+            history.loads.iter_mut().fold(false, |has_changed, load| load.add_erased(identifiers) | has_changed)
+        })
+        .await
+    }
+
+    /// Commits until `change` returns false, because it finds nothing to change.
+    async fn change_load_history(&mut self, change: impl Fn(&mut LoadHistory) -> bool + Send) -> Result<(), Error> {
         let attempts = self.warehouse.settings().commit_attempts_max;
         self.refresh().await?;
         for _ in 0..attempts {
             let mut history = self.load_history().await?;
-            if !history.pending(id).is_some_and(change) {
+            if !change(&mut history) {
                 return Ok(());
             }
             self.commit_with_history(history, &[]).await?;
@@ -245,9 +258,8 @@ impl Load {
                 }
                 let LoadRecord { state, files, fingerprint, .. } = record.clone();
                 let loaded_at_ms = runtime.now_millis().max(self.next_write_us.cast_unsigned().div_ceil(1_000));
-                let (id, last_erasure) = (self.id.clone(), self.last_erasure);
                 history.push(PastLoad {
-                    id,
+                    id: self.id.clone(),
                     loaded_at_ms,
                     state,
                     is_reverted: false,
@@ -255,7 +267,7 @@ impl Load {
                     features,
                     files,
                     fingerprint,
-                    last_erasure,
+                    erased: ErasedSinceLoad::default(),
                     call,
                 });
                 self.table.commit_with_history(history, &actions).await?;

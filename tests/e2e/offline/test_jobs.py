@@ -213,7 +213,7 @@ def failed_load(cluster, client, group, tmp_path):
     return "load", group, tmp_path / "rows.csv", "--online"
 
 
-def test_a_repeated_load_heeds_the_reverts_since_its_failure(cluster, name, tmp_path):
+def test_a_repeated_load_heeds_the_reverts_deletes_and_purges_since_its_failure(cluster, name, tmp_path):
     frank, last = cluster.victim.client(cluster.add_key("frank", "loaders")), [RECORDS - 2, RECORDS - 1]
 
     def revert(group, since):
@@ -225,7 +225,10 @@ def test_a_repeated_load_heeds_the_reverts_since_its_failure(cluster, name, tmp_
     cluster.good.granary("delete", name, str(last[1]), f"--event-time={TIME}", "--hard", "--target=offline")
     for record, time in [(RECORDS - 4, "2023-01-01T00:00:00Z"), (RECORDS - 3, TIME)]:
         cluster.good.granary("delete", name, str(record), f"--event-time={time}", "--hard", "--target=online")
+    purged = [0, RECORDS - 5]
+    cluster.history.granary("purge", name, *(f"--record=00{record}" for record in purged))
     cluster.history.granary(*repeat)
+    assert online(cluster, name, purged) == [None] * 2 and count(cluster, name) == 2 * (RECORDS - len(purged)) + 1
     assert online(cluster, name, last) == [2, 2], "neither a reverted delete nor a delete in the history alone ends a row"
     assert online(cluster, name, [RECORDS - 4, RECORDS - 3]) == [2, None], "the event time of an online delete decides"
 

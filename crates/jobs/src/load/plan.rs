@@ -276,7 +276,7 @@ mod tests {
             features: 3,
             files: vec![listed("/month=3/country=DE/0.csv", &before).entry],
             fingerprint: None,
-            last_erasure: None,
+            erased: Default::default(),
             call: 0,
         });
         let files = ["/moved/month=3/country=DE/0.csv", "/month=3/country=FR/0.csv"].map(|path| listed(path, &after));

@@ -18,7 +18,7 @@ use granary_offline_store::{EVENT_NANOS, EVENT_TIME, PastLoad, REVERTED_STAMP, W
 use granary_query::SELECTED;
 use granary_router::{OnlineState, RevertTarget, RevertWrite};
 use granary_types::record::RawValue;
-use granary_types::{ApiError, ErrorKind, FeatureGroup, Version, WriteId, WriteKind, WriteStamp};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, RecordIdentifier, Version, WriteId, WriteKind, WriteStamp};
 
 use super::check::CheckedRows;
 use super::online::{PUT_ROWS, SplitRows, write_ids};
@@ -44,6 +44,7 @@ struct Progress {
 /// A row that was not put.
 struct BackdatedRow {
     index: usize,
+    /// In its canonical form.
     identifier: String,
     version: Version,
     values: Vec<(String, RawValue)>,
@@ -58,7 +59,7 @@ pub(super) struct Resumption<'a> {
 }
 
 impl Resumption<'_> {
-    /// Writes the newest rows that were not put.
+    /// Writes the newest rows that were not put, except those of records that were erased since.
     pub(super) async fn run(&self) -> Result<(), Error> {
         let mut progress = Progress::new(self.rows)?;
         self.read_history(&mut progress).await?;
@@ -66,7 +67,10 @@ impl Resumption<'_> {
         self.job.counted_step("put the newest rows", is_missing.iter().filter(|it| **it).count(), "rows");
         for batch in self.missing_rows(&is_missing)? {
             let (indexes, batch) = batch?;
-            for rows in backdated_rows(self.rows, &indexes, batch, self.earlier.stamp())?.chunks(PUT_ROWS) {
+            let mut rows = backdated_rows(self.rows, &indexes, batch, self.earlier.stamp())?;
+            rows.retain(|row| !self.earlier.was_erased(&row.identifier));
+            self.job.advance(indexes.len() - rows.len());
+            for rows in rows.chunks(PUT_ROWS) {
                 self.write(rows, &mut progress).await?;
                 self.job.advance(rows.len());
             }
@@ -244,12 +248,13 @@ fn backdated_rows(
         let values =
             columns.iter().filter_map(|(feature, values)| Some((feature.name.clone(), Option::clone(&values[row])?)));
         let identifier: &Option<RawValue> = &columns[usize::from(group.record_identifier.0)].1[row];
-        BackdatedRow {
+        let identifier = identifier.clone().expect("a checked row has an identifier").into_texts().concat();
+        Ok(BackdatedRow {
             index: indexes[row],
-            identifier: identifier.clone().expect("a checked row has an identifier").into_texts().concat(),
+            identifier: RecordIdentifier::parse(group.record_identifier_feature(), identifier)?.text(),
             version: Version { event_time, stamp },
             values: values.collect(),
-        }
+        })
     };
-    Ok(event_times.into_iter().enumerate().map(row).collect())
+    event_times.into_iter().enumerate().map(row).collect()
 }

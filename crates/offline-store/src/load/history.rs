@@ -5,6 +5,8 @@
 //! copy, and the log does not grow with the number of files. The document has hashes and no paths, because a path may
 //! contain a record identifier.
 
+use std::collections::BTreeSet;
+
 use deltalake_core::kernel::{Action, Transaction};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
@@ -12,6 +14,7 @@ use granary_types::{FeatureGroup, WriteStamp};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::blocking::run_blocking;
 use crate::table::append_operation;
@@ -56,13 +59,45 @@ pub struct PastLoad {
     pub files: Vec<LoadedFile>,
     /// For a load with puts, a checksum of the rows, by which a repetition can tell whether it has the same.
     pub fingerprint: Option<u32>,
-    /// [`OfflineTable::last_erasure`] at the commit.
-    pub last_erasure: Option<u64>,
+    /// The records that were erased while its puts were pending.
+    #[serde(default)]
+    pub erased: ErasedSinceLoad,
     /// A random number of the call that has committed the load.
     pub call: u64,
 }
 
+/// Hashes of the identifiers of erased records, whose rows an interrupted load must not put.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ErasedSinceLoad {
+    hashes: BTreeSet<u64>,
+    /// Whether there were more than [`Self::RECORDS_MAX`], so that the load cannot be completed.
+    pub is_overflown: bool,
+}
+
+impl ErasedSinceLoad {
+    /// The most records that are remembered for a load.
+    pub const RECORDS_MAX: usize = 100_000;
+}
+
 impl PastLoad {
+    /// Whether the record with this canonical identifier was erased since the commit. Known only while the puts are pending.
+    pub fn was_erased(&self, identifier: &str) -> bool {
+        self.erased.hashes.contains(&xxh3_64_with_seed(identifier.as_bytes(), self.call))
+    }
+
+    /// Remembers erased records if the load may still put rows. Returns whether that has changed something.
+    pub(super) fn add_erased(&mut self, identifiers: &[&str]) -> bool {
+        let before = self.erased.hashes.len();
+        if self.state != LoadState::PutsPending || self.is_reverted || self.erased.is_overflown {
+            return false;
+        }
+        self.erased.hashes.extend(identifiers.iter().map(|it| xxh3_64_with_seed(it.as_bytes(), self.call)));
+        if self.erased.hashes.len() > ErasedSinceLoad::RECORDS_MAX {
+            self.erased = ErasedSinceLoad { hashes: BTreeSet::new(), is_overflown: true };
+        }
+        self.erased.is_overflown || self.erased.hashes.len() > before
+    }
+
     /// The stamp of the commit: later than the stamps of its rows, and earlier than those of the writes that follow it.
     pub fn stamp(&self) -> WriteStamp {
         WriteStamp(self.loaded_at_ms * 1_000_000)
@@ -272,23 +307,36 @@ fn path_of(number: i64) -> Path {
 mod tests {
     use super::*;
 
+    fn load(loaded_at_ms: u64, files: usize) -> PastLoad {
+        PastLoad {
+            id: loaded_at_ms.to_string(),
+            loaded_at_ms,
+            state: LoadState::PutsPending,
+            is_reverted: false,
+            principal: None,
+            features: 2,
+            files: vec![LoadedFile::default(); files],
+            fingerprint: None,
+            erased: ErasedSinceLoad::default(),
+            call: 0,
+        }
+    }
+
+    #[test]
+    fn erased_records_are_remembered_up_to_a_bound() {
+        let mut load = load(1, 1);
+        assert!(load.add_erased(&["a"]) && !load.add_erased(&["a"]));
+        assert!(load.was_erased("a") && !load.was_erased("b") && !load.erased.is_overflown);
+        let many: Vec<String> = (0..ErasedSinceLoad::RECORDS_MAX).map(|number| number.to_string()).collect();
+        assert!(load.add_erased(&many.iter().map(String::as_str).collect::<Vec<_>>()) && load.erased.is_overflown);
+    }
+
     #[test]
     fn oldest_loads_are_forgotten_as_a_whole() {
         let mut history = LoadHistory::default();
         for (loaded_at_ms, files) in [(1, 2), (2, 2), (3, LoadHistory::FILES_MAX - 4), (4, 1)] {
             assert_eq!(history.forgotten_until_ms, 0);
-            history.push(PastLoad {
-                id: loaded_at_ms.to_string(),
-                loaded_at_ms,
-                state: LoadState::CompleteOffline,
-                is_reverted: false,
-                principal: None,
-                features: 2,
-                files: vec![LoadedFile::default(); files],
-                fingerprint: None,
-                last_erasure: None,
-                call: 0,
-            });
+            history.push(load(loaded_at_ms, files));
         }
         assert_eq!((history.forgotten_until_ms, history.loads.len()), (1, 3));
     }
