@@ -7,6 +7,7 @@ import queue
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
+import grpc
 import pytest
 
 from file_search import files_with
@@ -170,6 +171,21 @@ def test_a_load_and_a_revert_do_not_begin_to_write_during_a_purge(cluster, name,
     assert purge["id"] in ended(cluster, revert)["error"]["message"]
     assert ended(cluster, purge)["state"] == "JOB_STATE_SUCCEEDED"
     assert online(cluster, name, [1, 2]) == [None, 666] and count(cluster, name) == 1
+
+
+def test_a_training_set_whose_version_is_purged_before_its_pin_is_not_saved(cluster, name):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    put(cluster.good, name, 1, 1, 1)
+    assert count(cluster, name) == 1
+    # The answer is larger than the connection's buffers, so the set is saved only when the client reads on.
+    spine = "SELECT 1 AS id, now() AS cut, repeat('x', 1000) || value AS padding FROM generate_series(1, 60000)"
+    request = {"spine_sql": spine, "cut_off_column": "cut", "joins": [{"feature_group": name}], "save": {"name": name, "pin": True}}
+    batches = cluster.history.stream("PointInTimeJoin", [request])
+    next(batches)
+    cluster.history.granary("purge", name, "--record=1")
+    with pytest.raises(grpc.RpcError, match="the training set is not saved"):
+        list(batches)
+    assert cluster.history.call("ListTrainingSets") == {} and not any(cluster.directory.glob(f"lake/**/pins/{name}.json"))
 
 
 def test_a_job_beyond_the_limit_is_refused_and_queries_are_not(cluster, name):
