@@ -45,6 +45,7 @@ mod percentiles;
 mod random_aggregates;
 mod range_frames;
 mod recursive_queries;
+mod rounded_floats;
 mod row_comparisons;
 mod set_operations;
 mod sorted_functions;
@@ -90,6 +91,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
     file_statistics::distrust(state.config_mut().options_mut());
     aggregates::register(&mut state)?;
     percentiles::register(&mut state)?;
+    rounded_floats::register(&mut state)?;
     sorted_functions::register(&mut state)?;
     string_views::register(&mut state)?;
     Ok(state)
