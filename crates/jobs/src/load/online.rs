@@ -214,15 +214,14 @@ impl Context {
         first_id: WriteId,
     ) -> Result<(), ApiError> {
         let columns = put_columns(rows, group)?;
-        let command =
-            PutRecordsCommand { group: group.name.clone(), columns, write_id: Some(first_id), ..Default::default() };
-        let put = || async {
-            // The router finds the group by its name, which another group may have got.
-            if self.catalog.borrow().group(&group.name).is_none_or(|named| named.id != group.id) {
-                return Err(ApiError::new(ErrorKind::NotFound, format!("feature group {:?} was deleted", group.name)));
-            }
-            router.put_records(command.clone()).await?.into_iter().try_for_each(|ack| ack.map(drop))
+        let command = PutRecordsCommand {
+            group: group.name.clone(),
+            group_id: Some(group.id),
+            columns,
+            write_id: Some(first_id),
+            ..Default::default()
         };
+        let put = || async { router.put_records(command.clone()).await?.into_iter().try_for_each(|ack| ack.map(drop)) };
         with_retries(&self.runtime, put).await
     }
 }
