@@ -116,7 +116,7 @@ impl RunningJob {
         for id in self.store.running().await?.into_keys() {
             if let Some(job) = self.other_job_of_group(&id).await?
                 && job.state() == JobState::Running
-                && (writes_rows(job.kind()) || job.kind() == JobKind::Optimize)
+                && writes_files(job.kind())
                 && let Some(input) = self.store.input(&id).await?
                 && self.groups.iter().any(|group| input.feature_group_ids.contains(&group.id.0))
             {
@@ -157,5 +157,13 @@ fn writes_rows(kind: JobKind) -> bool {
         // A kind that this build does not know may write.
         JobKind::Load | JobKind::Revert | JobKind::Unspecified => true,
         JobKind::Purge | JobKind::Drop | JobKind::Optimize | JobKind::Vacuum => false,
+    }
+}
+
+/// Whether a job of this kind writes files of a table, and a drop must therefore stop it.
+fn writes_files(kind: JobKind) -> bool {
+    match kind {
+        JobKind::Load | JobKind::Revert | JobKind::Optimize | JobKind::Unspecified => true,
+        JobKind::Purge | JobKind::Drop | JobKind::Vacuum => false,
     }
 }
