@@ -35,7 +35,7 @@ pub use state::{
     SERVICE_SELECTION_COUNT_MAX, SERVICE_VERSION_COUNT_MAX, UnknownCommand, check_new,
 };
 pub use sync::CatalogSync;
-pub use view::CatalogView;
+pub use view::{CatalogView, WarehouseEntry};
 pub use watch::CatalogClient;
 
 /// Why a catalog message is invalid.

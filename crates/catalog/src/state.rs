@@ -23,11 +23,11 @@ use granary_placement::SlotTable;
 use granary_proto::convert::{feature_group_to_wire, kind_code};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Outcome;
-use granary_proto::internal::{MetaCommand, MetaError, MetaReply};
+use granary_proto::internal::{MetaCommand, MetaError, MetaReply, SetWarehouse};
 use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, ShardId, Subject};
 
 use crate::view::NextIds;
-use crate::{CatalogView, FeatureService, Membership, NodeEntry, Policies, ShardEntry};
+use crate::{CatalogView, FeatureService, Membership, NodeEntry, Policies, ShardEntry, WarehouseEntry};
 
 pub use feature_groups::{CATALOG_BYTES_MAX, check_new};
 pub use nodes::{FOUNDING_NODE_MAX, NODE_COUNT_MAX};
@@ -62,6 +62,7 @@ pub struct CatalogState {
     /// Encoded size of `services`; derived from `services`.
     services_bytes: usize,
     policies: Arc<Policies>,
+    warehouse: Option<WarehouseEntry>,
     /// Greater than the ids of founding nodes, which are not assigned here.
     next_node: u64,
     next_replica: u64,
@@ -84,6 +85,7 @@ impl CatalogState {
             services: BTreeMap::new(),
             services_bytes: 0,
             policies: Arc::default(),
+            warehouse: None,
             next_node: FOUNDING_NODE_MAX + 1,
             next_replica: 1,
             next_feature_group: 1,
@@ -124,6 +126,7 @@ impl CatalogState {
             Command::DeletePolicy(name) => {
                 Arc::make_mut(&mut self.policies).delete(index, name).map(|()| Outcome::Done(true))
             }
+            Command::SetWarehouse(set) => self.set_warehouse(set).map(|()| Outcome::Done(true)),
             Command::Membership(command) => {
                 let change = command.change.as_ref().filter(|change| moves::is_supported(change));
                 self.change_membership(change.ok_or(UnknownCommand { index })?).map(|()| Outcome::Done(true))
@@ -149,6 +152,17 @@ impl CatalogState {
         )
         .with_membership(self.membership.clone(), next_ids)
         .with_policies(Arc::clone(&self.policies))
+        .with_warehouse(self.warehouse.clone())
+    }
+
+    fn set_warehouse(&mut self, SetWarehouse { location, previous, token }: &SetWarehouse) -> Result<(), Error> {
+        match &self.warehouse {
+            Some(present) if present.location != *previous => present.check_location(location),
+            _ => {
+                self.warehouse = Some(WarehouseEntry { location: location.clone(), token: *token });
+                Ok(())
+            }
+        }
     }
 }
 

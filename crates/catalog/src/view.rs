@@ -24,6 +24,8 @@ pub struct CatalogView {
     /// Set while another cluster answers in the place of this one. The view is then the last one of a cluster that may
     /// be gone for good.
     pub replaced_by: Option<ClusterId>,
+    /// `None` until a compactor or query service has used a warehouse.
+    pub warehouse: Option<WarehouseEntry>,
     /// Sorted by id.
     nodes: Vec<NodeEntry>,
     /// Sorted by id.
@@ -54,6 +56,30 @@ pub(crate) fn unknown_group<'a>(name: &str, there: impl ExactSizeIterator<Item =
     Error::new(ErrorKind::NotFound, message).about(Subject::FeatureGroup { name: name.to_owned() })
 }
 
+/// The one warehouse of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WarehouseEntry {
+    /// Its URL, without a slash at the end.
+    pub location: String,
+    /// A random number. The warehouse has an object with this name, unless it is an outdated copy or was emptied.
+    pub token: u64,
+}
+
+impl WarehouseEntry {
+    /// # Errors
+    /// `InUse` if `location` is the URL of another warehouse.
+    pub fn check_location(&self, location: &str) -> Result<(), Error> {
+        let message = || {
+            format!(
+                "the cluster has another warehouse: correct object_store.url, or see `granary offline move-warehouse --help`: \
+                 location={location} cluster_warehouse={}",
+                self.location
+            )
+        };
+        if self.location == location { Ok(()) } else { Err(Error::new(ErrorKind::InUse, message())) }
+    }
+}
+
 impl CatalogView {
     /// The view before the first catalog is received: version 0, without nodes, shards and groups.
     pub fn empty() -> Self {
@@ -80,6 +106,7 @@ impl CatalogView {
             version,
             cluster,
             replaced_by: None,
+            warehouse: None,
             nodes,
             shards,
             membership,
@@ -99,6 +126,10 @@ impl CatalogView {
 
     pub(crate) fn with_policies(self, policies: Arc<Policies>) -> Self {
         Self { policies, ..self }
+    }
+
+    pub(crate) fn with_warehouse(self, warehouse: Option<WarehouseEntry>) -> Self {
+        Self { warehouse, ..self }
     }
 
     /// Checks that no other cluster has taken the place of this one (ID-1).

@@ -15,7 +15,7 @@ mod controller;
 pub(crate) mod dev;
 mod http;
 mod offline;
-mod owner_monitor;
+pub(crate) mod owner_monitor;
 mod ports;
 mod security;
 mod service_settings;
@@ -44,7 +44,6 @@ use crate::config::Config;
 use crate::metrics::register_cluster_mismatch;
 use crate::telemetry;
 use offline::OfflineStore;
-use owner_monitor::OwnerMonitor;
 use ports::{Probes, serve, wait_for_stop};
 use security::Security;
 use service_settings::ServiceSettings;
@@ -165,10 +164,9 @@ pub(crate) async fn compactor(config: Config, runtime: Runtime) -> anyhow::Resul
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let server = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());
     let warehouse = tokio::select! {
-        warehouse = store.open(&parts, &config.node.data_dir, &runtime, &catalog) => warehouse?,
+        warehouse = store.open(&parts, &config.node.data_dir, &runtime, &catalog, &registry) => warehouse?,
         stopped = wait_for_stop(&runtime) => return stopped,
     };
-    OwnerMonitor::start(&runtime, &catalog, &warehouse, &registry)?;
     let compactor = Compactor::new(runtime.clone(), catalog, warehouse, parts.compactor(), &registry)?;
     tracing::info!("the compactor is running");
     let stop = runtime.clone();
@@ -196,10 +194,9 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let probes = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());
     let warehouse = tokio::select! {
-        warehouse = store.open(&parts, &config.node.data_dir, &runtime, &catalog) => warehouse?,
+        warehouse = store.open(&parts, &config.node.data_dir, &runtime, &catalog, &registry) => warehouse?,
         stopped = wait_for_stop(&runtime) => return stopped,
     };
-    OwnerMonitor::start(&runtime, &catalog, &warehouse, &registry)?;
     // Bound only now: until then clients are refused, and do not wait for a response.
     let listener = security.bind(&config.query.listen).await?;
     let tokio_runtime = service_settings::query_runtime()?;

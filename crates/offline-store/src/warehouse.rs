@@ -123,6 +123,25 @@ impl Warehouse {
         &self.root
     }
 
+    /// The URL of the warehouse as a catalog has it.
+    pub fn location(&self) -> &str {
+        self.root.as_str().trim_end_matches('/')
+    }
+
+    /// The [`Self::location`] of the warehouse that has this URL.
+    ///
+    /// # Errors
+    /// [`Error::Location`] if no warehouse can have the URL.
+    pub fn location_of(url: &str) -> Result<String, Error> {
+        let wrong = |reason: String| Error::Location { location: url.to_owned(), reason };
+        let root = Url::parse(url).map_err(|error| wrong(error.to_string()))?;
+        check_secrets(&root)?;
+        if root.to_file_path().is_err() && !BUCKET_SCHEMES.contains(&root.scheme()) {
+            return Err(wrong("is neither file:///path nor in a bucket".to_owned()));
+        }
+        Ok(root.as_str().trim_end_matches('/').to_owned())
+    }
+
     /// The URL of a group's table.
     ///
     /// # Errors

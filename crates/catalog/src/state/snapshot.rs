@@ -16,6 +16,7 @@ use granary_types::{FeatureGroupStatus, NodeId, ShardId};
 use super::feature_groups::name_entry;
 use crate::{
     CLUSTER_VERSION, CatalogState, CatalogView, Error, Membership, NodeEntry, Policies, ReplicaEntry, ShardEntry,
+    WarehouseEntry,
 };
 
 impl CatalogState {
@@ -60,6 +61,8 @@ impl CatalogState {
         }
         state.load_services(&wire.feature_services)?;
         state.policies = Arc::new(Policies::new(wire.policies_version, wire.policies.iter().cloned()));
+        state.warehouse = (!wire.warehouse.is_empty())
+            .then(|| WarehouseEntry { location: wire.warehouse.clone(), token: wire.warehouse_token });
         state.next_node = wire.next_node;
         state.next_replica = wire.next_replica;
         state.next_feature_group = wire.next_feature_group;
@@ -115,6 +118,8 @@ impl CatalogView {
             membership: self.membership().to_wire(),
             policies: self.policies().by_name.values().cloned().collect(),
             policies_version: self.policies().version,
+            warehouse: self.warehouse.as_ref().map(|it| it.location.clone()).unwrap_or_default(),
+            warehouse_token: self.warehouse.as_ref().map_or(0, |it| it.token),
         }
     }
 

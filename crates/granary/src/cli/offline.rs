@@ -5,6 +5,7 @@ mod data_loss;
 pub(super) mod deleted;
 pub(super) mod maintenance;
 mod stored_catalog;
+pub(super) mod warehouse;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use granary_runtime::Runtime;
 use indicatif::HumanBytes;
 use serde_json::json;
 
+use self::warehouse::{WarehouseArgs, WarehouseCommand};
 use super::global::Global;
 use super::job_wait::DetachArgs;
 use super::role_args::ObjectArgs;
@@ -98,6 +100,28 @@ Example:
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
     },
+    /// Stop all use of the warehouse, so that it can be copied to another URL
+    #[command(after_help = "\
+Takes ten seconds, and needs the credentials of the nodes and of the old object store. Puts go on meanwhile; queries and jobs
+do not. Afterwards copy all objects, and restart compactors and query services with the new object_store.url. If the command
+fails, repeat it.
+
+Example:
+  granary offline move-warehouse s3://new/granary --object-store s3://old/granary --seeds 127.0.0.1:7461")]
+    MoveWarehouse {
+        /// The URL that the warehouse is going to have
+        new_url: String,
+        #[command(flatten)]
+        args: WarehouseArgs,
+    },
+    /// Make the cluster use a warehouse as it is, although that may lack loads or have purged records
+    #[command(after_help = "\
+For a bucket that is lost, and to take back a move before the new warehouse was used. Loads that this warehouse lacks are lost
+without a further warning, and purges that it lacks must be repeated.
+
+Example:
+  granary offline adopt-warehouse --object-store s3://lake/granary --seeds 127.0.0.1:7461")]
+    AdoptWarehouse(WarehouseArgs),
     /// Continue to write to a table that lost history. The missing history cannot be restored later
     AcceptDataLoss(data_loss::AcceptDataLossArgs),
 }
@@ -136,6 +160,10 @@ pub(super) async fn run(
         OfflineCommand::Catalog { catalog_version, .. } => {
             stored_catalog::show(&*roles::warehouse(config, runtime).await?, catalog_version, output).await
         }
+        OfflineCommand::MoveWarehouse { new_url, args } => {
+            WarehouseCommand { args: &args, config, runtime, global }.move_to(&new_url).await
+        }
+        OfflineCommand::AdoptWarehouse(args) => WarehouseCommand { args: &args, config, runtime, global }.adopt().await,
         OfflineCommand::AcceptDataLoss(args) => data_loss::run(&super::Context::for_long_calls(global)?, args).await,
     }
 }

@@ -3,6 +3,7 @@
 use super::args::Command;
 use super::global::Global;
 use super::offline::OfflineCommand;
+use super::offline::warehouse::WarehouseArgs;
 use super::role_args::SizeArgs;
 use crate::config::{self, Config, Mistakes, Sources};
 
@@ -67,7 +68,11 @@ fn role_flags(command: &Command, sources: &mut Sources) {
             sources.flag("--object-store", "object_store.url", args.objects.object_store.as_ref());
             sources.flag("--metrics", "metrics.listen", args.metrics.metrics.as_ref());
         }
-        Command::Offline(OfflineCommand::Catalog { objects, data_dir, .. }) => {
+        Command::Offline(
+            OfflineCommand::Catalog { objects, data_dir, .. }
+            | OfflineCommand::MoveWarehouse { args: WarehouseArgs { objects, data_dir, .. }, .. }
+            | OfflineCommand::AdoptWarehouse(WarehouseArgs { objects, data_dir, .. }),
+        ) => {
             sources.flag("--data-dir", "node.data_dir", data_dir.as_ref().map(|dir| dir.display()));
             sources.flag("--object-store", "object_store.url", objects.object_store.as_ref());
         }

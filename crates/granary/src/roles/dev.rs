@@ -164,7 +164,8 @@ impl Cluster {
             return Err(error.into());
         }
         let catalog = follow_catalog(&runtime, &addresses, &security, &registry)?;
-        OwnerMonitor::start(&runtime, &catalog, &warehouse, &registry)?;
+        let monitor = OwnerMonitor::new(&runtime, &catalog, &warehouse, &registry)?;
+        monitor.in_data_directory(config.object_store.url.is_none()).start().await;
         let background = runtime.background();
         let compactor = Compactor::new(
             background.clone(),

@@ -9,8 +9,10 @@ use granary_catalog::CatalogView;
 use granary_offline_store::{Claim, Error, Warehouse};
 use granary_runtime::{Backoff, Runtime};
 use granary_types::with_causes;
+use prometheus::Registry;
 use tokio::sync::watch;
 
+use super::owner_monitor::OwnerMonitor;
 use super::service_settings::ServiceSettings;
 
 /// The pauses between attempts. An attempt itself may take seconds, because each request is retried.
@@ -28,7 +30,7 @@ pub(super) struct OfflineStore {
 
 impl OfflineStore {
     /// Opens the store for the cluster of `catalog`, and tries again until the object store and the nodes respond. The
-    /// cluster may not be the owner.
+    /// cluster may not be the owner, which is checked again and again from then on.
     ///
     /// # Errors
     /// When waiting cannot help: the location or the credentials are wrong, the bucket does not exist, or the object
@@ -39,6 +41,7 @@ impl OfflineStore {
         data_dir: &Path,
         runtime: &Runtime,
         catalog: &watch::Receiver<Arc<CatalogView>>,
+        registry: &Registry,
     ) -> anyhow::Result<Arc<Warehouse>> {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut next_log = runtime.instant();
@@ -49,7 +52,10 @@ impl OfflineStore {
                 anyhow::Ok(Arc::new(warehouse.for_cluster(cluster, Claim::IfUnused).await?))
             };
             let error = match opened.await {
-                Ok(warehouse) => return Ok(Arc::clone(self.warehouse.get_or_init(|| warehouse))),
+                Ok(warehouse) => {
+                    OwnerMonitor::new(runtime, catalog, &warehouse, registry)?.start().await;
+                    return Ok(Arc::clone(self.warehouse.get_or_init(|| warehouse)));
+                }
                 Err(error) => error,
             };
             if !error.downcast_ref::<Error>().is_some_and(Error::is_outage) {

@@ -1,4 +1,7 @@
-//! Checks that a process's cluster still owns its warehouse, and reports when it does not (ID-1).
+//! Checks that a process's cluster still owns its warehouse and uses no other, and reports when that is not so (ID-1).
+//!
+//! The catalog has the URL of the first warehouse that was used, and a token that is stored there. In a second warehouse, or in
+//! an old copy, a load or a purge would seem to succeed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,8 +10,8 @@ use futures::future::join_all;
 use granary_catalog::CatalogView;
 use granary_catalog::watch::own_cluster;
 use granary_offline_store::Warehouse;
-use granary_proto::internal::WarehouseReport;
 use granary_proto::internal::node_health_client::NodeHealthClient;
+use granary_proto::internal::{SetWarehouse, WarehouseReport};
 use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
 use granary_types::with_causes;
@@ -16,10 +19,11 @@ use prometheus::Registry;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::cluster::warehouse::set_warehouse;
 use crate::metrics::register_warehouse_refused;
 
 /// How often the owner of the warehouse is read, and reported to the nodes.
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a report that no node has received.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,28 +34,42 @@ pub(super) struct OwnerMonitor {
     catalog: watch::Receiver<Arc<CatalogView>>,
     warehouse: Arc<Warehouse>,
     channels: ChannelPool,
+    /// Whether the warehouse is in the directory of `granary dev`, and the catalog may still have the URL from before a move of
+    /// that directory.
+    may_have_moved: bool,
 }
 
 impl OwnerMonitor {
-    /// Starts the monitor, and adds the gauge `granary_warehouse_refused`.
+    /// Adds the gauge `granary_warehouse_refused`.
     ///
     /// # Errors
     /// When the name is taken, which does not happen.
-    pub(super) fn start(
+    pub(super) fn new(
         runtime: &Runtime,
         catalog: &watch::Receiver<Arc<CatalogView>>,
         warehouse: &Arc<Warehouse>,
         registry: &Registry,
-    ) -> prometheus::Result<()> {
+    ) -> prometheus::Result<Self> {
         register_warehouse_refused(registry, Arc::clone(warehouse))?;
         let channels = ChannelPool::new(runtime, granary_transport::Settings::default(), own_cluster(catalog));
-        let monitor =
-            Self { runtime: runtime.clone(), catalog: catalog.clone(), warehouse: Arc::clone(warehouse), channels };
-        runtime.spawn_until_shutdown("warehouse-owner", monitor.run());
-        Ok(())
+        let (catalog, warehouse) = (catalog.clone(), Arc::clone(warehouse));
+        Ok(Self { runtime: runtime.clone(), catalog, warehouse, channels, may_have_moved: false })
     }
 
-    async fn run(self) {
+    /// For a warehouse in the directory of `granary dev`, which moves with the nodes' data.
+    pub(super) fn in_data_directory(self, may_have_moved: bool) -> Self {
+        Self { may_have_moved, ..self }
+    }
+
+    /// Waits for the catalog, makes the first check, and goes on in the background.
+    pub(super) async fn start(mut self) {
+        if self.catalog.wait_for(|view| view.version > 0).await.is_ok() {
+            self.check().await;
+        }
+        self.runtime.clone().spawn_until_shutdown("warehouse-owner", self.run());
+    }
+
+    async fn run(mut self) {
         let mut logged = String::new();
         loop {
             let next_check = self.runtime.instant() + INTERVAL;
@@ -71,15 +89,46 @@ impl OwnerMonitor {
         }
     }
 
-    async fn check(&self) {
-        let replaced = self.catalog.borrow().check_cluster();
-        if let Err(error) = replaced {
-            // Retention and vacuums must not go on in the only copy that is left of a cluster.
-            return self.warehouse.suspend(error.message);
+    async fn check(&mut self) {
+        let catalog = Arc::clone(&self.catalog.borrow());
+        match self.why_refused(&catalog).await {
+            Ok(None) => {}
+            Ok(Some(reason)) => self.warehouse.suspend(reason),
+            Err(error) => tracing::warn!(error = with_causes(&error), "read the owner of the warehouse, retrying"),
         }
-        if let Err(error) = self.warehouse.verify_owner().await {
-            tracing::warn!(error = with_causes(&error), "read the owner of the warehouse, retrying");
+    }
+
+    /// Verifies the owner, unless the catalog is a reason to refuse the warehouse. Records a warehouse that the catalog lacks.
+    async fn why_refused(&mut self, catalog: &CatalogView) -> Result<Option<String>, granary_offline_store::Error> {
+        // Retention and vacuums must not go on in the only copy that is left of a cluster.
+        if let Err(error) = catalog.check_cluster() {
+            return Ok(Some(error.message));
         }
+        let (location, recorded) = (self.warehouse.location(), catalog.warehouse.as_ref());
+        if let Some(recorded) = recorded {
+            self.may_have_moved &= recorded.location != location && is_in_data_directory(&recorded.location);
+            if let Err(error) = recorded.check_location(location)
+                && !self.may_have_moved
+            {
+                return Ok(Some(error.message));
+            }
+            if !self.warehouse.has_token(recorded.token).await? {
+                return Ok(Some(format!(
+                    "it was emptied, or copied before `granary offline move-warehouse` had ended: copy it again, or see `granary \
+                     offline adopt-warehouse --help`: location={location}"
+                )));
+            }
+        }
+        self.warehouse.verify_owner().await?;
+        if self.warehouse.owner().is_err() || recorded.is_some_and(|recorded| recorded.location == location) {
+            return Ok(None);
+        }
+        let token = recorded.map_or_else(|| self.runtime.random_id() as u64, |recorded| recorded.token);
+        self.warehouse.put_token(token).await?;
+        let previous = recorded.map(|recorded| recorded.location.clone()).unwrap_or_default();
+        let nodes: Vec<_> = catalog.nodes().iter().filter_map(|node| self.channels.get(&node.address).ok()).collect();
+        let change = SetWarehouse { location: location.to_owned(), previous, token };
+        Ok(set_warehouse(&self.runtime, &nodes, change).await.err().map(|error| error.message))
     }
 
     /// Returns whether a node has received the report.
@@ -92,4 +141,8 @@ impl OwnerMonitor {
         let calls: Vec<_> = catalog.nodes().iter().map(|node| send(&node.address)).collect();
         join_all(calls).await.iter().any(Option::is_some)
     }
+}
+
+fn is_in_data_directory(location: &str) -> bool {
+    location.starts_with("file://") && location.ends_with("/offline")
 }

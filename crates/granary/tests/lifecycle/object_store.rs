@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 
 use crate::processes::{Process, free_address, get, wait_until_ready};
 
-/// Serves as much of S3 as the start of a process needs: conditional puts, gets and listings in the bucket `lake`.
+/// Serves as much of S3 as the start of a process needs: conditional puts, gets, heads and listings in the bucket `lake`.
 async fn serve_s3(address: &str) {
     let objects: Arc<Mutex<BTreeMap<String, Bytes>>> = Arc::default();
     let handle = move |request: Parts, body: Bytes| {
@@ -35,7 +35,7 @@ fn respond(objects: &mut BTreeMap<String, Bytes>, request: &Parts, body: Bytes) 
     }
     let (key, tag) = (request.uri.path().trim_start_matches("/lake/"), [(ETAG, "\"1\"")]);
     match (&request.method, objects.get(key)) {
-        (&Method::GET, Some(object)) => (tag, object.clone()).into_response(),
+        (&Method::GET | &Method::HEAD, Some(object)) => (tag, object.clone()).into_response(),
         (&Method::PUT, Some(_)) if request.headers.contains_key(IF_NONE_MATCH) => {
             StatusCode::PRECONDITION_FAILED.into_response()
         }

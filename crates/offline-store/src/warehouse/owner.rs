@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 use crate::{Error, Warehouse};
 
 const DIRECTORY: &str = "owner";
+/// The directory of the objects by which a catalog recognises its warehouse.
+const TOKENS: &str = "tokens";
 
 /// The owner of a warehouse, and of each of its tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,6 +152,31 @@ impl Warehouse {
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Writes the object that [`Self::has_token`] looks for.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`], [`Error::NotOwner`].
+    pub async fn put_token(&self, token: u64) -> Result<(), Error> {
+        self.owner()?;
+        self.store.put(&self.token_path(token)?, "{}".into()).await?;
+        Ok(())
+    }
+
+    /// Whether the warehouse has this token, or is a copy that was made since it got the token.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`], [`Error::Location`].
+    pub async fn has_token(&self, token: u64) -> Result<bool, Error> {
+        match self.store.head(&self.token_path(token)?).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            found => Ok(found.map(|_| true)?),
+        }
+    }
+
+    fn token_path(&self, token: u64) -> Result<Path, Error> {
+        Ok(self.private_directory()?.join(TOKENS).join(format!("{token:016x}")))
     }
 
     fn owner_path(&self, generation: u64) -> Result<Path, Error> {

@@ -73,6 +73,6 @@ fn table_url(warehouse: &Warehouse, group: &FeatureGroup) -> Option<String> {
 }
 
 /// An error whose kind decides the exit code.
-fn typed(error: granary_offline_store::Error) -> Error {
+pub(super) fn typed(error: granary_offline_store::Error) -> Error {
     Error::new(error.kind(), with_causes(&error))
 }
