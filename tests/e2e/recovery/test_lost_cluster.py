@@ -1,5 +1,6 @@
 """All nodes lose their disks, and the warehouse stays. The tests follow docs/operations/lost-cluster.md, in its order."""
 
+import datetime
 import io
 import json
 import re
@@ -12,7 +13,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from athena_queries import failure, start
-from secured import SALARY, Cluster, definition, granary, person
+from secured import SALARY, TIME, Cluster, definition, granary, person
 from servers import ROOT, wait_until
 
 POLICY = """
@@ -53,20 +54,34 @@ def refusal(call, **request):
     return refused.value.response["ResponseMetadata"]["HTTPStatusCode"]
 
 
+def import_row(query, lake, record, **columns):
+    """Writes an external file with one row of 666 trips below the table of people, and waits for its import."""
+    count = lambda: query.granary("sql", f"SELECT count(*) AS n FROM people WHERE id = {record}", "--wait", "--output=json")
+    assert '"n":0' in count()
+    (table,) = lake.glob("**/people-*/data")
+    polars.DataFrame({"id": [record], "at": [TIME], "trips": [666], **columns}).to_pandas().to_parquet(table / ".writing")
+    (table / ".writing").rename(table / f"{record}.parquet")
+    wait_until(lambda: '"n":1' in count(), 30, "the import")
+
+
 @pytest.fixture(scope="module")
 def lost(tmp_path_factory):
     """A cluster whose nodes have just started with empty disks. All other processes have kept running."""
     with Cluster(tmp_path_factory.mktemp("lost")) as cluster:
         # The next warehouse is the parent of this one, so that its S3 API has the old files in the bucket `old`.
         lake, bob = cluster.directory / "lake" / "old", cluster.add_key("bob")
-        cluster.start(cluster.authentication | {"object_store.url": lake.as_uri()})
+        cluster.start(cluster.authentication | {"object_store.url": lake.as_uri(), "compactor.external_files_scan_interval": "200ms"})
         admin = cluster.router.client(cluster.admin)
         admin.granary("access", "put", "salaries", "-", text=POLICY)
         admin.call("CreateFeatureGroup", **definition("former"))
         admin.call("DeleteFeatureGroup", name="former")
         admin.call("CreateFeatureGroup", **definition("people"))
         admin.call("PutRecord", **person("people", id=3))
-        cluster.query.client(cluster.admin).granary("feature-group", "revert", "people", "--written-between", "1h", "now", "--apply")
+        query = cluster.query.client(cluster.admin)
+        import_row(query, lake, 4, write_time=[datetime.datetime.now(datetime.UTC)])
+        query.granary("feature-group", "revert", "people", "--written-between", "1h", "now", "--apply")
+        import_row(query, lake, 5)
+        admin.call("PutRecord", **person("people", id=5, trips=1))
         session = admin.call("PutRecord", **person("people"))["session"]
         assert cluster.query.client(cluster.admin).call("WaitForOffline")["caught_up"]
         catalog = lambda: json.loads(granary("offline", "catalog", "--object-store", lake.as_uri(), "--output=json"))
@@ -129,7 +144,7 @@ def test_restarted_processes_do_not_use_the_warehouse(lost):
 def test_another_warehouse_takes_the_history_and_does_not_expose_the_old_files(lost):
     cluster, stored = lost.cluster, lost.catalog()
     admin, query, bob = cluster.router.client(cluster.admin), *map(cluster.query.client, (cluster.admin, lost.bob))
-    cluster.settings |= {"object_store.url": lost.lake.parent.as_uri(), "compactor.external_files_scan_interval": "200ms"}
+    cluster.settings["object_store.url"] = lost.lake.parent.as_uri()
     restart(*cluster.of("compactor", "query"))
     cluster.query.wait()
     # No policy exists yet, so Bob may do everything that is not for administrators.
@@ -148,12 +163,14 @@ def test_another_warehouse_takes_the_history_and_does_not_expose_the_old_files(l
     assert [deleted["name"] for deleted in stored["deleted_feature_groups"]] == ["former"]
     admin.granary("access", "put", policy["name"], "-", text=policy["text"])
     (copy,), file = re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL), io.BytesIO()
-    exec(textwrap.dedent(copy), {"polars": polars, "old_table_url": group["table_url"], "identifier": "id", "new_file": file})
+    exec(textwrap.dedent(copy), {"polars": polars, "group": group, "new_file": file})
     location = admin.call("DescribeFeatureGroup", name=group["name"])["offline"]["resolved_uri"]
     bucket, directory = location.removeprefix("s3://").split("/", 1)
     query.aws("s3").put_object(Bucket=bucket, Key=f"{directory}/old-history.parquet", Body=file.getvalue())
     wait_until(lambda: SALARY in query.granary("sql", "--wait", "SELECT salary FROM people"), 30, "the old rows")
-    assert '"n":0' in query.granary("sql", "SELECT count(*) AS n FROM people WHERE id = 3", "--output=json"), "the reverted put is back"
+    assert '"n":0' in query.granary("sql", "SELECT count(*) AS n FROM people WHERE id IN (3, 4)", "--output=json"), "a reverted row is back"
+    latest = query.granary("sql", "SELECT trips FROM people WHERE id = 5 ORDER BY write_time DESC", "--output=json")
+    assert [json.loads(line)["trips"] for line in latest.splitlines()[:2]] == [1, 666], "the correction of an imported row"
     assert bob.status("Sql", sql="SELECT salary FROM people") == "PERMISSION_DENIED"
 
 

@@ -1,5 +1,7 @@
 //! `granary offline catalog`: shows the owner of a warehouse, and a copy of its catalog.
 
+use std::sync::Arc;
+
 use anyhow::Context;
 use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
@@ -30,6 +32,8 @@ pub(super) async fn show(warehouse: &Warehouse, version: Option<u64>, output: Ou
     );
     let services = catalog.services().map(|service| catalog.describe_service(service, 0));
     let services = services.collect::<Result<Vec<_>, _>>()?;
+    let groups = describe(warehouse, catalog.groups().collect()).await;
+    let deleted_groups = describe(warehouse, catalog.deleted_groups()).await;
     output.write_result(
         || format!("{heading}\n{}", text(warehouse, &catalog)),
         || {
@@ -38,8 +42,8 @@ pub(super) async fn show(warehouse: &Warehouse, version: Option<u64>, output: Ou
                 "generation": owner.generation,
                 "catalog_version": version,
                 "stored_versions": stored.iter().map(|(version, _)| version).collect::<Vec<_>>(),
-                "feature_groups": catalog.groups().map(|group| group_json(warehouse, group)).collect::<Vec<_>>(),
-                "deleted_feature_groups": catalog.deleted_groups().into_iter().map(|group| group_json(warehouse, group)).collect::<Vec<_>>(),
+                "feature_groups": groups,
+                "deleted_feature_groups": deleted_groups,
                 "feature_services": services.iter().map(feature_service::to_json).collect::<Vec<_>>(),
                 "policies": catalog.policies().by_name.values().map(access::policy_json).collect::<Vec<_>>(),
             })
@@ -62,10 +66,30 @@ fn text(warehouse: &Warehouse, catalog: &CatalogView) -> String {
     )
 }
 
-fn group_json(warehouse: &Warehouse, group: &FeatureGroup) -> Value {
-    let mut described = feature_group::to_json(&feature_group_to_wire(group));
-    described["table_url"] = table_url(warehouse, group).into();
+async fn describe(warehouse: &Warehouse, groups: Vec<&Arc<FeatureGroup>>) -> Vec<Value> {
+    let mut described = Vec::new();
+    for group in groups {
+        let mut json = feature_group::to_json(&feature_group_to_wire(group));
+        json["table_url"] = table_url(warehouse, group).into();
+        // A damaged table must not hide the catalog.
+        match imported_files(warehouse, group).await {
+            Ok(files) => json["imported_files"] = files,
+            Err(error) => json["table_error"] = with_causes(&error).into(),
+        }
+        described.push(json);
+    }
     described
+}
+
+/// When each external file was imported, in microseconds since the Unix epoch, by its path below the table.
+async fn imported_files(
+    warehouse: &Warehouse,
+    group: &Arc<FeatureGroup>,
+) -> Result<Value, granary_offline_store::Error> {
+    let table = if group.offline.is_some() { warehouse.existing_table(group).await? } else { None };
+    let Some(table) = table else { return Ok(json!({})) };
+    table.check_imports().await?;
+    Ok(table.import_stamps().await?.iter().map(|(path, stamp)| (path.clone(), stamp.micros())).collect())
 }
 
 fn table_url(warehouse: &Warehouse, group: &FeatureGroup) -> Option<String> {
