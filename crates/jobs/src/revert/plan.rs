@@ -164,13 +164,14 @@ impl History {
         self.newest(|event| self.stays(event))
     }
 
-    /// The index of the newest of some events. As online, a hard delete hides the older puts that were written before it.
+    /// The index of the newest of some events. An older put than a hard delete counts only if the online store has got both, and the
+    /// put after the delete.
     fn newest(&self, counts: impl Fn(&Event) -> bool) -> Option<usize> {
         let mut last_reset = None;
         for (index, event) in self.events.iter().enumerate().rev().filter(|(_, event)| counts(event)) {
             if event.operation == Operation::Reset {
-                last_reset = last_reset.max(Some(event.version.stamp));
-            } else if last_reset.is_none_or(|reset| event.is_logged && event.version.stamp > reset) {
+                last_reset = last_reset.max(Some(event.is_online.then_some(event.version.stamp)?));
+            } else if last_reset.is_none_or(|reset| event.is_logged && event.is_online && event.version.stamp > reset) {
                 return Some(index);
             }
         }
@@ -373,6 +374,11 @@ mod tests {
         assert_eq!(select(&events, &[3, 4]).online_version(), None);
         let history = select(&events, &[3]);
         assert_eq!(history.online_version().map(|index| history.events[index].version), Some(events[3].version));
+        for offline_only in [1, 3] {
+            let mut events = events.clone();
+            events[offline_only].is_online = false;
+            assert_eq!(select(&events, &[3]).online_version(), None);
+        }
     }
 
     #[test]
