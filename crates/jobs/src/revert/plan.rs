@@ -10,6 +10,7 @@ use std::collections::HashSet;
 use granary_offline_store::{Operation, RemovedHistory};
 use granary_router::OnlineState;
 use granary_types::record::RawValue;
+use granary_types::ttl::expires_at;
 use granary_types::{Version, WriteStamp};
 
 /// An event of a record's history, other than the marker of an expiry.
@@ -178,10 +179,16 @@ impl History {
         None
     }
 
-    /// Whether an event that retention has removed could be newer than [`Self::online_version`].
-    pub(super) fn may_lack_online_version(&self, removed: RemovedHistory) -> bool {
-        self.online_version()
-            .is_none_or(|index| self.events[index].version.event_time.micros() <= removed.last_event_us)
+    /// Whether an event that retention has removed could be newer than [`Self::online_version`], and change what is served at
+    /// `now_us`. A delete or an expired put does so only by hiding an older put.
+    pub(super) fn may_lack_online_version(&self, removed: RemovedHistory, now_us: i64) -> bool {
+        let restored = self.online_version().map(|index| &self.events[index]);
+        let is_live = |event: &Event| {
+            let end = event.ttl_seconds.map(|seconds| expires_at(event.version.event_time, seconds).micros());
+            event.operation == Operation::Put && end.is_none_or(|end| end >= now_us)
+        };
+        restored.is_none_or(|event| event.version.event_time.micros() <= removed.last_event_us)
+            && (removed.last_expiry_us >= now_us || restored.is_some_and(is_live))
     }
 
     /// Whether the online record is from a write to the online store alone, which may have values that are taken back.
@@ -355,6 +362,16 @@ mod tests {
         events.sort_by(Event::compare);
         assert_eq!(events[2].values, [Some(RawValue::Integral(9))]);
         assert_eq!(imported(None).compare(&events[2]), Ordering::Greater);
+    }
+
+    #[test]
+    fn a_delete_that_retention_has_removed_may_hide_the_restored_put() {
+        let deletes = RemovedHistory { last_event_us: 5_000_000, last_expiry_us: i64::MIN, last_write_us: 0 };
+        let mut events = written(&[(1, Operation::Put), (9, Operation::Put)]);
+        let may_lack = |events: &[Event], stamps| select(events, stamps).may_lack_online_version(deletes, 10_000_000);
+        assert!(may_lack(&events, &[2]) && !may_lack(&events, &[1]) && !may_lack(&events, &[1, 2]));
+        events[0].ttl_seconds = Some(1);
+        assert!(!may_lack(&events, &[2]));
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub(super) struct Round<'a> {
     /// Whether a record that still needs a write counts as unrestored.
     is_last: bool,
     with_updates: bool,
-    /// What retention has removed from the table, if some of it could still be served.
+    /// What retention has removed from the table.
     removed: Option<RemovedHistory>,
     pending: Vec<Record>,
     pending_values: usize,
@@ -63,7 +63,7 @@ impl<'a> Round<'a> {
             writes,
             is_last: request.apply && !writes,
             with_updates: request.with_updates,
-            removed: removed.filter(|removed| removed.last_expiry_us >= router.runtime().now_micros()),
+            removed,
             pending: Vec::new(),
             pending_values: 0,
             response: RevertResponse {
@@ -147,7 +147,8 @@ impl<'a> Round<'a> {
         response.online_records += u64::from(replaces_online);
         // Also after the online write, because the call that made it may have been killed before its report.
         let is_reverted = replaces_online || online.reverted_at.is_some();
-        if is_reverted && self.removed.is_some_and(|removed| record.history.may_lack_online_version(removed)) {
+        let now_us = self.router.runtime().now_micros();
+        if is_reverted && self.removed.is_some_and(|removed| record.history.may_lack_online_version(removed, now_us)) {
             response.records_beyond_retention += 1;
             let has_room = response.examples_beyond_retention.len() < EXAMPLES_MAX;
             response.examples_beyond_retention.extend(has_room.then(|| record.identifier.clone()));
