@@ -30,6 +30,8 @@ use crate::{Context, Error};
 const WRITES_IN_FLIGHT: usize = 256;
 /// How often a backdated row is offered to an online record that other writes keep changing.
 const ROUNDS_MAX: usize = 10;
+/// The bits of a write id that hold the index of a row.
+const ROW_BITS: u32 = 40;
 
 /// What the history says about the newest rows of a load. Rows are named by their index.
 struct Progress {
@@ -37,6 +39,8 @@ struct Progress {
     /// Each row and its event time in nanoseconds, by a hash of its identifier.
     rows: HashMap<u64, (usize, i128)>,
     was_put: Vec<bool>,
+    /// Chooses among the load's write ids for a row. The first series is that of its puts.
+    id_series: u8,
     /// The hard deletes since the commit, by row and stamp. True if the delete ends that row, and was not reverted.
     hard_deletes: BTreeMap<(usize, WriteStamp), bool>,
 }
@@ -114,32 +118,31 @@ impl Resumption<'_> {
 
     /// Writes the rows, and again those whose online records have changed meanwhile.
     async fn write(&self, rows: &[BackdatedRow], progress: &mut Progress) -> Result<(), Error> {
-        let mut rows: Vec<&BackdatedRow> = rows.iter().collect();
+        let (mut rows, mut invalid): (Vec<&BackdatedRow>, _) = (rows.iter().collect(), None);
         for _ in 0..ROUNDS_MAX {
             let errors = self.write_once(&rows, progress).await?;
-            if let Some((index, failure)) = errors.into_iter().find(|(_, error)| error.kind != ErrorKind::Conflict) {
-                // The shard refuses the write id if a late put of the interrupted attempt has used it.
-                if failure.kind == ErrorKind::Invalid {
-                    self.read_history(progress).await?;
-                }
-                if !progress.was_put[index] {
-                    return Err(failure.into());
-                }
+            if let Some(failure) =
+                errors.iter().find(|error| ![ErrorKind::Conflict, ErrorKind::Invalid].contains(&error.kind))
+            {
+                return Err(failure.clone().into());
+            }
+            // A shard refuses the id of a put that has come late, or whose row the retention has removed.
+            if errors.iter().any(|error| error.kind == ErrorKind::Invalid) {
+                self.read_history(progress).await?;
+                progress.id_series = progress.id_series.wrapping_add(1);
             }
             rows.retain(|row| !progress.was_put[row.index]);
             if rows.is_empty() {
                 return Ok(());
             }
+            invalid = errors.into_iter().find(|error| error.kind == ErrorKind::Invalid);
         }
-        Err(ApiError::new(ErrorKind::Conflict, "other writes keep changing a record of the load").into())
+        let changing = || ApiError::new(ErrorKind::Conflict, "other writes keep changing a record of the load");
+        Err(invalid.unwrap_or_else(changing).into())
     }
 
-    /// Returns the indexes and errors of the rows that were not written.
-    async fn write_once(
-        &self,
-        rows: &[&BackdatedRow],
-        progress: &mut Progress,
-    ) -> Result<Vec<(usize, ApiError)>, Error> {
+    /// Returns the errors of the rows that were not written.
+    async fn write_once(&self, rows: &[&BackdatedRow], progress: &mut Progress) -> Result<Vec<ApiError>, Error> {
         let (Context { router, runtime, .. }, group) = (self.context, &self.rows.group);
         // A loader need not be allowed to read, and learns nothing from these versions.
         let (reader, writer) = (router.for_caller(Caller::trusted()), &router.for_caller(self.job.caller.clone()));
@@ -148,7 +151,8 @@ impl Resumption<'_> {
         if rows.iter().zip(&states).any(|(row, state)| progress.unknown_delete(row, *state).is_some()) {
             self.read_history(progress).await?;
         }
-        let (first_id, mut writes) = (write_ids(group, &self.earlier.id).start, Vec::new());
+        let first_id = write_ids(group, &self.earlier.id).start + (u128::from(progress.id_series) << ROW_BITS);
+        let mut writes = Vec::new();
         for (row, state) in rows.iter().zip(states) {
             progress.was_put[row.index] |= state.version == Some(row.version);
             if !progress.was_put[row.index] {
@@ -159,7 +163,7 @@ impl Resumption<'_> {
         }
         let results: Vec<_> = stream::iter(writes).buffer_unordered(WRITES_IN_FLIGHT).collect().await;
         results.iter().for_each(|(index, result)| progress.was_put[*index] = result.is_ok());
-        Ok(results.into_iter().filter_map(|(index, result)| Some((index, result.err()?))).collect())
+        Ok(results.into_iter().filter_map(|(_, result)| result.err()).collect())
     }
 }
 
@@ -175,7 +179,7 @@ impl Progress {
             }
         }
         let was_put = vec![false; newest.newest_count()];
-        Ok(Self { hasher, rows, was_put, hard_deletes: BTreeMap::new() })
+        Ok(Self { hasher, rows, was_put, id_series: 0, hard_deletes: BTreeMap::new() })
     }
 
     /// Takes note of events from [`granary_query::TableHistory::writes_with_ids_or_since`], and adds to `reverted` the events
