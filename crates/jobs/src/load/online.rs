@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, BooleanArray, Decimal128Array, RecordBatch, StringArray};
 use arrow::compute::{cast, filter_record_batch};
-use arrow::datatypes::{DataType, Decimal128Type, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Decimal128Type, Field, Float64Type, Schema, SchemaRef};
 use granary_ingest::columns::put_columns;
 use granary_offline_store::{Load, arrow_schema};
 use granary_query::spool::{Spool, SpooledRows};
@@ -72,11 +72,9 @@ impl NewestRows {
 
     /// Of rows with the same event time, the later one is newer.
     pub(super) fn add(&mut self, CheckedRows { mut features, event_times }: CheckedRows) -> Result<(), Error> {
-        let identifiers = cast(&features[usize::from(self.group.record_identifier.0)], &DataType::Utf8)?;
+        let identifiers = identifier_texts(&features[usize::from(self.group.record_identifier.0)])?;
         let mut new_bytes = 0;
-        for (identifier, version) in
-            identifiers.as_string::<i32>().iter().flatten().zip(event_times.iter().copied().zip(self.rows..))
-        {
+        for (identifier, version) in identifiers.iter().flatten().zip(event_times.iter().copied().zip(self.rows..)) {
             self.checksum.update(identifier.as_bytes());
             self.checksum.update(&version.0.nanos().to_le_bytes());
             match self.newest.get_mut(identifier) {
@@ -164,9 +162,9 @@ impl SplitRows {
         for rows in self.read(false)? {
             job.check_not_stopped()?;
             let CheckedRows { features, event_times } = rows?;
-            let identifiers = cast(&features[usize::from(self.group.record_identifier.0)], &DataType::Utf8)?;
+            let identifiers = identifier_texts(&features[usize::from(self.group.record_identifier.0)])?;
             let is_superseded: Vec<bool> =
-                identifiers.as_string::<i32>().iter().flatten().map(|it| !self.in_future.contains(it)).collect();
+                identifiers.iter().flatten().map(|it| !self.in_future.contains(it)).collect();
             load.write_older(&features, &event_times, &is_superseded).await?;
         }
         Ok(())
@@ -226,10 +224,32 @@ impl Context {
     }
 }
 
+/// Texts that are equal for equal record identifiers. Adding zero turns -0 into 0.
+pub(super) fn identifier_texts(column: &ArrayRef) -> Result<StringArray, Error> {
+    let texts = match column.as_primitive_opt::<Float64Type>() {
+        Some(numbers) => cast(&numbers.unary::<_, Float64Type>(|number| number + 0.0), &DataType::Utf8)?,
+        None => cast(column, &DataType::Utf8)?,
+    };
+    Ok(texts.as_string().clone())
+}
+
 /// The write ids that the newest rows of a load get, in their order.
 pub(crate) fn write_ids(group: &FeatureGroup, load_id: &str) -> Range<u128> {
     let hash = digest(&SHA256, format!("{}/{load_id}", group.id).as_bytes());
     let bits = u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a hash has 32 bytes"));
     let counter = (1 << COUNTER_BITS) - 1;
     bits & !counter..bits | counter
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::Float64Array;
+
+    use super::*;
+
+    #[test]
+    fn both_zeros_are_one_record() {
+        let texts = identifier_texts(&(Arc::new(Float64Array::from(vec![0.0, -0.0])) as ArrayRef)).expect("texts");
+        assert_eq!(texts.value(0), texts.value(1));
+    }
 }

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{Array, AsArray, BooleanArray, RecordBatch};
-use arrow::compute::{cast, filter};
-use arrow::datatypes::{DataType, Int32Type, Int64Type, TimestampMicrosecondType};
+use arrow::compute::filter;
+use arrow::datatypes::{Int32Type, Int64Type, TimestampMicrosecondType};
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::Caller;
 use granary_ingest::LocalZone;
@@ -21,7 +21,7 @@ use granary_types::record::RawValue;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, RecordIdentifier, Version, WriteId, WriteKind, WriteStamp};
 
 use super::check::CheckedRows;
-use super::online::{PUT_ROWS, SplitRows, write_ids};
+use super::online::{PUT_ROWS, SplitRows, identifier_texts, write_ids};
 use crate::job::RunningJob;
 use crate::retry::with_retries;
 use crate::{Context, Error};
@@ -172,9 +172,8 @@ impl Progress {
         let (hasher, mut rows, mut indexes) = (ahash::RandomState::new(), HashMap::new(), 0..);
         for batch in newest.read(true)? {
             let CheckedRows { features, event_times } = batch?;
-            let identifiers = cast(&features[usize::from(newest.group.record_identifier.0)], &DataType::Utf8)?;
-            for ((identifier, time), index) in identifiers.as_string::<i32>().iter().zip(event_times).zip(&mut indexes)
-            {
+            let identifiers = identifier_texts(&features[usize::from(newest.group.record_identifier.0)])?;
+            for ((identifier, time), index) in identifiers.iter().zip(event_times).zip(&mut indexes) {
                 rows.insert(hasher.hash_one(identifier), (index, time.nanos()));
             }
         }
@@ -186,12 +185,12 @@ impl Progress {
     /// that their markers name.
     fn add(&mut self, events: &RecordBatch, reverted: &mut Vec<(usize, WriteStamp)>) -> Result<(), Error> {
         let column = |name| events.column_by_name(name).expect("it was selected");
-        let identifiers = cast(events.column(0), &DataType::Utf8)?;
+        let identifiers = identifier_texts(events.column(0))?;
         let micros = column(EVENT_TIME).as_primitive::<TimestampMicrosecondType>();
         let nanos = column(EVENT_NANOS).as_primitive::<Int32Type>();
         let stamp = |name, event| WriteStamp(column(name).as_primitive::<Int64Type>().value(event).cast_unsigned());
         let (has_id, names_event) = (column(SELECTED).as_boolean(), column(REVERTED_STAMP));
-        for (event, identifier) in identifiers.as_string::<i32>().iter().enumerate() {
+        for (event, identifier) in identifiers.iter().enumerate() {
             let Some(&(row, row_time)) = self.rows.get(&self.hasher.hash_one(identifier)) else { continue };
             let time = i128::from(micros.value(event)) * 1_000 + i128::from(nanos.value(event));
             if has_id.value(event) {
