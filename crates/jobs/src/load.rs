@@ -249,8 +249,15 @@ impl Context {
 
     /// Stores the newest rows for a takeover. After that the job cannot be cancelled.
     async fn begin_puts(&self, job: &RunningJob, rows: &SplitRows, response: &LoadResponse) -> Result<(), Error> {
-        rows.spool_newest(&self.query)?.upload(&*job.store.objects, &job.store.rows_path(&job.id)).await?;
-        Ok(job.begin_writes(response.clone()).await?)
+        let begun = async {
+            rows.spool_newest(&self.query)?.upload(&*job.store.objects, &job.store.rows_path(&job.id)).await?;
+            Ok(job.begin_writes(response.clone()).await?)
+        };
+        match begun.await {
+            // A purge deletes the objects that a stalled job is writing.
+            Err(error) => Err(self.explain_failure(job, error).await),
+            begun => begun,
+        }
     }
 }
 
