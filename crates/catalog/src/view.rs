@@ -71,7 +71,7 @@ impl WarehouseEntry {
     pub fn check_location(&self, location: &str) -> Result<(), Error> {
         let message = || {
             format!(
-                "the cluster has another warehouse: correct object_store.url, or see `granary offline move-warehouse --help`: \
+                "the cluster has another warehouse: correct object_store.url, or see `offline move-warehouse` and `offline adopt-warehouse`: \
                  location={location} cluster_warehouse={}",
                 self.location
             )

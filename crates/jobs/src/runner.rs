@@ -105,7 +105,9 @@ impl Runner {
         self.metrics.running.inc();
         let own = Arc::clone(&job);
         self.context.runtime.spawn_until_shutdown("job supervisor", async move {
-            if let Some(result) = runner.supervise(&own, work, leased_at).await {
+            if let Some(result) = runner.supervise(&own, work, leased_at).await
+                && (result.is_err() || runner.is_warehouse_current(&own.id).await)
+            {
                 let (state, decision) = (own.state.borrow().clone(), own.decision.borrow().clone());
                 let job = ended(state, result, decision.as_ref());
                 finish_audit(audit, &job);
@@ -148,6 +150,16 @@ impl Runner {
             result = result => Some(result.unwrap_or_else(panicked)),
             () = heartbeats => None,
         }
+    }
+
+    /// Whether the warehouse has not been moved, so that a later copy has what the job has done. A process that was paused may
+    /// not know of a move yet. Otherwise the job does not succeed, and is left to a takeover.
+    async fn is_warehouse_current(&self, id: &str) -> bool {
+        let Context { runtime, query, catalog, warehouse, .. } = &*self.context;
+        let checked = with_retries(runtime, || query.sync_catalog()).await.and_then(|()| {
+            catalog.borrow().warehouse.as_ref().map_or(Ok(()), |it| it.check_location(warehouse.location()))
+        });
+        checked.inspect_err(|error| tracing::warn!(job = id, %error, "cannot end the job")).is_ok()
     }
 
     /// Returns whether the job is still this process's.

@@ -177,21 +177,25 @@ def test_another_warehouse_takes_the_history_and_does_not_expose_the_old_files(l
 def test_a_copy_of_the_warehouse_is_refused_unless_it_was_made_after_the_move(lost, tmp_path):
     cluster, original, copy = lost.cluster, lost.lake.parent, tmp_path / "copy"
     peer, second = cluster.nodes[0].client(cluster.peer_key), cluster.add("query")
-    change = lambda *arguments: peer.granary("offline", *arguments, f"--object-store={original.as_uri()}", f"--seeds=127.0.0.1:{peer.port}")
+    flags = f"--object-store={original.as_uri()}", f"--seeds=127.0.0.1:{peer.port}"
     shutil.copytree(original, copy)
     second.settings["object_store.url"] = copy.as_uri()
     unready_because(second.spawn(), "the cluster has another warehouse")
     assert "another warehouse" in second.client(cluster.admin).granary("purge", "people", "--record=1", code=None)
     wait_until(lambda: "another warehouse" in status(cluster), 30, "the problem in the status")
 
-    change("move-warehouse", copy.as_uri())
+    peer.granary("offline", "move-warehouse", copy.as_uri(), *flags)
+    assert "do not copy again" in peer.granary("offline", "move-warehouse", copy.as_uri(), *flags, code=5)
     assert cluster.query.client(cluster.admin).status("Sql", sql="SELECT * FROM people") == "UNAVAILABLE"
     unready_because(second, "copied before")
     shutil.copytree(original, copy, dirs_exist_ok=True)
     second.wait()
     assert SALARY in second.client(cluster.admin).granary("sql", "SELECT salary FROM people")
-    change("adopt-warehouse")
+    peer.granary("offline", "adopt-warehouse", *flags)
     cluster.query.wait()
+    original.rename(tmp_path / "gone")
+    assert "emptied" in cluster.query.client(cluster.admin).outcome("Sql", sql="SELECT * FROM people")[1]
+    (tmp_path / "gone").rename(original)
 
 
 def test_a_node_that_returns_with_its_old_disk_is_not_ready(lost):

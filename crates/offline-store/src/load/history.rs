@@ -260,6 +260,7 @@ impl Warehouse {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let noted = match self.object_store().get(&self.loads_note(group)?).await {
+                Err(object_store::Error::NotFound { .. }) if table.is_none() => return self.check_not_emptied().await,
                 Err(object_store::Error::NotFound { .. }) => return Ok(()),
                 found => found?.bytes().await?,
             };

@@ -133,6 +133,14 @@ impl Warehouse {
         Ok(Some(Owner { generation, cluster }))
     }
 
+    /// Tells a missing table from a warehouse that was emptied since [`Self::verify_owner`].
+    pub(crate) async fn check_not_emptied(&self) -> Result<(), Error> {
+        if self.owner()?.is_some() && self.read_owner().await?.is_none() {
+            return Err(Error::NotOwner { reason: format!("it was emptied: location={}", self.root) });
+        }
+        Ok(())
+    }
+
     /// Makes `cluster` the owner if the warehouse was never used, and returns the owner. If only the owner's object is
     /// gone, the stored catalogs still say whose warehouse this is.
     async fn claim(&self, cluster: ClusterId) -> Result<Option<Owner>, Error> {

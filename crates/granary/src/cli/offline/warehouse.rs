@@ -10,7 +10,7 @@ use granary_catalog::CatalogView;
 use granary_offline_store::{Claim, Warehouse};
 use granary_proto::internal::SetWarehouse;
 use granary_runtime::Runtime;
-use granary_types::Error;
+use granary_types::{Error, ErrorKind};
 use serde_json::json;
 
 use super::stored_catalog::typed;
@@ -45,7 +45,7 @@ pub(super) struct WarehouseCommand<'a> {
 }
 
 impl WarehouseCommand<'_> {
-    /// Closes the warehouse, so that it can be copied to `new_url`. Can be repeated.
+    /// Closes the warehouse, so that it can be copied to `new_url`. Can be repeated after a failure.
     pub(super) async fn move_to(&self, new_url: &str) -> anyhow::Result<()> {
         let (new, catalog) = (Warehouse::location_of(new_url).map_err(typed)?, self.catalog().await?);
         let warehouse = self.open(&catalog, Claim::Never).await?;
@@ -54,11 +54,15 @@ impl WarehouseCommand<'_> {
         if new == warehouse.location() {
             return Err(Error::invalid(format!("--object-store must name the old warehouse: location={new}")).into());
         }
-        let token = if recorded.location == new {
+        let has_token = warehouse.has_token(recorded.token).await.map_err(typed)?;
+        let token = if recorded.location == new && has_token {
+            let message = format!("this move was made before: do not copy again if {new} has been used since");
+            return Err(Error::new(ErrorKind::InUse, message).into());
+        } else if recorded.location == new {
             recorded.token
         } else {
             recorded.check_location(warehouse.location())?;
-            if !warehouse.has_token(recorded.token).await.map_err(typed)? {
+            if !has_token {
                 return Err(Error::invalid("the old warehouse is itself an incomplete or outdated copy").into());
             }
             let token = self.runtime.random_id() as u64;
@@ -69,7 +73,7 @@ impl WarehouseCommand<'_> {
         warehouse.put_token(token).await.map_err(typed)?;
         let old = warehouse.location();
         Output::new(self.global.output).write_result(
-            || format!("{old} is no longer used: copy all of it to {new}, and then restart with that object_store.url"),
+            || format!("{old} is no longer used: make {new} an exact copy of it, and then restart with that object_store.url"),
             || json!({ "from": old, "to": new }),
         )
     }
