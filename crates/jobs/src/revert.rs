@@ -243,6 +243,7 @@ fn event_of(
         Some(stamp) => Operation::Revert { stamp, is_deleted: is_true(IS_DELETED) },
         None => [Operation::Delete, Operation::Reset]
             .into_iter()
+            .chain(Operation::RESTORES)
             .find(|it| it.as_str() == operation)
             .unwrap_or(Operation::Put),
     };

@@ -1,4 +1,4 @@
-//! Which markers of expiries and reverts a file has. A tag of each file says so, and SQL needs no extra work for a table
+//! Which markers of expiries, reverts and restores a file has. A tag of each file says so, and SQL needs no extra work for a table
 //! without markers.
 
 use arrow::array::{Array, AsArray, RecordBatch};
@@ -15,6 +15,8 @@ use crate::table::schema::{OPERATION, REVERTED_STAMP};
 pub struct Markers {
     /// Whether a row is the marker of an expiry.
     pub has_expiries: bool,
+    /// Whether a row is the marker of a restore.
+    pub has_restores: bool,
     /// The first and the last stamp that markers of reverts name.
     pub reverted_stamps: Option<(WriteStamp, WriteStamp)>,
 }
@@ -22,25 +24,27 @@ pub struct Markers {
 impl Markers {
     /// For a file whose rows are not known.
     pub(crate) const ANY: Self =
-        Self { has_expiries: true, reverted_stamps: Some((WriteStamp(0), WriteStamp(i64::MAX.cast_unsigned()))) };
+        Self { has_expiries: true, has_restores: true, reverted_stamps: Some((WriteStamp(0), WriteStamp(i64::MAX.cast_unsigned()))) };
 
     /// The summary of one row.
     pub(crate) fn of_operation(operation: Operation) -> Self {
         let reverted_stamps = operation.reverted_stamp().map(|stamp| (stamp, stamp));
-        Self { has_expiries: operation == Operation::Expire, reverted_stamps }
+        let has_restores = Operation::RESTORES.contains(&operation);
+        Self { has_expiries: operation == Operation::Expire, has_restores, reverted_stamps }
     }
 
     /// The summary of a batch, which may lack the columns of provenance.
     pub(crate) fn of_batch(batch: &RecordBatch) -> Result<Self, ArrowError> {
         let column = |name, kind| batch.column_by_name(name).map(|column| cast(column, &kind)).transpose();
-        let has_expiries = column(OPERATION, DataType::Utf8)?.is_some_and(|operations| {
-            operations.as_string::<i32>().iter().flatten().any(|name| name == Operation::Expire.as_str())
-        });
+        let operations = column(OPERATION, DataType::Utf8)?;
+        let names = || operations.iter().flat_map(|operations| operations.as_string::<i32>().iter().flatten());
+        let has_expiries = names().any(|name| name == Operation::Expire.as_str());
+        let has_restores = names().any(Operation::names_restore);
         let stamps = column(REVERTED_STAMP, DataType::Int64)?.filter(|stamps| stamps.null_count() < stamps.len());
         let stamps = stamps.iter().flat_map(|stamps| stamps.as_primitive::<Int64Type>().iter().flatten());
         let reverts =
             stamps.map(|stamp| Operation::Revert { stamp: WriteStamp(stamp.cast_unsigned()), is_deleted: true });
-        Ok(reverts.map(Self::of_operation).fold(Self { has_expiries, reverted_stamps: None }, Self::merge))
+        Ok(reverts.map(Self::of_operation).fold(Self { has_expiries, has_restores, reverted_stamps: None }, Self::merge))
     }
 
     /// The summary of the rows of both.
@@ -48,6 +52,7 @@ impl Markers {
         let ranges = self.reverted_stamps.into_iter().chain(other.reverted_stamps);
         Self {
             has_expiries: self.has_expiries || other.has_expiries,
+            has_restores: self.has_restores || other.has_restores,
             reverted_stamps: ranges.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1))),
         }
     }

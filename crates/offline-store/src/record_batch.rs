@@ -40,9 +40,32 @@ pub enum Operation {
         /// Whether the record does not exist at this event time without them.
         is_deleted: bool,
     },
+    /// A marker: at its effective stamp, a revert has given the online record the put of which this row is a copy.
+    RestorePut,
+    /// The same for a soft delete.
+    RestoreDelete,
+    /// A marker: at its effective stamp, a revert has left the online record without a version.
+    RestoreReset,
 }
 
 impl Operation {
+    /// The markers of the changes that reverts have made to online records.
+    pub const RESTORES: [Self; 3] = [Self::RestorePut, Self::RestoreDelete, Self::RestoreReset];
+
+    /// The marker of a revert's write to the online store.
+    pub fn restore(kind: WriteKind) -> Self {
+        match kind {
+            WriteKind::SoftDelete => Self::RestoreDelete,
+            WriteKind::HardDelete => Self::RestoreReset,
+            _ => Self::RestorePut,
+        }
+    }
+
+    /// Whether this value in the table is that of one of [`Self::RESTORES`].
+    pub fn names_restore(name: &str) -> bool {
+        Self::RESTORES.iter().any(|restore| restore.as_str() == name)
+    }
+
     /// The operation of an event in a change log.
     pub fn of(kind: WriteKind, reverted_stamp: Option<WriteStamp>) -> Self {
         match (kind, reverted_stamp) {
@@ -63,12 +86,15 @@ impl Operation {
             Self::Reset => "reset",
             Self::Expire => "expire",
             Self::Revert { .. } => "revert",
+            Self::RestorePut => "restore-put",
+            Self::RestoreDelete => "restore-delete",
+            Self::RestoreReset => "restore-reset",
         }
     }
 
     /// Whether the row has no values of features.
     pub fn is_deleted(self) -> bool {
-        !matches!(self, Self::Put | Self::Revert { is_deleted: false, .. })
+        !matches!(self, Self::Put | Self::RestorePut | Self::Revert { is_deleted: false, .. })
     }
 
     /// The stamp of the events that the marker of a revert takes back.

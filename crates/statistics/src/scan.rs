@@ -163,9 +163,10 @@ impl Scan {
                 (column(OPERATION).as_string::<i32>(), self.reverted.select(&self.group, &batch)?);
             let rows = events.iter().zip(writes).zip(column(IS_DELETED).as_boolean()).enumerate();
             for (row, ((event_us, write_us), is_deleted)) in rows {
+                let operation = operations.value(row);
+                let is_no_event = operation == Operation::Expire.as_str() || Operation::names_restore(operation);
                 // Without an event time, a row of another program is in no period. Joins report it.
-                let is_expiry = operations.value(row) == Operation::Expire.as_str();
-                let Some(event_us) = event_us.filter(|_| !is_expiry) else { continue };
+                let Some(event_us) = event_us.filter(|_| !is_no_event) else { continue };
                 if reverted[row] {
                     scanned.reverted_rows += 1;
                     continue;

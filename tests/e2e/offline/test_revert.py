@@ -3,6 +3,7 @@
 import datetime
 import json
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from secured import Cluster, definition, person
@@ -123,6 +124,28 @@ def test_what_was_known_then_follows_the_online_record_through_a_load_and_its_re
     before_marker = stamp("(granary_write_stamp - 1000)", "granary_operation = 'revert'")
     assert online(cluster, name, [1]) == [20]
     assert known_then(cluster, name, 1, [file_written, was_put, before_marker]) == [10, 30, 20]
+
+
+def test_what_was_known_then_has_a_put_that_races_a_revert_from_when_it_was_served(cluster, name):
+    """A round of a revert restores what it finds in the history. A put that arrives after that read waits for the next round."""
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    records, raced, served = range(2_000), [1_998, 1_999], []
+    for client, time, trips in [(cluster.good, 1, 10), (cluster.bad, 3, 666)]:
+        since = now()
+        for first in records[::100]:
+            client.call("BatchWriteRecord", entries=[person(name, id=id, at=day(time), trips=trips) for id in range(first, first + 100)])
+    with ThreadPoolExecutor(1) as pool:
+        reverting, trips = pool.submit(revert, cluster, name, since, "--by=job", "--apply"), 20
+        # These records are restored last. Only the last put can come after that, so one record misses a put for a round.
+        while online(cluster, name, raced) == [666, 666] and not reverting.done():
+            put(cluster.good, name, raced[trips % 2], 2, trips := trips + 1)
+        while not served or not reverting.done():
+            before, moment, after = online(cluster, name, raced), now(), online(cluster, name, raced)
+            served += [(moment, *before)] if before == after else []
+        reverting.result()
+    moments, *values = zip(*served[::max(1, len(served) // 100)])
+    assert [tuple(known_then(cluster, name, record, moments)) for record in raced] == values
+    assert sorted(online(cluster, name, raced)) == [trips - 1, trips]
 
 
 def test_an_update_that_has_copied_a_bad_value_is_reported_and_taken_back_on_request(cluster, name):

@@ -56,6 +56,8 @@ pub(super) struct Plan {
 /// The events of a record, sorted by version, and which of them do not stay.
 pub(super) struct History {
     pub(super) events: Vec<Event>,
+    /// The markers of restores, which are not among the events.
+    restores: Vec<Event>,
     /// The number of updates that are taken back only because they have copied values of another such event.
     pub(super) dependent_updates: u64,
     /// The stamps of the events that are selected or were reverted before, and of these updates.
@@ -69,6 +71,10 @@ impl Event {
         self.operation.reverted_stamp().is_some()
     }
 
+    fn arrival(&self) -> WriteStamp {
+        self.effective_stamp.unwrap_or(self.version.stamp)
+    }
+
     /// Orders by version. Of imported rows with equal versions, the row that a join picks is the greatest: a delete, or
     /// else the row with the smallest values.
     pub(super) fn compare(&self, other: &Self) -> Ordering {
@@ -80,17 +86,18 @@ impl Event {
 
 /// The stamp of the put that was served before a write to the online store alone. That write may have been an update, which
 /// has copied the values of the put.
-fn served_before(events: &[Event], stamp: WriteStamp) -> Option<WriteStamp> {
-    let is_earlier = |event: &&Event| event.is_logged && event.effective_stamp.unwrap_or(event.version.stamp) < stamp;
-    let earlier = || events.iter().filter(is_earlier);
-    let reverted: HashSet<WriteStamp> = earlier().filter_map(|event| event.operation.reverted_stamp()).collect();
-    let served = earlier().rfind(|event| event.is_online && !reverted.contains(&event.version.stamp));
-    served.filter(|event| event.operation == Operation::Put).map(|event| event.version.stamp)
+fn served_before(events: &[Event], restores: &[Event], stamp: WriteStamp) -> Option<WriteStamp> {
+    let restore = restores.iter().filter(|restore| restore.arrival() < stamp).max_by_key(|restore| restore.arrival());
+    let is_since = |event: &&Event| event.arrival() < stamp && Some(event.arrival()) > restore.map(Event::arrival);
+    let written = events.iter().filter(|event| event.is_logged && event.is_online).rfind(is_since);
+    let restored = restore.filter(|restore| restore.operation != Operation::RestoreReset);
+    let served = written.into_iter().chain(restored).max_by_key(|event| event.version);
+    served.filter(|event| !event.operation.is_deleted()).map(|event| event.version.stamp)
 }
 
 impl History {
     /// `events` are all events of a record, sorted by version.
-    pub(super) fn of(events: Vec<Event>) -> Self {
+    pub(super) fn of(events: Vec<Event>, restores: Vec<Event>) -> Self {
         let marked = |event: &Event| Some(Version { stamp: event.operation.reverted_stamp()?, ..event.version });
         let marked: HashSet<Version> = events.iter().filter_map(marked).collect();
         let selected =
@@ -98,14 +105,14 @@ impl History {
         let mut taken_back: HashSet<WriteStamp> = selected.chain(&marked).map(|version| version.stamp).collect();
         let mut dependent_updates = 0;
         let stamps: HashSet<WriteStamp> = events.iter().map(|event| event.version.stamp).collect();
-        let source = |stamp| if stamps.contains(&stamp) { Some(stamp) } else { served_before(&events, stamp) };
+        let source = |stamp| if stamps.contains(&stamp) { Some(stamp) } else { served_before(&events, &restores, stamp) };
         // An update has a higher version than the event into which it was merged, so one pass finds whole chains.
         for event in &events {
             if event.merged_stamp.and_then(source).is_some_and(|stamp| taken_back.contains(&stamp)) {
                 dependent_updates += u64::from(taken_back.insert(event.version.stamp));
             }
         }
-        Self { events, dependent_updates, taken_back, marked }
+        Self { events, restores, dependent_updates, taken_back, marked }
     }
 
     fn is_taken_back(&self, event: &Event) -> bool {
@@ -165,6 +172,11 @@ impl History {
         self.newest(|event| self.stays(event))
     }
 
+    /// The index of the newest event that stays, which may be a hard delete.
+    pub(super) fn newest_that_stays(&self) -> Option<usize> {
+        self.events.iter().rposition(|event| self.stays(event))
+    }
+
     /// The index of the newest of some events. An older put than a hard delete counts only if the online store has got both, and the
     /// put after the delete.
     fn newest(&self, counts: impl Fn(&Event) -> bool) -> Option<usize> {
@@ -194,7 +206,7 @@ impl History {
     /// Whether the online record is from a write to the online store alone, which may have values that are taken back.
     pub(super) fn may_serve_copy(&self, online: OnlineState) -> bool {
         let unknown = online.version.filter(|version| self.events.iter().all(|event| event.version != *version));
-        let copied = unknown.and_then(|version| served_before(&self.events, version.stamp));
+        let copied = unknown.and_then(|version| served_before(&self.events, &self.restores, version.stamp));
         copied.is_some_and(|stamp| self.taken_back.contains(&stamp))
     }
 
@@ -205,13 +217,6 @@ impl History {
         let is_known = source.is_some() || online.version.is_none() && online.reverted_at.is_some();
         let is_affected = source.is_some_and(|event| self.is_taken_back(event)) || self.lacks_newer_write(online);
         is_known && is_affected && online.version != self.online_version().map(|index| self.events[index].version)
-    }
-
-    /// When a revert has taken an event out of the online record, if the record shows that. The event's marker counts from then,
-    /// however much later it is written.
-    pub(super) fn unserved_since(&self, index: usize, online: OnlineState) -> Option<WriteStamp> {
-        let Event { version, is_online, .. } = self.events[index];
-        online.reverted_at.filter(|stamp| is_online && version.stamp < *stamp && online.version < Some(version))
     }
 
     /// Whether the online record would have a newer write without the events that are taken back: a write that a hard delete
@@ -263,7 +268,8 @@ mod tests {
         let mut events = events.to_vec();
         events.iter_mut().for_each(|event| event.is_selected = stamps.contains(&(event.version.stamp.0 as usize)));
         events.sort_by_key(|event| event.version);
-        History::of(events)
+        let restores = events.extract_if(.., |event| Operation::RESTORES.contains(&event.operation)).collect();
+        History::of(events, restores)
     }
 
     /// Writes the markers for the events with these stamps.
@@ -350,8 +356,9 @@ mod tests {
         let update = Event { merged_stamp: Some(online_only.version.stamp), ..event(4, 11, Operation::Put) };
         assert_eq!(select(&[&events[..], std::slice::from_ref(&update)].concat(), &[2]).dependent_updates, 1);
 
-        revert(&mut events, &[2]);
+        events.push(Event { effective_stamp: Some(WriteStamp(3)), ..event(1, 1, Operation::RestorePut) });
         assert!(!select(&events, &[2]).may_serve_copy(online(&online_only)), "it came after the revert");
+        assert!(select(&events, &[1]).may_serve_copy(online(&online_only)));
         assert_eq!(select(&[events, vec![update]].concat(), &[2]).dependent_updates, 0);
     }
 
@@ -445,10 +452,6 @@ mod tests {
         let mut events = written(&[(1, Operation::Put), (9, Operation::Put)]);
         let restored = OnlineState { reverted_at: Some(WriteStamp(20)), ..online(&events[0]) };
         assert!(!select(&events, &[2]).must_replace(restored));
-        assert_eq!(
-            [0, 1].map(|index| select(&events, &[2]).unserved_since(index, restored)),
-            [None, restored.reverted_at]
-        );
         events.push(event(5, 3, Operation::Put));
         assert!(select(&events, &[2]).must_replace(restored));
     }

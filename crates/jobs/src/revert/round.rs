@@ -76,10 +76,12 @@ impl<'a> Round<'a> {
 
     /// Adds all events of a record, in any order, each with the value of its event time feature.
     pub(super) async fn add(&mut self, identifier: String, mut events: Vec<(Event, RawValue)>) -> Result<(), ApiError> {
+        let restores = events.extract_if(.., |(event, _)| Operation::RESTORES.contains(&event.operation));
+        let restores = restores.map(|(event, _)| event).collect();
         events.sort_by(|(one, _), (other, _)| one.compare(other));
         self.pending_values += events.len() * self.group.schema.features().len();
         let (events, times) = events.into_iter().unzip();
-        self.pending.push(Record { identifier, history: History::of(events), times });
+        self.pending.push(Record { identifier, history: History::of(events, restores), times });
         if self.pending.len() >= RECORDS_BUFFERED || self.pending_values >= VALUES_BUFFERED {
             self.flush().await?;
         }
@@ -95,23 +97,19 @@ impl<'a> Round<'a> {
     async fn flush(&mut self) -> Result<(), ApiError> {
         let records = std::mem::take(&mut self.pending);
         self.pending_values = 0;
-        let mut states = self.online_states(&records).await?;
+        let states = self.online_states(&records).await?;
         let (online_writes, markers): (Vec<_>, Vec<_>) =
-            records.iter().zip(&states).map(|(record, online)| self.plan(record, *online)).unzip();
-        let online_writes: Vec<_> = online_writes.into_iter().flatten().map(|write| vec![write]).collect();
-        if !online_writes.is_empty() || markers.iter().any(|markers| !markers.is_empty()) {
+            records.iter().zip(states).map(|(record, online)| self.plan(record, online)).unzip();
+        if online_writes.iter().any(Option::is_some) || markers.iter().any(|markers| !markers.is_empty()) {
             self.job.begin_writes(Default::default()).await?;
         }
         // Models get the bad values until the online writes are made, so these come first.
-        if !online_writes.is_empty() {
-            write_records(self.router, online_writes).await?;
-            states = self.online_states(&records).await?;
-        }
-        let marker_writes = |((record, markers), online): ((&Record, Vec<Marker>), OnlineState)| {
-            markers.iter().map(|marker| self.marker_write(record, marker, online)).collect()
+        let is_written = write_records(self.router, online_writes.into_iter().map(Vec::from_iter).collect()).await?;
+        let restored = records.iter().zip(markers).zip(is_written).filter_map(|(record, is_written)| is_written.then_some(record));
+        let marker_writes = |(record, markers): (&Record, Vec<Marker>)| {
+            markers.iter().map(|marker| self.marker_write(record, marker)).collect()
         };
-        let marker_writes = records.iter().zip(markers).zip(states).map(marker_writes).collect();
-        write_records(self.router, marker_writes).await?;
+        write_records(self.router, restored.map(marker_writes).collect()).await?;
         self.job.advance(records.len());
         Ok(())
     }
@@ -167,8 +165,8 @@ impl<'a> Round<'a> {
 
     fn online_write(&self, record: &Record, online: OnlineState) -> RevertWrite {
         let version = record.history.online_version();
-        // A write without a version needs some valid event time.
-        let index = version.unwrap_or(0);
+        // Without a version, the marker is a deleted row. It must be at a time at which the record does not exist.
+        let index = version.or_else(|| record.history.newest_that_stays()).unwrap_or(0);
         let event = &record.history.events[index];
         let target = RevertTarget::Online { changed_at: online.changed_at, origin: event.version.stamp };
         let source = version.filter(|_| event.operation == Operation::Put);
@@ -176,10 +174,8 @@ impl<'a> Round<'a> {
         RevertWrite { kind: if version.is_some() { write.kind } else { WriteKind::HardDelete }, ..write }
     }
 
-    fn marker_write(&self, record: &Record, marker: &Marker, online: OnlineState) -> RevertWrite {
-        let reverted = record.history.events[marker.reverted].version.stamp;
-        let target =
-            RevertTarget::History { reverted, effective: record.history.unserved_since(marker.reverted, online) };
+    fn marker_write(&self, record: &Record, marker: &Marker) -> RevertWrite {
+        let target = RevertTarget::History { reverted: record.history.events[marker.reverted].version.stamp };
         self.write(record, marker.reverted, marker.source, marker.ttl_seconds, target)
     }
 
@@ -214,20 +210,22 @@ impl<'a> Round<'a> {
     }
 }
 
-async fn write_records(router: &Router, writes: Vec<Vec<RevertWrite>>) -> Result<(), ApiError> {
+/// Returns [`write_record`] of each record.
+async fn write_records(router: &Router, writes: Vec<Vec<RevertWrite>>) -> Result<Vec<bool>, ApiError> {
     let writes: Vec<_> = writes.into_iter().map(|writes| write_record(router, writes)).collect();
-    stream::iter(writes).buffer_unordered(RECORDS_IN_FLIGHT).try_collect().await
+    stream::iter(writes).buffered(RECORDS_IN_FLIGHT).try_collect().await
 }
 
-/// Makes the writes of a record one after the other. If the online record has changed, it is left to the next round.
-async fn write_record(router: &Router, writes: Vec<RevertWrite>) -> Result<(), ApiError> {
+/// Makes the writes of a record one after the other. False if the online record has changed: the record is then left to the next
+/// round.
+async fn write_record(router: &Router, writes: Vec<RevertWrite>) -> Result<bool, ApiError> {
     for write in writes {
         match with_retries(router.runtime(), || router.write_revert(write.clone())).await {
-            Err(error) if error.kind != ErrorKind::Conflict => return Err(error),
-            _ => {}
+            Err(error) if error.kind == ErrorKind::Conflict => return Ok(false),
+            written => written?,
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 fn example(group: &FeatureGroup, record: &Record, marker: &Marker) -> RevertChange {

@@ -66,7 +66,7 @@ impl Candidates {
         let (first, batch) = (self.candidates.len(), to_u32(self.batches.len()));
         self.batches.push(features);
         // In a sorted file the newest event of a key is the last, and the others then lose at once.
-        for VisibleEvent { row, event, lookups, is_cut_short } in events.iter().rev() {
+        for VisibleEvent { row, event, lookups, is_cut_short, .. } in events.iter().rev() {
             let index = to_u32(self.candidates.len());
             self.candidates.push(Candidate { event: *event, batch, row: to_u32(*row), nodes: 0 });
             match is_cut_short {

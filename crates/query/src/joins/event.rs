@@ -27,7 +27,12 @@ pub(super) struct Event {
 impl Event {
     /// Whether the row is in no change log.
     pub(super) fn is_imported(&self) -> bool {
-        self.source != Source::ChangeLog
+        matches!(self.source, Source::File | Source::SupersededInLoad)
+    }
+
+    /// Whether the row has arrived after the stamp of its version.
+    pub(super) fn is_backdated(&self) -> bool {
+        matches!(self.source, Source::Backdated | Source::Restore)
     }
 
     /// When the event expires, if it has a time to live.
@@ -38,14 +43,18 @@ impl Event {
     }
 }
 
-/// How a row has come into the table.
+/// How a row has come into the table. Only a join with `only_written_by_cut_off` knows more than the first two ways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     ChangeLog,
     /// A load or an external file.
     File,
-    /// A load that has put a newer row of the record. Only a join with `only_written_by_cut_off` tells it from a file.
+    /// A load that has put a newer row of the record.
     SupersededInLoad,
+    /// A put that completes an interrupted load.
+    Backdated,
+    /// A revert, which has made the row the online version.
+    Restore,
 }
 
 /// The operation of an event.
@@ -55,7 +64,7 @@ pub(super) enum Operation {
     Delete,
     /// A hard delete.
     Reset,
-    /// The marker of an expiry or of a revert, which is no version of its record.
+    /// A marker that is no version of its record.
     Marker,
 }
 
@@ -106,18 +115,24 @@ impl EventColumns {
         let version = Version { event_time, stamp: stamp(stamps.value(row))? };
         let seconds = if expiries.is_valid(row) { ttl_of(micros.value(row), expiries.value(row)) } else { 0 };
         let ttl_seconds = *seconds.to_le_bytes().first_chunk().expect("the seconds of i64 microseconds have 45 bits");
-        let source = match is_imported {
-            false => Source::ChangeLog,
-            true if self.effective(row) == Some(NOT_SERVED) => Source::SupersededInLoad,
-            true => Source::File,
+        let (mut operation, restored) = operation(operations.value(row))?;
+        let source = match (is_imported, self.effective(row), restored) {
+            (true, Some(NOT_SERVED), _) => Source::SupersededInLoad,
+            (true, ..) => Source::File,
+            (false, None, _) => Source::ChangeLog,
+            (false, Some(_), None) => Source::Backdated,
+            (false, Some(_), Some(restored)) => {
+                operation = restored;
+                Source::Restore
+            }
         };
-        Ok(Event { version, operation: operation(operations.value(row))?, source, ttl_seconds })
+        Ok(Event { version, operation, source, ttl_seconds })
     }
 
-    /// When the event in a row has had its effect on what is served, if that is known and not its write stamp.
+    /// When the [`Self::event`] in a row has had its effect on what is served.
     #[inline]
-    pub(super) fn effective_stamp(&self, row: usize) -> Result<Option<WriteStamp>, Error> {
-        self.effective(row).filter(|value| *value != NOT_SERVED).map(stamp).transpose()
+    pub(super) fn arrival(&self, row: usize, event: &Event) -> Result<WriteStamp, Error> {
+        self.effective(row).filter(|_| event.is_backdated()).map_or(Ok(event.version.stamp), stamp)
     }
 
     #[inline]
@@ -142,12 +157,16 @@ pub(super) fn stamp(value: i64) -> Result<WriteStamp, Error> {
         .map_err(|_| Error::Damaged { reason: format!("write stamp is negative: value={value}") })
 }
 
-fn operation(text: &str) -> Result<Operation, Error> {
+/// The operation, and for the marker of a restore the operation of the version that the record has got.
+fn operation(text: &str) -> Result<(Operation, Option<Operation>), Error> {
     match text {
-        "put" => Ok(Operation::Put),
-        "delete" => Ok(Operation::Delete),
-        "reset" => Ok(Operation::Reset),
-        "expire" | "revert" => Ok(Operation::Marker),
+        "put" => Ok((Operation::Put, None)),
+        "delete" => Ok((Operation::Delete, None)),
+        "reset" => Ok((Operation::Reset, None)),
+        "expire" | "revert" => Ok((Operation::Marker, None)),
+        "restore-put" => Ok((Operation::Marker, Some(Operation::Put))),
+        "restore-delete" => Ok((Operation::Marker, Some(Operation::Delete))),
+        "restore-reset" => Ok((Operation::Marker, Some(Operation::Marker))),
         other => Err(Error::Damaged { reason: format!("unknown operation {other:?}") }),
     }
 }

@@ -12,7 +12,7 @@ use granary_types::ttl::is_fresh;
 use granary_types::{EventTime, supersedes};
 
 use super::candidates::{Candidates, Newest};
-use super::event::{Event, Operation};
+use super::event::{Event, Operation, Source};
 use super::hidden_events::HiddenEvents;
 use super::lookups::{Lookups, VisibleEvent};
 use super::spine::column_indexes;
@@ -58,11 +58,11 @@ impl<'a> GroupJoin<'a> {
     /// `MissingColumn`, `Damaged`.
     pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<usize, Error> {
         let mut events = self.lookups.visible_events(batch)?;
-        events.retain_mut(|visible| is_version(self.spec, &visible.event) && self.hidden.limit_to_served(visible));
+        events.retain(|visible| is_version(self.spec, &visible.event));
         if !self.hidden.is_empty() {
-            for VisibleEvent { row, event, lookups: all, .. } in std::mem::take(&mut events) {
-                self.hidden.visible_ranges(&event, all.clone(), |lookups| {
-                    events.push(VisibleEvent { row, event, is_cut_short: lookups.end < all.end, lookups });
+            for VisibleEvent { row, event, arrival, lookups: all, .. } in std::mem::take(&mut events) {
+                self.hidden.visible_ranges(&event, arrival, all.clone(), |lookups| {
+                    events.push(VisibleEvent { row, event, arrival, is_cut_short: lookups.end < all.end, lookups });
                 });
             }
         }
@@ -107,7 +107,7 @@ impl<'a> GroupJoin<'a> {
 /// Whether an event competes with the other versions of its record.
 fn is_version(spec: &JoinSpec, event: &Event) -> bool {
     match event.operation {
-        Operation::Put | Operation::Delete => true,
+        Operation::Put | Operation::Delete => event.source != Source::SupersededInLoad,
         // An older event that was written later became the online value.
         Operation::Reset => !spec.only_written_by_cut_off,
         Operation::Marker => false,
@@ -141,7 +141,8 @@ fn check_retention(spec: &JoinSpec, lookups: &Lookups, newest: &Newest) -> Resul
 }
 
 /// Checks for each lookup PIT-1, that its event is a version which an online read could have had (TS-1), and PIT-2 against
-/// the event that the key's previous lookup has found.
+/// the event that the key's previous lookup has found. A candidate does not keep its arrival, so whether a backdated
+/// event is hidden is not checked.
 fn check_invariants(spec: &JoinSpec, hidden: &HiddenEvents, newest: &Newest) {
     let lookups = &hidden.lookups;
     for of_key in lookups.by_key() {
@@ -149,11 +150,11 @@ fn check_invariants(spec: &JoinSpec, hidden: &HiddenEvents, newest: &Newest) {
         for lookup in of_key.clone() {
             let (cut_off, found) = (lookups.cut_off(lookup), newest.of(lookup).map(|candidate| &candidate.event));
             let counts = |event: &Event| hidden.is_empty() || !hidden.hides(event, lookup, of_key.end);
-            let is_visible = found.is_none_or(|event| lookups.visible_at(event, None) <= cut_off);
+            let is_visible = found.is_none_or(|event| lookups.visible_at(event, event.version.stamp) <= cut_off);
             check(Invariant::NothingAfterCutOff, is_visible, || format!("{found:?} was joined as of {cut_off}"));
-            let could_be_online = found.is_none_or(|event| is_version(spec, event) && counts(event));
+            let could_be_online = found.is_none_or(|event| is_version(spec, event) && (event.is_backdated() || counts(event)));
             check(Invariant::TrainingEqualsServing, could_be_online, || format!("{found:?} is hidden as of {cut_off}"));
-            if let Some(previous) = previous.filter(|event| counts(event)) {
+            if let Some(previous) = previous.filter(|event| !event.is_backdated() && counts(event)) {
                 let is_newest = found.is_some_and(|found| !supersedes(&previous.version, &found.version));
                 check(Invariant::NothingNewerLeftOut, is_newest, || format!("{previous:?} is missing as of {cut_off}"));
             }

@@ -1,9 +1,8 @@
 //! The events that other events hide from a lookup, although they may be the newest.
 //!
 //! The marker of a revert hides the events that it names. With `only_written_by_cut_off` it does so from when it was
-//! written, and a hard delete hides the older versions that were written before it. An older row of a load with `online`
-//! is then hidden until a revert, because nothing else can make it the online value. Reverts and hard deletes are read before
-//! the history.
+//! written. A hard delete then hides the older versions that were written before it, and the marker of a restore hides all that
+//! has arrived before it. Markers and hard deletes are read before the history.
 
 use std::collections::HashMap;
 use std::mem::size_of;
@@ -23,7 +22,7 @@ use super::{Error, HISTORY, provenance};
 /// Identifies a key by the end of its lookups.
 type Key = usize;
 
-/// The reverts and hard deletes that the lookups of a block see.
+/// The reverts, restores and hard deletes that the lookups of a block see.
 #[derive(Debug)]
 pub(super) struct HiddenEvents {
     pub(super) lookups: Arc<Lookups>,
@@ -31,9 +30,9 @@ pub(super) struct HiddenEvents {
     reverts: HashMap<(Key, WriteStamp), usize, ahash::RandomState>,
     /// Only with `only_written_by_cut_off`. After [`Self::finish`] they are sorted by key and by first lookup.
     resets: Vec<Reset>,
-    /// Only with `only_written_by_cut_off`: the key, the stamp and the first lookup of each marker of a revert. After
-    /// [`Self::finish`] they are sorted, and each has the first lookup that sees it or a later marker of its key.
-    markers: Vec<(Key, WriteStamp, usize)>,
+    /// Only with `only_written_by_cut_off`: the key, the arrival and the first lookup of each restore. After
+    /// [`Self::finish`] they are sorted, and each has the first lookup that sees it or a later restore of its key.
+    restores: Vec<(Key, WriteStamp, usize)>,
 }
 
 /// A hard delete.
@@ -49,25 +48,22 @@ struct Reset {
 
 impl HiddenEvents {
     pub(super) fn new(lookups: Arc<Lookups>) -> Self {
-        Self { lookups, reverts: HashMap::default(), resets: Vec::new(), markers: Vec::new() }
+        Self { lookups, reverts: HashMap::default(), resets: Vec::new(), restores: Vec::new() }
     }
 
-    /// Adds the reverts and hard deletes in a batch of the history, and ignores its other events. Batches can come in any
+    /// Adds the reverts, restores and hard deletes in a batch of the history, and ignores its other events. Batches can come in any
     /// order.
     pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<(), Error> {
         let reverted = batch.column(column_index(HISTORY, batch.schema_ref(), provenance::REVERTED_STAMP)?);
         let reverted = cast(reverted, &DataType::Int64)?;
-        for VisibleEvent { row, event, lookups, .. } in self.lookups.visible_events(batch)? {
+        for VisibleEvent { row, event, arrival, lookups, .. } in self.lookups.visible_events(batch)? {
             let (key, first_lookup, version) = (lookups.end, lookups.start, event.version);
             if reverted.is_valid(row) {
                 let first =
                     self.reverts.entry((key, stamp(reverted.as_primitive::<Int64Type>().value(row))?)).or_insert(key);
                 *first = first_lookup.min(*first);
-                self.markers.extend(self.lookups.only_written_by_cut_off().then_some((
-                    key,
-                    version.stamp,
-                    first_lookup,
-                )));
+            } else if event.source == Source::Restore {
+                self.restores.push((key, arrival, first_lookup));
             } else if event.operation == Operation::Reset && self.lookups.only_written_by_cut_off() {
                 self.resets.push(Reset {
                     key,
@@ -83,8 +79,8 @@ impl HiddenEvents {
 
     /// Prepares [`Self::visible_ranges`], after all batches were added.
     pub(super) fn finish(&mut self) {
-        self.markers.sort_unstable();
-        for of_key in self.markers.chunk_by_mut(|one, other| one.0 == other.0) {
+        self.restores.sort_unstable();
+        for of_key in self.restores.chunk_by_mut(|one, other| one.0 == other.0) {
             for index in (1..of_key.len()).rev() {
                 of_key[index - 1].2 = of_key[index - 1].2.min(of_key[index].2);
             }
@@ -100,27 +96,17 @@ impl HiddenEvents {
 
     /// Whether no event is hidden.
     pub(super) fn is_empty(&self) -> bool {
-        self.reverts.is_empty() && self.resets.is_empty()
-    }
-
-    /// Leaves an older row of a load only to the lookups that see a later revert. Returns whether the event has lookups.
-    #[inline]
-    pub(super) fn limit_to_served(&self, VisibleEvent { event, lookups, .. }: &mut VisibleEvent) -> bool {
-        if event.source != Source::SupersededInLoad {
-            return true;
-        }
-        let next = self.markers.partition_point(|(key, stamp, _)| (*key, *stamp) <= (lookups.end, event.version.stamp));
-        let Some((_, _, first)) = self.markers.get(next).filter(|(key, ..)| *key == lookups.end) else { return false };
-        lookups.start = lookups.start.max(*first);
-        true
+        self.reverts.is_empty() && self.resets.is_empty() && self.restores.is_empty()
     }
 
     /// Calls `found` with each part of `lookups` from which `event` is not hidden. `lookups` end with those of their key.
     /// There are several parts only if a hard delete was reverted.
-    pub(super) fn visible_ranges(&self, event: &Event, lookups: Range<usize>, mut found: impl FnMut(Range<usize>)) {
+    pub(super) fn visible_ranges(&self, event: &Event, arrival: WriteStamp, lookups: Range<usize>, mut found: impl FnMut(Range<usize>)) {
         let (key, mut start) = (lookups.end, lookups.start);
-        let end = self.reverted_from(key, event.version.stamp);
-        for reset in self.resets_hiding(key, event) {
+        let end = self.reverted_from(key, event.version.stamp).min(self.restored_from(key, arrival));
+        // The put of an interrupted load counts as made before the hard deletes since the load's commit.
+        let written = if event.source == Source::Restore { arrival } else { event.version.stamp };
+        for reset in self.resets_hiding(key, event, written) {
             if start >= end {
                 return;
             }
@@ -134,10 +120,10 @@ impl HiddenEvents {
         }
     }
 
-    /// Whether `event` is hidden from `lookup`, whose key has the lookups up to `key_end`.
+    /// Whether `event`, which is not backdated, is hidden from `lookup`, whose key has the lookups up to `key_end`.
     pub(super) fn hides(&self, event: &Event, lookup: usize, key_end: usize) -> bool {
         let mut is_visible = false;
-        self.visible_ranges(event, lookup..key_end, |range| is_visible |= range.contains(&lookup));
+        self.visible_ranges(event, event.version.stamp, lookup..key_end, |range| is_visible |= range.contains(&lookup));
         !is_visible
     }
 
@@ -146,11 +132,17 @@ impl HiddenEvents {
         self.reverts.get(&(key, stamp)).copied().unwrap_or(key)
     }
 
+    /// The first lookup that sees a restore of the key after `arrival`, or else the end of the key's lookups.
+    fn restored_from(&self, key: Key, arrival: WriteStamp) -> usize {
+        let next = self.restores.partition_point(|(key_of, stamp, _)| (*key_of, *stamp) <= (key, arrival));
+        self.restores.get(next).filter(|(key_of, ..)| *key_of == key).map_or(key, |(.., first)| *first)
+    }
+
     /// The hard deletes that hide an event, by their first lookups. Loaded and imported rows have never been online, so the
     /// time of their writing does not matter: an old file must not bring back a deleted record.
-    fn resets_hiding<'a>(&'a self, key: Key, event: &'a Event) -> impl Iterator<Item = &'a Reset> {
-        let hides = |version: &Version, stamp: WriteStamp| {
-            supersedes(version, &event.version) && (event.is_imported() || stamp > event.version.stamp)
+    fn resets_hiding<'a>(&'a self, key: Key, event: &'a Event, written: WriteStamp) -> impl Iterator<Item = &'a Reset> {
+        let hides = move |version: &Version, stamp: WriteStamp| {
+            supersedes(version, &event.version) && (event.is_imported() || stamp > written)
         };
         let is_before =
             |reset: &Reset| reset.key < key || (reset.key == key && !hides(&reset.latest_version, reset.latest_stamp));
@@ -162,6 +154,6 @@ impl HiddenEvents {
     pub(super) fn memory_bytes(&self) -> usize {
         self.reverts.capacity() * size_of::<((Key, WriteStamp), usize)>()
             + self.resets.capacity() * size_of::<Reset>()
-            + self.markers.capacity() * size_of::<(Key, WriteStamp, usize)>()
+            + self.restores.capacity() * size_of::<(Key, WriteStamp, usize)>()
     }
 }

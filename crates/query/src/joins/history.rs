@@ -22,6 +22,7 @@ use super::{HISTORY, JoinSpec, JoinedGroup, provenance};
 use crate::Error;
 use crate::sql::Session;
 use crate::sql::tables::open_tables::Scannable;
+use crate::sql::tables::valid_rows::is_restore;
 
 /// A feature group's table at one version, and how it is joined.
 #[derive(Clone)]
@@ -132,7 +133,7 @@ impl History {
     ) -> Result<HiddenEvents, Error> {
         let mut hides = ident(provenance::OPERATION).eq(lit("revert"));
         if self.spec.only_written_by_cut_off {
-            hides = hides.or(ident(provenance::OPERATION).eq(lit("reset")));
+            hides = hides.or(ident(provenance::OPERATION).eq(lit("reset"))).or(is_restore());
         }
         let (filter, names) = (hides.and(self.is_not_after(last)?), vec![provenance::REVERTED_STAMP]);
         let mut batches = self.scan(session, &lookups, filter, names).await?;

@@ -34,6 +34,8 @@ pub(super) struct Lookups {
 pub(super) struct VisibleEvent {
     pub(super) row: usize,
     pub(super) event: Event,
+    /// Its [`EventColumns::arrival`].
+    pub(super) arrival: WriteStamp,
     pub(super) lookups: Range<usize>,
     /// Whether they end before the last lookup of the key, because the event is hidden from later ones.
     pub(super) is_cut_short: bool,
@@ -101,13 +103,12 @@ impl Lookups {
         self.of_rows.iter().map(|lookup| lookup.map(|lookup| lookup as usize))
     }
 
-    /// The earliest cut-off at which an event is visible, if the event has this [`EventColumns::effective_stamp`].
-    pub(super) fn visible_at(&self, event: &Event, effective: Option<WriteStamp>) -> EventTime {
+    /// The earliest cut-off at which an event is visible, if the event has this [`EventColumns::arrival`].
+    pub(super) fn visible_at(&self, event: &Event, arrival: WriteStamp) -> EventTime {
         if !self.only_written_by_cut_off {
             return event.version.event_time;
         }
-        let stamp = effective.unwrap_or(event.version.stamp);
-        let written = EventTime::from_nanos(i128::from(stamp.0)).expect("u64 nanoseconds end in 2554");
+        let written = EventTime::from_nanos(i128::from(arrival.0)).expect("u64 nanoseconds end in 2554");
         event.version.event_time.max(written)
     }
 
@@ -123,10 +124,11 @@ impl Lookups {
             let Some(key) = key else { continue };
             let event = columns.event(row)?;
             let (start, end) = (self.starts[key as usize], self.starts[key as usize + 1]);
-            let visible_at = self.visible_at(&event, columns.effective_stamp(row)?);
+            let arrival = columns.arrival(row, &event)?;
+            let visible_at = self.visible_at(&event, arrival);
             let first = start + self.cut_offs[start..end].partition_point(|cut_off| *cut_off < visible_at);
             if first < end {
-                visible.push(VisibleEvent { row, event, lookups: first..end, is_cut_short: false });
+                visible.push(VisibleEvent { row, event, arrival, lookups: first..end, is_cut_short: false });
             }
         }
         Ok(visible)

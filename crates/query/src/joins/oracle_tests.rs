@@ -29,6 +29,9 @@ enum Kind {
     Expire,
     /// Takes back the event with this stamp.
     Revert(WriteStamp),
+    RestorePut,
+    RestoreDelete,
+    RestoreReset,
 }
 
 /// One row of a history. Its index in the list is the value of its feature `number`.
@@ -41,6 +44,16 @@ struct Row {
     imported: bool,
     ttl_seconds: Option<i64>,
     effective_stamp: Option<i64>,
+}
+
+impl Row {
+    fn is_restore(&self) -> bool {
+        matches!(self.kind, Kind::RestorePut | Kind::RestoreDelete | Kind::RestoreReset)
+    }
+
+    fn arrival(&self) -> i64 {
+        self.effective_stamp.filter(|stamp| *stamp != NOT_SERVED).unwrap_or(self.version.stamp.0.cast_signed())
+    }
 }
 
 /// One row of a spine.
@@ -61,16 +74,17 @@ struct Rules {
 fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
     let (key, cut_off) = (spine.key?, i128::from(spine.cut_off?));
     let is_known = |row: &Row| {
-        let stamp =
-            row.effective_stamp.filter(|stamp| *stamp != NOT_SERVED).unwrap_or(row.version.stamp.0.cast_signed());
-        let is_written = i128::from(stamp) <= cut_off || !rules.only_written_by_cut_off;
+        let is_written = i128::from(row.arrival()) <= cut_off || !rules.only_written_by_cut_off;
         row.key == key && row.version.event_time.nanos() <= cut_off && is_written
     };
     let reverts: Vec<&Row> = rows.iter().filter(|row| matches!(row.kind, Kind::Revert(_)) && is_known(row)).collect();
     let is_reverted = |row: &Row| reverts.iter().any(|marker| marker.kind == Kind::Revert(row.version.stamp));
-    let was_served = |row: &Row| {
-        let may_be_restored = reverts.iter().any(|marker| marker.version.stamp > row.version.stamp);
-        row.effective_stamp != Some(NOT_SERVED) || may_be_restored || !rules.only_written_by_cut_off
+    let last_restore = rows.iter().filter(|row| row.is_restore() && is_known(row)).map(Row::arrival).max();
+    let was_served = |row: &Row| match rules.only_written_by_cut_off {
+        // A hard delete still hides the older rows of a file that comes after the restore.
+        true if row.kind == Kind::Reset => true,
+        true => row.effective_stamp != Some(NOT_SERVED) && Some(row.arrival()) >= last_restore,
+        false => !row.is_restore(),
     };
     let mut events: Vec<_> =
         (0..).zip(rows).filter(|(_, row)| is_known(row) && was_served(row) && !is_reverted(row)).collect();
@@ -84,11 +98,12 @@ fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
             reset.1.kind != Kind::Reset
                 || !supersedes(&reset.1.version, &row.version)
                 || (is_late && row.version.stamp > reset.1.version.stamp)
+                || (row.is_restore() && row.arrival() > reset.1.arrival())
         };
         online = online.merge(match row.kind {
             Kind::Reset if !rules.only_written_by_cut_off => Cell::reset_at(version.stamp),
-            Kind::Put | Kind::Delete if !rules.only_written_by_cut_off || events.iter().all(outlives) => {
-                Cell::of(version, (row.kind == Kind::Put).then_some((*number, *row)))
+            Kind::Put | Kind::Delete | Kind::RestorePut | Kind::RestoreDelete if !rules.only_written_by_cut_off || events.iter().all(outlives) => {
+                Cell::of(version, matches!(row.kind, Kind::Put | Kind::RestorePut).then_some((*number, *row)))
             }
             _ => Cell::default(),
         });
@@ -180,6 +195,9 @@ fn history_batch(rows: &[Row], first: usize) -> RecordBatch {
         Kind::Reset => "reset",
         Kind::Expire => "expire",
         Kind::Revert(_) => "revert",
+        Kind::RestorePut => "restore-put",
+        Kind::RestoreDelete => "restore-delete",
+        Kind::RestoreReset => "restore-reset",
     });
     let expiry = |row: &Row| Some(row.version.event_time.micros() + row.ttl_seconds? * 1_000_000);
     let reverted = |row: &Row| if let Kind::Revert(stamp) = row.kind { Some(stamp.0.cast_signed()) } else { None };
@@ -212,23 +230,30 @@ fn histories(imported: f64) -> impl Strategy<Value = Vec<Row>> {
     let (ttl_seconds, reverted_at) = (prop::option::of(1_i64..4), prop::option::weighted(0.2, instants()));
     let (imported, delay) =
         (prop::bool::weighted(imported), prop::option::weighted(0.3, instants().prop_map(i64::abs)));
-    let row = (0_u8..3, instants(), instants(), kinds, imported, ttl_seconds, reverted_at, delay);
+    let restores = prop::sample::select(vec![Kind::RestorePut, Kind::RestoreDelete, Kind::RestoreReset]);
+    let restore = prop::option::weighted(0.1, (restores, instants().prop_map(i64::abs)));
+    let row = (0_u8..3, instants(), instants(), kinds, imported, ttl_seconds, reverted_at, delay, restore);
     prop::collection::vec(row, 0..40).prop_flat_map(|rows| {
         let mut taken = std::collections::BTreeSet::new();
         let mut free =
             |stamp: i64| (stamp.max(0).unsigned_abs()..).find(|it| taken.insert(*it)).map(WriteStamp).expect("endless");
         let mut history = Vec::new();
-        for (key, event, stamp, kind, imported, ttl_seconds, reverted_at, delay) in rows {
+        for (key, event, stamp, kind, imported, ttl_seconds, reverted_at, delay, restore) in rows {
             let version =
                 Version { event_time: EventTime::from_nanos(event.into()).expect("near 1970"), stamp: free(stamp) };
             let imported = imported && matches!(kind, Kind::Put | Kind::Delete);
-            let effective_stamp =
-                delay.map(|delay| if imported { NOT_SERVED } else { version.stamp.0.cast_signed() + delay });
+            let mut after = |delay| free(version.stamp.0.cast_signed() + delay).0.cast_signed();
+            let delay = delay.filter(|_| imported || kind == Kind::Put);
+            let effective_stamp = delay.map(|delay| if imported { NOT_SERVED } else { after(delay) });
+            // A revert restores no event that arrives later.
+            let arrival = effective_stamp.filter(|_| !imported).map_or(0, |stamp| stamp - version.stamp.0.cast_signed());
+            if let Some((kind, delay)) = restore {
+                history.push(Row { key, version, kind, imported: false, ttl_seconds, effective_stamp: Some(after(arrival + delay)) });
+            }
             history.push(Row { key, version, kind, imported, ttl_seconds, effective_stamp });
             if let Some(stamp) = reverted_at {
                 let (kind, version) = (Kind::Revert(version.stamp), Version { stamp: free(stamp), ..version });
-                let effective_stamp = delay.map(|delay| (version.stamp.0.cast_signed() - delay).max(0));
-                history.push(Row { key, version, kind, imported: false, ttl_seconds, effective_stamp });
+                history.push(Row { key, version, kind, imported: false, ttl_seconds, effective_stamp: None });
             }
         }
         Just(history).prop_shuffle()

@@ -18,6 +18,7 @@ use granary_proto::v1::RevertRequest;
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
 
 use crate::Error;
+use crate::sql::tables::valid_rows::is_restore;
 
 /// The column that says whether a request selects an event.
 pub const SELECTED: &str = "granary_selected";
@@ -123,7 +124,8 @@ fn is_selected_by(request: &RevertRequest) -> Expr {
     let is_in_period = ident(WRITE_TIME)
         .gt_eq(time(request.written_from_us))
         .and(ident(WRITE_TIME).lt(time(request.written_until_us)))
-        .and(ident(REVERTED_STAMP).is_null());
+        .and(ident(REVERTED_STAMP).is_null())
+        .and(is_restore().is_not_true());
     match request.principal.as_str() {
         "" => is_in_period,
         principal => is_in_period.and(ident(PRINCIPAL).eq(lit(principal))),

@@ -15,5 +15,5 @@ pub(crate) mod open_tables;
 mod permitted_columns;
 mod statistics;
 pub(crate) mod table_name;
-mod valid_rows;
+pub(crate) mod valid_rows;
 mod version_list;

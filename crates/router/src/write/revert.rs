@@ -36,10 +36,8 @@ pub enum RevertTarget {
     History {
         /// The stamp of the record's events that the marker takes back.
         reverted: WriteStamp,
-        /// When the revert has taken them out of the online store, if it has.
-        effective: Option<WriteStamp>,
     },
-    /// Replaces the online version, also by an older one.
+    /// Replaces the online version, also by an older one, and adds the marker of this restore to the history.
     Online {
         /// [`OnlineState::changed_at`], which must still hold.
         changed_at: WriteStamp,
@@ -128,14 +126,12 @@ impl Router {
         let record =
             EncodedRecord { kind, ..EncodedRecord::from_named(&group, values, ttl_seconds.map(Ttl::at_least))? };
         let online = target.online_revert();
-        let targets = Targets { online: online.is_some(), offline: !matches!(target, RevertTarget::Online { .. }) };
+        let targets = Targets { online: online.is_some(), offline: true };
         let write = self.complete_unchecked(&group, record, targets, Some(write_id));
         let mut message = write_to_wire(&write);
         message.revert = online;
         match target {
-            RevertTarget::History { reverted, effective } => {
-                (message.reverted_stamp, message.effective_stamp) = (Some(reverted.0), effective.map(|stamp| stamp.0));
-            }
+            RevertTarget::History { reverted } => message.reverted_stamp = Some(reverted.0),
             RevertTarget::Backdated { stamp, .. } => message.backdated_stamp = Some(stamp.0),
             RevertTarget::Online { .. } => {}
         }

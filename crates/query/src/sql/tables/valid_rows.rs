@@ -1,6 +1,6 @@
 //! The view through which SQL reads a table with markers: it leaves out the rows that no longer count.
 //!
-//! * A reverted event counts as never written, so the view has neither the event nor its marker.
+//! * A reverted event counts as never written, so the view has neither the event nor its marker, nor the marker of a restore.
 //! * The marker of an expiry counts only if the record's newest event until then is a put that expires at that moment. An
 //!   event that arrived later may have kept the record alive, and a query for the latest row would then miss a record that is
 //!   served. The put may also have been reverted, or removed by the retention.
@@ -53,6 +53,9 @@ pub(super) fn provider(
         let until = lit(ScalarValue::TimestampMicrosecond(overdue_until_us, Some("UTC".into())));
         rows = LogicalPlanBuilder::new(rows).filter(ident(EVENT_TIME).gt(until))?.build()?;
     }
+    if markers.iter().any(|markers| markers.has_restores) {
+        rows = LogicalPlanBuilder::new(rows).filter(is_restore().is_not_true())?.build()?;
+    }
     let ranges = join_ranges(markers.iter().filter_map(|markers| markers.reverted_stamps).collect());
     let is_in = |(first, last): (WriteStamp, WriteStamp)| {
         ident(WRITE_STAMP).between(lit(first.0.cast_signed()), lit(last.0.cast_signed()))
@@ -64,6 +67,11 @@ pub(super) fn provider(
         rows = without_outdated_expiries(rows, group)?;
     }
     Ok(Arc::new(ViewTable::new(rows, None)))
+}
+
+/// Whether a row is the marker of a restore.
+pub(crate) fn is_restore() -> Expr {
+    ident(OPERATION).in_list(Operation::RESTORES.map(|restore| lit(restore.as_str())).into(), false)
 }
 
 /// At most [`RANGES_MAX`] ranges that cover `ranges`. The widest gaps are kept.
