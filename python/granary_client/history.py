@@ -29,13 +29,19 @@ class DataLoss:
     accepted: bool
 
 
-def set_retention(group: str, retention: dt.timedelta | None) -> Call[None]:
+def set_retention(group: str, retention: dt.timedelta | None, history_reloaded: bool) -> Call[dt.datetime | None]:
     """Sets the retention. Zero is refused, because the server would take it for forever."""
     if retention is not None and (not isinstance(retention, dt.timedelta) or retention < dt.timedelta(hours=1)):
         raise InvalidRequest(f"retention is a timedelta of at least an hour, or None for forever, got {retention!r}")
     seconds = 0 if retention is None else retention // dt.timedelta(seconds=1)
-    request = wire.SetRetentionRequest(feature_group=group, retention_seconds=seconds)
-    return Call(_SET_RETENTION, request, lambda _: None)
+    request = wire.SetRetentionRequest(feature_group=group, retention_seconds=seconds, history_reloaded=history_reloaded)
+    return Call(_SET_RETENTION, request, _parse_removal)
+
+
+def _parse_removal(response: wire.SetRetentionResponse) -> dt.datetime | None:
+    if not response.HasField("removed_until_us"):
+        return None
+    return dt.datetime.fromtimestamp(0, dt.timezone.utc) + dt.timedelta(microseconds=response.removed_until_us)
 
 
 def accept_data_loss(group: str, dry_run: bool) -> Call[DataLoss]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import os
+import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from types import TracebackType
@@ -606,13 +607,18 @@ class FeatureGroup:
         request = VacuumRequest(feature_group=self.name, grace_ms=grace_ms, dry_run=dry_run)
         return self._run_job("Vacuum", request, detach)
 
-    def set_retention(self, retention: dt.timedelta | None) -> None:
+    def set_retention(self, retention: dt.timedelta | None, *, history_reloaded: bool = False) -> None:
         """Sets for how long after their event time rows stay in the history. Online values are not affected.
 
         Args:
             retention: At least an hour. None keeps rows forever, which is the default.
+            history_reloaded: States that the table has every event again that a shorter retention had removed. Until then,
+                SQL leaves out that period, and the call warns of that. First raise the retention, and load the events.
         """
-        self._connection.run(history.set_retention(self.name, retention))
+        removed_until = self._connection.run(history.set_retention(self.name, retention, history_reloaded))
+        if removed_until and (retention is None or dt.datetime.now(dt.timezone.utc) - removed_until < retention):
+            message = f"events up to {removed_until.isoformat()} were removed, and SQL leaves out that period"
+            warnings.warn(f"{message}: load them again, and then pass history_reloaded=True", stacklevel=2)
 
     def accept_data_loss(self, *, apply: bool = False) -> DataLoss:
         """Finds the acknowledged events and loads that the table has lost, for example by a restore from an older copy.

@@ -58,6 +58,8 @@ def test_a_retention_is_set_and_removed(store: granary.DevStore, users: granary.
     with pytest.raises(granary.InvalidRequest, match="None for forever"):
         users.set_retention(dt.timedelta())
     assert status(store, users)["retention_seconds"] == 400 * 86_400
+    with pytest.raises(granary.InvalidRequest, match="another retention"):
+        users.set_retention(None, history_reloaded=True)
     users.set_retention(None)
     assert status(store, users)["retention_seconds"] is None
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
+use granary_offline_store::OfflineTable;
 use granary_proto::v1::{SetRetentionRequest, SetRetentionResponse};
 use granary_types::ApiError;
 use serde_json::json;
@@ -30,11 +31,27 @@ impl Context {
                 ))
                 .into());
             }
-            let details = json!({ "retention_seconds": request.retention_seconds });
+            let SetRetentionRequest { retention_seconds, history_reloaded, .. } = request;
+            let details = json!({ "retention_seconds": retention_seconds, "history_reloaded": history_reloaded });
             let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
-            let set = async { Ok::<_, Error>(self.intact_table(&group).await?.set_retention(retention).await?) };
-            audit.finish(set.await.map_err(ApiError::from))?;
-            Ok(SetRetentionResponse {})
+            let set = async { change_retention(self.intact_table(&group).await?, retention, history_reloaded).await };
+            Ok(audit.finish(set.await.map_err(ApiError::from))?)
         })
     }
+}
+
+async fn change_retention(
+    mut table: OfflineTable,
+    retention: Duration,
+    history_reloaded: bool,
+) -> Result<SetRetentionResponse, Error> {
+    if !history_reloaded {
+        table.set_retention(retention).await?;
+    } else if table.retention()?.unwrap_or_default() == retention {
+        table.note_reload().await?;
+    } else {
+        let message = "the table has another retention: first set this one, then load the removed history, and then state that it is reloaded";
+        return Err(ApiError::invalid(message).into());
+    }
+    Ok(SetRetentionResponse { removed_until_us: table.removed_history()?.map(|removed| removed.last_event_us) })
 }

@@ -154,10 +154,11 @@ impl Context {
         job.counted_step(if writes { "revert records" } else { "check records" }, 0, "records");
         let router = self.router.for_caller(job.caller.clone());
         let history = self.query.history(group).await?;
-        let removed = history.table.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
-        let imports = history.table.as_ref().map(OfflineTable::stamps_of_imports).transpose()?.unwrap_or_default();
+        let table = history.table.clone();
+        let removed = table.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
+        let imports = table.as_ref().map(OfflineTable::stamps_of_imports).transpose()?.unwrap_or_default();
         let mut selected_imports = HashSet::new();
-        if let Some(table) = &history.table {
+        if let Some(table) = &table {
             table.check_imports().await?;
         }
         let mut batches = history.of_selected_records(request).await?;
@@ -185,7 +186,9 @@ impl Context {
         if writes && !selected_imports.is_empty() {
             self.store_import_stamps(group, &selected_imports).await?;
         }
-        Ok(response)
+        let ever_removed = table.as_ref().map(OfflineTable::ever_removed_history).transpose()?.flatten();
+        let may_miss_removed_events = ever_removed.is_some_and(|it| it.last_write_us >= request.written_from_us);
+        Ok(RevertResponse { may_miss_removed_events, ..response })
     }
 
     /// Markers name imported rows by the stamp of their file, which changes if the file is written again or another

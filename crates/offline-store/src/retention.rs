@@ -27,8 +27,12 @@ use crate::{Error, OfflineTable, OptimizeScope};
 
 /// The table property with the retention in seconds. Without it, or with 0, rows stay forever.
 const PROPERTY: &str = "granary.retentionSeconds";
-/// The table property with the three numbers of a [`RemovedHistory`], separated by spaces.
+/// The table property with the three numbers of a [`RemovedHistory`], separated by spaces, or [`RELOADED`].
 const REMOVED_PROPERTY: &str = "granary.removedHistory";
+/// The same for the rows that were removed and then loaded again.
+const RELOADED_PROPERTY: &str = "granary.reloadedHistory";
+/// All removed rows were loaded again.
+const RELOADED: &str = "reloaded";
 
 /// The rows that retention has removed from a table. Times are microseconds since the Unix epoch, rounded down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,12 +75,23 @@ impl OfflineTable {
     /// # Errors
     /// [`Error::Table`]; [`Error::TableMismatch`] if the table's property is damaged.
     pub fn removed_history(&self) -> Result<Option<RemovedHistory>, Error> {
-        let Some(text) = self.delta.snapshot()?.metadata().configuration().get(REMOVED_PROPERTY) else {
-            return Ok(None);
-        };
+        self.history_in(REMOVED_PROPERTY)
+    }
+
+    /// The same with the rows that were loaded again. These have other write times than the events that were served.
+    ///
+    /// # Errors
+    /// Those of [`Self::removed_history`].
+    pub fn ever_removed_history(&self) -> Result<Option<RemovedHistory>, Error> {
+        Ok(self.removed_history()?.into_iter().chain(self.history_in(RELOADED_PROPERTY)?).reduce(RemovedHistory::merge))
+    }
+
+    fn history_in(&self, property: &str) -> Result<Option<RemovedHistory>, Error> {
+        let text = self.delta.snapshot()?.metadata().configuration().get(property);
+        let Some(text) = text.filter(|text| *text != RELOADED) else { return Ok(None) };
         let numbers: Result<Vec<i64>, _> = text.split(' ').map(str::parse).collect();
         let Ok(&[last_event_us, last_expiry_us, last_write_us]) = numbers.as_deref() else {
-            let reason = format!("its property {REMOVED_PROPERTY} is damaged: value={text:?}");
+            let reason = format!("its property {property} is damaged: value={text:?}");
             return Err(Error::TableMismatch { group: self.group.id, reason });
         };
         Ok(Some(RemovedHistory { last_event_us, last_expiry_us, last_write_us }))
@@ -92,18 +107,33 @@ impl OfflineTable {
         Ok(seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs))
     }
 
-    /// The event time in microseconds up to which rows have come too late: the retention has removed newer rows, and will
-    /// remove these. `None` if the table has no such rows.
+    /// The event time in microseconds up to which rows have come too late, because the retention has removed newer rows. `None`
+    /// if the table has no such rows.
     ///
     /// # Errors
     /// Those of [`Self::removed_history`].
     pub fn overdue_until_us(&self) -> Result<Option<i64>, Error> {
-        let (Some(removed), Some(horizon)) = (self.removed_history()?, self.retention_horizon()?) else {
-            return Ok(None);
-        };
+        let Some(RemovedHistory { last_event_us, .. }) = self.removed_history()? else { return Ok(None) };
+        let last = directory(&self.group, EventTime::from_micros(last_event_us).unwrap_or(EventTime::MIN));
         // A file that is in no time directory may have any rows.
-        let has_none = self.expired_files().is_ok_and(|files| files.is_empty());
-        Ok((!has_none).then(|| removed.last_event_us.min(horizon.micros())))
+        let files = self.files_in(|directory| directory.len() != last.len() || directory <= last.as_str());
+        Ok((!files.is_ok_and(|files| files.is_empty())).then_some(last_event_us))
+    }
+
+    /// Records that the table has the removed rows again, as far as its retention keeps them.
+    ///
+    /// # Errors
+    /// [`Error::Table`], [`Error::Busy`]; those of [`Self::removed_history`].
+    pub fn note_reload(&mut self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let (horizon, ever) = (self.retention_horizon()?, self.ever_removed_history()?);
+            self.change_history(RELOADED_PROPERTY, move |_| ever).await?;
+            self.change_history(REMOVED_PROPERTY, move |known| {
+                let (known, horizon) = (known?, horizon?);
+                Some(RemovedHistory { last_event_us: known.last_event_us.min(horizon.micros()), ..known })
+            })
+            .await
+        })
     }
 
     /// Sets the retention, in whole seconds. Zero keeps rows forever. [`Self::apply_retention`] removes them.
@@ -159,15 +189,25 @@ impl OfflineTable {
                 removed.add(&complete(&self.group, &rows, None, None, |_| false)?);
             }
         }
+        self.change_history(REMOVED_PROPERTY, move |known| Some(known.unwrap_or(RemovedHistory::NONE).merge(removed)))
+            .await
+    }
+
+    /// Commits the result of `change`, until `change` leaves the property as it is.
+    async fn change_history(
+        &mut self,
+        property: &str,
+        change: impl Fn(Option<RemovedHistory>) -> Option<RemovedHistory> + Send,
+    ) -> Result<(), Error> {
         let attempts = self.warehouse.settings().commit_attempts_max;
         for _ in 0..attempts {
-            let known = self.removed_history()?.unwrap_or(RemovedHistory::NONE);
-            let all = known.merge(removed);
-            if all == known {
-                return Ok(());
-            }
-            let text = format!("{} {} {}", all.last_event_us, all.last_expiry_us, all.last_write_us);
-            self.try_set_property(REMOVED_PROPERTY, text).await?;
+            let known = self.history_in(property)?;
+            let text = match change(known) {
+                changed if changed == known => return Ok(()),
+                Some(all) => format!("{} {} {}", all.last_event_us, all.last_expiry_us, all.last_write_us),
+                None => RELOADED.to_owned(),
+            };
+            self.try_set_property(property, text).await?;
         }
         Err(Error::Busy { attempts })
     }
@@ -188,19 +228,23 @@ impl OfflineTable {
 
     fn expired_files(&self) -> Result<Vec<TableFile>, Error> {
         let Some(horizon) = self.retention_horizon()? else { return Ok(Vec::new()) };
-        // The names of directories have a fixed width, so their order is that of their periods.
-        let (first_kept, mut expired) = (directory(&self.group, horizon), Vec::new());
+        let first_kept = directory(&self.group, horizon);
+        self.files_in(|directory| directory.len() == first_kept.len() && directory < first_kept.as_str())
+    }
+
+    /// The files in some time directories. The names of these have a fixed width, so their order is that of their periods.
+    fn files_in(&self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<TableFile>, Error> {
+        let mut files = Vec::new();
         for view in self.delta.snapshot()?.log_data().iter() {
             let file = TableFile::of(&view);
             if import_stamp(&view).is_some() || !is_granary_file_path(&self.group, &file.path) {
                 let reason = format!("retention waits until file {} of another program is rewritten", file.path);
                 return Err(Error::TableMismatch { group: self.group.id, reason });
             }
-            let directory = time_directory_of(&self.group, &file.path);
-            if directory.len() == first_kept.len() && directory < first_kept.as_str() {
-                expired.push(file);
+            if is_wanted(time_directory_of(&self.group, &file.path)) {
+                files.push(file);
             }
         }
-        Ok(expired)
+        Ok(files)
     }
 }

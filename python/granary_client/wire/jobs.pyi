@@ -337,16 +337,20 @@ class DropFeatureGroupResponse(_message.Message):
     def __init__(self, dropped: _Optional[_Iterable[_Union[_query_pb2.DeletedFeatureGroup, _Mapping]]] = ..., deleted_files: _Optional[int] = ...) -> None: ...
 
 class SetRetentionRequest(_message.Message):
-    __slots__ = ("feature_group", "retention_seconds")
+    __slots__ = ("feature_group", "retention_seconds", "history_reloaded")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_RELOADED_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     retention_seconds: int
-    def __init__(self, feature_group: _Optional[str] = ..., retention_seconds: _Optional[int] = ...) -> None: ...
+    history_reloaded: bool
+    def __init__(self, feature_group: _Optional[str] = ..., retention_seconds: _Optional[int] = ..., history_reloaded: bool = ...) -> None: ...
 
 class SetRetentionResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("removed_until_us",)
+    REMOVED_UNTIL_US_FIELD_NUMBER: _ClassVar[int]
+    removed_until_us: int
+    def __init__(self, removed_until_us: _Optional[int] = ...) -> None: ...
 
 class AcceptDataLossRequest(_message.Message):
     __slots__ = ("feature_group", "dry_run")

@@ -136,8 +136,16 @@ def test_retention_removes_whole_periods_also_from_imported_files(server, name, 
     assert server.granary(*revert)["examples_beyond_retention"] == []
     all_time = server.run("feature-group", "revert", name, "--written-between", "1h", since, "--apply")
     assert (all_time.returncode, json.loads(all_time.stdout)["may_miss_removed_events"]) == (8, True)
-    server.granary("offline", "retention", name, "forever")
+    assert server.run("offline", "retention", name, "forever", "--history-reloaded").returncode == 2
+    assert server.granary("offline", "retention", name, "forever")["removed_until_us"] == status(server, name)["removed_until_us"] > 0
     assert status(server, name)["retention_seconds"] is None
+    load(server, name, tmp_path, 13, ago(13), ids="d")
+    assert 13 not in numbers(server, name) and server.run(*join, labels("d")).returncode == 2
+    server.granary("offline", "retention", name, "30d")
+    server.granary("offline", "retention", name, "30d", "--history-reloaded")
+    assert 13 in numbers(server, name) and [row["n"] for row in server.rows(*join, labels("d"))] == [13]
+    assert server.run(*join, labels("d"), "--known-then").returncode == 2
+    assert server.run(*join, labels("e")).returncode == 2, "the row of 400 days ago is still missing"
 
 
 def test_imported_rows_keep_the_time_to_live_of_their_import(server, name, tmp_path):

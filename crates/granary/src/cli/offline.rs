@@ -67,7 +67,8 @@ Examples:
     /// Set for how long after their event time rows stay in a table
     #[command(after_help = "\
 The compactor removes a time directory when all of its period is older than that. Online values are not affected, so a
-record that has not changed for longer is missing from training sets.
+training set that may need a removed row is refused. To get removed history back, raise the retention, load that history,
+and repeat the command with --history-reloaded.
 
 Examples:
   granary offline retention users 400d
@@ -78,6 +79,9 @@ Examples:
         /// A time of at least an hour, or `forever`
         #[arg(value_parser = parse_retention, value_name = "TIME")]
         retention: Duration,
+        /// State that the table has every event again that a shorter retention had removed
+        #[arg(long)]
+        history_reloaded: bool,
     },
     /// Combine the small files of a table, and those of other programs, into large, sorted ones
     Optimize(maintenance::OptimizeArgs),
@@ -154,7 +158,10 @@ pub(super) async fn run(
         OfflineCommand::Drop { group, id, job } => {
             deleted::drop_groups(&super::Context::for_long_calls(global)?, group, id, job).await
         }
-        OfflineCommand::Retention { group, retention } => set_retention(group, retention, global).await,
+        OfflineCommand::Retention { group, retention, history_reloaded } => {
+            let request = SetRetentionRequest { feature_group: group, retention_seconds: retention.as_secs(), history_reloaded };
+            set_retention(request, global).await
+        }
         OfflineCommand::Optimize(args) => maintenance::optimize(&super::Context::for_long_calls(global)?, args).await,
         OfflineCommand::Vacuum(args) => maintenance::vacuum(&super::Context::for_long_calls(global)?, args).await,
         OfflineCommand::Catalog { catalog_version, .. } => {
@@ -176,13 +183,25 @@ fn retention_text(seconds: u64) -> String {
     }
 }
 
-async fn set_retention(feature_group: String, retention: Duration, global: &Global) -> anyhow::Result<()> {
-    let (client, retention_seconds) = (Client::new(&global.endpoint, &global.client)?, retention.as_secs());
-    let request = SetRetentionRequest { feature_group: feature_group.clone(), retention_seconds };
-    client.jobs.clone().set_retention(request).await.map_err(|status| client.error(&status))?;
+/// A line about the events that a retention has removed, with a newline before it. Empty if there are none.
+fn removal_text(removed_until_us: Option<i64>) -> String {
+    let time = removed_until_us.and_then(|micros| granary_types::EventTime::from_micros(micros).ok());
+    time.map_or_else(String::new, |time| {
+        format!(
+            "\nevents up to {time} were removed: SQL leaves out that period, also events that are written later, until \
+             `offline retention --history-reloaded`"
+        )
+    })
+}
+
+async fn set_retention(request: SetRetentionRequest, global: &Global) -> anyhow::Result<()> {
+    let client = Client::new(&global.endpoint, &global.client)?;
+    let SetRetentionRequest { feature_group, retention_seconds, .. } = request.clone();
+    let response = client.jobs.clone().set_retention(request).await.map_err(|status| client.error(&status))?;
+    let removed_until_us = response.into_inner().removed_until_us;
     Output::new(global.output).write_result(
-        || format!("{feature_group}: rows are kept {}", retention_text(retention_seconds)),
-        || json!({"feature_group": feature_group, "retention_seconds": retention_seconds}),
+        || format!("{feature_group}: rows are kept {}{}", retention_text(retention_seconds), removal_text(removed_until_us)),
+        || json!({"feature_group": feature_group, "retention_seconds": retention_seconds, "removed_until_us": removed_until_us}),
     )
 }
 
@@ -199,7 +218,8 @@ async fn show_status(request: OfflineStatusRequest, global: &Global) -> anyhow::
 
 fn status_text(table: &OfflineTableStatus) -> String {
     let OfflineTableStatus { feature_group, version, rows, files, small_files, rewritten_files, .. } = table;
-    let (bytes, kept) = (HumanBytes(table.bytes), retention_text(table.retention_seconds));
+    let bytes = HumanBytes(table.bytes);
+    let kept = retention_text(table.retention_seconds) + &removal_text(table.removed_until_us);
     let mut text = format!("{feature_group}: {rows} rows in {files} files ({bytes}), version {version}, kept {kept}\n");
     if *small_files > 0 {
         text += &format!("`offline optimize` would replace {small_files} files by about {rewritten_files}\n");
@@ -250,6 +270,7 @@ fn status_json(table: &OfflineTableStatus) -> serde_json::Value {
         "small_files": table.small_files,
         "files_after_optimize": table.files - table.small_files + table.rewritten_files,
         "retention_seconds": (table.retention_seconds > 0).then_some(table.retention_seconds),
+        "removed_until_us": table.removed_until_us,
         "imported_files": table.imported_files,
         "imported_rows": table.imported_rows,
         "imported": table.imported.iter().map(imported).collect::<Vec<_>>(),

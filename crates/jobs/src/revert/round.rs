@@ -66,11 +66,7 @@ impl<'a> Round<'a> {
             removed,
             pending: Vec::new(),
             pending_values: 0,
-            response: RevertResponse {
-                may_miss_removed_events: removed
-                    .is_some_and(|removed| removed.last_write_us >= request.written_from_us),
-                ..RevertResponse::default()
-            },
+            response: RevertResponse::default(),
         }
     }
 

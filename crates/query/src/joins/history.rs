@@ -44,7 +44,12 @@ impl History {
         let Scannable { provider: table, table: version } = session.table(&group, as_of).await?;
         let columns = table.schema();
         let identifier = columns.field(column_index(HISTORY, &columns, &spec.identifier)?).data_type().clone();
-        let removed = version.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
+        let removed = if spec.only_written_by_cut_off {
+            OfflineTable::ever_removed_history
+        } else {
+            OfflineTable::removed_history
+        };
+        let removed = version.as_ref().map(removed).transpose()?.flatten();
         spec.removed = removed.map(|removed| (group.name.clone(), removed));
         Ok(Self { group, table, version, spec, identifier })
     }

@@ -153,4 +153,10 @@ async fn a_late_event_does_not_stand_in_for_the_newer_event_that_retention_has_r
     fixture.append("customers", vec![event(2, "a", 3, 0), event(3, "b", 6, 0)]).await;
     assert_eq!(rows(&mut fixture, "customers").await, "b06p");
     assert_eq!(rows(&mut fixture, r#""customers$raw""#).await, "a03p b06p");
+    let mut table = fixture.table("customers").await;
+    table.set_retention(Duration::ZERO).await.expect("no retention");
+    assert_eq!(rows(&mut fixture, "customers").await, "b06p");
+    fixture.append("customers", vec![event(4, "a", 5, 0)]).await;
+    fixture.table("customers").await.note_reload().await.expect("a commit");
+    assert_eq!(rows(&mut fixture, "customers").await, "a03p a05p b06p");
 }

@@ -5,7 +5,7 @@
 //!   event that arrived later may have kept the record alive, and a query for the latest row would then miss a record that is
 //!   served. The put may also have been reverted, or removed by the retention.
 //! * A late event that is older than events which the retention has removed would seem to be its record's latest. It is
-//!   left out until the retention removes it too.
+//!   left out, also if the retention was lifted, until the user states that the removed events were loaded again.
 //!
 //! The first two steps sort, and do not join, because only a sort can spill. They sort only rows that may be affected.
 //! `"<name>$raw"` has all rows, and point-in-time joins and jobs read those.
