@@ -158,8 +158,9 @@ impl CatalogState {
     fn set_warehouse(&mut self, SetWarehouse { location, previous, token }: &SetWarehouse) -> Result<(), Error> {
         match &self.warehouse {
             Some(present) if present.location != *previous => present.check_location(location),
-            _ => {
-                self.warehouse = Some(WarehouseEntry { location: location.clone(), token: *token });
+            present => {
+                let token = present.as_ref().map_or(0, |present| present.token).max(*token);
+                self.warehouse = Some(WarehouseEntry { location: location.clone(), token });
                 Ok(())
             }
         }

@@ -61,11 +61,24 @@ pub(crate) fn unknown_group<'a>(name: &str, there: impl ExactSizeIterator<Item =
 pub struct WarehouseEntry {
     /// Its URL, without a slash at the end.
     pub location: String,
-    /// A random number. The warehouse has an object with this name, unless it is an outdated copy or was emptied.
+    /// Rises with each load, purge, drop, change of a retention and move. The warehouse has at least this token, unless it is an outdated copy or was emptied.
     pub token: u64,
 }
 
 impl WarehouseEntry {
+    /// # Errors
+    /// `InUse` if a warehouse with this token lacks something that the cluster has acknowledged.
+    pub fn check_token(&self, token: u64) -> Result<(), Error> {
+        let message = || {
+            format!(
+                "it was emptied, or copied before the last load, purge, drop or change of a retention, or before `granary offline move-warehouse` had ended: \
+                 restore a later copy, or see `granary offline adopt-warehouse --help`: location={}",
+                self.location
+            )
+        };
+        if token >= self.token { Ok(()) } else { Err(Error::new(ErrorKind::InUse, message())) }
+    }
+
     /// # Errors
     /// `InUse` if `location` is the URL of another warehouse.
     pub fn check_location(&self, location: &str) -> Result<(), Error> {

@@ -94,7 +94,11 @@ impl DecodedEvents {
             stamp: WriteStamp(backdated_stamp.unwrap_or(event.stamp)),
             invoked_at_us: write.invoked_at_us,
             event_time: write.event_time,
-            operation: if is_restore { Operation::restore(write.kind) } else { Operation::of(write.kind, reverted_stamp) },
+            operation: if is_restore {
+                Operation::restore(write.kind)
+            } else {
+                Operation::of(write.kind, reverted_stamp)
+            },
             merged_stamp,
             is_online: write.targets.online || backdated_stamp.is_some(),
             effective_stamp: backdated_stamp.and(Some(WriteStamp(event.stamp))),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use granary_auth::AccessControl;
+use granary_auth::{AccessControl, Caller};
 use granary_catalog::CatalogView;
 use granary_offline_store::{Mentions, Warehouse};
 use granary_query::{MemoryReservation, QueryHandle};
@@ -49,6 +49,21 @@ impl Context {
             self.runtime.sleep(MEMORY_POLL_INTERVAL).await;
         }
         Ok(memory)
+    }
+
+    /// Checks that the warehouse is still that of the cluster. With `raises_token`, the cluster refuses every copy of the warehouse that was made before.
+    pub(crate) async fn check_warehouse(&self, raises_token: bool) -> Result<(), ApiError> {
+        let Self { query, catalog, warehouse, router, .. } = self;
+        query.sync_catalog().await?;
+        let Some(recorded) = catalog.borrow().warehouse.clone() else { return Ok(()) };
+        recorded.check_location(warehouse.location())?;
+        let token = warehouse.token().await.map_err(crate::Error::from)?;
+        recorded.check_token(token)?;
+        if raises_token {
+            warehouse.put_token(token + 1).await.map_err(crate::Error::from)?;
+            router.for_caller(Caller::trusted()).record_warehouse_token(&recorded.location, token + 1).await?;
+        }
+        Ok(())
     }
 }
 

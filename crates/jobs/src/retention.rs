@@ -34,7 +34,11 @@ impl Context {
             let SetRetentionRequest { retention_seconds, history_reloaded, .. } = request;
             let details = json!({ "retention_seconds": retention_seconds, "history_reloaded": history_reloaded });
             let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
-            let set = async { change_retention(self.intact_table(&group).await?, retention, history_reloaded).await };
+            let set = async {
+                let response = change_retention(self.intact_table(&group).await?, retention, history_reloaded).await?;
+                self.check_warehouse(true).await?;
+                Ok::<_, Error>(response)
+            };
             Ok(audit.finish(set.await.map_err(ApiError::from))?)
         })
     }

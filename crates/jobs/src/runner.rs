@@ -106,7 +106,7 @@ impl Runner {
         let own = Arc::clone(&job);
         self.context.runtime.spawn_until_shutdown("job supervisor", async move {
             if let Some(result) = runner.supervise(&own, work, leased_at).await
-                && (result.is_err() || runner.is_warehouse_current(&own.id).await)
+                && (result.is_err() || runner.is_warehouse_current(&own).await)
             {
                 let (state, decision) = (own.state.borrow().clone(), own.decision.borrow().clone());
                 let job = ended(state, result, decision.as_ref());
@@ -152,14 +152,13 @@ impl Runner {
         }
     }
 
-    /// Whether the warehouse has not been moved, so that a later copy has what the job has done. A process that was paused may
+    /// Whether the warehouse has not been moved or replaced, so that a later copy has what the job has done. A process that was paused may
     /// not know of a move yet. Otherwise the job does not succeed, and is left to a takeover.
-    async fn is_warehouse_current(&self, id: &str) -> bool {
-        let Context { runtime, query, catalog, warehouse, .. } = &*self.context;
-        let checked = with_retries(runtime, || query.sync_catalog()).await.and_then(|()| {
-            catalog.borrow().warehouse.as_ref().map_or(Ok(()), |it| it.check_location(warehouse.location()))
-        });
-        checked.inspect_err(|error| tracing::warn!(job = id, %error, "cannot end the job")).is_ok()
+    async fn is_warehouse_current(&self, job: &RunningJob) -> bool {
+        // The shards know of a revert, and the other jobs change no rows.
+        let raises_token = matches!(job.state.borrow().kind(), JobKind::Load | JobKind::Purge | JobKind::Drop);
+        let checked = with_retries(&self.context.runtime, || self.context.check_warehouse(raises_token)).await;
+        checked.inspect_err(|error| tracing::warn!(job = job.id, %error, "cannot end the job")).is_ok()
     }
 
     /// Returns whether the job is still this process's.

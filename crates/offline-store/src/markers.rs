@@ -23,8 +23,11 @@ pub struct Markers {
 
 impl Markers {
     /// For a file whose rows are not known.
-    pub(crate) const ANY: Self =
-        Self { has_expiries: true, has_restores: true, reverted_stamps: Some((WriteStamp(0), WriteStamp(i64::MAX.cast_unsigned()))) };
+    pub(crate) const ANY: Self = Self {
+        has_expiries: true,
+        has_restores: true,
+        reverted_stamps: Some((WriteStamp(0), WriteStamp(i64::MAX.cast_unsigned()))),
+    };
 
     /// The summary of one row.
     pub(crate) fn of_operation(operation: Operation) -> Self {
@@ -44,7 +47,9 @@ impl Markers {
         let stamps = stamps.iter().flat_map(|stamps| stamps.as_primitive::<Int64Type>().iter().flatten());
         let reverts =
             stamps.map(|stamp| Operation::Revert { stamp: WriteStamp(stamp.cast_unsigned()), is_deleted: true });
-        Ok(reverts.map(Self::of_operation).fold(Self { has_expiries, has_restores, reverted_stamps: None }, Self::merge))
+        Ok(reverts
+            .map(Self::of_operation)
+            .fold(Self { has_expiries, has_restores, reverted_stamps: None }, Self::merge))
     }
 
     /// The summary of the rows of both.

@@ -255,6 +255,20 @@ def test_a_repeated_load_heeds_the_reverts_deletes_and_purges_since_its_failure(
     assert online(cluster, bad, [0, *last]) == [None] * 3 and count(cluster, bad) == 0
 
 
+def test_a_load_is_completed_after_the_retention_has_removed_its_first_puts(cluster, name, tmp_path):
+    """The shards still know the write ids of these puts."""
+    repeat, (compactor,) = failed_load(cluster, cluster.victim.client(cluster.add_key("frank", "loaders")), name, tmp_path), cluster.of("compactor")
+    assert count(cluster, name) > RECORDS
+    cluster.history.granary("offline", "retention", name, "1h")
+    for interval in ("200ms", "10m"):
+        compactor.settings["compactor.maintenance_interval"] = interval
+        compactor.kill()
+        compactor.spawn().wait()
+        wait_until(lambda: count(cluster, f"{name}$raw") == 0, 60, "the retention")
+    cluster.history.granary(*repeat)
+    assert online(cluster, name, [0, RECORDS - 1]) == [2, 2]
+
+
 def correct_during_takeover(cluster, load, group, records):
     """Puts 6 into some of the records, with the event time of the load's rows, while the second attempt writes them."""
     def shown():

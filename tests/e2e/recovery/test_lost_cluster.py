@@ -198,6 +198,22 @@ def test_a_copy_of_the_warehouse_is_refused_unless_it_was_made_after_the_move(lo
     (tmp_path / "gone").rename(original)
 
 
+def test_a_backup_from_before_a_load_is_refused_until_it_is_adopted(lost, tmp_path):
+    cluster, warehouse = lost.cluster, lost.lake.parent
+    peer, query = cluster.nodes[0].client(cluster.peer_key), cluster.query.wait().client(cluster.admin)
+    (tmp_path / "rows.csv").write_text(f"id,at,trips\n77,{TIME},1\n")
+    tokens = lambda: set((warehouse / "_granary" / "tokens").iterdir())
+    in_backup = tokens()
+    query.granary("load", "people", tmp_path / "rows.csv")
+    (raised,) = tokens() - in_backup
+    raised.unlink()
+    # Usually this load ends before the process checks the warehouse again. It must not raise the token of the backup.
+    query.granary("load", "people", tmp_path / "rows.csv", "--again", "--detach", code=None)
+    unready_because(cluster.query, "copied before the last load")
+    peer.granary("offline", "adopt-warehouse", f"--object-store={warehouse.as_uri()}", f"--seeds=127.0.0.1:{peer.port}")
+    cluster.query.wait()
+
+
 def test_a_node_that_returns_with_its_old_disk_is_not_ready(lost):
     node = lost.cluster.nodes[2]
     node.kill()

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use granary_catalog::{CatalogState, UnknownCommand, check_new};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Outcome;
-use granary_proto::internal::{Catalog, CreateGroup, DropGroup, MetaCommand};
+use granary_proto::internal::{Catalog, CreateGroup, DropGroup, MetaCommand, SetWarehouse};
 use granary_proto::v1;
 use granary_types::{Epoch, FeatureGroupId, FeatureGroupStatus, NodeId};
 
@@ -123,6 +123,20 @@ fn a_name_is_taken_until_its_group_is_deleted() {
     let deleted = view.group_by_id(FeatureGroupId(1)).expect("the first is kept");
     assert_eq!((deleted.status, deleted.updated_at_ms), (FeatureGroupStatus::Deleted, NOW_MS + 5_000));
     assert_eq!(view.groups().len(), 1);
+}
+
+#[test]
+fn a_job_raises_the_token_only_of_the_present_warehouse() {
+    let mut meta = Meta::new();
+    let set = |previous: &str, location: &str, token| {
+        Command::SetWarehouse(SetWarehouse { location: location.to_owned(), previous: previous.to_owned(), token })
+    };
+    for (command, token) in [(set("", "a", 1), 1), (set("a", "a", 3), 3), (set("a", "a", 2), 3), (set("a", "b", 9), 9)]
+    {
+        meta.apply(command).expect("it names the present warehouse");
+        assert_eq!(meta.state.view().warehouse.as_ref().map(|it| it.token), Some(token));
+    }
+    assert_eq!(meta.kind(set("a", "a", 10)), Err("in_use".to_owned()), "the job was paused during the move");
 }
 
 #[test]

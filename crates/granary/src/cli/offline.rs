@@ -120,8 +120,8 @@ Example:
     },
     /// Make the cluster use a warehouse as it is, although that may lack loads or have purged records
     #[command(after_help = "\
-For a bucket that is lost, and to take back a move before the new warehouse was used. Loads that this warehouse lacks are lost
-without a further warning, and purges that it lacks must be repeated.
+For a bucket that is lost or was restored from a backup, and to take back a move before the new warehouse was used.
+Loads that this warehouse lacks are lost without a further warning, and purges that it lacks must be repeated.
 
 Example:
   granary offline adopt-warehouse --object-store s3://lake/granary --seeds 127.0.0.1:7461")]
@@ -159,7 +159,8 @@ pub(super) async fn run(
             deleted::drop_groups(&super::Context::for_long_calls(global)?, group, id, job).await
         }
         OfflineCommand::Retention { group, retention, history_reloaded } => {
-            let request = SetRetentionRequest { feature_group: group, retention_seconds: retention.as_secs(), history_reloaded };
+            let request =
+                SetRetentionRequest { feature_group: group, retention_seconds: retention.as_secs(), history_reloaded };
             set_retention(request, global).await
         }
         OfflineCommand::Optimize(args) => maintenance::optimize(&super::Context::for_long_calls(global)?, args).await,

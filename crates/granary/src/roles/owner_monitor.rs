@@ -112,18 +112,15 @@ impl OwnerMonitor {
             {
                 return Ok(Some(error.message));
             }
-            if !self.warehouse.has_token(recorded.token).await? {
-                return Ok(Some(format!(
-                    "it was emptied, or copied before `granary offline move-warehouse` had ended: copy it again, or see `granary \
-                     offline adopt-warehouse --help`: location={location}"
-                )));
+            if let Err(error) = recorded.check_token(self.warehouse.token().await?) {
+                return Ok(Some(error.message));
             }
         }
         self.warehouse.verify_owner().await?;
         if self.warehouse.owner().is_err() || recorded.is_some_and(|recorded| recorded.location == location) {
             return Ok(None);
         }
-        let token = recorded.map_or_else(|| self.runtime.random_id() as u64, |recorded| recorded.token);
+        let token = recorded.map_or(1, |recorded| recorded.token);
         self.warehouse.put_token(token).await?;
         let previous = recorded.map(|recorded| recorded.location.clone()).unwrap_or_default();
         let nodes: Vec<_> = catalog.nodes().iter().filter_map(|node| self.channels.get(&node.address).ok()).collect();

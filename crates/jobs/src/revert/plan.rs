@@ -105,7 +105,8 @@ impl History {
         let mut taken_back: HashSet<WriteStamp> = selected.chain(&marked).map(|version| version.stamp).collect();
         let mut dependent_updates = 0;
         let stamps: HashSet<WriteStamp> = events.iter().map(|event| event.version.stamp).collect();
-        let source = |stamp| if stamps.contains(&stamp) { Some(stamp) } else { served_before(&events, &restores, stamp) };
+        let source =
+            |stamp| if stamps.contains(&stamp) { Some(stamp) } else { served_before(&events, &restores, stamp) };
         // An update has a higher version than the event into which it was merged, so one pass finds whole chains.
         for event in &events {
             if event.merged_stamp.and_then(source).is_some_and(|stamp| taken_back.contains(&stamp)) {

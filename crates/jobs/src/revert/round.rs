@@ -101,7 +101,8 @@ impl<'a> Round<'a> {
         }
         // Models get the bad values until the online writes are made, so these come first.
         let is_written = write_records(self.router, online_writes.into_iter().map(Vec::from_iter).collect()).await?;
-        let restored = records.iter().zip(markers).zip(is_written).filter_map(|(record, is_written)| is_written.then_some(record));
+        let restored =
+            records.iter().zip(markers).zip(is_written).filter_map(|(record, is_written)| is_written.then_some(record));
         let marker_writes = |(record, markers): (&Record, Vec<Marker>)| {
             markers.iter().map(|marker| self.marker_write(record, marker)).collect()
         };

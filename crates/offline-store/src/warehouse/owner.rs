@@ -6,6 +6,7 @@
 //! `_granary/owner/<generation>` names a cluster, and is only created if it does not exist. The highest generation
 //! counts, so a later one fences the cluster before it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
@@ -20,6 +21,8 @@ use crate::{Error, Warehouse};
 const DIRECTORY: &str = "owner";
 /// The directory of the objects by which a catalog recognises its warehouse.
 const TOKENS: &str = "tokens";
+/// More than the highest token stay, because a listing may miss both an object that is being written and one that is being deleted.
+const TOKENS_KEPT: usize = 8;
 
 /// The owner of a warehouse, and of each of its tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -162,25 +165,33 @@ impl Warehouse {
         }
     }
 
-    /// Writes the object that [`Self::has_token`] looks for.
+    /// Writes the object that [`Self::token`] looks for, and deletes the lowest tokens.
     ///
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::NotOwner`].
     pub async fn put_token(&self, token: u64) -> Result<(), Error> {
         self.owner()?;
         self.store.put(&self.token_path(token)?, "{}".into()).await?;
+        for old in self.tokens().await?.into_iter().rev().skip(TOKENS_KEPT) {
+            match self.store.delete(&self.token_path(old)?).await {
+                Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
         Ok(())
     }
 
-    /// Whether the warehouse has this token, or is a copy that was made since it got the token.
+    /// The highest token of the warehouse, or 0. A copy that was made before a token was written has a lower token.
     ///
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Location`].
-    pub async fn has_token(&self, token: u64) -> Result<bool, Error> {
-        match self.store.head(&self.token_path(token)?).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
-            found => Ok(found.map(|_| true)?),
-        }
+    pub async fn token(&self) -> Result<u64, Error> {
+        Ok(self.tokens().await?.pop_last().unwrap_or(0))
+    }
+
+    async fn tokens(&self) -> Result<BTreeSet<u64>, Error> {
+        let objects: Vec<_> = self.store.list(Some(&self.private_directory()?.join(TOKENS))).try_collect().await?;
+        Ok(objects.iter().filter_map(|object| u64::from_str_radix(object.location.filename()?, 16).ok()).collect())
     }
 
     fn token_path(&self, token: u64) -> Result<Path, Error> {

@@ -152,7 +152,8 @@ fn check_invariants(spec: &JoinSpec, hidden: &HiddenEvents, newest: &Newest) {
             let counts = |event: &Event| hidden.is_empty() || !hidden.hides(event, lookup, of_key.end);
             let is_visible = found.is_none_or(|event| lookups.visible_at(event, event.version.stamp) <= cut_off);
             check(Invariant::NothingAfterCutOff, is_visible, || format!("{found:?} was joined as of {cut_off}"));
-            let could_be_online = found.is_none_or(|event| is_version(spec, event) && (event.is_backdated() || counts(event)));
+            let could_be_online =
+                found.is_none_or(|event| is_version(spec, event) && (event.is_backdated() || counts(event)));
             check(Invariant::TrainingEqualsServing, could_be_online, || format!("{found:?} is hidden as of {cut_off}"));
             if let Some(previous) = previous.filter(|event| !event.is_backdated() && counts(event)) {
                 let is_newest = found.is_some_and(|found| !supersedes(&previous.version, &found.version));

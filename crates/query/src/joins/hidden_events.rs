@@ -101,7 +101,13 @@ impl HiddenEvents {
 
     /// Calls `found` with each part of `lookups` from which `event` is not hidden. `lookups` end with those of their key.
     /// There are several parts only if a hard delete was reverted.
-    pub(super) fn visible_ranges(&self, event: &Event, arrival: WriteStamp, lookups: Range<usize>, mut found: impl FnMut(Range<usize>)) {
+    pub(super) fn visible_ranges(
+        &self,
+        event: &Event,
+        arrival: WriteStamp,
+        lookups: Range<usize>,
+        mut found: impl FnMut(Range<usize>),
+    ) {
         let (key, mut start) = (lookups.end, lookups.start);
         let end = self.reverted_from(key, event.version.stamp).min(self.restored_from(key, arrival));
         // The put of an interrupted load counts as made before the hard deletes since the load's commit.

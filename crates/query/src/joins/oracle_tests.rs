@@ -102,7 +102,9 @@ fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
         };
         online = online.merge(match row.kind {
             Kind::Reset if !rules.only_written_by_cut_off => Cell::reset_at(version.stamp),
-            Kind::Put | Kind::Delete | Kind::RestorePut | Kind::RestoreDelete if !rules.only_written_by_cut_off || events.iter().all(outlives) => {
+            Kind::Put | Kind::Delete | Kind::RestorePut | Kind::RestoreDelete
+                if !rules.only_written_by_cut_off || events.iter().all(outlives) =>
+            {
                 Cell::of(version, matches!(row.kind, Kind::Put | Kind::RestorePut).then_some((*number, *row)))
             }
             _ => Cell::default(),
@@ -246,9 +248,17 @@ fn histories(imported: f64) -> impl Strategy<Value = Vec<Row>> {
             let delay = delay.filter(|_| imported || kind == Kind::Put);
             let effective_stamp = delay.map(|delay| if imported { NOT_SERVED } else { after(delay) });
             // A revert restores no event that arrives later.
-            let arrival = effective_stamp.filter(|_| !imported).map_or(0, |stamp| stamp - version.stamp.0.cast_signed());
+            let arrival =
+                effective_stamp.filter(|_| !imported).map_or(0, |stamp| stamp - version.stamp.0.cast_signed());
             if let Some((kind, delay)) = restore {
-                history.push(Row { key, version, kind, imported: false, ttl_seconds, effective_stamp: Some(after(arrival + delay)) });
+                history.push(Row {
+                    key,
+                    version,
+                    kind,
+                    imported: false,
+                    ttl_seconds,
+                    effective_stamp: Some(after(arrival + delay)),
+                });
             }
             history.push(Row { key, version, kind, imported, ttl_seconds, effective_stamp });
             if let Some(stamp) = reverted_at {

@@ -9,7 +9,7 @@ use granary_catalog::search::{SearchPage, search};
 use granary_proto::convert::feature_group_from_wire;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Reply;
-use granary_proto::internal::{DropGroup, UpdateFeature, UpdateGroup, UpdateTags};
+use granary_proto::internal::{DropGroup, SetWarehouse, UpdateFeature, UpdateGroup, UpdateTags};
 use granary_proto::v1;
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_types::{Error, ErrorKind, FeatureGroup};
@@ -93,6 +93,15 @@ impl Router {
         self.caller.authorize(Action::DropFeatureGroup, Resource::Group(group))?;
         let command = Command::DropFeatureGroup(DropGroup { feature_group: group.id.0, is_complete });
         Box::pin(self.propose_change(command, |_| Ok(()), |_| None)).await
+    }
+
+    /// Records in the catalog that the warehouse at `location` has this token. For jobs: it checks no permission.
+    ///
+    /// # Errors
+    /// `InUse` if the cluster has another warehouse; `Unavailable` or `Unknown` if the meta group did not respond.
+    pub async fn record_warehouse_token(&self, location: &str, token: u64) -> Result<(), Error> {
+        let change = SetWarehouse { location: location.to_owned(), previous: location.to_owned(), token };
+        Box::pin(self.propose_change(Command::SetWarehouse(change), |_| Ok(()), |_| None)).await
     }
 
     /// Searches feature groups or features in this router's catalog.

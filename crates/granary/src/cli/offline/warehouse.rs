@@ -23,6 +23,9 @@ use crate::output::Output;
 use crate::roles::owner_monitor;
 use crate::{client, roles};
 
+/// A move or an adoption raises the token to the next multiple of this number, which no job that is under way can reach.
+const TOKENS_PER_MOVE: u64 = 1 << 32;
+
 /// A warehouse, and the cluster that it is for.
 #[derive(Debug, Args)]
 pub(crate) struct WarehouseArgs {
@@ -54,18 +57,18 @@ impl WarehouseCommand<'_> {
         if new == warehouse.location() {
             return Err(Error::invalid(format!("--object-store must name the old warehouse: location={new}")).into());
         }
-        let has_token = warehouse.has_token(recorded.token).await.map_err(typed)?;
-        let token = if recorded.location == new && has_token {
+        let old_token = warehouse.token().await.map_err(typed)?;
+        let token = if recorded.location == new && next_token(old_token) > recorded.token {
             let message = format!("this move was made before: do not copy again if {new} has been used since");
             return Err(Error::new(ErrorKind::InUse, message).into());
         } else if recorded.location == new {
             recorded.token
         } else {
             recorded.check_location(warehouse.location())?;
-            if !has_token {
+            if old_token < recorded.token {
                 return Err(Error::invalid("the old warehouse is itself an incomplete or outdated copy").into());
             }
-            let token = self.runtime.random_id() as u64;
+            let token = next_token(old_token);
             self.record(&catalog, &new, token).await?;
             token
         };
@@ -81,7 +84,9 @@ impl WarehouseCommand<'_> {
     /// Makes the warehouse that of the cluster, whatever it lacks.
     pub(super) async fn adopt(&self) -> anyhow::Result<()> {
         let catalog = self.catalog().await?;
-        let (warehouse, token) = (self.open(&catalog, Claim::IfUnused).await?, self.runtime.random_id() as u64);
+        let warehouse = self.open(&catalog, Claim::IfUnused).await?;
+        let recorded = catalog.warehouse.as_ref().map_or(0, |recorded| recorded.token);
+        let token = next_token(warehouse.token().await.map_err(typed)?.max(recorded));
         warehouse.put_token(token).await.map_err(typed)?;
         let location = warehouse.location();
         self.record(&catalog, location, token).await?;
@@ -107,4 +112,8 @@ impl WarehouseCommand<'_> {
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
         Ok(set_warehouse(self.runtime, &nodes, SetWarehouse { location: location.to_owned(), previous, token }).await?)
     }
+}
+
+fn next_token(token: u64) -> u64 {
+    (token / TOKENS_PER_MOVE + 1).saturating_mul(TOKENS_PER_MOVE)
 }
