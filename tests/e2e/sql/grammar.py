@@ -109,7 +109,8 @@ FORMS = {
         ("({} OR {})", BOOLEAN, BOOLEAN), ("(NOT {})", BOOLEAN), ("(NOT {})", BOOLEAN), ("({} IS NOT TRUE)", BOOLEAN),
         ("({} IS FALSE)", BOOLEAN), ("({} LIKE 'a%')", TEXT), ("({} NOT LIKE '%')", TEXT), ("({} LIKE '_')", TEXT),
         ("({} < {})", INT, DOUBLE), ("({} = {})", DOUBLE, INT), ("({} <= {})", DATE, TIME), ("({} IS NULL)", LIST),
-        ("({} = {})", DECIMAL, INT), ("({} > {})", DECIMAL, DOUBLE), ("(CASE {} WHEN {} THEN true END)", INT, INT),
+        ("({} = {})", DECIMAL, INT), ("({} > {})", DECIMAL, DOUBLE), ("({} < {} * 1e-20)", DECIMAL, DOUBLE),
+        ("(CASE {} WHEN {} THEN true END)", INT, INT),
     ],
 }
 # Several operators without parentheses, which the parser must group by their precedence.

@@ -17,6 +17,7 @@ pub(crate) mod aggregates;
 pub(crate) mod array_literals;
 pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
+mod decimals_with_floats;
 mod duration_parts;
 mod equal_column_names;
 mod far_dates;
@@ -99,6 +100,8 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
 
 fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
+    let at = rules.iter().position(|rule| rule.name() == "type_coercion");
+    rules.insert(at.expect("DataFusion has this rule"), Arc::new(decimals_with_floats::PreferDoubles));
     rules.insert(0, Arc::new(far_dates::CompareFarDates));
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
     rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));
