@@ -14,6 +14,8 @@
 
 mod catalog;
 mod file_list;
+mod json_lines;
+mod parquet_columns;
 mod functions;
 mod rewrite;
 #[cfg(test)]

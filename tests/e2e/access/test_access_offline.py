@@ -341,7 +341,10 @@ def test_results_are_private(request, fixture):
         for call in (bob.s3.get_object, bob.s3.put_object, bob.s3.delete_object, bob.s3.create_multipart_upload):
             assert code(call, Bucket="private", Key=key) == "AccessDenied"
         assert code(bob.s3.copy_object, Bucket="files", Key="copy", CopySource=f"private/{key}") == "AccessDenied"
-    for table in ("default.mine", bob.external_table("s3://private/unloaded"), bob.external_table("s3://private", "")):
+    for table in ("default.mine", bob.external_table("s3://private/unloaded"), texts := bob.external_table("s3://private", "")):
+        # A table of texts reads the subdirectories too, which have Parquet files.
+        for key in [key for key in keys if "/" in key and table == texts]:
+            alice.s3.delete_object(Bucket="private", Key=key)
         assert "mine" in alice.query(f"SELECT * FROM {table}")
         assert "somebody else's query" in bob.refused_query(f"SELECT * FROM {table}")
     shared = {"Bucket": "files", "Key": f"{uuid.uuid4()}.csv"}

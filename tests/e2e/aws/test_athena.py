@@ -5,6 +5,7 @@ import io
 import time
 import uuid
 
+import pandas
 import pytest
 from botocore.exceptions import ClientError
 
@@ -392,6 +393,28 @@ def test_a_data_frame_builders_table(athena, s3):
     assert "TABLE_NOT_FOUND" in failure(athena, f"SELECT * FROM {name}")
     assert "TABLE_NOT_FOUND" in failure(athena, f"DROP TABLE {name}")
     assert ended(athena, start(athena, f"DROP TABLE IF EXISTS {name}"))["Status"]["State"] == "SUCCEEDED"
+
+
+def test_names_in_files_may_be_in_any_case(athena, s3):
+    def create(what):
+        assert ended(athena, start(athena, f"CREATE {what}"))["Status"]["State"] == "SUCCEEDED"
+
+    def table(name, columns, kind, files):
+        for key, body in files.items():
+            s3.put_object(Bucket="cases", Key=f"{name}/{key}", Body=body)
+        create(f"EXTERNAL TABLE default.{name} ({columns}) {kind} LOCATION 's3://cases/{name}/'")
+        return f"default.{name}"
+
+    found = lambda query: run(athena, s3, query).splitlines()[1]
+    create("TABLE default.capitals AS SELECT 7 AS UserId, count(*) AS Purchases")
+    assert found("SELECT * FROM default.capitals WHERE userid = 7") == '"7","1"'
+    files = {"a": b'{"customerId": 9007199254740993, "Tags": ["x"]}\n \n', "below/b": b'{"CUSTOMERID": 2}', "_hidden": b"no JSON"}
+    lines = table("json_cases", "customerId bigint, tags array<string>", "ROW FORMAT SERDE 'org.openx.data.jsonserde.JsonSerDe'", files)
+    assert found(f"SELECT sum(customerid), max(element_at(tags, 1)) FROM {lines}") == '"9007199254740995","x"'
+    file = pandas.DataFrame({"Label": [1], "score": [1.7]}).to_parquet()
+    scores = table("parquet_cases", "label bigint, score bigint", "STORED AS PARQUET", {"a": file})
+    assert found(f"SELECT label FROM {scores}") == '"1"'
+    assert "score is double in a file" in failure(athena, f"SELECT score FROM {scores}")
 
 
 def test_a_killed_query_has_failed_after_the_restart(tmp_path):

@@ -1,6 +1,6 @@
-//! A table of exactly the files that a caller was permitted to read.
+//! A table of the files below a directory, or of exactly those that a caller was permitted to read.
 //!
-//! A table of a directory would list it again, and read files that were added after the check.
+//! Listing the directory again for such a caller would read files that were added after the check.
 
 use std::sync::Arc;
 
@@ -14,14 +14,33 @@ use datafusion::logical_expr::{Expr, TableType};
 use datafusion::object_store::ObjectMeta;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
+use futures::TryStreamExt;
 
-/// Files below a directory. Those that a table of the directory would skip are not read.
+use super::parquet_columns::MatchColumns;
+
+/// Files below a directory. As in Athena, files and directories whose names begin with `_` or `.` are not read.
 #[derive(Debug)]
 pub(super) struct FileList {
     pub(super) directory: ListingTableUrl,
-    pub(super) files: Vec<ObjectMeta>,
+    /// `None` for all files.
+    pub(super) files: Option<Vec<ObjectMeta>>,
     pub(super) format: Arc<dyn FileFormat>,
     pub(super) schema: SchemaRef,
+}
+
+impl FileList {
+    async fn files_to_read(&self, state: &dyn Session) -> Result<Vec<PartitionedFile>> {
+        let (store, prefix) = (state.runtime_env().object_store(&self.directory)?, self.directory.prefix());
+        let files = match &self.files {
+            Some(files) => files.clone(),
+            None => store.list(Some(prefix)).try_collect().await?,
+        };
+        let is_read = |file: &ObjectMeta| {
+            let parts = file.location.prefix_match(prefix);
+            file.size > 0 && parts.is_some_and(|mut parts| parts.all(|part| !part.as_ref().starts_with(['_', '.'])))
+        };
+        Ok(files.into_iter().filter(is_read).map(PartitionedFile::from).collect())
+    }
 }
 
 #[tonic::async_trait]
@@ -41,9 +60,7 @@ impl TableProvider for FileList {
         _filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let is_flat = state.config_options().execution.listing_table_ignore_subdirectory;
-        let is_read = |file: &&ObjectMeta| file.size > 0 && self.directory.contains(&file.location, is_flat);
-        let files: Vec<_> = self.files.iter().filter(is_read).cloned().map(PartitionedFile::from).collect();
+        let files = self.files_to_read(state).await?;
         if files.is_empty() {
             return Ok(Arc::new(EmptyExec::new(datafusion::common::project_schema(&self.schema, projection)?)));
         }
@@ -51,6 +68,7 @@ impl TableProvider for FileList {
         let scan = FileScanConfigBuilder::new(self.directory.object_store(), source)
             .with_file_groups(FileGroup::new(files).split_files(state.config().target_partitions()))
             .with_projection_indices(projection.cloned())?
+            .with_expr_adapter(Some(Arc::new(MatchColumns)))
             .with_limit(limit);
         self.format.create_physical_plan(state, scan.build()).await
     }

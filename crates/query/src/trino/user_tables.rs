@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field, Schema};
+use arrow::datatypes::{DataType, Field, Fields, Schema};
 use datafusion::catalog::TableProvider;
 use datafusion::datasource::file_format::FileFormat;
 use datafusion::datasource::file_format::csv::CsvFormat;
-use datafusion::datasource::file_format::json::JsonFormat;
-use datafusion::datasource::listing::{ListingOptions, ListingTable, ListingTableConfig, ListingTableUrl};
+use datafusion::datasource::listing::ListingTableUrl;
 use datafusion::error::{DataFusionError, Result};
+use datafusion::functions::core::expr_fn::get_field;
+use datafusion::functions::string::expr_fn::btrim;
 use datafusion::logical_expr::{Expr, cast, ident, lit, when};
 use datafusion::object_store::ObjectMeta;
 use datafusion::prelude::SessionContext;
@@ -19,9 +20,15 @@ use url::Url;
 use super::file_list::FileList;
 use super::functions::csv_fields::CSV_FIELD;
 use super::functions::dates::TIMESTAMP_LITERAL;
+use super::json_lines;
 use crate::ListedTable;
 use crate::sql::WAREHOUSE_URL;
+use crate::sql::tables::computed_column::derive;
 use crate::sql::workarounds::file_statistics::parquet_format;
+
+/// The only column of a JSON file, before and after its lines are parsed.
+const LINE: &str = "granary_line";
+const ROW: &str = "granary_row";
 
 /// The format of the files of a user's table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +46,7 @@ pub enum UserFormat {
         /// Whether the first line of each file is a header.
         header: bool,
     },
-    /// Parquet. Columns are matched by name.
+    /// Parquet. Columns are matched by name, in any case.
     Parquet,
     /// JSON, with one object in each line.
     Json,
@@ -94,25 +101,30 @@ pub trait UserTables: Send + Sync + fmt::Debug {
 /// All fields of text files are read as texts and then converted, so that an empty field becomes null if it is no value
 /// of the column's type.
 pub(super) fn provider(context: &SessionContext, table: &UserTable) -> Result<Arc<dyn TableProvider>> {
-    let as_text = matches!(table.format, UserFormat::Csv { .. });
-    let kind = |kind: &DataType| if as_text { DataType::Utf8 } else { kind.clone() };
-    let fields = table.columns.iter().map(|(name, of)| Field::new(name, kind(of), true));
-    let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+    let columns: Fields = table.columns.iter().map(|(name, kind)| Field::new(name, kind.clone(), true)).collect();
+    let text = |name: &str| Field::new(name, DataType::Utf8, true);
+    let schema = Arc::new(Schema::new(match table.format {
+        UserFormat::Parquet => columns.clone(),
+        UserFormat::Csv { .. } => columns.iter().map(|column| text(column.name())).collect(),
+        UserFormat::Json => vec![text(LINE)].into(),
+    }));
     let (directory, format) = (location(&table.directory)?, format(&table.format, &schema));
-    let files: Arc<dyn TableProvider> = match table.files.clone() {
-        Some(files) => Arc::new(FileList { directory, files, format, schema }),
-        None => {
-            let options = ListingOptions::new(format).with_file_extension("");
-            let config = ListingTableConfig::new(directory).with_listing_options(options).with_schema(schema);
-            Arc::new(ListingTable::try_new(config)?)
+    let files = context.read_table(Arc::new(FileList { directory, files: table.files.clone(), format, schema }))?;
+    let rows = match table.format {
+        UserFormat::Parquet => files,
+        UserFormat::Csv { .. } => {
+            let columns = table.columns.iter().map(|(name, kind)| convert_field(context, name, kind, &table.format));
+            files.select(columns.collect::<Result<Vec<_>>>()?)?
+        }
+        UserFormat::Json => {
+            let row = DataType::Struct(columns.clone());
+            let row = derive("row", ident(LINE), DataType::Utf8, row, move |lines| json_lines::parse(lines, &columns));
+            let lines = files.filter(btrim(vec![ident(LINE), lit(" \t")]).not_eq(lit("")))?;
+            let columns = table.columns.iter().map(|(name, _)| get_field(ident(ROW), name.as_str()).alias(name));
+            lines.select([row.alias(ROW)])?.select(columns.collect::<Vec<_>>())?
         }
     };
-    let files = context.read_table(files)?;
-    if !as_text {
-        return Ok(files.into_view());
-    }
-    let columns = table.columns.iter().map(|(name, kind)| convert_field(context, name, kind, &table.format));
-    Ok(files.select(columns.collect::<Result<Vec<_>>>()?)?.into_view())
+    Ok(rows.into_view())
 }
 
 /// An expression that converts a field of a text file to the type of its column.
@@ -147,7 +159,8 @@ fn call(context: &SessionContext, name: &str, arguments: Vec<Expr>) -> Result<Ex
 fn format(format: &UserFormat, schema: &Schema) -> Arc<dyn FileFormat> {
     match format {
         UserFormat::Parquet => Arc::new(parquet_format(schema)),
-        UserFormat::Json => Arc::new(JsonFormat::default()),
+        // JSON has neither of these bytes, so each line is one field.
+        UserFormat::Json => Arc::new(CsvFormat::default().with_has_header(false).with_delimiter(1).with_quote(0xFF)),
         UserFormat::Csv { separator, quote, escape, header, null: _ } => Arc::new(
             CsvFormat::default()
                 .with_has_header(*header)
