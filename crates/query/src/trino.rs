@@ -14,9 +14,9 @@
 
 mod catalog;
 mod file_list;
+pub(crate) mod functions;
 mod json_lines;
 mod parquet_columns;
-mod functions;
 mod rewrite;
 #[cfg(test)]
 mod tests;

@@ -15,6 +15,7 @@ use datafusion::sql::parser::Statement;
 
 pub(crate) mod aggregates;
 pub(crate) mod array_literals;
+mod casts;
 pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
 mod decimals_with_floats;
@@ -102,6 +103,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
     let at = rules.iter().position(|rule| rule.name() == "type_coercion");
     rules.insert(at.expect("DataFusion has this rule"), Arc::new(decimals_with_floats::PreferDoubles));
+    rules.insert(0, Arc::new(casts::RepairCasts));
     rules.insert(0, Arc::new(far_dates::CompareFarDates));
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
     rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));

@@ -19,7 +19,7 @@ mod date_patterns;
 pub(crate) mod dates;
 pub(crate) mod greatest_least;
 mod json;
-mod json_path;
+pub(crate) mod json_path;
 pub(crate) mod numbers;
 mod regexp;
 mod sequence;

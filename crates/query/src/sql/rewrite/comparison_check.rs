@@ -8,7 +8,7 @@
 //! It compares intervals part by part, so a month would be longer than 45 days.
 //!
 //! The same pass refuses arrays as arguments of functions of texts, formats of `to_char` that would be returned as they are,
-//! and `AT TIME ZONE` of a time without a zone.
+//! `AT TIME ZONE` of a time without a zone, and the difference of such a time and a local time.
 
 use std::sync::{Arc, LazyLock};
 
@@ -84,6 +84,12 @@ impl Types<'_> {
             Expr::Case(Case { expr: Some(expr), when_then_expr, .. }) => {
                 self.check_all("=", expr, when_then_expr.iter().map(|(when, _)| when.as_ref()))
             }
+            Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) => {
+                self.check_difference([&**left, right])
+            }
+            Expr::ScalarFunction(call) if ["granary_subtract", "date_diff"].contains(&call.name()) => {
+                call.args.last_chunk().map_or(Ok(()), |times: &[Expr; 2]| self.check_difference(times.each_ref()))
+            }
             Expr::Cast(cast) => self.check_time_zone(&cast.expr, cast.field.data_type()),
             Expr::ScalarFunction(call) if call.func == datetime::to_char() => check_time_format(call.args.get(1)),
             Expr::ScalarFunction(call) if TEXT_FUNCTIONS.contains(&call.func) => {
@@ -109,6 +115,21 @@ impl Types<'_> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A time without a zone would count as UTC here, and not as the local time that it is in a comparison.
+    fn check_difference(&self, times: [&Expr; 2]) -> Result<()> {
+        let is_operation = |time: &Expr| {
+            matches!(time, Expr::BinaryExpr(_))
+                || matches!(time, Expr::ScalarFunction(call) if call.name().starts_with("granary_"))
+        };
+        let kinds = times.map(|time| (!is_operation(time)).then(|| self.of(time)).flatten());
+        let is_local = |kind: &DataType| matches!(kind, DataType::Timestamp(_, Some(zone)) if !["UTC", "+00:00"].contains(&zone.as_ref()));
+        let has_no_zone = |kind: &DataType| matches!(kind, DataType::Timestamp(_, None) | DataType::Date32);
+        if kinds.iter().flatten().any(is_local) && kinds.iter().flatten().any(has_no_zone) {
+            return plan_err!("only one time of a difference has a zone: cast the local time to a timestamp");
+        }
+        Ok(())
     }
 
     fn check(&self, operator: &str, left: &Expr, right: &Expr) -> Result<()> {

@@ -9,10 +9,11 @@
 use std::fmt::Write;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, StringArray};
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, StringArray};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float32Type, Float64Type, TimeUnit, TimestampMicrosecondType};
 use datafusion::common::ScalarValue;
+use datafusion::common::utils::base_type;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
@@ -184,6 +185,7 @@ impl Castable {
 
 /// Whether a value must be rounded before the cast.
 fn is_rounded(from: &DataType, to: &str) -> bool {
+    let from = base_type(from);
     to == "integer" && (from.is_floating() || from.is_decimal())
 }
 
@@ -218,6 +220,11 @@ impl ScalarUDFImpl for Castable {
         let is_number = from.is_numeric() || *from == DataType::Boolean;
         if matches!(to, "date" | "time" | "timestamp") && is_number {
             return Err(unsupported_cast(from, to));
+        }
+        if to == "array(varchar)"
+            && (base_type(from).is_floating() || matches!(base_type(from), DataType::Timestamp(..)))
+        {
+            return Err(unsupported_cast(from, "array(varchar): write transform(array, x -> CAST(x AS varchar))"));
         }
         Ok(Arc::clone(&args.arg_fields[0]))
     }
@@ -301,6 +308,10 @@ fn rounded(array: &ArrayRef) -> Result<ArrayRef> {
         DataType::Float32 => Arc::new(array.as_primitive::<Float32Type>().unary::<_, Float32Type>(f32::round)),
         DataType::Decimal128(precision, _) => {
             cast(&cast(array, &DataType::Decimal128(*precision, 0))?, array.data_type())?
+        }
+        DataType::List(_) => {
+            let (element, offsets, values, nulls) = array.as_list::<i32>().clone().into_parts();
+            Arc::new(ListArray::try_new(element, offsets, rounded(&values)?, nulls)?)
         }
         _ => Arc::clone(array),
     })

@@ -38,12 +38,9 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
 fn json_parse(arguments: &[ArrayRef]) -> Result<ArrayRef> {
     let values = texts(&arguments[0])?;
     let parsed = values.iter().map(|text| match text {
-        Some(text) => match serde_json::from_str::<Value>(text) {
-            Ok(mut value) => {
-                value.sort_all_objects();
-                Ok(Some(value.to_string()))
-            }
-            Err(_) => Err(invalid_argument(format!("Cannot convert value to JSON: '{text}'"))),
+        Some(text) => match json_path::parse(text) {
+            Some(json) => Ok(Some(json_path::canonical(json))),
+            None => Err(invalid_argument(format!("Cannot convert value to JSON: '{text}'"))),
         },
         None => Ok(None),
     });
@@ -67,17 +64,10 @@ fn json_array_length(arguments: &[ArrayRef]) -> Result<ArrayRef> {
 fn json_array_get(arguments: &[ArrayRef]) -> Result<ArrayRef> {
     let (values, at) = (texts(&arguments[0])?, integers(&arguments[1])?);
     let found = values.iter().zip(&at).map(|(text, at)| {
-        let (mut values, at) = (json_array(text)?, at?);
+        let (values, at) = (json_path::elements(json_path::parse(text?)?)?, at?);
         let from = if at < 0 { i64::try_from(values.len()).ok()? + at } else { at };
-        let found = usize::try_from(from).ok().filter(|at| *at < values.len())?;
-        match values.swap_remove(found) {
-            Value::Null => None,
-            Value::String(text) => Some(text),
-            mut value => {
-                value.sort_all_objects();
-                Some(value.to_string())
-            }
-        }
+        let found = values.get(usize::try_from(from).ok()?)?;
+        if found.get().starts_with(['"', 'n']) { json_path::unquoted(found) } else { Some(json_path::canonical(found)) }
     });
     Ok(Arc::new(found.collect::<StringArray>()))
 }

@@ -1,6 +1,9 @@
 //! Finds values in JSON documents by paths such as `$.a.b[0]["c"]`.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 /// The scalar at a path, as text. `None` if there is no value, if it is null, a list or an object, or if the document
 /// is no JSON.
@@ -8,12 +11,12 @@ use serde_json::Value;
 /// # Errors
 /// When the path is invalid.
 pub(super) fn scalar(document: &str, path: &str) -> Result<Option<String>, String> {
-    Ok(match find(document, path)? {
-        Some(Value::String(text)) => Some(text),
-        Some(Value::Bool(value)) => Some(value.to_string()),
-        Some(Value::Number(number)) => Some(number.to_string()),
-        _ => None,
-    })
+    Ok(find(document, path)?.filter(|json| !json.get().starts_with(['[', '{'])).and_then(unquoted))
+}
+
+/// The content of a text, or else the JSON as it was written. `None` for null.
+pub(crate) fn unquoted(json: &RawValue) -> Option<String> {
+    serde_json::from_str::<Option<String>>(json.get()).unwrap_or_else(|_| Some(json.get().to_owned()))
 }
 
 /// The value at a path, as JSON. `None` if there is none.
@@ -21,20 +24,44 @@ pub(super) fn scalar(document: &str, path: &str) -> Result<Option<String>, Strin
 /// # Errors
 /// When the path is invalid.
 pub(super) fn value(document: &str, path: &str) -> Result<Option<String>, String> {
-    let Some(mut value) = find(document, path)? else { return Ok(None) };
-    // Equal values must have equal texts.
-    value.sort_all_objects();
-    Ok(Some(value.to_string()))
+    Ok(find(document, path)?.map(canonical))
 }
 
-fn find(document: &str, path: &str) -> Result<Option<Value>, String> {
+/// A document whose depth is within the limit of the parser; `None` for any other text.
+pub(crate) fn parse(document: &str) -> Option<&RawValue> {
+    serde_json::from_str::<Value>(document).and_then(|_| serde_json::from_str(document)).ok()
+}
+
+/// The elements of an array; `None` for other values.
+pub(crate) fn elements(json: &RawValue) -> Option<Vec<&RawValue>> {
+    serde_json::from_str(json.get()).ok()
+}
+
+fn members(json: &RawValue) -> Option<BTreeMap<String, &RawValue>> {
+    serde_json::from_str(json.get()).ok()
+}
+
+/// The JSON with sorted members and without spaces, so that equal values have equal texts. Integers keep all their digits.
+pub(super) fn canonical(json: &RawValue) -> String {
+    if let Some(members) = members(json) {
+        let members = members.into_iter().map(|(name, value)| format!("{}:{}", Value::String(name), canonical(value)));
+        format!("{{{}}}", members.collect::<Vec<_>>().join(","))
+    } else if let Some(elements) = elements(json) {
+        format!("[{}]", elements.into_iter().map(canonical).collect::<Vec<_>>().join(","))
+    } else {
+        let value =
+            serde_json::from_str::<Value>(json.get()).ok().filter(|_| json.get().contains(['"', '.', 'e', 'E']));
+        value.map_or_else(|| json.get().to_owned(), |value| value.to_string())
+    }
+}
+
+fn find<'a>(document: &'a str, path: &str) -> Result<Option<&'a RawValue>, String> {
     let segments = parse_path(path).ok_or_else(|| format!("INVALID_FUNCTION_ARGUMENT: Invalid JSON path: '{path}'"))?;
-    let Ok(mut value) = serde_json::from_str::<Value>(document) else { return Ok(None) };
-    let found = segments.iter().try_fold(&mut value, |value, segment| match segment {
-        Segment::Member(name) => value.get_mut(name),
-        Segment::Element(index) => value.get_mut(index),
-    });
-    Ok(found.map(Value::take))
+    let step = |json: &'a RawValue, segment: &Segment| match segment {
+        Segment::Member(name) => members(json)?.remove(name),
+        Segment::Element(index) => elements(json)?.get(*index).copied(),
+    };
+    Ok(parse(document).and_then(|json| segments.iter().try_fold(json, step)))
 }
 
 /// A part of a path.

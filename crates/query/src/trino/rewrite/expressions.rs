@@ -9,16 +9,18 @@
 //! * `AT TIME ZONE`: becomes a call of `at_timezone`, which refuses other zones than UTC.
 
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArguments, Ident, ObjectName, Subscript,
+    AccessExpr, ArrayElemTypeDef, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArguments, Subscript,
     UnaryOperator, Value, ValueWithSpan,
 };
 
 use crate::sql::functions::arithmetic::rewrite_negation;
-use crate::sql::rewrite::ast::{argument, call, null, number, text};
+use crate::sql::rewrite::ast::{argument, call, lambda, null, number, text};
 use crate::trino::functions::arrays::SUBSCRIPT;
 use crate::trino::functions::casts::{CASTABLE, VARCHAR};
 use crate::trino::functions::dates::ROUND_TIME;
 
+/// The parameter of a lambda that casts the elements of an array.
+const ELEMENT: &str = "granary_element";
 /// What Java takes for white space.
 const WHITE_SPACE: &str = " \t\n\x0b\x0c\r\x1c\x1d\x1e\x1f\u{1680}\u{2000}\u{2001}\u{2002}\u{2003}\u{2004}\u{2005}\u{2006}\
                            \u{2008}\u{2009}\u{200a}\u{2028}\u{2029}\u{205f}\u{3000}";
@@ -41,6 +43,17 @@ pub(crate) fn rewrite(expr: &mut Expr) {
             cast(expr);
             *expr = call(ROUND_TIME, vec![std::mem::replace(expr, null()), digits]);
         }
+        Expr::Cast {
+            data_type: DataType::Array(ArrayElemTypeDef::Parenthesis(element) | ArrayElemTypeDef::AngleBracket(element)),
+            expr: array,
+            kind,
+            ..
+        } if matches!(**element, DataType::Timestamp(Some(_), _) | DataType::Varchar(Some(_))) => {
+            let (value, data_type) = (Box::new(Expr::Identifier(ELEMENT.into())), DataType::clone(element));
+            let mut cast = Expr::Cast { kind: kind.clone(), expr: value, data_type, array: false, format: None };
+            rewrite(&mut cast);
+            *expr = call("array_transform", vec![std::mem::replace(array.as_mut(), null()), lambda(ELEMENT, cast)]);
+        }
         Expr::Cast { .. } => cast(expr),
         Expr::UnaryOp { op: UnaryOperator::Minus, .. } => rewrite_negation(expr),
         Expr::Extract { field, expr: time, .. } => {
@@ -60,7 +73,9 @@ pub(crate) fn rewrite(expr: &mut Expr) {
 
 fn cast(expr: &mut Expr) {
     let Expr::Cast { kind, expr: value, data_type, .. } = expr else { return };
-    cast_json(value);
+    if !matches!(data_type, DataType::Array(_)) {
+        cast_json(value);
+    }
     if let Some(length) = varchar(data_type) {
         let value = std::mem::replace(value.as_mut(), null());
         let length = length.map(|length| number(&length.to_string()));
@@ -78,11 +93,14 @@ fn cast(expr: &mut Expr) {
         }
         DataType::Date => "date",
         DataType::Time(..) => "time",
-        DataType::TinyInt(_)
-        | DataType::SmallInt(_)
-        | DataType::Int(_)
-        | DataType::Integer(_)
-        | DataType::BigInt(_) => "integer",
+        DataType::Array(ArrayElemTypeDef::Parenthesis(element) | ArrayElemTypeDef::AngleBracket(element)) => {
+            match element {
+                element if is_integer(element) => "integer",
+                element if varchar(element).is_some() => "array(varchar)",
+                _ => return,
+            }
+        }
+        kind if is_integer(kind) => "integer",
         _ => return,
     };
     // Text literals need no conversion before the cast.
@@ -91,6 +109,11 @@ fn cast(expr: &mut Expr) {
         let inner = std::mem::replace(value.as_mut(), null());
         **value = call(CASTABLE, vec![inner, text(target)]);
     }
+}
+
+fn is_integer(kind: &DataType) -> bool {
+    use DataType::{BigInt, Int, Integer, SmallInt, TinyInt};
+    matches!(kind, TinyInt(_) | SmallInt(_) | Int(_) | Integer(_) | BigInt(_))
 }
 
 /// `None` if the type is not `varchar`. Otherwise its length, if it has one.
@@ -105,11 +128,9 @@ fn varchar(kind: &DataType) -> Option<Option<u64>> {
 
 /// Trino casts the value inside of a JSON document. Here JSON is text, so `json_extract_scalar` must return the value.
 fn cast_json(cast: &mut Expr) {
-    if let Expr::Function(function) = cast
-        && let [part] = function.name.0.as_slice()
-        && part.as_ident().is_some_and(|name| name.value.eq_ignore_ascii_case("json_extract"))
-    {
-        function.name = ObjectName::from(Ident::new("json_extract_scalar"));
+    let is_json = |name: &str| ["json_extract", "json_parse"].iter().any(|json| name.eq_ignore_ascii_case(json));
+    if matches!(cast, Expr::Function(function) if is_json(&function.name.to_string())) {
+        *cast = call("json_extract_scalar", vec![std::mem::replace(cast, null()), text("$")]);
     }
 }
 

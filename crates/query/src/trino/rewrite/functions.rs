@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(rewritten("SELECT substring(a FROM 2)"), "SELECT granary_substr(a, 2)");
         assert_eq!(
             rewritten("SELECT cast(json_extract(a, '$.b') AS double)"),
-            "SELECT CAST(json_extract_scalar(a, '$.b') AS DOUBLE)"
+            "SELECT CAST(json_extract_scalar(json_extract(a, '$.b'), '$') AS DOUBLE)"
         );
         assert_eq!(
             rewritten("SELECT cast(x AS timestamp)"),

@@ -1,0 +1,121 @@
+//! Repairs four kinds of casts.
+//!
+//! DataFusion 55 casts a text to an array by making it the only element, so the usual way to unnest JSON gives one row. It casts a
+//! local time to a timestamp without a zone by going back to UTC, although casts to dates and times stay local. And it writes a
+//! timestamp with a `T`, which sorts after the space of every other database's texts. It does not read
+//! `2024-01-01 10:00`, `1e2` or a text with spaces around it, so `TRY_CAST` gives null.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, ListArray, StringArray};
+use arrow::buffer::OffsetBuffer;
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::DataType;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result, exec_err, plan_err};
+use datafusion::functions::datetime::expr_fn::to_local_time;
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
+use datafusion::optimizer::AnalyzerRule;
+
+use crate::sql::rewrite::expressions::rewrite_expressions;
+use crate::sql::tables::computed_column::derive;
+use crate::trino::functions::json_path;
+use crate::type_name;
+
+/// The analyzer rule. It must run before the coercion of types, which adds casts of its own.
+#[derive(Debug)]
+pub(super) struct RepairCasts;
+
+impl AnalyzerRule for RepairCasts {
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        rewrite_expressions(plan, &|expr| matches!(expr, Expr::Cast(_) | Expr::TryCast(_)), &repair)
+    }
+
+    fn name(&self) -> &'static str {
+        "repair_casts"
+    }
+}
+
+/// Converts the value of a cast, so that the cast itself has nothing left to get wrong.
+fn repair(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    let safe = matches!(cast, Expr::TryCast(_));
+    let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) = &mut cast else {
+        return Ok(Transformed::no(cast));
+    };
+    let to = field.data_type().clone();
+    let is_parsed = to.is_decimal() || matches!(to, DataType::Timestamp(..) | DataType::Date32);
+    let is_affected = matches!(to, DataType::List(_)) || is_parsed || to.is_string();
+    let from = if is_affected { value.get_type(schema).unwrap_or(DataType::Null) } else { DataType::Null };
+    **value = match (&from, &to) {
+        (_, DataType::List(_)) if from.is_string() => {
+            let name = format!("granary_{}json_{}", if safe { "try_" } else { "" }, type_name(&to));
+            derive(&name, std::mem::take(value), DataType::Utf8, to.clone(), move |json| from_json(json, &to, safe))
+        }
+        (_, DataType::List(_)) if from.is_primitive() => {
+            return plan_err!("cannot cast {} to an array: write ARRAY[x]", type_name(&from));
+        }
+        _ if is_parsed && from.is_string() => {
+            derive("granary_usual_form", std::mem::take(value), from.clone(), from, in_usual_form)
+        }
+        (DataType::Timestamp(_, Some(zone)), DataType::Timestamp(_, None))
+            if !["UTC", "+00:00"].contains(&zone.as_ref()) =>
+        {
+            to_local_time(vec![std::mem::take(value)])
+        }
+        (DataType::Timestamp(_, None), _) if to.is_string() => {
+            derive("granary_text", std::mem::take(value), from, DataType::Utf8, with_space)
+        }
+        _ => return Ok(Transformed::no(cast)),
+    };
+    Ok(Transformed::yes(cast))
+}
+
+/// The texts without spaces around them, with the seconds of a time, and without the exponent of a number.
+fn in_usual_form(texts: &ArrayRef) -> Result<ArrayRef> {
+    let changed = |text: &str| {
+        let trimmed = text.trim();
+        match trimmed.as_bytes() {
+            [_, _, _, _, b'-', _, _, b'-', _, _, _, _, _, b':', _, _] => Some(format!("{trimmed}:00")),
+            _ if trimmed.contains(['e', 'E'])
+                && let Ok(number) = trimmed.parse::<f64>() =>
+            {
+                Some(number.to_string())
+            }
+            _ => (trimmed.len() < text.len()).then(|| trimmed.to_owned()),
+        }
+    };
+    let plain = arrow::compute::cast(texts, &DataType::Utf8)?;
+    if plain.as_string::<i32>().iter().flatten().all(|text| changed(text).is_none()) {
+        return Ok(Arc::clone(texts));
+    }
+    let usual = plain.as_string::<i32>().iter().map(|text| changed(text?).or_else(|| text.map(str::to_owned)));
+    Ok(arrow::compute::cast(&usual.collect::<StringArray>(), texts.data_type())?)
+}
+
+fn with_space(times: &ArrayRef) -> Result<ArrayRef> {
+    let texts = arrow::compute::cast(times, &DataType::Utf8)?;
+    let texts = texts.as_string::<i32>().iter().map(|text| Some(text?.replace('T', " ")));
+    Ok(Arc::new(texts.collect::<StringArray>()))
+}
+
+/// Converts texts to `kind`. The texts of arrays are JSON. With `safe`, a text that cannot be converted gives null.
+fn from_json(texts: &ArrayRef, kind: &DataType, safe: bool) -> Result<ArrayRef> {
+    let DataType::List(element) = kind else {
+        return Ok(cast_with_options(texts, kind, &CastOptions { safe, ..CastOptions::default() })?);
+    };
+    let (mut lengths, mut is_valid, mut values) = (Vec::new(), Vec::new(), Vec::new());
+    for text in texts.as_string::<i32>() {
+        let text = text.filter(|text| text.trim() != "null");
+        let elements = text.and_then(json_path::parse).and_then(json_path::elements);
+        if let (Some(text), None, false) = (text, &elements, safe) {
+            return exec_err!("only the text of a JSON array can be cast to an array, split other texts: '{text}'");
+        }
+        is_valid.push(elements.is_some());
+        lengths.push(elements.as_ref().map_or(0, Vec::len));
+        values.extend(elements.into_iter().flatten().map(json_path::unquoted));
+    }
+    let values = from_json(&(Arc::new(StringArray::from(values)) as ArrayRef), element.data_type(), safe)?;
+    let offsets = OffsetBuffer::from_lengths(lengths);
+    Ok(Arc::new(ListArray::try_new(Arc::clone(element), offsets, values, Some(is_valid.into()))?))
+}
