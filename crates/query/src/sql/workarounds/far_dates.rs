@@ -1,4 +1,4 @@
-//! Compares a date with a timestamp in the timestamp's own unit.
+//! Compares or combines a date with a timestamp in the timestamp's own unit.
 //!
 //! DataFusion 55 converts both to nanoseconds, which end in the year 2262. So `valid_to > t` fails for the usual open end,
 //! December 31, 9999.
@@ -29,6 +29,7 @@ impl AnalyzerRule for CompareFarDates {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         let compares = |expr: &Expr| match expr {
             Expr::BinaryExpr(BinaryExpr { op, .. }) => COMPARING.contains(op),
+            Expr::ScalarFunction(call) => ["coalesce", "greatest", "least", "nvl"].contains(&call.name()),
             other => matches!(other, Expr::Between(_)),
         };
         rewrite_expressions(plan, &compares, &|expr, schema| Ok(cast_dates(expr, schema)))
@@ -40,19 +41,23 @@ impl AnalyzerRule for CompareFarDates {
 }
 
 fn cast_dates(mut comparison: Expr, schema: &DFSchema) -> Transformed<Expr> {
-    let operands = match &mut comparison {
+    let is_call = matches!(comparison, Expr::ScalarFunction(_));
+    let operands: Vec<&mut Expr> = match &mut comparison {
         Expr::BinaryExpr(BinaryExpr { left, right, .. }) => vec![left, right],
         Expr::Between(Between { expr, low, high, .. }) => vec![expr, low, high],
+        Expr::ScalarFunction(call) => call.args.iter_mut().collect(),
         _ => Vec::new(),
     };
     // The result of an operator is no time here, and determining the types of long chains would be slow.
     let kind = |operand: &Expr| (!matches!(operand, Expr::BinaryExpr(_))).then(|| operand.get_type(schema).ok())?;
     let kinds: Vec<Option<DataType>> = operands.iter().map(|operand| kind(operand)).collect();
     let time = kinds.iter().flatten().find(|kind| matches!(kind, DataType::Timestamp(..)));
+    // A function would return the nanosecond that stands for a far date.
+    let time = time.filter(|kind| !is_call || !matches!(kind, DataType::Timestamp(TimeUnit::Nanosecond, _)));
     let mut is_changed = false;
     for (operand, kind) in operands.into_iter().zip(&kinds) {
         if let (Some(DataType::Date32), Some(time)) = (kind, time) {
-            **operand = to_timestamp(std::mem::take(&mut **operand), time.clone());
+            *operand = to_timestamp(std::mem::take(operand), time.clone());
             is_changed = true;
         }
     }
