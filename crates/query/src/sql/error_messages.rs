@@ -43,6 +43,26 @@ const OPERATORS: [(&str, &str); 6] = [
     ("granary_modulo", "%"),
     ("granary_subscript", "[]"),
 ];
+/// Parts of messages about valid SQL that DataFusion lacks, and what to write instead.
+const ALTERNATIVES: [(&str, &str); 17] = [
+    ("'+' cannot be applied to date, bigint", "write date_add('day', n, date)"),
+    ("'-' cannot be applied to date, bigint", "write date_add('day', -n, date)"),
+    ("'-' cannot be applied to date, integer", "write date_add('day', -n, date)"),
+    ("Aggregate ORDER BY is not implemented for window", "write the order in OVER, with a frame of all rows"),
+    ("Operator ->", "write json_extract_scalar(json, '$.name')"),
+    ("Unsupported SQL type JSON", "JSON is a text here, so write varchar"),
+    ("table function 'unnest' not found", "write CROSS JOIN UNNEST(array), without LATERAL"),
+    ("Arguments must be literals", "write UNNEST(sequence(first, last))"),
+    ("must be an INTEGER or NULL, got Column", "write UNNEST(sequence(first, last))"),
+    ("Invalid function 'mode'", "count the values with GROUP BY, and take max_by(value, n)"),
+    ("Invalid function 'age'", "write date_diff('month', earlier, later)"),
+    ("function granary_percentile does not take", "write one call for each fraction"),
+    ("function from_unixtime does not take (double)", "write to_timestamp(seconds)"),
+    ("function substr does not take (varchar, varchar)", "write regexp_extract(text, pattern)"),
+    ("input contains invalid characters", "a format is written like '%Y-%m-%d %H:%M:%S'"),
+    ("Overflow converting", "nanoseconds end in the year 2262, so write CAST('…' AS timestamp(6))"),
+    ("COUNT DISTINCT with multiple arguments", "write count(DISTINCT (a, b))"),
+];
 /// The longest message, in characters. Longer ones contain a plan or a list of signatures.
 const CHARS_MAX: usize = 1_000;
 
@@ -65,6 +85,14 @@ pub(crate) fn failed_condition(message: &str) -> Option<String> {
 
 /// Translates a message for users.
 pub(crate) fn for_users(message: &str) -> String {
+    let message = translate(message);
+    match ALTERNATIVES.iter().find(|(part, _)| message.contains(part)) {
+        Some((_, advice)) => format!("{}: {advice}", message.lines().next().unwrap_or_default().trim_end_matches('.')),
+        None => message,
+    }
+}
+
+fn translate(message: &str) -> String {
     let known = function_mismatch(message).or_else(|| operator_mismatch(message)).or_else(|| invalid_regex(message));
     if let Some(translated) = known {
         return translated;
