@@ -13,6 +13,8 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{Analyzer, AnalyzerRule, ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
 use datafusion::sql::parser::Statement;
 
+use super::rewrite::visitor::rewrite_statement;
+
 pub(crate) mod aggregates;
 pub(crate) mod array_literals;
 mod casts;
@@ -49,6 +51,7 @@ mod range_frames;
 mod recursive_queries;
 mod rounded_floats;
 mod row_comparisons;
+mod select_references;
 mod set_operations;
 mod sorted_functions;
 mod string_views;
@@ -64,6 +67,8 @@ mod window_aggregates;
 /// For a clause that DataFusion would get wrong, and that cannot be repaired.
 pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     ignored_clauses::resolve(statement)?;
+    let _ = rewrite_statement(statement, &mut select_references::SelectReferences);
+    let _ = rewrite_statement(statement, &mut misread_syntax::WideFloats);
     lateral_unnest::add_arrays(statement);
     recursive_queries::wrap_steps(statement)?;
     patterns::repair(statement)?;

@@ -1,11 +1,27 @@
-//! Refuses `x ^ 2` and `1_000`.
+//! Refuses `x ^ 2` and `1_000`, and takes `float` for a double.
 //!
 //! DataFusion 55 computes an exclusive or for `^`, even of doubles, where PostgreSQL and DuckDB compute a power. sqlparser 0.62
-//! reads `1_000` as 1 with the alias `_000`, `0b11` as 0, and `0x10` as a binary value.
+//! reads `1_000` as 1 with the alias `_000`, `0b11` as 0, and `0x10` as a binary value. A `float` of DataFusion has 32 bits, which cannot hold
+//! a time in seconds; that of PostgreSQL has 64.
 
-use datafusion::sql::sqlparser::ast::Expr;
+use datafusion::sql::sqlparser::ast::{DataType, ExactNumberInfo, Expr};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
+
+use crate::sql::rewrite::visitor::Rewriter;
+
+/// Makes a cast to `float` a cast to `double`, unless it asks for at most 24 bits of precision.
+pub(super) struct WideFloats;
+
+impl Rewriter for WideFloats {
+    fn leave_expression(&mut self, expr: &mut Expr) {
+        if let Expr::Cast { data_type, .. } = expr
+            && matches!(data_type, DataType::Float(ExactNumberInfo::None | ExactNumberInfo::Precision(25..)))
+        {
+            *data_type = DataType::DoublePrecision;
+        }
+    }
+}
 
 /// An error if the next operator is `^`.
 pub(crate) fn refuse_caret(parser: &Parser) -> Option<Result<Expr, ParserError>> {
