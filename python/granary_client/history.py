@@ -20,7 +20,7 @@ class DataLoss:
     Attributes:
         lost_events: For each change log with lost events, by its name in the column `granary_stream`: the sequence numbers
             among which they are. Events of other groups have numbers in that range too.
-        has_lost_loads: The table has fewer loads than were committed.
+        has_lost_loads: The table lacks a load, an import, a purge or a change of its retention.
         accepted: The call has accepted the loss. False for a dry run, and if nothing is missing.
     """
 

@@ -80,6 +80,9 @@ impl Auditor {
             None => open_existing(&self.warehouse, group, &watermarks).await?,
         };
         check_history(&mut table, &watermarks).await?;
+        if !is_unchanged {
+            self.warehouse.check_witness(group, Some(&table)).await.map_err(failed)?;
+        }
         table.evolve_schema(group).await.map_err(failed)?;
         if !is_unchanged || self.publisher.iceberg.is_failing(group.id) {
             self.publisher.queue(&table);

@@ -16,9 +16,9 @@ impl Context {
     /// Opens a group's table, and creates it if it never had one.
     ///
     /// # Errors
-    /// `Corrupt` if it has lost acknowledged events or loads: files that its log does not name may be their only copy.
+    /// `Corrupt` if it has lost acknowledged events or other changes: files that its log does not name may be their only copy.
     pub(crate) async fn intact_table(&self, group: &FeatureGroup) -> Result<OfflineTable, Error> {
-        self.warehouse.check_loads(group, None).await?;
+        self.warehouse.check_witness(group, None).await?;
         match self.find_lost_events(group).await? {
             (_, lost) if !lost.is_empty() => {
                 Err(granary_offline_store::Error::EventsLost { group: group.name.clone() }.into())
@@ -45,8 +45,8 @@ impl Context {
         Box::pin(async move {
             let group = self.query.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
             let (_, moves) = self.find_lost_events(&group).await?;
-            let has_lost_loads = match self.warehouse.check_loads(&group, None).await {
-                Err(granary_offline_store::Error::LoadsLost { .. }) => true,
+            let has_lost_loads = match self.warehouse.check_witness(&group, None).await {
+                Err(granary_offline_store::Error::ChangesLost { .. }) => true,
                 checked => checked.map(|()| false)?,
             };
             let accepted = !request.dry_run && (has_lost_loads || !moves.is_empty());
@@ -85,7 +85,7 @@ impl Context {
             );
         }
         if has_lost_loads {
-            self.warehouse.forget_loads(group).await?;
+            self.warehouse.accept_lost_changes(group).await?;
         }
         Ok(())
     }

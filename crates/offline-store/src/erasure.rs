@@ -254,7 +254,7 @@ impl OfflineTable {
         let (attempts, before) = (self.warehouse.settings().commit_attempts_max, self.version());
         for _ in 0..attempts {
             let fence = Action::Txn(Transaction::new(TRANSACTION, (self.version() + 1).cast_signed()));
-            self.try_commit(vec![fence], DeltaOperation::Delete { predicate: None }).await?;
+            self.try_commit_witnessed(vec![fence], DeltaOperation::Delete { predicate: None }).await?;
             if let Some(version) = self.last_erasure().await?.filter(|version| *version > before) {
                 return Ok(version);
             }

@@ -232,9 +232,11 @@ pub enum Error {
         /// The path of the rewritten file below the table.
         path: String,
     },
-    /// The table was deleted or replaced by an older copy, and lacks loads that were acknowledged.
-    #[error("the table of {group} has lost acknowledged loads: restore it, or see `granary offline accept-data-loss`")]
-    LoadsLost {
+    /// The table was deleted or replaced by an older copy, and lacks a change that no shard knows of.
+    #[error(
+        "the table of {group} has lost acknowledged loads, imports, purges or settings: restore it, or see `granary offline accept-data-loss`"
+    )]
+    ChangesLost {
         /// The name of the feature group.
         group: String,
     },
@@ -283,7 +285,7 @@ impl Error {
             Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
                 ErrorKind::Conflict
             }
-            Self::LoadsLost { .. } | Self::EventsLost { .. } => ErrorKind::Corrupt,
+            Self::ChangesLost { .. } | Self::EventsLost { .. } => ErrorKind::Corrupt,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,
             Self::TableMismatch { .. } | Self::Arrow(_) | Self::Parquet(_) | Self::TaskDied => ErrorKind::Internal,
         }

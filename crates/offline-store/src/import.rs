@@ -281,6 +281,7 @@ impl OfflineTable {
         if files.is_empty() {
             return Ok(());
         }
+        self.warehouse.check_witness(&self.group, Some(self)).await?;
         let (attempts, checked_at) = (self.warehouse.settings().commit_attempts_max, self.version());
         for _ in 0..attempts {
             let (committed, mut removed) = (self.committed_files()?, None);
@@ -304,7 +305,7 @@ impl OfflineTable {
                 .zip(stamps)
                 .map(|(file, stamp)| file.to_add(stamp, ttl_seconds, committed.get(file.path())));
             let actions = adds.map(Action::Add).collect();
-            self.try_commit(actions, append_operation()).await?;
+            self.try_commit_witnessed(actions, append_operation()).await?;
         }
         Err(Error::Busy { attempts })
     }

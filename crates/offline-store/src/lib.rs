@@ -52,6 +52,7 @@ mod table_file;
 mod time_travel;
 mod vacuum;
 mod warehouse;
+mod witness;
 
 pub use erasure::{ErasureSummary, RemainingFile};
 pub use error::Error;

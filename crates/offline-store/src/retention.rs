@@ -163,6 +163,7 @@ impl OfflineTable {
             if self.retention()?.is_none() {
                 return Ok(0);
             }
+            self.warehouse.check_witness(&self.group, Some(self)).await?;
             let imported = self.plan_optimize(OptimizeScope::ImportedFiles)?;
             self.optimize(&imported, &|_| true).await?;
             let old = self.expired_files()?;
@@ -217,7 +218,7 @@ impl OfflineTable {
         let metadata = self.delta.snapshot()?.metadata().clone().add_config_key(key.to_owned(), value.clone());
         let action = Action::Metadata(metadata.map_err(DeltaTableError::from)?);
         let operation = DeltaOperation::SetTableProperties { properties: [(key.to_owned(), value)].into() };
-        self.try_commit(vec![action], operation).await.map(drop)
+        self.try_commit_witnessed(vec![action], operation).await
     }
 
     /// The earliest event time that the retention keeps now.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use deltalake_core::kernel::{Action, Transaction};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use granary_types::{FeatureGroup, WriteStamp};
+use granary_types::WriteStamp;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::blocking::run_blocking;
 use crate::table::append_operation;
-use crate::{Error, OfflineTable, Warehouse};
+use crate::{Error, OfflineTable};
 
 const DIRECTORY: &str = "_granary/loads";
 /// The application transaction whose version is the number of the present document.
@@ -216,13 +216,11 @@ impl OfflineTable {
         let attempts = self.warehouse.settings().commit_attempts_max;
         for _ in 0..attempts {
             let transaction = Action::Txn(Transaction::new(TRANSACTION, number));
-            self.try_commit(actions.iter().cloned().chain([transaction]).collect(), append_operation()).await?;
+            self.try_commit_witnessed(actions.iter().cloned().chain([transaction]).collect(), append_operation())
+                .await?;
             let committed = self.load_history_number().await?;
             if committed != base || self.last_erasure().await? != erasure {
                 self.delete_old_load_histories(committed).await;
-                if let Err(error) = self.warehouse.note_loads(&self.group, committed >> RANDOM_BITS).await {
-                    tracing::warn!(%error, table = %self.url(), "note the load outside of the table");
-                }
                 return Ok(());
             }
         }
@@ -243,60 +241,6 @@ impl OfflineTable {
         if let Err(error) = delete.await {
             tracing::warn!(%error, table = %self.url(), "delete old load histories, the next load tries again");
         }
-    }
-}
-
-/// No shard knows of loads. So the number of a table's load documents is also kept outside of the table, and shows that the
-/// table was deleted or replaced by an older copy.
-impl Warehouse {
-    /// Checks that the newest version of a group's table has all loads. `table` may be any version of it.
-    ///
-    /// # Errors
-    /// [`Error::LoadsLost`], [`Error::ObjectStore`], [`Error::Table`].
-    pub fn check_loads<'a>(
-        &'a self,
-        group: &'a FeatureGroup,
-        table: Option<&'a OfflineTable>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            let noted = match self.object_store().get(&self.loads_note(group)?).await {
-                Err(object_store::Error::NotFound { .. }) if table.is_none() => return self.check_not_emptied().await,
-                Err(object_store::Error::NotFound { .. }) => return Ok(()),
-                found => found?.bytes().await?,
-            };
-            let noted: i64 = serde_json::from_slice(&noted).unwrap_or(i64::MAX);
-            let has_all =
-                async |table: &OfflineTable| Ok::<_, Error>(table.load_history_number().await? >> RANDOM_BITS >= noted);
-            if let Some(table) = table
-                && has_all(table).await?
-            {
-                return Ok(());
-            }
-            match self.existing_table(group).await? {
-                Some(newest) if has_all(&newest).await? => Ok(()),
-                _ => Err(Error::LoadsLost { group: group.name.clone() }),
-            }
-        })
-    }
-
-    /// Forgets the loads of a group, because its table is dropped, or an operator accepts that they are lost.
-    ///
-    /// # Errors
-    /// [`Error::ObjectStore`].
-    pub async fn forget_loads(&self, group: &FeatureGroup) -> Result<(), Error> {
-        match self.object_store().delete(&self.loads_note(group)?).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    async fn note_loads(&self, group: &FeatureGroup, documents: i64) -> Result<(), Error> {
-        self.object_store().put(&self.loads_note(group)?, documents.to_string().into()).await?;
-        Ok(())
-    }
-
-    fn loads_note(&self, group: &FeatureGroup) -> Result<Path, Error> {
-        Ok(self.private_directory()?.join("loads").join(format!("{}-{}", group.id, group.created_at_ms)))
     }
 }
 

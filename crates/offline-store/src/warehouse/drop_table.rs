@@ -45,7 +45,7 @@ impl Warehouse {
         others: &'a [Arc<FeatureGroup>],
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
-            self.forget_loads(group).await?;
+            self.delete_witness(group).await?;
             let directory = self.group_directory(group)?;
             let others =
                 others.iter().filter(|other| other.id != group.id).filter_map(|other| self.group_directory(other).ok());

@@ -110,7 +110,7 @@ async fn table_status(
     let location = warehouse.table_url(group).map(|url| url.to_string()).unwrap_or_default();
     let status = async {
         let table = warehouse.existing_table(group).await?;
-        warehouse.check_loads(group, table.as_ref()).await?;
+        warehouse.check_witness(group, table.as_ref()).await?;
         check_events(group, table.as_ref(), &trimmed).await?;
         match table {
             Some(table) => status_of_table(&table).await,

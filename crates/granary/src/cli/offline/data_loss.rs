@@ -36,8 +36,12 @@ fn text(group: &str, response: &AcceptDataLossResponse) -> String {
     let AcceptDataLossResponse { accepted, ref lost, has_lost_loads } = *response;
     let loads = match (has_lost_loads, accepted) {
         (false, _) => String::new(),
-        (true, false) => format!("{group}: loads are missing, accept their loss with --yes\n"),
-        (true, true) => format!("{group}: accepted the loss of loads; their files can be loaded again\n"),
+        (true, false) => {
+            format!("{group}: loads, imports, purges or settings are missing, accept their loss with --yes\n")
+        }
+        (true, true) => {
+            format!("{group}: accepted the loss: load the missing files again, and repeat the purges since the copy\n")
+        }
     };
     if lost.is_empty() {
         return if has_lost_loads {

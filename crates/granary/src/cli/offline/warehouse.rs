@@ -90,8 +90,10 @@ impl WarehouseCommand<'_> {
         warehouse.put_token(token).await.map_err(typed)?;
         let location = warehouse.location();
         self.record(&catalog, location, token).await?;
-        Output::new(self.global.output)
-            .write_result(|| format!("the cluster uses {location} as it is"), || json!({ "location": location }))
+        Output::new(self.global.output).write_result(
+            || format!("the cluster uses {location} as it is: repeat the loads and purges that it lacks"),
+            || json!({ "location": location }),
+        )
     }
 
     async fn catalog(&self) -> anyhow::Result<CatalogView> {

@@ -102,7 +102,7 @@ impl OpenTables {
         let (handle, trimmed) = (self.handle(group.id, catalog), self.watermarks.recent(group.id).await);
         let open = self.newest_version(&handle, group).await?;
         let newest = open.as_ref().map(|open| &open.table);
-        self.warehouse.check_loads(group, newest).await?;
+        self.warehouse.check_witness(group, newest).await?;
         check_events(group, newest, &trimmed).await?;
         match (open.as_ref(), as_of) {
             (None, None) => Ok(Scannable { provider: Arc::new(EmptyTable::new(arrow_schema(group))), table: None }),

@@ -1,0 +1,118 @@
+//! Notices a table that was deleted or replaced by a copy, and so lacks a load, an import, an erasure or its retention.
+//!
+//! No shard knows of these changes. So each of their commits sets an application transaction to the time, and that time is then
+//! noted outside of the table. A copy that was made before the change has an earlier time, whatever else it has.
+
+use std::time::Duration;
+
+use deltalake_core::kernel::{Action, Transaction};
+use deltalake_core::protocol::DeltaOperation;
+use futures::future::BoxFuture;
+use granary_types::FeatureGroup;
+use object_store::ObjectStoreExt;
+use object_store::path::Path;
+use serde::{Deserialize, Serialize};
+
+use crate::{Error, OfflineTable, Warehouse};
+
+/// The application transaction whose version is the time of the last change, in microseconds since the Unix epoch.
+const TRANSACTION: &str = "granary.changedAt";
+
+/// What is noted about a table.
+#[derive(Debug, Serialize, Deserialize)]
+struct Witness {
+    changed_at_us: i64,
+    /// 0 for forever. The table gets it again when a loss is accepted.
+    retention_seconds: u64,
+}
+
+impl OfflineTable {
+    /// As [`Self::try_commit`], for a change that no shard knows of. The caller has made [`Warehouse::check_witness`].
+    pub(crate) async fn try_commit_witnessed(
+        &mut self,
+        mut actions: Vec<Action>,
+        operation: DeltaOperation,
+    ) -> Result<(), Error> {
+        let changed_at_us = self.warehouse.runtime().now_micros().max(self.changed_at_us().await? + 1);
+        actions.push(Action::Txn(Transaction::new(TRANSACTION, changed_at_us)));
+        self.try_commit(actions, operation).await?;
+        let retention_seconds = self.retention()?.unwrap_or_default().as_secs();
+        let witness = Witness { changed_at_us: self.changed_at_us().await?, retention_seconds };
+        if let Err(error) = self.warehouse.put_witness(&self.group, &witness).await {
+            tracing::warn!(%error, table = %self.url(), "note the change outside of the table");
+        }
+        Ok(())
+    }
+
+    async fn changed_at_us(&self) -> Result<i64, Error> {
+        Ok(self.transaction_version(TRANSACTION).await?.unwrap_or(0))
+    }
+}
+
+impl Warehouse {
+    /// Checks that the newest version of a group's table has all loads, imports and erasures, and its retention. `table` may be any
+    /// version of it.
+    ///
+    /// # Errors
+    /// [`Error::ChangesLost`], [`Error::ObjectStore`], [`Error::Table`].
+    pub fn check_witness<'a>(
+        &'a self,
+        group: &'a FeatureGroup,
+        table: Option<&'a OfflineTable>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let Some(Witness { changed_at_us, .. }) = self.witness(group).await? else {
+                return if table.is_none() { self.check_not_emptied().await } else { Ok(()) };
+            };
+            if let Some(table) = table
+                && table.changed_at_us().await? >= changed_at_us
+            {
+                return Ok(());
+            }
+            match self.existing_table(group).await? {
+                Some(newest) if newest.changed_at_us().await? >= changed_at_us => Ok(()),
+                _ => Err(Error::ChangesLost { group: group.name.clone() }),
+            }
+        })
+    }
+
+    /// Accepts that a group's table lacks the changes that [`Self::check_witness`] misses, and gives the table its last retention.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`], [`Error::Table`], [`Error::Busy`].
+    pub fn accept_lost_changes<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let Some(Witness { retention_seconds, .. }) = self.witness(group).await? else { return Ok(()) };
+            let mut table = self.table(group).await?;
+            table.set_retention(Duration::from_secs(retention_seconds)).await?;
+            self.put_witness(group, &Witness { changed_at_us: table.changed_at_us().await?, retention_seconds }).await
+        })
+    }
+
+    /// For a table that is dropped.
+    pub(crate) async fn delete_witness(&self, group: &FeatureGroup) -> Result<(), Error> {
+        match self.object_store().delete(&self.witness_path(group)?).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// No table matches a damaged witness.
+    async fn witness(&self, group: &FeatureGroup) -> Result<Option<Witness>, Error> {
+        let json = match self.object_store().get(&self.witness_path(group)?).await {
+            Err(object_store::Error::NotFound { .. }) => return Ok(None),
+            found => found?.bytes().await?,
+        };
+        Ok(Some(serde_json::from_slice(&json).unwrap_or(Witness { changed_at_us: i64::MAX, retention_seconds: 0 })))
+    }
+
+    async fn put_witness(&self, group: &FeatureGroup, witness: &Witness) -> Result<(), Error> {
+        let json = serde_json::to_vec(witness).expect("it is JSON");
+        self.object_store().put(&self.witness_path(group)?, json.into()).await?;
+        Ok(())
+    }
+
+    fn witness_path(&self, group: &FeatureGroup) -> Result<Path, Error> {
+        Ok(self.private_directory()?.join("witnesses").join(format!("{}-{}", group.id, group.created_at_ms)))
+    }
+}
