@@ -48,6 +48,8 @@ pub(super) struct Marker {
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     pub(super) markers: Vec<Marker>,
+    /// Whether an event has no marker yet. The other markers only bring the values of earlier markers up to date.
+    pub(super) takes_back_more: bool,
     pub(super) selected_events: u64,
     pub(super) corrected_events: u64,
     pub(super) reverted_events: u64,
@@ -137,6 +139,7 @@ impl History {
                 plan.selected_events += u64::from(event.is_selected);
                 plan.reverted_events += u64::from(event.is_selected && is_marked);
                 plan.corrected_events += u64::from(event.is_selected && !is_marked && newest > Some(index));
+                plan.takes_back_more |= !is_marked;
                 plan.markers.extend((!is_marked).then(|| self.marker(index, newest)));
             }
             if plan.markers.len() == written {
@@ -329,6 +332,15 @@ mod tests {
         assert_eq!((plan.selected_events, plan.corrected_events, plan.markers.len()), (1, 1, 1));
         assert!(!select(&events, &[2]).must_replace(online(&events[2])));
         assert_eq!(select(&events, &[3]).online_version(), Some(0));
+    }
+
+    #[test]
+    fn a_good_put_that_is_older_than_a_reverted_event_leaves_nothing_to_take_back() {
+        let mut events = written(&[(1, Operation::Put), (9, Operation::Put)]);
+        assert!(revert(&mut events, &[2]).takes_back_more);
+        events.push(event(5, 4, Operation::Put));
+        let plan = revert(&mut events, &[2]);
+        assert_eq!((plan.takes_back_more, plan.markers.len()), (false, 1));
     }
 
     #[test]

@@ -131,7 +131,7 @@ impl<'a> Round<'a> {
         let is_blocked = record.history.dependent_updates > 0 && !self.with_updates;
         let may_serve_copy = record.history.may_serve_copy(online);
         response.online_only_records += u64::from(may_serve_copy);
-        if is_blocked || may_serve_copy || self.is_last && (replaces_online || !plan.markers.is_empty()) {
+        if is_blocked || may_serve_copy || self.is_last && (replaces_online || plan.takes_back_more) {
             response.unrestored_records += 1;
             let has_room = response.unrestored_examples.len() < EXAMPLES_MAX;
             response.unrestored_examples.extend(has_room.then(|| record.identifier.clone()));
