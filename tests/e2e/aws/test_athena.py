@@ -417,6 +417,22 @@ def test_names_in_files_may_be_in_any_case(athena, s3):
     assert "score is double in a file" in failure(athena, f"SELECT score FROM {scores}")
 
 
+def test_text_files_are_read_as_hive_does_or_are_refused(athena, s3):
+    def query(columns, kind, text, properties="'a'='b'"):
+        name = f"text_{time.time_ns()}"
+        s3.put_object(Bucket="cases", Key=f"{name}/a", Body=text.encode())
+        ended(athena, start(athena, f"CREATE EXTERNAL TABLE default.{name} ({columns}) ROW FORMAT {kind} "
+                                    f"LOCATION 's3://cases/{name}/' TBLPROPERTIES ({properties})"))
+        return f"SELECT * FROM default.{name} ORDER BY 1"
+
+    found = lambda *table: run(athena, s3, query(*table)).splitlines()[1:]
+    plain, json = "DELIMITED FIELDS TERMINATED BY ','", "SERDE 'org.openx.data.jsonserde.JsonSerDe'"
+    assert found("n int, s string", plain, "1,NA\n2\n3,\n4,x,y\n", "'serialization.null.format'='NA'") == ['"1",', '"2",', '"3",""', '"4","x"']
+    assert found("d decimal(9, 2), s string, n int", json, '{"d": 1.999, "s": 12, "n": ""}') == ['"2.00","12",']
+    assert "1704110400" in failure(athena, query("t timestamp", json, '{"t": 1704110400}'))
+    assert "skip.header.line.count" in failure(athena, query("n int", plain, "1\n2\n3\n", "'skip.header.line.count'='2'"))
+
+
 def test_a_killed_query_has_failed_after_the_restart(tmp_path):
     with Server(tmp_path) as server:
         athena, s3 = server.client("athena"), server.client("s3")

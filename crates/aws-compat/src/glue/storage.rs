@@ -46,9 +46,9 @@ impl StorageDescriptor {
 
     /// The format of the files, determined by the library that reads and writes them in Hive.
     pub(super) fn format(&self) -> Result<UserFormat, String> {
-        let header =
-            self.parameters.get("skip.header.line.count").and_then(Value::as_str).is_some_and(|count| count == "1");
-        let byte = |name: &str| self.serde_parameters.get(name).and_then(Value::as_str).and_then(one_byte);
+        self.check_properties()?;
+        let header = self.property("skip.header.line.count") == Some("1");
+        let byte = |name: &str| self.property(name).and_then(one_byte);
         match self.serde.rsplit('.').next().unwrap_or_default() {
             "ParquetHiveSerDe" => Ok(UserFormat::Parquet),
             "JsonSerDe" => Ok(UserFormat::Json),
@@ -60,20 +60,46 @@ impl StorageDescriptor {
                 header,
             }),
             "LazySimpleSerDe" => {
-                let text = |name: &str| self.serde_parameters.get(name).and_then(Value::as_str);
                 // Some clients send a newline character, others the text `\n`.
-                if let Some(end) = text("line.delim").filter(|end| !["\n", "\\n"].contains(end)) {
+                if let Some(end) = self.property("line.delim").filter(|end| !["\n", "\\n"].contains(end)) {
                     return Err(format!("lines that end with {end:?} are not read; those that end with \\n are"));
                 }
                 Ok(UserFormat::Csv {
                     separator: byte("field.delim").or_else(|| byte("serialization.format")).unwrap_or(1),
                     quote: None,
                     escape: byte("escape.delim"),
-                    null: Some(text("serialization.null.format").unwrap_or("\\N").to_owned()),
+                    null: Some(self.property("serialization.null.format").unwrap_or("\\N").to_owned()),
                     header,
                 })
             }
             other => Err(format!("SerDe {other:?} is not read; Parquet, JSON, OpenCSV and LazySimple are")),
+        }
+    }
+
+    /// As in Hive, a property of the table overrides that of its SerDe.
+    fn property(&self, name: &str) -> Option<&str> {
+        self.parameters.get(name).or_else(|| self.serde_parameters.get(name)).and_then(Value::as_str)
+    }
+
+    /// Refuses the properties that would change the rows, and are not supported.
+    fn check_properties(&self) -> Result<(), String> {
+        let is_json = self.serde.ends_with("JsonSerDe");
+        let is_supported = |name: &str, value: &str| match name {
+            "skip.header.line.count" => value == "0" || (value == "1" && !is_json),
+            "skip.footer.line.count" => value == "0",
+            "dots.in.keys" => value.eq_ignore_ascii_case("false"),
+            "separatorChar" | "quoteChar" | "escapeChar" | "field.delim" => {
+                value.is_empty() || one_byte(value).is_some()
+            }
+            _ => !name.starts_with("mapping."),
+        };
+        let names = self.parameters.keys().chain(self.serde_parameters.keys());
+        match names
+            .filter_map(|name| Some((name, self.property(name)?)))
+            .find(|(name, value)| !is_supported(name, value))
+        {
+            Some((name, value)) => Err(format!("the property {name} = {value:?} is not supported")),
+            None => Ok(()),
         }
     }
 }

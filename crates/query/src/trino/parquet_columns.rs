@@ -57,14 +57,17 @@ fn find<'a>(fields: &'a Fields, wanted: &Field) -> Option<&'a Field> {
     fields.find(wanted.name()).map(|(_, field)| field).or_else(in_other_case).map(AsRef::as_ref)
 }
 
-/// Refuses a conversion that would cut off fractions.
+/// Refuses a conversion that would cut off fractions, or would guess the unit of a time.
 fn check_type(column: &str, declared: &DataType, stored: &DataType) -> Result<()> {
     use DataType::{Decimal128, LargeList, List};
+    let scale =
+        |kind: &DataType| if let Decimal128(_, scale) = kind { Some(*scale) } else { kind.is_integer().then_some(0) };
+    let loses_digits = scale(declared).is_some_and(|digits| stored.is_floating() || scale(stored) > Some(digits));
     match (declared, stored) {
         (List(declared), List(stored) | LargeList(stored)) => {
             check_type(column, declared.data_type(), stored.data_type())
         }
-        _ if declared.is_integer() && (stored.is_floating() || matches!(stored, Decimal128(_, 1..))) => {
+        _ if loses_digits || (declared.is_temporal() && stored.is_numeric()) => {
             let (declared, stored) = (type_name(declared), type_name(stored));
             exec_err!("HIVE_BAD_DATA: column {column} is {stored} in a file, but {declared} in the table")
         }

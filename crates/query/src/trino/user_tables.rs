@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Field, Fields, Schema};
+use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::catalog::TableProvider;
+use datafusion::common::ScalarValue;
 use datafusion::datasource::file_format::FileFormat;
 use datafusion::datasource::file_format::csv::CsvFormat;
 use datafusion::datasource::listing::ListingTableUrl;
 use datafusion::error::{DataFusionError, Result};
-use datafusion::functions::core::expr_fn::get_field;
 use datafusion::functions::string::expr_fn::btrim;
+use datafusion::functions_nested::expr_fn::{array_element, string_to_array};
 use datafusion::logical_expr::{Expr, cast, ident, lit, when};
 use datafusion::object_store::ObjectMeta;
 use datafusion::prelude::SessionContext;
@@ -26,9 +27,12 @@ use crate::sql::WAREHOUSE_URL;
 use crate::sql::tables::computed_column::derive;
 use crate::sql::workarounds::file_statistics::parquet_format;
 
-/// The only column of a JSON file, before and after its lines are parsed.
+/// The only column of a file whose lines Granary splits itself, and the list of a line's fields.
 const LINE: &str = "granary_line";
-const ROW: &str = "granary_row";
+const FIELDS: &str = "granary_fields";
+/// No UTF-8 text contains these bytes.
+const NO_SEPARATOR: u8 = 0xFE;
+const NO_QUOTE: u8 = 0xFF;
 
 /// The format of the files of a user's table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -101,36 +105,43 @@ pub trait UserTables: Send + Sync + fmt::Debug {
 /// All fields of text files are read as texts and then converted, so that an empty field becomes null if it is no value
 /// of the column's type.
 pub(super) fn provider(context: &SessionContext, table: &UserTable) -> Result<Arc<dyn TableProvider>> {
-    let columns: Fields = table.columns.iter().map(|(name, kind)| Field::new(name, kind.clone(), true)).collect();
-    let text = |name: &str| Field::new(name, DataType::Utf8, true);
+    let (text, columns) = (|name: &str| Field::new(name, DataType::Utf8, true), table.columns.iter());
     let schema = Arc::new(Schema::new(match table.format {
-        UserFormat::Parquet => columns.clone(),
-        UserFormat::Csv { .. } => columns.iter().map(|column| text(column.name())).collect(),
-        UserFormat::Json => vec![text(LINE)].into(),
+        UserFormat::Parquet => columns.map(|(name, kind)| Field::new(name, kind.clone(), true)).collect(),
+        UserFormat::Csv { quote: Some(_), .. } => columns.map(|(name, _)| text(name)).collect(),
+        UserFormat::Csv { quote: None, .. } | UserFormat::Json => vec![text(LINE)],
     }));
     let (directory, format) = (location(&table.directory)?, format(&table.format, &schema));
     let files = context.read_table(Arc::new(FileList { directory, files: table.files.clone(), format, schema }))?;
     let rows = match table.format {
-        UserFormat::Parquet => files,
-        UserFormat::Csv { .. } => {
-            let columns = table.columns.iter().map(|(name, kind)| convert_field(context, name, kind, &table.format));
-            files.select(columns.collect::<Result<Vec<_>>>()?)?
+        UserFormat::Parquet => return Ok(files.into_view()),
+        UserFormat::Csv { quote: Some(_), .. } => files,
+        UserFormat::Csv { separator, .. } => {
+            let no_null = lit(ScalarValue::Utf8(None));
+            files
+                .select([string_to_array(ident(LINE), lit(char::from(separator).to_string()), no_null).alias(FIELDS)])?
         }
         UserFormat::Json => {
-            let row = DataType::Struct(columns.clone());
-            let row = derive("row", ident(LINE), DataType::Utf8, row, move |lines| json_lines::parse(lines, &columns));
-            let lines = files.filter(btrim(vec![ident(LINE), lit(" \t")]).not_eq(lit("")))?;
-            let columns = table.columns.iter().map(|(name, _)| get_field(ident(ROW), name.as_str()).alias(name));
-            lines.select([row.alias(ROW)])?.select(columns.collect::<Vec<_>>())?
+            let names: Vec<String> = table.columns.iter().map(|(name, _)| name.to_lowercase()).collect();
+            let list = DataType::new_list(DataType::Utf8, true);
+            let fields =
+                derive("fields", ident(LINE), DataType::Utf8, list, move |lines| json_lines::split(lines, &names));
+            files.filter(btrim(vec![ident(LINE), lit(" \t")]).not_eq(lit("")))?.select([fields.alias(FIELDS)])?
         }
     };
-    Ok(rows.into_view())
+    let columns = (1_i64..).zip(&table.columns).map(|(position, (name, kind))| {
+        let text = match table.format {
+            // The reader returns null for an empty text.
+            UserFormat::Csv { quote: Some(_), .. } => when(ident(name).is_null(), lit("")).otherwise(ident(name))?,
+            _ => array_element(ident(FIELDS), lit(position)),
+        };
+        Ok(convert_field(context, text, kind, &table.format)?.alias(name))
+    });
+    Ok(rows.select(columns.collect::<Result<Vec<_>>>()?)?.into_view())
 }
 
 /// An expression that converts a field of a text file to the type of its column.
-fn convert_field(context: &SessionContext, name: &str, kind: &DataType, format: &UserFormat) -> Result<Expr> {
-    // The reader returns null for an empty text.
-    let text = when(ident(name).is_null(), lit("")).otherwise(ident(name))?;
+fn convert_field(context: &SessionContext, text: Expr, kind: &DataType, format: &UserFormat) -> Result<Expr> {
     let text = match format {
         UserFormat::Csv { null: Some(null), quote, escape, .. } => {
             let escape = escape.filter(|_| quote.is_none()).map_or_else(String::new, |c| char::from(c).to_string());
@@ -139,13 +150,13 @@ fn convert_field(context: &SessionContext, name: &str, kind: &DataType, format: 
         _ => text,
     };
     if *kind == DataType::Utf8 {
-        return Ok(text.alias(name));
+        return Ok(text);
     }
     let parsed = match kind {
         DataType::Timestamp(..) => call(context, TIMESTAMP_LITERAL, vec![text.clone()])?,
         kind => cast(text.clone(), kind.clone()),
     };
-    Ok(when(text.not_eq(lit("")), parsed).end()?.alias(name))
+    when(text.not_eq(lit("")), parsed).end()
 }
 
 /// Calls one of the functions in [`super::functions`].
@@ -157,19 +168,19 @@ fn call(context: &SessionContext, name: &str, arguments: Vec<Expr>) -> Result<Ex
 }
 
 fn format(format: &UserFormat, schema: &Schema) -> Arc<dyn FileFormat> {
+    let lines = CsvFormat::default().with_delimiter(NO_SEPARATOR).with_quote(NO_QUOTE);
     match format {
         UserFormat::Parquet => Arc::new(parquet_format(schema)),
-        // JSON has neither of these bytes, so each line is one field.
-        UserFormat::Json => Arc::new(CsvFormat::default().with_has_header(false).with_delimiter(1).with_quote(0xFF)),
-        UserFormat::Csv { separator, quote, escape, header, null: _ } => Arc::new(
+        UserFormat::Json => Arc::new(lines.with_has_header(false)),
+        UserFormat::Csv { quote: None, header, .. } => Arc::new(lines.with_has_header(*header)),
+        // The reader cannot tell a missing field from an empty field, so it refuses short lines.
+        UserFormat::Csv { separator, quote: Some(quote), escape, header, null: _ } => Arc::new(
             CsvFormat::default()
                 .with_has_header(*header)
                 .with_delimiter(*separator)
-                // No UTF-8 text contains this byte, so there are no quotes.
-                .with_quote(quote.unwrap_or(0xFF))
+                .with_quote(*quote)
                 .with_escape(*escape)
-                .with_newlines_in_values(quote.is_some())
-                .with_truncated_rows(true),
+                .with_newlines_in_values(true),
         ),
     }
 }
