@@ -110,7 +110,8 @@ FORMS = {
         ("({} IS FALSE)", BOOLEAN), ("({} LIKE 'a%')", TEXT), ("({} NOT LIKE '%')", TEXT), ("({} LIKE '_')", TEXT),
         ("({} < {})", INT, DOUBLE), ("({} = {})", DOUBLE, INT), ("({} <= {})", DATE, TIME), ("({} IS NULL)", LIST),
         ("({} = {})", DECIMAL, INT), ("({} > {})", DECIMAL, DOUBLE), ("({} < {} * 1e-20)", DECIMAL, DOUBLE),
-        ("(CASE {} WHEN {} THEN true END)", INT, INT),
+        ("(CASE {} WHEN {} THEN true END)", INT, INT), ("(TRY_CAST({} * 50 AS tinyint) > 3)", INT),
+        ("(CAST({} AS decimal(12, 0)) >= 1)", DECIMAL),
     ],
 }
 # Several operators without parentheses, which the parser must group by their precedence.

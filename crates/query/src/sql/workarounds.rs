@@ -41,6 +41,7 @@ mod lost_constants;
 mod merged_lists;
 pub(crate) mod misread_syntax;
 mod named_windows;
+mod narrowing_casts;
 mod null_safe_joins;
 mod optimizations;
 mod ordered_aggregates;
@@ -114,6 +115,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));
     rules.insert(0, Arc::new(lateral_unnest::UnnestLeftSide));
     rules.push(Arc::new(recursive_queries::CheckStepTypes));
+    rules.push(Arc::new(narrowing_casts::HideNarrowingCasts));
     rules.push(Arc::new(duration_parts::SplitDurations));
     rules.push(Arc::new(correlated_subqueries::PrepareCorrelatedSubqueries));
     rules.push(Arc::new(in_subqueries::ThreeValuedIn));

@@ -1,0 +1,66 @@
+//! Hides the casts that can change a value from the optimizer.
+//!
+//! DataFusion 55 turns `CAST(x AS t) = 3` into `x = 3` if the constant fits the type of `x`. That is wrong if the cast rounds
+//! `x`, or if `TRY_CAST` makes it null.
+
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::DataType;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
+use datafusion::optimizer::AnalyzerRule;
+
+use crate::sql::rewrite::expressions::rewrite_expressions;
+use crate::sql::tables::computed_column::derive;
+
+/// The analyzer rule. It must run after the coercion of types.
+#[derive(Debug)]
+pub(super) struct HideNarrowingCasts;
+
+impl AnalyzerRule for HideNarrowingCasts {
+    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        rewrite_expressions(plan, &|expr| matches!(expr, Expr::Cast(_) | Expr::TryCast(_)), &hide)
+    }
+
+    fn name(&self) -> &'static str {
+        "hide_narrowing_casts"
+    }
+}
+
+fn hide(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
+    let options = CastOptions { safe: matches!(cast, Expr::TryCast(_)), ..CastOptions::default() };
+    let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) = &mut cast else {
+        return Ok(Transformed::no(cast));
+    };
+    let to = field.data_type().clone();
+    let may_narrow = value.as_literal().is_none() && (digits(&to).is_some() || matches!(to, DataType::Timestamp(..)));
+    let Some(from) = may_narrow.then(|| value.get_type(schema).ok()).flatten().filter(|from| narrows(from, &to)) else {
+        return Ok(Transformed::no(cast));
+    };
+    let name = format!("granary_{}cast_{to}", if options.safe { "try_" } else { "" });
+    let call = derive(&name, std::mem::take(value), from, to.clone(), move |values| {
+        Ok(cast_with_options(values, &to, &options)?)
+    });
+    Ok(Transformed::yes(call))
+}
+
+/// The digits of an exact number before and after the point.
+fn digits(kind: &DataType) -> Option<(i16, i16)> {
+    Some(match kind {
+        DataType::Int8 => (3, 0),
+        DataType::Int16 => (5, 0),
+        DataType::Int32 => (10, 0),
+        DataType::Int64 => (19, 0),
+        DataType::Decimal128(precision, scale) => (i16::from(*precision) - i16::from(*scale), i16::from(*scale)),
+        _ => return None,
+    })
+}
+
+fn narrows(from: &DataType, to: &DataType) -> bool {
+    if let (DataType::Timestamp(from, _), DataType::Timestamp(to, _)) = (from, to) {
+        return to < from;
+    }
+    let (Some(has), Some(keeps)) = (digits(from), digits(to)) else { return false };
+    keeps.0 < has.0 || keeps.1 < has.1 || (keeps.0 == has.0 && from.is_decimal() && to.is_integer())
+}
