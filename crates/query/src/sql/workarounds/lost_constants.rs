@@ -1,8 +1,9 @@
-//! Hides the constant columns of an input from outer joins and unions.
+//! Hides the constant columns of an input from outer joins and unions, and those of grouping sets from their readers.
 //!
 //! DataFusion 55 leaves constants out of the keys of a sort. It takes a column for constant even after an outer join has added
 //! nulls to it. A union of two constants is constant in each partition, but the partitions of a sort with a limit share one
-//! threshold. In both cases `ORDER BY … LIMIT` returns the wrong rows.
+//! threshold. In both cases `ORDER BY … LIMIT` returns the wrong rows. A key of `ROLLUP` stays constant or sorted although the
+//! totals add nulls to it, so a sort or a window above is left out.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use datafusion::common::{JoinType, Result, Statistics};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::{
@@ -33,7 +35,8 @@ impl PhysicalOptimizerRule for HideConstants {
                     (join, sides.next()),
                     (Some(JoinType::Full), _) | (Some(JoinType::Right), Some(0)) | (Some(JoinType::Left), Some(1))
                 );
-                if (is_union || gets_nulls) && !input.equivalence_properties().constants().is_empty() {
+                let has_totals = input.downcast_ref::<AggregateExec>().is_some_and(|it| !it.group_expr().is_single());
+                if has_totals || (is_union || gets_nulls) && !input.equivalence_properties().constants().is_empty() {
                     return Ok(Transformed::yes(WithoutConstantsExec::above(input)));
                 }
                 Ok(Transformed::no(input))
