@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
-use datafusion::sql::sqlparser::ast::{DataType, Expr, Function};
+use datafusion::sql::sqlparser::ast::{DataType, Expr, Function, Select, SelectItem};
 use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
 
 use super::functions::dates::TIMESTAMP_LITERAL;
@@ -86,6 +86,15 @@ impl Rewriter for TrinoRewriter {
     fn enter_table(&mut self) -> ControlFlow<()> {
         self.table_count += 1;
         if self.table_count > TABLES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    /// The column of a subquery has no name in Trino. DataFusion gives it the inner name, by which `ORDER BY` would find it.
+    fn leave_select(&mut self, select: &mut Select) {
+        for item in &mut select.projection {
+            if let SelectItem::UnnamedExpr(subquery @ Expr::Subquery(_)) = item {
+                *subquery = call("coalesce", vec![std::mem::replace(subquery, null())]);
+            }
+        }
     }
 
     fn leave_expression(&mut self, expr: &mut Expr) {
