@@ -28,6 +28,7 @@ pub(crate) mod column_case;
 pub(crate) mod comparison_check;
 pub(crate) mod constant_rows;
 pub(crate) mod constants;
+pub(crate) mod conversion;
 pub(crate) mod describe;
 pub(crate) mod duplicate_columns;
 pub(crate) mod event_time_order;

@@ -28,14 +28,25 @@ pub(crate) fn rewrite_expressions(
             return Ok(Transformed::no(node));
         }
         let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
-        node.map_expressions(|expr| {
-            let name = names.save(&expr);
-            let rewritten =
-                expr.transform_down(
-                    |part| if is_wanted(&part) { rewrite(part, &schema) } else { Ok(Transformed::no(part)) },
-                )?;
-            Ok(if rewritten.transformed { rewritten.update_data(|expr| name.restore(expr)) } else { rewritten })
-        })
+        let rewrite_part = |part| if is_wanted(&part) { rewrite(part, &schema) } else { Ok(Transformed::no(part)) };
+        node.map_expressions(|expr| with_same_name(expr, &names, &|expr| expr.transform_down(rewrite_part)))
     };
     Ok(plan.transform_up_with_subqueries(rewrite_node)?.data)
+}
+
+/// Rewrites an expression of a plan, and gives it its former name. In grouping sets, each key keeps its name.
+///
+/// # Errors
+/// Those of `rewrite`.
+pub(crate) fn with_same_name(
+    expr: Expr,
+    names: &NamePreserver,
+    rewrite: &dyn Fn(Expr) -> Result<Transformed<Expr>>,
+) -> Result<Transformed<Expr>> {
+    if matches!(expr, Expr::GroupingSet(_)) {
+        return expr.map_children(|key| with_same_name(key, names, rewrite));
+    }
+    let name = names.save(&expr);
+    let rewritten = rewrite(expr)?;
+    Ok(if rewritten.transformed { rewritten.update_data(|expr| name.restore(expr)) } else { rewritten })
 }

@@ -18,8 +18,8 @@ use datafusion::functions::datetime::expr_fn::to_local_time;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
 use datafusion::optimizer::AnalyzerRule;
 
+use crate::sql::rewrite::conversion::prepare;
 use crate::sql::rewrite::expressions::rewrite_expressions;
-use crate::sql::tables::computed_column::derive;
 use crate::trino::functions::json_path;
 use crate::type_name;
 
@@ -48,15 +48,17 @@ fn repair(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let is_affected = matches!(to, DataType::List(_)) || is_parsed || to.is_string();
     let from = if is_affected { value.get_type(schema).unwrap_or(DataType::Null) } else { DataType::Null };
     **value = match (&from, &to) {
+        (_, DataType::List(_)) if from.is_string() && safe => {
+            prepare("granary_try_from_json", std::mem::take(value), to, |json, to| from_json(json, to, true))
+        }
         (_, DataType::List(_)) if from.is_string() => {
-            let name = format!("granary_{}json_{}", if safe { "try_" } else { "" }, type_name(&to));
-            derive(&name, std::mem::take(value), DataType::Utf8, to.clone(), move |json| from_json(json, &to, safe))
+            prepare("granary_from_json", std::mem::take(value), to, |json, to| from_json(json, to, false))
         }
         (_, DataType::List(_)) if from.is_primitive() => {
             return plan_err!("cannot cast {} to an array: write ARRAY[x]", type_name(&from));
         }
         _ if is_parsed && from.is_string() => {
-            derive("granary_usual_form", std::mem::take(value), from.clone(), from, in_usual_form)
+            prepare("granary_usual_form", std::mem::take(value), DataType::Utf8, in_usual_form)
         }
         (DataType::Timestamp(_, Some(zone)), DataType::Timestamp(_, None))
             if !["UTC", "+00:00"].contains(&zone.as_ref()) =>
@@ -64,7 +66,7 @@ fn repair(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
             to_local_time(vec![std::mem::take(value)])
         }
         (DataType::Timestamp(_, None), _) if to.is_string() => {
-            derive("granary_text", std::mem::take(value), from, DataType::Utf8, with_space)
+            prepare("granary_time_text", std::mem::take(value), DataType::Utf8, with_space)
         }
         _ => return Ok(Transformed::no(cast)),
     };
@@ -72,7 +74,7 @@ fn repair(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
 }
 
 /// The texts without spaces around them, with the seconds of a time, and without the exponent of a number.
-fn in_usual_form(texts: &ArrayRef) -> Result<ArrayRef> {
+fn in_usual_form(texts: &ArrayRef, _: &DataType) -> Result<ArrayRef> {
     let changed = |text: &str| {
         let trimmed = text.trim();
         match trimmed.as_bytes() {
@@ -87,13 +89,13 @@ fn in_usual_form(texts: &ArrayRef) -> Result<ArrayRef> {
     };
     let plain = arrow::compute::cast(texts, &DataType::Utf8)?;
     if plain.as_string::<i32>().iter().flatten().all(|text| changed(text).is_none()) {
-        return Ok(Arc::clone(texts));
+        return Ok(plain);
     }
     let usual = plain.as_string::<i32>().iter().map(|text| changed(text?).or_else(|| text.map(str::to_owned)));
-    Ok(arrow::compute::cast(&usual.collect::<StringArray>(), texts.data_type())?)
+    Ok(Arc::new(usual.collect::<StringArray>()))
 }
 
-fn with_space(times: &ArrayRef) -> Result<ArrayRef> {
+fn with_space(times: &ArrayRef, _: &DataType) -> Result<ArrayRef> {
     let texts = arrow::compute::cast(times, &DataType::Utf8)?;
     let texts = texts.as_string::<i32>().iter().map(|text| Some(text?.replace('T', " ")));
     Ok(Arc::new(texts.collect::<StringArray>()))
@@ -105,7 +107,7 @@ fn from_json(texts: &ArrayRef, kind: &DataType, safe: bool) -> Result<ArrayRef> 
         return Ok(cast_with_options(texts, kind, &CastOptions { safe, ..CastOptions::default() })?);
     };
     let (mut lengths, mut is_valid, mut values) = (Vec::new(), Vec::new(), Vec::new());
-    for text in texts.as_string::<i32>() {
+    for text in arrow::compute::cast(texts, &DataType::Utf8)?.as_string::<i32>() {
         let text = text.filter(|text| text.trim() != "null");
         let elements = text.and_then(json_path::parse).and_then(json_path::elements);
         if let (Some(text), None, false) = (text, &elements, safe) {

@@ -22,6 +22,7 @@ use datafusion::optimizer::AnalyzerRule;
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercionRewriter;
 
 use crate::sql::rewrite::comparison_check::COMPARING;
+use crate::sql::rewrite::expressions::with_same_name;
 
 /// The type that DataFusion gives to a double.
 const DOUBLE_AS_DECIMAL: DataType = DataType::Decimal128(30, 15);
@@ -77,10 +78,8 @@ fn coerce_node(node: LogicalPlan) -> Result<LogicalPlan> {
         other => other,
     };
     let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
-    let coerce = |expr| {
-        let name = names.save(&expr);
-        Ok(expr.transform_up(|part| coerce_expression(part, &schema))?.update_data(|expr| name.restore(expr)))
-    };
+    let coerce =
+        |expr| with_same_name(expr, &names, &|expr| expr.transform_up(|part| coerce_expression(part, &schema)));
     let mut node = node.map_expressions(coerce)?.data;
     match &mut node {
         LogicalPlan::Union(union) => align_columns(union)?,

@@ -11,8 +11,8 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
 use datafusion::optimizer::AnalyzerRule;
 
+use crate::sql::rewrite::conversion::convert;
 use crate::sql::rewrite::expressions::rewrite_expressions;
-use crate::sql::tables::computed_column::derive;
 
 /// The analyzer rule. It must run after the coercion of types.
 #[derive(Debug)]
@@ -29,20 +29,22 @@ impl AnalyzerRule for HideNarrowingCasts {
 }
 
 fn hide(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
-    let options = CastOptions { safe: matches!(cast, Expr::TryCast(_)), ..CastOptions::default() };
+    let is_safe = matches!(cast, Expr::TryCast(_));
     let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) = &mut cast else {
         return Ok(Transformed::no(cast));
     };
     let to = field.data_type().clone();
     let may_narrow = value.as_literal().is_none() && (digits(&to).is_some() || matches!(to, DataType::Timestamp(..)));
-    let Some(from) = may_narrow.then(|| value.get_type(schema).ok()).flatten().filter(|from| narrows(from, &to)) else {
+    if !may_narrow || !value.get_type(schema).is_ok_and(|from| narrows(&from, &to)) {
         return Ok(Transformed::no(cast));
-    };
-    let name = format!("granary_{}cast_{to}", if options.safe { "try_" } else { "" });
-    let call = derive(&name, std::mem::take(value), from, to.clone(), move |values| {
-        Ok(cast_with_options(values, &to, &options)?)
-    });
-    Ok(Transformed::yes(call))
+    }
+    let value = std::mem::take(&mut **value);
+    Ok(Transformed::yes(match is_safe {
+        true => convert("granary_try_narrow", value, to, |values, to| Ok(arrow::compute::cast(values, to)?)),
+        false => convert("granary_narrow", value, to, |values, to| {
+            Ok(cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?)
+        }),
+    }))
 }
 
 /// The digits of an exact number before and after the point.
