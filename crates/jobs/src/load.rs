@@ -2,7 +2,7 @@
 //!
 //! The table's load history says which files were loaded before, and these are skipped. With `online`, the newest row of
 //! each record is put instead of written, after the files of all others are committed. Its write id follows from the
-//! load's id, so a repeated call finds in the table which puts were made, and [`resume`] writes the other rows. The rows to
+//! load history, so a repeated call finds in the table which puts were made, and [`resume`] writes the other rows. The rows to
 //! put are stored with the job before the commit, so that another process can write them.
 
 mod check;
@@ -197,10 +197,11 @@ impl Context {
         }
         let (state, fingerprint) = (LoadState::PutsPending, Some(rows.fingerprint));
         let record = LoadRecord { state, files: files.clone(), fingerprint, again: call.loads_again() };
+        let number = load.call();
         if load.commit(record).await? == LoadOutcome::Overtaken {
             return call.overtaken(&Received { response, files }).await;
         }
-        let put = Box::pin(self.put_newest(job, &rows, &call.options.load_id)).await;
+        let put = Box::pin(self.put_newest(job, &rows, number)).await;
         complete(&mut call.table, &call.options.load_id, put).await?;
         Ok(response)
     }

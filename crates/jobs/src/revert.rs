@@ -132,7 +132,7 @@ impl Context {
             let selects_missing_rows = (request.written_from_us..request.written_until_us)
                 .contains(&load.stamp().micros())
                 && (request.principal.is_empty() || load.principal.as_ref() == Some(&request.principal));
-            let (history, ids) = (self.query.history(group).await?, write_ids(group, &load.id));
+            let (history, ids) = (self.query.history(group).await?, write_ids(group, load.call));
             if selects_missing_rows || history.has_selected_row_of_load(request, load.stream(), ids).await? {
                 job.begin_writes(Default::default()).await?;
                 table.mark_load_reverted(&load.id).await?;

@@ -48,6 +48,7 @@ pub struct Load {
     next_write_us: i64,
     began_at_ms: u64,
     last_erasure: Option<u64>,
+    call: u64,
 }
 
 /// What the load history shall say about a load.
@@ -95,7 +96,8 @@ impl OfflineTable {
             let varying = Arc::new(Schema::new(varying.cloned().collect::<Vec<_>>()));
             let writer = FileWriter::for_load(&table, memory_bytes, Constants { schema, columns });
             let (id, next_write_us) = (id.to_owned(), first.micros());
-            Ok(Load { table, id, principal, varying, writer, next_write_us, began_at_ms, last_erasure })
+            let call = table.warehouse.runtime().random_id() as u64;
+            Ok(Load { table, id, principal, varying, writer, next_write_us, began_at_ms, last_erasure, call })
         })
     }
 
@@ -241,7 +243,7 @@ impl Load {
             }
             let (runtime, attempts) =
                 (self.table.warehouse.runtime().clone(), self.table.warehouse.settings().commit_attempts_max);
-            let (call, features) = (runtime.random_id() as u64, self.table.group.schema.features().len());
+            let (call, features) = (self.call, self.table.group.schema.features().len());
             let actions: Vec<_> = self.writer.files.iter().map(|file| Action::Add(file.to_add())).collect();
             for _ in 0..attempts {
                 let mut history = self.table.load_history().await?;
@@ -286,6 +288,11 @@ impl Load {
             runtime.sleep(ahead).await;
         }
         self.table.refresh().await
+    }
+
+    /// The [`PastLoad::call`] that this load has once it is committed.
+    pub fn call(&self) -> u64 {
+        self.call
     }
 
     /// Deletes the files that were written.

@@ -141,13 +141,14 @@ def test_a_load_that_is_killed_among_its_puts_is_completed_by_the_next(server, n
 def test_a_table_that_has_lost_a_load_is_refused_until_the_loss_is_accepted(server, name, tmp_path):
     create_group(server, name)
     file = write(tmp_path / "rows.parquet", id=["a"], at=[TIME], n=[1])
-    server.granary("load", name, file)
+    load = ["load", name, file, "--online", "--id=night"]
+    server.granary(*load)
     assert value(server, name) == 1
     shutil.rmtree(Books(server, name).directory)
     for command in [["sql", f'SELECT * FROM "{name}"'], ["load", name, file]]:
-        assert "has lost acknowledged loads" in server.run(*command).stderr
+        assert "has lost acknowledged" in server.run(*command).stderr
     assert server.granary("offline", "accept-data-loss", name, "--yes")["has_lost_loads"]
-    assert server.granary("load", name, file)["rows"] == value(server, name) == 1
+    assert server.granary(*load)["rows"] == value(server, name) == 1, "the shards still know the puts of the first load"
 
 
 def test_a_copy_of_a_table_is_refused_if_it_lacks_a_purge_the_retention_or_a_later_load(server, name, tmp_path):

@@ -188,8 +188,8 @@ impl SplitRows {
 
 impl Context {
     /// Puts the newest rows of a load that was just committed.
-    pub(super) async fn put_newest(&self, job: &RunningJob, rows: &SplitRows, id: &str) -> Result<(), Error> {
-        let (router, mut next_id) = (self.router.for_caller(job.caller.clone()), write_ids(&rows.group, id).start);
+    pub(super) async fn put_newest(&self, job: &RunningJob, rows: &SplitRows, call: u64) -> Result<(), Error> {
+        let (router, mut next_id) = (self.router.for_caller(job.caller.clone()), write_ids(&rows.group, call).start);
         job.counted_step("put the newest rows", rows.newest_count(), "rows");
         for batch in rows.read(true)? {
             let batch = rows.to_batch(batch?)?;
@@ -233,9 +233,10 @@ pub(super) fn identifier_texts(column: &ArrayRef) -> Result<StringArray, Error> 
     Ok(texts.as_string().clone())
 }
 
-/// The write ids that the newest rows of a load get, in their order.
-pub(crate) fn write_ids(group: &FeatureGroup, load_id: &str) -> Range<u128> {
-    let hash = digest(&SHA256, format!("{}/{load_id}", group.id).as_bytes());
+/// The write ids that the newest rows of a load get, in their order. They depend on the random number of the call that has committed the
+/// load, and not on its id: after a table has lost the load, the shards would take the puts of a repetition for retries.
+pub(crate) fn write_ids(group: &FeatureGroup, call: u64) -> Range<u128> {
+    let hash = digest(&SHA256, format!("{}/{call}", group.id).as_bytes());
     let bits = u128::from_be_bytes(*hash.as_ref().first_chunk().expect("a hash has 32 bytes"));
     let counter = (1 << COUNTER_BITS) - 1;
     bits & !counter..bits | counter

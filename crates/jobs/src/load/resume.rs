@@ -104,7 +104,7 @@ impl Resumption<'_> {
     async fn read_history(&self, progress: &mut Progress) -> Result<(), Error> {
         let (query, group) = (&self.context.query, &self.rows.group);
         query.wait_until_flushed().await?;
-        let ids = write_ids(group, &self.earlier.id);
+        let ids = write_ids(group, self.earlier.call);
         let mut batches = query.history(group).await?.writes_with_ids_or_since(ids, self.earlier.stamp()).await?;
         let mut reverted = Vec::new();
         while let Some(batch) = batches.try_next().await? {
@@ -151,7 +151,7 @@ impl Resumption<'_> {
         if rows.iter().zip(&states).any(|(row, state)| progress.unknown_delete(row, *state).is_some()) {
             self.read_history(progress).await?;
         }
-        let first_id = write_ids(group, &self.earlier.id).start + (u128::from(progress.id_series) << ROW_BITS);
+        let first_id = write_ids(group, self.earlier.call).start + (u128::from(progress.id_series) << ROW_BITS);
         let mut writes = Vec::new();
         for (row, state) in rows.iter().zip(states) {
             progress.was_put[row.index] |= state.version == Some(row.version);
