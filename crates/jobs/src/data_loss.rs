@@ -54,7 +54,7 @@ impl Context {
                 let details =
                     json!({ "accept_data_loss": true, "lost_streams": moves.len(), "has_lost_loads": has_lost_loads });
                 let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
-                audit.finish(self.skip_lost_history(&group, &moves, has_lost_loads).await.map_err(ApiError::from))?;
+                audit.finish(self.skip_lost_history(&group, &moves).await.map_err(ApiError::from))?;
             }
             let lost =
                 |it: &OffsetMove| LostEvents { stream: it.stream.to_string(), after: it.expected, until: it.new };
@@ -71,12 +71,7 @@ impl Context {
         Ok((table, lost))
     }
 
-    async fn skip_lost_history(
-        &self,
-        group: &FeatureGroup,
-        moves: &[OffsetMove],
-        has_lost_loads: bool,
-    ) -> Result<(), Error> {
+    async fn skip_lost_history(&self, group: &FeatureGroup, moves: &[OffsetMove]) -> Result<(), Error> {
         if !moves.is_empty()
             && self.warehouse.table(group).await?.accept_data_loss(moves).await? == CommitOutcome::Conflict
         {
@@ -84,9 +79,6 @@ impl Context {
                 ApiError::new(ErrorKind::Conflict, "the table has changed meanwhile: repeat the command").into()
             );
         }
-        if has_lost_loads {
-            self.warehouse.accept_lost_changes(group).await?;
-        }
-        Ok(())
+        Ok(self.warehouse.accept_lost_changes(group).await?)
     }
 }

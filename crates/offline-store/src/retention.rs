@@ -214,7 +214,7 @@ impl OfflineTable {
     }
 
     /// Makes one attempt to commit a property. The caller finds in the table whether it has succeeded.
-    async fn try_set_property(&mut self, key: &str, value: String) -> Result<(), Error> {
+    pub(crate) async fn try_set_property(&mut self, key: &str, value: String) -> Result<(), Error> {
         let metadata = self.delta.snapshot()?.metadata().clone().add_config_key(key.to_owned(), value.clone());
         let action = Action::Metadata(metadata.map_err(DeltaTableError::from)?);
         let operation = DeltaOperation::SetTableProperties { properties: [(key.to_owned(), value)].into() };

@@ -18,6 +18,9 @@ use crate::{Error, OfflineTable, Warehouse};
 /// The application transaction whose version is the time of the last change, in microseconds since the Unix epoch.
 const TRANSACTION: &str = "granary.changedAt";
 
+/// The table property with the time at which a loss was last accepted, in milliseconds since the Unix epoch.
+const LOSS_PROPERTY: &str = "granary.lossAcceptedAt";
+
 /// What is noted about a table.
 #[derive(Debug, Serialize, Deserialize)]
 struct Witness {
@@ -42,6 +45,34 @@ impl OfflineTable {
             tracing::warn!(%error, table = %self.url(), "note the change outside of the table");
         }
         Ok(())
+    }
+
+    /// Whether the version that had this number at `read_at_ms` was lost. After an accepted loss, the numbers are used again.
+    ///
+    /// # Errors
+    /// [`Error::Table`], [`Error::ObjectStore`].
+    pub async fn has_lost_version(&self, version: u64, read_at_ms: u64) -> Result<bool, Error> {
+        if self.loss_accepted_at_ms()? < Some(read_at_ms) {
+            return Ok(false);
+        }
+        let commit = self.read_version(version).await?;
+        Ok(version > self.version()
+            || commit.is_some_and(|it| it.committed_at_micros / 1_000 > read_at_ms.cast_signed()))
+    }
+
+    fn loss_accepted_at_ms(&self) -> Result<Option<u64>, Error> {
+        Ok(self.delta.snapshot()?.metadata().configuration().get(LOSS_PROPERTY).and_then(|text| text.parse().ok()))
+    }
+
+    async fn note_accepted_loss(&mut self) -> Result<(), Error> {
+        let (attempts, now_ms) = (self.warehouse.settings().commit_attempts_max, self.warehouse.runtime().now_millis());
+        for _ in 0..attempts {
+            self.try_set_property(LOSS_PROPERTY, now_ms.to_string()).await?;
+            if self.loss_accepted_at_ms()? >= Some(now_ms) {
+                return Ok(());
+            }
+        }
+        Err(Error::Busy { attempts })
     }
 
     async fn changed_at_us(&self) -> Result<i64, Error> {
@@ -76,16 +107,18 @@ impl Warehouse {
         })
     }
 
-    /// Accepts that a group's table lacks the changes that [`Self::check_witness`] misses, and gives the table its last retention.
+    /// Records in a group's table that it has lost history, and gives the table its last retention. [`Self::check_witness`] then
+    /// accepts the table.
     ///
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Table`], [`Error::Busy`].
     pub fn accept_lost_changes<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let Some(Witness { retention_seconds, .. }) = self.witness(group).await? else { return Ok(()) };
-            let mut table = self.table(group).await?;
-            table.set_retention(Duration::from_secs(retention_seconds)).await?;
-            self.put_witness(group, &Witness { changed_at_us: table.changed_at_us().await?, retention_seconds }).await
+            let (witness, mut table) = (self.witness(group).await?, self.table(group).await?);
+            if let Some(Witness { retention_seconds, .. }) = witness {
+                table.set_retention(Duration::from_secs(retention_seconds)).await?;
+            }
+            table.note_accepted_loss().await
         })
     }
 

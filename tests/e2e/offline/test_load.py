@@ -144,11 +144,13 @@ def test_a_table_that_has_lost_a_load_is_refused_until_the_loss_is_accepted(serv
     load = ["load", name, file, "--online", "--id=night"]
     server.granary(*load)
     assert value(server, name) == 1
+    server.rows("training-set", "--spine", "SELECT 'a' AS id, now() AS cut", "--cut-off=cut", f"--with={name}:n", f"--name={name}")
     shutil.rmtree(Books(server, name).directory)
     for command in [["sql", f'SELECT * FROM "{name}"'], ["load", name, file]]:
         assert "has lost acknowledged" in server.run(*command).stderr
     assert server.granary("offline", "accept-data-loss", name, "--yes")["has_lost_loads"]
     assert server.granary(*load)["rows"] == value(server, name) == 1, "the shards still know the puts of the first load"
+    assert "has lost the version" in server.run("training-set", "rebuild", name).stderr
 
 
 def test_a_copy_of_a_table_is_refused_if_it_lacks_a_purge_the_retention_or_a_later_load(server, name, tmp_path):

@@ -40,7 +40,7 @@ fn text(group: &str, response: &AcceptDataLossResponse) -> String {
             format!("{group}: loads, imports, purges or settings are missing, accept their loss with --yes\n")
         }
         (true, true) => {
-            format!("{group}: accepted the loss: load the missing files again, and repeat the purges since the copy\n")
+            format!("{group}: accepted the loss: repeat the loads (with --again), purges and reverts since the copy\n")
         }
     };
     if lost.is_empty() {

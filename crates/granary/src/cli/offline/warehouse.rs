@@ -91,7 +91,8 @@ impl WarehouseCommand<'_> {
         let location = warehouse.location();
         self.record(&catalog, location, token).await?;
         Output::new(self.global.output).write_result(
-            || format!("the cluster uses {location} as it is: repeat the loads and purges that it lacks"),
+            || format!("the cluster uses {location} as it is: first set the retentions that have changed since the copy, then repeat the loads and purges, \
+                     and delete the directories of the groups that were dropped since"),
             || json!({ "location": location }),
         )
     }

@@ -323,6 +323,11 @@ impl Inner {
             let name = &join.feature_group;
             let Some(group) = group else { return Ok(Some(format!("feature group {name:?} was deleted"))) };
             let Some(table) = session.table(&group, None).await?.table else { continue };
+            for version in versions_of(set, &table) {
+                if table.has_lost_version(version, set.created_at_ms).await? {
+                    return Ok(Some(format!("the table of {name:?} has lost the version that the set has read")));
+                }
+            }
             let erasure = table.last_erasure().await?;
             if versions_of(set, &table).into_iter().any(|version| Some(version) < erasure) {
                 return Ok(Some(format!(
