@@ -15,7 +15,7 @@ from .connection import DEFAULT_TIMEOUT, Connection, default_endpoint
 from .credentials import Credentials
 from .dev_server import DevServer
 from .erasure import DeletedFeatureGroup, PurgeReceipt
-from .errors import AlreadyExists, Conflict, InvalidRequest
+from .errors import AlreadyExists, Conflict, InvalidRequest, NotFound
 from .features import FeatureQuery, FeatureRead, ServiceGroups, get_many, join_tables, parse_entities
 from .frames import check_dicts, check_keys, is_frame, prepare_put, to_arrow
 from .history import DataLoss
@@ -276,8 +276,12 @@ class Store:
         selections = parse_features(features, keys, look_back)
         try:
             return self._connection.run(control.create_feature_service(name, selections, description))
-        except AlreadyExists:
-            return self._connection.run(control.update_feature_service(name, selections, description))
+        except AlreadyExists as exists:
+            try:
+                return self._connection.run(control.update_feature_service(name, selections, description))
+            except NotFound:
+                # The name of the existing service differs in case.
+                raise exists from None
 
     def delete_feature_service(self, name: str) -> None:
         """Deletes a feature service with all its versions."""
