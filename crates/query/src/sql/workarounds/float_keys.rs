@@ -1,4 +1,5 @@
-//! Normalizes floats that are keys of `GROUP BY`, `PARTITION BY`, `DISTINCT` and `ORDER BY`.
+//! Normalizes floats that are keys of `GROUP BY`, `PARTITION BY`, `DISTINCT` and `ORDER BY`, or that `nullif`, `CASE` or a function of
+//! arrays compares.
 //!
 //! 0.0 and -0.0 are equal, and all NaNs should be. But DataFusion 55 compares the bits of floats in some plans. So
 //! `count(DISTINCT x)` could change when another aggregate was added to the query, and a NaN was sorted before or after
@@ -7,18 +8,24 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray};
+use arrow::array::{ArrayRef, AsArray, ListArray};
 use arrow::datatypes::{DataType, FieldRef, Float32Type, Float64Type};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::utils::base_type;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
-    Aggregate, ColumnarValue, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, ReturnFieldArgs,
+    Aggregate, Case, ColumnarValue, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, ReturnFieldArgs,
     ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, SortExpr, Volatility, Window, cast,
 };
 use datafusion::optimizer::AnalyzerRule;
+
+use crate::sql::rewrite::expressions::rewrite_expressions;
+
+/// The functions that compare the bits of their arguments.
+const COMPARING_FUNCTIONS: [&str; 5] = ["nullif", "array_has", "array_position", "array_distinct", "array_remove_all"];
 
 /// The analyzer rule.
 #[derive(Debug)]
@@ -77,6 +84,25 @@ impl NormalizeFloatKeys {
             };
             Ok(if changed { Transformed::yes(expr) } else { Transformed::no(expr) })
         })
+    }
+
+    /// Normalizes the floats, and arrays of floats, that an expression compares.
+    fn operands(&self, mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
+        let operands: Vec<&mut Expr> = match &mut expr {
+            Expr::ScalarFunction(call) => call.args.iter_mut().collect(),
+            Expr::Case(Case { expr: Some(value), when_then_expr, .. }) => {
+                when_then_expr.iter_mut().map(|(when, _)| &mut **when).chain([&mut **value]).collect()
+            }
+            _ => Vec::new(),
+        };
+        let mut changed = false;
+        for operand in operands {
+            if operand.get_type(schema).is_ok_and(|kind| is_double(&base_type(&kind))) {
+                *operand = self.0.call(vec![std::mem::take(operand)]);
+                changed = true;
+            }
+        }
+        Transformed::new_transformed(expr, changed)
     }
 
     fn rewrite_node(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -138,6 +164,11 @@ impl NormalizeFloatKeys {
 
 impl AnalyzerRule for NormalizeFloatKeys {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
+        let compares = |expr: &Expr| match expr {
+            Expr::ScalarFunction(call) => COMPARING_FUNCTIONS.contains(&call.name()),
+            other => matches!(other, Expr::Case(Case { expr: Some(_), .. })),
+        };
+        let plan = rewrite_expressions(plan, &compares, &|expr, schema| Ok(self.operands(expr, schema)))?;
         Ok(plan.transform_up_with_subqueries(|plan| self.rewrite_node(plan))?.data)
     }
 
@@ -191,6 +222,10 @@ fn normalize_floats(values: &ArrayRef) -> ArrayRef {
         DataType::Float32 => {
             let one = |value: f32| if value.is_nan() { f32::NAN } else { value + 0.0 };
             Arc::new(values.as_primitive::<Float32Type>().unary::<_, Float32Type>(one))
+        }
+        DataType::List(_) => {
+            let (element, offsets, values, nulls) = values.as_list::<i32>().clone().into_parts();
+            Arc::new(ListArray::new(element, offsets, normalize_floats(&values), nulls))
         }
         _ => Arc::clone(values),
     }
