@@ -195,7 +195,8 @@ def test_a_copy_of_the_warehouse_is_refused_unless_it_was_made_after_the_move(lo
     cluster.query.wait()
     original.rename(tmp_path / "gone")
     assert "emptied" in cluster.query.client(cluster.admin).outcome("Sql", sql="SELECT * FROM people")[1]
-    (tmp_path / "gone").rename(original)
+    # The compactor may have stored the catalog there meanwhile.
+    shutil.copytree(tmp_path / "gone", original, dirs_exist_ok=True)
 
 
 def test_a_backup_from_before_a_load_is_refused_until_it_is_adopted(lost, tmp_path):
