@@ -128,7 +128,9 @@ def test_what_was_known_then_follows_the_online_record_through_a_load_and_its_re
 
 def test_what_was_known_then_has_a_put_that_races_a_revert_from_when_it_was_served(cluster, name):
     """A round of a revert restores what it finds in the history. A put that arrives after that read waits for the next round."""
-    cluster.good.call("CreateFeatureGroup", **definition(name))
+    barrier = f"{name}-2"
+    for group in (name, barrier):
+        cluster.good.call("CreateFeatureGroup", **definition(group))
     records, raced, served = range(2_000), [1_998, 1_999], []
     for client, time, trips in [(cluster.good, 1, 10), (cluster.bad, 3, 666)]:
         since = now()
@@ -140,8 +142,10 @@ def test_what_was_known_then_has_a_put_that_races_a_revert_from_when_it_was_serv
         while online(cluster, name, raced) == [666, 666] and not reverting.done():
             put(cluster.good, name, raced[trips % 2], 2, trips := trips + 1)
         while not served or not reverting.done():
-            before, moment, after = online(cluster, name, raced), now(), online(cluster, name, raced)
-            served += [(moment, *before)] if before == after else []
+            before, moment = online(cluster, name, raced), now()
+            # A write has its time before reads see it. These puts go to the same shards, and so wait for all writes with earlier times.
+            cluster.good.call("BatchWriteRecord", entries=[person(barrier, id=id) for id in raced])
+            served += [(moment, *before)] if before == online(cluster, name, raced) else []
         reverting.result()
     moments, *values = zip(*served[::max(1, len(served) // 100)])
     assert [tuple(known_then(cluster, name, record, moments)) for record in raced] == values
