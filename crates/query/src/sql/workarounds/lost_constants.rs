@@ -3,7 +3,8 @@
 //! DataFusion 55 leaves constants out of the keys of a sort. It takes a column for constant even after an outer join has added
 //! nulls to it. A union of two constants is constant in each partition, but the partitions of a sort with a limit share one
 //! threshold. In both cases `ORDER BY … LIMIT` returns the wrong rows. A key of `ROLLUP` stays constant or sorted although the
-//! totals add nulls to it, so a sort or a window above is left out.
+//! totals add nulls to it, so a sort or a window above is left out. And a window that is partitioned by a cast of a sorted column gets no
+//! sort, and then fails.
 
 use std::fmt;
 use std::sync::Arc;
@@ -12,11 +13,13 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{JoinType, Result, Statistics};
 use datafusion::execution::TaskContext;
+use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::aggregates::AggregateExec;
 use datafusion::physical_plan::joins::{HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::union::UnionExec;
+use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{
     ChildStats, ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties,
     PlanProperties, ReplaceChildrenOptions, SendableRecordBatchStream, StatisticsArgs,
@@ -30,13 +33,17 @@ impl PhysicalOptimizerRule for HideConstants {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let rewrite = |node: Arc<dyn ExecutionPlan>| {
             let (join, is_union, mut sides) = (join_type(node.as_ref()), node.is::<UnionExec>(), 0..);
+            let has_computed_key = has_computed_partition_key(node.as_ref());
             node.map_children(|input| {
                 let gets_nulls = matches!(
                     (join, sides.next()),
                     (Some(JoinType::Full), _) | (Some(JoinType::Right), Some(0)) | (Some(JoinType::Left), Some(1))
                 );
                 let has_totals = input.downcast_ref::<AggregateExec>().is_some_and(|it| !it.group_expr().is_single());
-                if has_totals || (is_union || gets_nulls) && !input.equivalence_properties().constants().is_empty() {
+                if has_totals
+                    || has_computed_key && input.output_ordering().is_some()
+                    || (is_union || gets_nulls) && !input.equivalence_properties().constants().is_empty()
+                {
                     return Ok(Transformed::yes(WithoutConstantsExec::above(input)));
                 }
                 Ok(Transformed::no(input))
@@ -52,6 +59,12 @@ impl PhysicalOptimizerRule for HideConstants {
     fn schema_check(&self) -> bool {
         true
     }
+}
+
+fn has_computed_partition_key(node: &dyn ExecutionPlan) -> bool {
+    let bounded = node.downcast_ref::<BoundedWindowAggExec>().map(BoundedWindowAggExec::window_expr);
+    let windows = bounded.or(node.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr)).unwrap_or_default();
+    windows.iter().flat_map(|window| window.partition_by()).any(|key| !key.is::<Column>())
 }
 
 fn join_type(node: &dyn ExecutionPlan) -> Option<JoinType> {
