@@ -47,6 +47,7 @@ mod optimizations;
 mod ordered_aggregates;
 mod patterns;
 mod percentiles;
+mod projecting_filters;
 mod random_aggregates;
 mod range_frames;
 mod recursive_queries;
@@ -90,6 +91,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
     let mut physical_rules = kept_limits::physical_optimizer_rules();
     physical_rules.insert(0, Arc::new(lost_constants::HideConstants));
     equal_column_names::replace_rules(&mut physical_rules);
+    projecting_filters::replace_rules(&mut physical_rules);
     let mut state = builder
         .with_analyzer_rules(analyzer_rules())
         .with_optimizer_rules(optimizer_rules())
@@ -108,7 +110,8 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
 fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
     let at = rules.iter().position(|rule| rule.name() == "type_coercion");
-    rules.insert(at.expect("DataFusion has this rule"), Arc::new(decimals_with_floats::PreferDoubles));
+    let at = at.expect("DataFusion has this rule");
+    rules.insert(at, Arc::new(decimals_with_floats::PreferDoubles));
     rules.insert(0, Arc::new(casts::RepairCasts));
     rules.insert(0, Arc::new(far_dates::CompareFarDates));
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
