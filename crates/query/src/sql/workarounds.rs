@@ -45,6 +45,7 @@ mod narrowing_casts;
 mod null_safe_joins;
 mod optimizations;
 mod ordered_aggregates;
+mod outer_column_types;
 mod patterns;
 mod percentiles;
 mod projecting_filters;
@@ -111,6 +112,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
     let at = rules.iter().position(|rule| rule.name() == "type_coercion");
     let at = at.expect("DataFusion has this rule");
+    rules.insert(at, Arc::new(outer_column_types::WidenOuterColumns));
     rules.insert(at, Arc::new(decimals_with_floats::PreferDoubles));
     rules.insert(0, Arc::new(casts::RepairCasts));
     rules.insert(0, Arc::new(far_dates::CompareFarDates));
