@@ -7,7 +7,7 @@
 use std::fmt::Write;
 
 use arrow::array::RecordBatch;
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Schema};
 use futures::StreamExt;
 use granary_auth::{Action, AuditEntry};
 use granary_query::trino::TrinoQuery;
@@ -29,7 +29,7 @@ use super::executions::{Column, ExecutionEnd, ExecutionStart, FinalState, Submis
 use super::statement::{
     CreateTable, CreateTableAs, Kind, PARQUET_INPUT, PARQUET_OUTPUT, PARQUET_SERDE, Statement, TableName,
 };
-use super::types::hive_type_name;
+use super::types::{has_hive_type, hive_type_name};
 use super::{Athena, parameters, values};
 use crate::access::audited;
 use crate::glue::{Glue, Table};
@@ -360,7 +360,7 @@ impl QueryRun<'_> {
         let failed = |error: &dyn std::error::Error| ExecutionError::system("write Parquet", error);
         let schema = Arc::clone(rows.schema());
         check_names(&schema)?;
-        check_types(&schema)?;
+        check_types(&schema, is_interval)?;
         let file = self.parquet_file(location);
         let path = self.writable_path(&file)?;
         let mut writer = None;
@@ -478,7 +478,7 @@ impl QueryRun<'_> {
         let rows = self.query(permit, table.query).await?;
         let schema = Arc::clone(rows.schema());
         check_names(&schema)?;
-        check_types(&schema)?;
+        check_types(&schema, |kind| !has_hive_type(kind))?;
         let file = if table.with_data { self.write_parquet(rows, &location).await? } else { None };
         self.write_manifest(&output, file).await?;
         let columns =
@@ -654,9 +654,9 @@ fn check_names(schema: &Schema) -> Result<(), ExecutionError> {
     }
 }
 
-/// Refuses intervals, which no table can store.
-fn check_types(schema: &Schema) -> Result<(), ExecutionError> {
-    match schema.fields().iter().find(|field| is_interval(field.data_type())) {
+/// Refuses the columns that a file or a table cannot store.
+fn check_types(schema: &Schema, is_refused: fn(&DataType) -> bool) -> Result<(), ExecutionError> {
+    match schema.fields().iter().find(|field| is_refused(field.data_type())) {
         Some(field) => Err(ExecutionError::user(format!(
             "NOT_SUPPORTED: Unsupported Hive type: {} of column '{}'",
             type_name(field.data_type()),
@@ -868,6 +868,25 @@ mod tests {
         let result =
             store.get(&Path::from(format!("results/{id}"))).await.expect("there").bytes().await.expect("bytes");
         assert_eq!(result, "\"n\",\"a\"\n\"1\",\"x\\y\"\n\"3\",\"\"\n,\n");
+    }
+
+    #[tokio::test]
+    async fn tables_that_would_not_give_their_values_back_are_refused() {
+        let create = r"CREATE EXTERNAL TABLE t (a STRING) ROW FORMAT DELIMITED COLLECTION ITEMS TERMINATED BY '|' LOCATION 's3://tables/t/'";
+        let (services, id, submission) = submission(create).await;
+        new_run(&services, &id, &submission).execute().await.expect("made");
+        services.athena.documents.store().put(&Path::from("tables/t/part.gz"), "a".into()).await.expect("put");
+        for (sql, reason) in [
+            ("SELECT a FROM t", "compressed text files"),
+            ("CREATE TABLE m AS SELECT MAP(ARRAY[1], ARRAY[2]) AS a", "Unsupported Hive type"),
+            ("CREATE TABLE r AS SELECT ARRAY[ROW(1)] AS a", "Unsupported Hive type"),
+        ] {
+            let (id, submission) = submission_in(&services, sql).await;
+            let Err(error) = new_run(&services, &id, &submission).execute().await else {
+                panic!("{sql} has succeeded")
+            };
+            assert!(error.reason.starts_with("NOT_SUPPORTED") && error.reason.contains(reason), "{sql}: {error:?}");
+        }
     }
 
     #[test]

@@ -254,6 +254,10 @@ fn delimited(tokens: &mut Tokens<'_>, properties: &mut BTreeMap<String, String>)
             "field.delim"
         } else if tokens.take_all(&["escaped", "by"]) {
             "escape.delim"
+        } else if tokens.take_all(&["collection", "items", "terminated", "by"]) {
+            "collection.delim"
+        } else if tokens.take_all(&["map", "keys", "terminated", "by"]) {
+            "mapkey.delim"
         } else if tokens.take_all(&["lines", "terminated", "by"]) {
             "line.delim"
         } else if tokens.take_all(&["null", "defined", "as"]) {

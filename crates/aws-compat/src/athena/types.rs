@@ -58,9 +58,18 @@ pub(crate) fn hive_type_name(kind: &DataType) -> String {
         DataType::Date32 | DataType::Date64 => "date".to_owned(),
         DataType::Timestamp(..) => "timestamp".to_owned(),
         DataType::Decimal128(precision, scale) => format!("decimal({precision},{scale})"),
-        DataType::Binary => "binary".to_owned(),
+        DataType::Binary | DataType::LargeBinary | DataType::BinaryView => "binary".to_owned(),
         DataType::List(element) => format!("array<{}>", hive_type_name(element.data_type())),
         _ => "string".to_owned(),
+    }
+}
+
+/// Whether a table of [`hive_type_name`] gives back the values of a column.
+pub(crate) fn has_hive_type(kind: &DataType) -> bool {
+    match kind {
+        DataType::List(element) => has_hive_type(element.data_type()),
+        DataType::Dictionary(_, values) => values.is_string(),
+        _ => kind.is_string() || kind.is_null() || hive_type_name(kind) != "string",
     }
 }
 

@@ -64,6 +64,9 @@ impl StorageDescriptor {
                 if let Some(end) = self.property("line.delim").filter(|end| !["\n", "\\n"].contains(end)) {
                     return Err(format!("lines that end with {end:?} are not read; those that end with \\n are"));
                 }
+                // Hive reads a number as the code of a character. Glue's usual `serialization.format` is 1, for Ctrl-A.
+                let byte =
+                    |name: &str| self.property(name).and_then(|text| ascii_code(text).or_else(|| one_byte(text)));
                 Ok(UserFormat::Csv {
                     separator: byte("field.delim").or_else(|| byte("serialization.format")).unwrap_or(1),
                     quote: None,
@@ -88,6 +91,7 @@ impl StorageDescriptor {
             "skip.header.line.count" => value == "0" || (value == "1" && !is_json),
             "skip.footer.line.count" => value == "0",
             "dots.in.keys" => value.eq_ignore_ascii_case("false"),
+            "field.delim" if ascii_code(value).is_some() => true,
             "separatorChar" | "quoteChar" | "escapeChar" | "field.delim" => {
                 value.is_empty() || one_byte(value).is_some()
             }
@@ -102,6 +106,10 @@ impl StorageDescriptor {
             None => Ok(()),
         }
     }
+}
+
+fn ascii_code(text: &str) -> Option<u8> {
+    text.parse().ok().filter(u8::is_ascii)
 }
 
 fn one_byte(text: &str) -> Option<u8> {
@@ -142,6 +150,8 @@ mod tests {
         let said =
             json!({ "field.delim": ",", "escape.delim": "\\", "line.delim": "\n", "serialization.null.format": "-" });
         assert_eq!(lazy(said), Ok(csv("-", Some(b'\\'))));
+        assert_eq!(lazy(json!({ "field.delim": "44" })), Ok(csv("\\N", None)));
+        assert_eq!(lazy(json!({ "serialization.format": "1" })), lazy(json!({})));
         assert!(lazy(json!({ "line.delim": "|" })).is_err());
     }
 }

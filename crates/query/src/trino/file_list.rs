@@ -6,17 +6,22 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::exec_err;
 use datafusion::datasource::file_format::FileFormat;
 use datafusion::datasource::listing::{ListingTableUrl, PartitionedFile};
 use datafusion::datasource::physical_plan::{FileGroup, FileScanConfigBuilder};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, TableType};
 use datafusion::object_store::ObjectMeta;
+use datafusion::object_store::path::Path;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
 use futures::TryStreamExt;
 
 use super::parquet_columns::MatchColumns;
+
+/// The extensions by which Athena recognises a compressed text file.
+const COMPRESSED: [&str; 7] = ["gz", "bz2", "deflate", "lz4", "lzo", "snappy", "zst"];
 
 /// Files below a directory. As in Athena, files and directories whose names begin with `_` or `.` are not read.
 #[derive(Debug)]
@@ -63,6 +68,15 @@ impl TableProvider for FileList {
         let files = self.files_to_read(state).await?;
         if files.is_empty() {
             return Ok(Arc::new(EmptyExec::new(datafusion::common::project_schema(&self.schema, projection)?)));
+        }
+        let is_compressed = |path: &&Path| path.extension().is_some_and(|extension| COMPRESSED.contains(&extension));
+        if let Some(path) = files.iter().map(|file| &file.object_meta.location).find(is_compressed)
+            && self.format.get_ext() != "parquet"
+        {
+            return exec_err!(
+                "NOT_SUPPORTED: compressed text files are not read: file={}",
+                path.filename().unwrap_or_default()
+            );
         }
         let source = self.format.file_source(self.schema().into());
         let scan = FileScanConfigBuilder::new(self.directory.object_store(), source)
