@@ -18,7 +18,7 @@ mod date_formats;
 mod date_patterns;
 pub(crate) mod dates;
 pub(crate) mod greatest_least;
-mod json;
+pub(crate) mod json;
 pub(crate) mod json_path;
 pub(crate) mod numbers;
 mod regexp;

@@ -111,7 +111,7 @@ impl Rewriter for TrinoRewriter {
                 *expr = call(SUBSTR, arguments.into_iter().flatten().map(|argument| *argument).collect());
             }
             Expr::Function(function) => {
-                expressions::add_white_space(function);
+                expressions::rewrite_arguments(function);
                 if let Some(replacement) = aggregates::rewrite(function).or_else(|| functions::rewrite(function)) {
                     *expr = replacement;
                 }

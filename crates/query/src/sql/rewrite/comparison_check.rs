@@ -108,7 +108,7 @@ impl Types<'_> {
     fn check_time_zone(&self, time: &Expr, target: &DataType) -> Result<()> {
         match target {
             DataType::Timestamp(_, Some(zone))
-                if !["UTC", "+00:00"].contains(&zone.as_ref())
+                if is_local_time(target)
                     && matches!(self.of(time), Some(DataType::Timestamp(_, None) | DataType::Date32)) =>
             {
                 plan_err!("the time has no zone to convert from: write (t AT TIME ZONE 'UTC') AT TIME ZONE '{zone}'")
@@ -124,9 +124,8 @@ impl Types<'_> {
                 || matches!(time, Expr::ScalarFunction(call) if call.name().starts_with("granary_"))
         };
         let kinds = times.map(|time| (!is_operation(time)).then(|| self.of(time)).flatten());
-        let is_local = |kind: &DataType| matches!(kind, DataType::Timestamp(_, Some(zone)) if !["UTC", "+00:00"].contains(&zone.as_ref()));
         let has_no_zone = |kind: &DataType| matches!(kind, DataType::Timestamp(_, None) | DataType::Date32);
-        if kinds.iter().flatten().any(is_local) && kinds.iter().flatten().any(has_no_zone) {
+        if kinds.iter().flatten().any(is_local_time) && kinds.iter().flatten().any(has_no_zone) {
             return plan_err!("only one time of a difference has a zone: cast the local time to a timestamp");
         }
         Ok(())
@@ -203,4 +202,9 @@ fn differ(operator: &str, left: &DataType, right: &DataType) -> Result<()> {
         return Err(DataFusionError::External(Box::new(granary_types::Error::invalid(message))));
     }
     Ok(())
+}
+
+/// Whether the type is a timestamp in another zone than UTC.
+pub(crate) fn is_local_time(kind: &DataType) -> bool {
+    matches!(kind, DataType::Timestamp(_, Some(zone)) if !["UTC", "+00:00"].contains(&zone.as_ref()))
 }

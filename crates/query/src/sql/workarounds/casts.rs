@@ -5,11 +5,12 @@
 //! timestamp with a `T`, which sorts after the space of every other database's texts. It does not read
 //! `2024-01-01 10:00`, `1e2` or a text with spaces around it, so `TRY_CAST` gives null.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, ListArray, StringArray};
+use arrow::array::{ArrayRef, AsArray, ListArray, StringArray, UInt64Array, new_null_array};
 use arrow::buffer::OffsetBuffer;
-use arrow::compute::{CastOptions, cast_with_options};
+use arrow::compute::{CastOptions, cast_with_options, concat, take};
 use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
@@ -18,8 +19,10 @@ use datafusion::functions::datetime::expr_fn::to_local_time;
 use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, TryCast};
 use datafusion::optimizer::AnalyzerRule;
 
+use crate::sql::rewrite::comparison_check::is_local_time;
 use crate::sql::rewrite::conversion::prepare;
 use crate::sql::rewrite::expressions::rewrite_expressions;
+use crate::trino::functions::casts::WHOLE_ARRAY;
 use crate::trino::functions::json_path;
 use crate::type_name;
 
@@ -47,7 +50,11 @@ fn repair(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let is_parsed = to.is_decimal() || matches!(to, DataType::Timestamp(..) | DataType::Date32);
     let is_affected = matches!(to, DataType::List(_)) || is_parsed || to.is_string();
     let from = if is_affected { value.get_type(schema).unwrap_or(DataType::Null) } else { DataType::Null };
+    let is_whole = matches!(value.as_ref(), Expr::ScalarFunction(call) if call.name() == WHOLE_ARRAY);
     **value = match (&from, &to) {
+        (_, DataType::List(_)) if is_whole && !from.is_primitive() => {
+            prepare("granary_array_or_null", std::mem::take(value), to, array_or_null)
+        }
         (_, DataType::List(_)) if from.is_string() && safe => {
             prepare("granary_try_from_json", std::mem::take(value), to, |json, to| from_json(json, to, true))
         }
@@ -60,11 +67,7 @@ fn repair(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         _ if is_parsed && from.is_string() => {
             prepare("granary_usual_form", std::mem::take(value), DataType::Utf8, in_usual_form)
         }
-        (DataType::Timestamp(_, Some(zone)), DataType::Timestamp(_, None))
-            if !["UTC", "+00:00"].contains(&zone.as_ref()) =>
-        {
-            to_local_time(vec![std::mem::take(value)])
-        }
+        (_, DataType::Timestamp(_, None)) if is_local_time(&from) => to_local_time(vec![std::mem::take(value)]),
         (DataType::Timestamp(_, None), _) if to.is_string() => {
             prepare("granary_time_text", std::mem::take(value), DataType::Utf8, with_space)
         }
@@ -101,6 +104,28 @@ fn with_space(times: &ArrayRef, _: &DataType) -> Result<ArrayRef> {
     Ok(Arc::new(texts.collect::<StringArray>()))
 }
 
+/// Converts arrays, or texts of JSON, to the arrays `kind`. A row is null if one of its elements cannot be converted.
+fn array_or_null(rows: &ArrayRef, kind: &DataType) -> Result<ArrayRef> {
+    let converted = match rows.data_type().is_string() {
+        true => from_json(rows, kind, false),
+        false => {
+            cast_with_options(rows, kind, &CastOptions { safe: false, ..CastOptions::default() }).map_err(Into::into)
+        }
+    };
+    match (converted, rows.len()) {
+        (Ok(converted), _) => Ok(converted),
+        (Err(_), count @ ..=1) => Ok(new_null_array(kind, count)),
+        (Err(_), count) => {
+            // A slice of lists still has the elements of the other rows, and a cast converts them too.
+            let part = |rows_in_part: Range<usize>| {
+                take(rows, &rows_in_part.map(|row| row as u64).collect::<UInt64Array>(), None)
+            };
+            let (first, second) = (part(0..count / 2)?, part(count / 2..count)?);
+            Ok(concat(&[&array_or_null(&first, kind)?, &array_or_null(&second, kind)?])?)
+        }
+    }
+}
+
 /// Converts texts to `kind`. The texts of arrays are JSON. With `safe`, a text that cannot be converted gives null.
 fn from_json(texts: &ArrayRef, kind: &DataType, safe: bool) -> Result<ArrayRef> {
     let DataType::List(element) = kind else {
@@ -115,7 +140,8 @@ fn from_json(texts: &ArrayRef, kind: &DataType, safe: bool) -> Result<ArrayRef> 
         }
         is_valid.push(elements.is_some());
         lengths.push(elements.as_ref().map_or(0, Vec::len));
-        values.extend(elements.into_iter().flatten().map(json_path::unquoted));
+        let text_of = if element.data_type().is_integer() { json_path::integer_text } else { json_path::unquoted };
+        values.extend(elements.into_iter().flatten().map(text_of));
     }
     let values = from_json(&(Arc::new(StringArray::from(values)) as ArrayRef), element.data_type(), safe)?;
     let offsets = OffsetBuffer::from_lengths(lengths);

@@ -4,6 +4,8 @@
 //!   differently.
 //! * Other casts stay casts, but their value is wrapped in the function [`CASTABLE`]. It rounds floats that become
 //!   integers, which DataFusion truncates, and refuses casts of numbers to times, which Trino does not allow.
+//! * [`WHOLE_ARRAY`] marks a `TRY_CAST` that gives null for an array with a bad element, and not only for that element.
+//! * [`JOINABLE`] formats the elements for `array_join` as a cast does.
 //! * [`NAMED_CAST`] adds a cast to the name of its column.
 
 use std::fmt::Write;
@@ -21,7 +23,7 @@ use datafusion::logical_expr::{
 };
 
 use super::date_patterns::from_micros;
-use super::udf::{is_text, texts};
+use super::udf::{function, is_text, texts};
 use crate::sql::functions::intervals::interval_texts;
 use crate::type_name;
 
@@ -29,6 +31,10 @@ use crate::type_name;
 pub(crate) const VARCHAR: &str = "granary_varchar";
 /// The function for the value of a cast. The second argument is the name of the target type.
 pub(crate) const CASTABLE: &str = "granary_castable";
+/// The function that returns its argument, and marks the `TRY_CAST` around it.
+pub(crate) const WHOLE_ARRAY: &str = "granary_whole_array";
+/// The function for the first argument of `array_join`.
+pub(crate) const JOINABLE: &str = "granary_joinable";
 
 fn unsupported_cast(from: &DataType, to: &str) -> DataFusionError {
     let message = format!("cannot cast {} to {to}", type_name(from));
@@ -41,7 +47,26 @@ pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
         Arc::new(ScalarUDF::from(Varchar::new())),
         Arc::new(ScalarUDF::from(Castable::new())),
         Arc::new(ScalarUDF::from(NamedCast::new())),
+        function(WHOLE_ARRAY, &[1], |_, types| Ok(types[0].clone()), |arguments| Ok(Arc::clone(&arguments[0]))),
+        function(JOINABLE, &[1], |_, types| Ok(joinable_type(&types[0])), |arguments| joinable(&arguments[0])),
     ]
+}
+
+fn joinable_type(kind: &DataType) -> DataType {
+    match kind {
+        DataType::List(element) if !element.data_type().is_nested() => DataType::new_list(DataType::Utf8, true),
+        other => other.clone(),
+    }
+}
+
+fn joinable(array: &ArrayRef) -> Result<ArrayRef> {
+    match (array.as_list_opt::<i32>(), joinable_type(array.data_type())) {
+        (Some(list), DataType::List(element)) if !list.value_type().is_nested() => {
+            let texts = Arc::new(varchar(list.values())?);
+            Ok(Arc::new(ListArray::try_new(element, list.offsets().clone(), texts, list.nulls().cloned())?))
+        }
+        _ => Ok(Arc::clone(array)),
+    }
 }
 
 /// The implementation of [`VARCHAR`].
@@ -220,6 +245,9 @@ impl ScalarUDFImpl for Castable {
         let is_number = from.is_numeric() || *from == DataType::Boolean;
         if matches!(to, "date" | "time" | "timestamp") && is_number {
             return Err(unsupported_cast(from, to));
+        }
+        if to == "char" {
+            return Err(unsupported_cast(from, "char: write rpad(CAST(x AS varchar), n, ' ')"));
         }
         if to == "array(varchar)"
             && (base_type(from).is_floating() || matches!(base_type(from), DataType::Timestamp(..)))

@@ -11,11 +11,15 @@ use serde_json::Value;
 use super::json_path;
 use super::udf::{for_text, function, integers, invalid_argument, is_text, texts};
 
+/// `json_extract_scalar` for a cast to an integer.
+pub(crate) const JSON_INTEGER: &str = "granary_json_integer";
+
 /// The functions of this module.
 pub(super) fn all() -> Vec<Arc<ScalarUDF>> {
     vec![
         function("json_extract", &[2], |_, _| Ok(DataType::Utf8), |a| extract(a, json_path::value)),
         function("json_extract_scalar", &[2], |_, _| Ok(DataType::Utf8), |a| extract(a, json_path::scalar)),
+        function(JSON_INTEGER, &[2], |_, _| Ok(DataType::Utf8), |a| extract(a, json_path::integer)),
         function("json_parse", &[1], |name, types| for_text(name, types, DataType::Utf8), json_parse),
         function(
             "json_format",

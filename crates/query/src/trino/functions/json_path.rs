@@ -14,6 +14,25 @@ pub(super) fn scalar(document: &str, path: &str) -> Result<Option<String>, Strin
     Ok(find(document, path)?.filter(|json| !json.get().starts_with(['[', '{'])).and_then(unquoted))
 }
 
+/// The value at a path, as the text that is cast to an integer.
+///
+/// # Errors
+/// When the path is invalid.
+pub(super) fn integer(document: &str, path: &str) -> Result<Option<String>, String> {
+    Ok(find(document, path)?.and_then(integer_text))
+}
+
+/// As [`unquoted`], but numbers are rounded half away from zero, and truth values are 1 and 0.
+pub(crate) fn integer_text(json: &RawValue) -> Option<String> {
+    match serde_json::from_str(json.get()) {
+        Ok(Value::Bool(value)) => Some(u8::from(value).to_string()),
+        Ok(Value::Number(number)) if json.get().contains(['.', 'e', 'E']) => {
+            Some(format!("{:.0}", number.as_f64()?.round()))
+        }
+        _ => unquoted(json),
+    }
+}
+
 /// The content of a text, or else the JSON as it was written. `None` for null.
 pub(crate) fn unquoted(json: &RawValue) -> Option<String> {
     serde_json::from_str::<Option<String>>(json.get()).unwrap_or_else(|_| Some(json.get().to_owned()))

@@ -10,14 +10,15 @@
 
 use datafusion::sql::sqlparser::ast::{
     AccessExpr, ArrayElemTypeDef, CastKind, DataType, ExactNumberInfo, Expr, Function, FunctionArguments, Subscript,
-    UnaryOperator, Value, ValueWithSpan,
+    TimezoneInfo, UnaryOperator, Value, ValueWithSpan,
 };
 
 use crate::sql::functions::arithmetic::rewrite_negation;
-use crate::sql::rewrite::ast::{argument, call, lambda, null, number, text};
+use crate::sql::rewrite::ast::{argument, call, first_argument, lambda, null, number, text};
 use crate::trino::functions::arrays::SUBSCRIPT;
-use crate::trino::functions::casts::{CASTABLE, VARCHAR};
+use crate::trino::functions::casts::{CASTABLE, JOINABLE, VARCHAR, WHOLE_ARRAY};
 use crate::trino::functions::dates::ROUND_TIME;
+use crate::trino::functions::json::JSON_INTEGER;
 
 /// The parameter of a lambda that casts the elements of an array.
 const ELEMENT: &str = "granary_element";
@@ -25,12 +26,15 @@ const ELEMENT: &str = "granary_element";
 const WHITE_SPACE: &str = " \t\n\x0b\x0c\r\x1c\x1d\x1e\x1f\u{1680}\u{2000}\u{2001}\u{2002}\u{2003}\u{2004}\u{2005}\u{2006}\
                            \u{2008}\u{2009}\u{200a}\u{2028}\u{2029}\u{205f}\u{3000}";
 
-/// Adds the white space to a call of `ltrim` or `rtrim` that names no characters.
-pub(super) fn add_white_space(function: &mut Function) {
-    if let FunctionArguments::List(list) = &mut function.args
-        && list.args.len() == 1
-        && ["ltrim", "rtrim"].contains(&function.name.to_string().to_lowercase().as_str())
-    {
+/// Changes the arguments of calls that would otherwise have the results of the native dialect: `ltrim` and `rtrim` without
+/// characters remove all white space, and `array_join` formats its elements as a cast does.
+pub(super) fn rewrite_arguments(function: &mut Function) {
+    let name = function.name.to_string().to_lowercase();
+    let array = (name == "array_join").then(|| first_argument(function)).flatten();
+    let FunctionArguments::List(list) = &mut function.args else { return };
+    if let Some(array) = array {
+        list.args[0] = argument(call(JOINABLE, vec![array]));
+    } else if list.args.len() == 1 && ["ltrim", "rtrim"].contains(&name.as_str()) {
         list.args.push(argument(text(WHITE_SPACE)));
     }
 }
@@ -49,10 +53,24 @@ pub(crate) fn rewrite(expr: &mut Expr) {
             kind,
             ..
         } if matches!(**element, DataType::Timestamp(Some(_), _) | DataType::Varchar(Some(_))) => {
+            if *kind == CastKind::TryCast
+                && matches!(**element, DataType::Timestamp(_, zone) if zone == TimezoneInfo::None)
+            {
+                let times = Box::new(DataType::Timestamp(Some(6), TimezoneInfo::None));
+                let value = Box::new(call(WHOLE_ARRAY, vec![std::mem::replace(array.as_mut(), null())]));
+                let data_type = DataType::Array(ArrayElemTypeDef::AngleBracket(times));
+                **array = Expr::Cast { kind: CastKind::TryCast, expr: value, data_type, array: false, format: None };
+            }
             let (value, data_type) = (Box::new(Expr::Identifier(ELEMENT.into())), DataType::clone(element));
             let mut cast = Expr::Cast { kind: kind.clone(), expr: value, data_type, array: false, format: None };
             rewrite(&mut cast);
             *expr = call("array_transform", vec![std::mem::replace(array.as_mut(), null()), lambda(ELEMENT, cast)]);
+        }
+        Expr::Cast { kind: CastKind::TryCast, data_type: DataType::Array(_), .. } => {
+            cast(expr);
+            if let Expr::Cast { expr: value, .. } = expr {
+                **value = call(WHOLE_ARRAY, vec![std::mem::replace(value.as_mut(), null())]);
+            }
         }
         Expr::Cast { .. } => cast(expr),
         Expr::UnaryOp { op: UnaryOperator::Minus, .. } => rewrite_negation(expr),
@@ -74,7 +92,7 @@ pub(crate) fn rewrite(expr: &mut Expr) {
 fn cast(expr: &mut Expr) {
     let Expr::Cast { kind, expr: value, data_type, .. } = expr else { return };
     if !matches!(data_type, DataType::Array(_)) {
-        cast_json(value);
+        cast_json(value, data_type);
     }
     if let Some(length) = varchar(data_type) {
         let value = std::mem::replace(value.as_mut(), null());
@@ -91,6 +109,7 @@ fn cast(expr: &mut Expr) {
         DataType::Decimal(digits @ ExactNumberInfo::None) => {
             return *digits = ExactNumberInfo::PrecisionAndScale(38, 0);
         }
+        DataType::Char(_) | DataType::Character(_) => "char",
         DataType::Date => "date",
         DataType::Time(..) => "time",
         DataType::Array(ArrayElemTypeDef::Parenthesis(element) | ArrayElemTypeDef::AngleBracket(element)) => {
@@ -105,7 +124,7 @@ fn cast(expr: &mut Expr) {
     };
     // Text literals need no conversion before the cast.
     let is_text = matches!(value.as_ref(), Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(_), .. }));
-    if !is_text && matches!(kind, CastKind::Cast | CastKind::TryCast) {
+    if (!is_text || target == "char") && matches!(kind, CastKind::Cast | CastKind::TryCast) {
         let inner = std::mem::replace(value.as_mut(), null());
         **value = call(CASTABLE, vec![inner, text(target)]);
     }
@@ -127,10 +146,11 @@ fn varchar(kind: &DataType) -> Option<Option<u64>> {
 }
 
 /// Trino casts the value inside of a JSON document. Here JSON is text, so `json_extract_scalar` must return the value.
-fn cast_json(cast: &mut Expr) {
+fn cast_json(cast: &mut Expr, to: &DataType) {
     let is_json = |name: &str| ["json_extract", "json_parse"].iter().any(|json| name.eq_ignore_ascii_case(json));
     if matches!(cast, Expr::Function(function) if is_json(&function.name.to_string())) {
-        *cast = call("json_extract_scalar", vec![std::mem::replace(cast, null()), text("$")]);
+        let extract = if is_integer(to) { JSON_INTEGER } else { "json_extract_scalar" };
+        *cast = call(extract, vec![std::mem::replace(cast, null()), text("$")]);
     }
 }
 
