@@ -51,6 +51,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut messages = tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".feast")
+        .btree_map(".granary.internal.v1.Catalog")
+        .btree_map(".granary.internal.v1.SetWarehouse")
         .btree_map(".granary.internal.v1.StatisticsManifest")
         .build_server(false)
         .codec_path("crate::codec::Codec")

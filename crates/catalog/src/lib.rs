@@ -21,6 +21,7 @@ mod services;
 mod state;
 mod sync;
 mod view;
+mod warehouse;
 pub mod watch;
 
 use granary_types::ErrorKind;
@@ -35,7 +36,8 @@ pub use state::{
     SERVICE_SELECTION_COUNT_MAX, SERVICE_VERSION_COUNT_MAX, UnknownCommand, check_new,
 };
 pub use sync::CatalogSync;
-pub use view::{CatalogView, WarehouseEntry};
+pub use view::CatalogView;
+pub use warehouse::{WarehouseEntry, set_warehouse};
 pub use watch::CatalogClient;
 
 /// Why a catalog message is invalid.

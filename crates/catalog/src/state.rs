@@ -15,6 +15,7 @@ mod shards;
 mod snapshot;
 mod tags;
 mod updates;
+mod warehouse;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use granary_placement::SlotTable;
 use granary_proto::convert::{feature_group_to_wire, kind_code};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Outcome;
-use granary_proto::internal::{MetaCommand, MetaError, MetaReply, SetWarehouse};
+use granary_proto::internal::{MetaCommand, MetaError, MetaReply};
 use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, ShardId, Subject};
 
 use crate::view::NextIds;
@@ -153,17 +154,6 @@ impl CatalogState {
         .with_membership(self.membership.clone(), next_ids)
         .with_policies(Arc::clone(&self.policies))
         .with_warehouse(self.warehouse.clone())
-    }
-
-    fn set_warehouse(&mut self, SetWarehouse { location, previous, token }: &SetWarehouse) -> Result<(), Error> {
-        match &self.warehouse {
-            Some(present) if present.location != *previous => present.check_location(location),
-            present => {
-                let token = present.as_ref().map_or(0, |present| present.token).max(*token);
-                self.warehouse = Some(WarehouseEntry { location: location.clone(), token });
-                Ok(())
-            }
-        }
     }
 }
 

@@ -11,7 +11,7 @@ use granary_types::{
 };
 
 use crate::services::unknown_service;
-use crate::{FeatureService, Membership, NodeEntry, Policies, RaftGroup, ShardEntry};
+use crate::{FeatureService, Membership, NodeEntry, Policies, RaftGroup, ShardEntry, WarehouseEntry};
 
 /// One version of the catalog. It is immutable and shared by reference count. It may be stale: the owner of a slot is a
 /// hint, which the shard confirms when an entry is applied.
@@ -54,43 +54,6 @@ pub(crate) struct NextIds {
 pub(crate) fn unknown_group<'a>(name: &str, there: impl ExactSizeIterator<Item = &'a str>) -> Error {
     let message = format!("feature group {name:?} does not exist; {}", suggest::existing_names(name, there));
     Error::new(ErrorKind::NotFound, message).about(Subject::FeatureGroup { name: name.to_owned() })
-}
-
-/// The one warehouse of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WarehouseEntry {
-    /// Its URL, without a slash at the end.
-    pub location: String,
-    /// Rises with each load, purge, drop, change of a retention and move. The warehouse has at least this token, unless it is an outdated copy or was emptied.
-    pub token: u64,
-}
-
-impl WarehouseEntry {
-    /// # Errors
-    /// `InUse` if a warehouse with this token lacks something that the cluster has acknowledged.
-    pub fn check_token(&self, token: u64) -> Result<(), Error> {
-        let message = || {
-            format!(
-                "it was emptied, or copied before the last load, purge, drop or change of a retention, or before `granary offline move-warehouse` had ended: \
-                 restore a later copy, or see `granary offline adopt-warehouse --help`: location={}",
-                self.location
-            )
-        };
-        if token >= self.token { Ok(()) } else { Err(Error::new(ErrorKind::InUse, message())) }
-    }
-
-    /// # Errors
-    /// `InUse` if `location` is the URL of another warehouse.
-    pub fn check_location(&self, location: &str) -> Result<(), Error> {
-        let message = || {
-            format!(
-                "the cluster has another warehouse: correct object_store.url, or see `offline move-warehouse` and `offline adopt-warehouse`: \
-                 location={location} cluster_warehouse={}",
-                self.location
-            )
-        };
-        if self.location == location { Ok(()) } else { Err(Error::new(ErrorKind::InUse, message())) }
-    }
 }
 
 impl CatalogView {

@@ -9,10 +9,12 @@ use std::future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_catalog::CatalogView;
+use granary_catalog::watch::own_cluster;
+use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::{ImportSummary, OfflineTable, RejectedFiles, Warehouse};
 use granary_runtime::Runtime;
-use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, with_causes};
+use granary_transport::ChannelPool;
+use granary_types::{ApiError, FeatureGroup, FeatureGroupId, FeatureGroupStatus, TableWitness, with_causes};
 use tokio::sync::watch;
 
 use crate::Error;
@@ -53,6 +55,8 @@ struct ScanState {
     failing: BTreeSet<FeatureGroupId>,
     /// Groups for which import is suspended, which is logged once.
     suspended: BTreeSet<FeatureGroupId>,
+    /// The witnesses of the tables that were scanned in this round.
+    witnesses: BTreeMap<FeatureGroupId, TableWitness>,
 }
 
 impl ScanState {
@@ -72,6 +76,8 @@ impl FileImporter {
             return future::pending().await;
         }
         let mut state = ScanState::default();
+        let channels =
+            ChannelPool::new(&self.runtime, granary_transport::Settings::default(), own_cluster(&self.catalog));
         for round in 0_usize.. {
             self.runtime.sleep(self.interval).await;
             let catalog = self.catalog.borrow().clone();
@@ -85,7 +91,31 @@ impl FileImporter {
                     self.scan(&catalog, group, &mut state).await;
                 }
             }
+            if let Err(error) = self.record_changes(std::mem::take(&mut state.witnesses), &channels).await {
+                tracing::warn!(%error, "record imports in the catalog, retrying after the next scan");
+            }
         }
+    }
+
+    /// If tables are newer than the catalog says, makes the cluster refuse every earlier copy of the warehouse and of these tables.
+    async fn record_changes(
+        &self,
+        mut witnesses: BTreeMap<FeatureGroupId, TableWitness>,
+        channels: &ChannelPool,
+    ) -> Result<(), ApiError> {
+        let catalog = self.catalog.borrow().clone();
+        let Some(recorded) = &catalog.warehouse else { return Ok(()) };
+        witnesses.retain(|group, witness| *witness > recorded.witness(*group));
+        if witnesses.is_empty() {
+            return Ok(());
+        }
+        let failed = |error: granary_offline_store::Error| ApiError::new(error.kind(), with_causes(&error));
+        recorded.check_location(self.warehouse.location())?;
+        let token = self.warehouse.token().await.map_err(failed)?;
+        recorded.check_token(token)?;
+        self.warehouse.put_token(token + 1).await.map_err(failed)?;
+        let nodes: Vec<_> = catalog.nodes().iter().filter_map(|node| channels.get(&node.address).ok()).collect();
+        set_warehouse(&self.runtime, &nodes, recorded.raised_to(token + 1, &witnesses)).await
     }
 
     /// Imports the new files of one group, and logs the result.
@@ -98,7 +128,8 @@ impl FileImporter {
                 if state.failing.remove(&group.id) {
                     tracing::info!(group = group.name, "import of external files works again");
                 }
-                let Some((table, summary)) = imported else { return };
+                let Some((table, summary, witness)) = imported else { return };
+                state.witnesses.insert(group.id, witness);
                 self.record(group, &summary);
                 match &summary.suspended {
                     None => drop(state.suspended.remove(&group.id)),
@@ -134,7 +165,7 @@ impl FileImporter {
         group: &Arc<FeatureGroup>,
         may_create: bool,
         rejected: &mut RejectedFiles,
-    ) -> Result<Option<(OfflineTable, ImportSummary)>, Error> {
+    ) -> Result<Option<(OfflineTable, ImportSummary, TableWitness)>, Error> {
         let failed = |source| Error::Table { group: group.id, source };
         let table = match refreshed(table).await.map_err(failed)? {
             Some(table) => Some(table),
@@ -149,7 +180,8 @@ impl FileImporter {
         };
         table.evolve_schema(group).await.map_err(failed)?;
         let summary = table.import_external_files(rejected).await.map_err(failed)?;
-        Ok(Some((table, summary)))
+        let witness = table.witness().await.map_err(failed)?;
+        Ok(Some((table, summary, witness)))
     }
 
     /// Counts and logs the result of a scan.

@@ -1,7 +1,6 @@
 //! The state of a cluster, as its nodes report it, for `granary status` and the check whether a node can be stopped.
 
 mod diagnosis;
-pub(crate) mod warehouse;
 
 use std::collections::BTreeSet;
 

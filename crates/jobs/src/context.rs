@@ -1,20 +1,23 @@
 //! What all operations work with.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use granary_auth::{AccessControl, Caller};
-use granary_catalog::CatalogView;
+use granary_catalog::{CatalogView, WarehouseEntry};
 use granary_offline_store::{Mentions, Warehouse};
 use granary_query::{MemoryReservation, QueryHandle};
 use granary_router::GuardedRouter;
 use granary_runtime::Runtime;
-use granary_types::ApiError;
+use granary_types::{ApiError, FeatureGroup};
 use object_store::path::Path;
+use prost::Message;
 use tokio::sync::watch;
 
+use crate::Error;
 use crate::job::RunningJob;
 
 /// DataFusion's pool does not say when memory becomes free.
@@ -51,19 +54,31 @@ impl Context {
         Ok(memory)
     }
 
-    /// Checks that the warehouse is still that of the cluster. With `raises_token`, the cluster refuses every copy of the warehouse that was made before.
-    pub(crate) async fn check_warehouse(&self, raises_token: bool) -> Result<(), ApiError> {
-        let Self { query, catalog, warehouse, router, .. } = self;
-        query.sync_catalog().await?;
-        let Some(recorded) = catalog.borrow().warehouse.clone() else { return Ok(()) };
-        recorded.check_location(warehouse.location())?;
-        let token = warehouse.token().await.map_err(crate::Error::from)?;
+    /// Checks that the warehouse is still that of the cluster. Returns its entry in the catalog, and its token.
+    pub(crate) async fn check_warehouse(&self) -> Result<Option<(WarehouseEntry, u64)>, Error> {
+        self.query.sync_catalog().await?;
+        let Some(recorded) = self.catalog.borrow().warehouse.clone() else { return Ok(None) };
+        recorded.check_location(self.warehouse.location())?;
+        let token = self.warehouse.token().await?;
         recorded.check_token(token)?;
-        if raises_token {
-            warehouse.put_token(token + 1).await.map_err(crate::Error::from)?;
-            router.for_caller(Caller::trusted()).record_warehouse_token(&recorded.location, token + 1).await?;
+        Ok(Some((recorded, token)))
+    }
+
+    /// Makes the cluster refuse every earlier copy of the warehouse, and of the tables of `groups`.
+    pub(crate) async fn record_change(&self, groups: &[Arc<FeatureGroup>]) -> Result<(), Error> {
+        let Some((recorded, token)) = self.check_warehouse().await? else { return Ok(()) };
+        let mut witnesses = BTreeMap::new();
+        for group in groups.iter().filter(|group| group.offline.is_some()) {
+            if let Some(table) = self.warehouse.existing_table(group).await? {
+                witnesses.insert(group.id, table.witness().await?);
+            }
         }
-        Ok(())
+        // The compactor may be down, and an adopted backup needs the definitions of its tables.
+        let catalog = Arc::clone(&self.catalog.borrow());
+        self.warehouse.store_catalog(catalog.version, catalog.to_wire().encode_to_vec()).await?;
+        self.warehouse.put_token(token + 1).await?;
+        let change = recorded.raised_to(token + 1, &witnesses);
+        Ok(self.router.for_caller(Caller::trusted()).record_warehouse_token(change).await?)
     }
 }
 

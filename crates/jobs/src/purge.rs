@@ -45,7 +45,7 @@ const NOT_REACHED: [&str; 11] = [
     "other feature groups, and the values of other records",
     "files and objects outside of the tables, such as the sources of loads",
     "uploads in parts over S3 that are not completed, which are deleted seven days after their last part",
-    "the ids of loads, and hashes: of loaded files, of the identifiers until an interrupted load is completed, of recent writes on the nodes, and in the audit log",
+    "the ids of loads, and hashes: of loaded and imported files, of the identifiers until an interrupted load is completed, of recent writes on the nodes, and in the audit log",
     "names, descriptions, tags, expectations and policies that people wrote",
     "backups, snapshots of volumes, and older versions of objects in a bucket with versioning",
     "disks of nodes that have left the cluster, and free blocks of file systems",

@@ -36,7 +36,7 @@ impl Context {
             let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
             let set = async {
                 let response = change_retention(self.intact_table(&group).await?, retention, history_reloaded).await?;
-                self.check_warehouse(true).await?;
+                self.record_change(std::slice::from_ref(&group)).await?;
                 Ok::<_, Error>(response)
             };
             Ok(audit.finish(set.await.map_err(ApiError::from))?)

@@ -155,9 +155,17 @@ impl Runner {
     /// Whether the warehouse has not been moved or replaced, so that a later copy has what the job has done. A process that was paused may
     /// not know of a move yet. Otherwise the job does not succeed, and is left to a takeover.
     async fn is_warehouse_current(&self, job: &RunningJob) -> bool {
-        // The shards know of a revert, and the other jobs change no rows.
-        let raises_token = matches!(job.state.borrow().kind(), JobKind::Load | JobKind::Purge | JobKind::Drop);
-        let checked = with_retries(&self.context.runtime, || self.context.check_warehouse(raises_token)).await;
+        let (context, kind) = (&self.context, job.state.borrow().kind());
+        let check = || async move {
+            let checked = match kind {
+                JobKind::Load | JobKind::Purge => context.record_change(&job.groups).await,
+                JobKind::Drop => context.record_change(&[]).await,
+                // The shards know of a revert, and the other jobs change no rows.
+                _ => context.check_warehouse().await.map(drop),
+            };
+            checked.map_err(Error::from)
+        };
+        let checked = with_retries(&context.runtime, check).await;
         checked.inspect_err(|error| tracing::warn!(job = job.id, %error, "cannot end the job")).is_ok()
     }
 

@@ -133,6 +133,19 @@ impl OfflineTable {
         Box::pin(async move { Ok(self.transaction_version(TRANSACTION).await?.map(i64::cast_unsigned)) })
     }
 
+    /// Whether the log has files from before the last erasure, which has then not ended, or a backup was copied over the table.
+    ///
+    /// # Errors
+    /// [`Error::Table`], [`Error::ObjectStore`].
+    pub fn has_erased_versions(&self) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(async move {
+            let Some(erasure) = self.last_erasure().await? else { return Ok(false) };
+            let count = if self.warehouse.lists_in_order() { 1 } else { usize::MAX };
+            let files = list_log(&self.delta.object_store(), 0).take(count);
+            files.try_any(|file| std::future::ready(file.version < erasure)).await
+        })
+    }
+
     /// Deletes the files of loads and optimizations that began before the last erasure and were not in the table then. They can
     /// never be committed, and may have erased rows. `orphans` has each file with the version at which its writer began.
     pub(crate) async fn delete_fenced_orphans(&self, orphans: &[(Path, u64)]) -> Result<(), Error> {

@@ -6,8 +6,8 @@
 //! columns are null.
 //!
 //! Some files are never imported: files with Granary's provenance, which are orphans of a compactor and whose rows are
-//! committed by other files, files that a commit removed, and files that are too old to be distinguished from removed
-//! ones ([`removed_files`]).
+//! committed by other files, files that a commit removed, files that are too old to be distinguished from removed
+//! ones ([`removed_files`]), and files that were imported before ([`past_imports`]).
 //!
 //! An imported file that no longer exists would make every reader of the table fail, so it is removed from the table. A
 //! file that was overwritten ([`fingerprint`]) is checked again, and then imported again or removed.
@@ -15,6 +15,7 @@
 mod check_file;
 mod check_rows;
 mod fingerprint;
+mod past_imports;
 mod rejection;
 mod removed_files;
 mod report;
@@ -35,6 +36,7 @@ use object_store::ObjectMeta;
 use self::check_file::{ExternalFile, check_file};
 use self::check_rows::TimeLimits;
 use self::fingerprint::{CommittedFile, e_tag_crc32};
+use self::past_imports::IMPORTED_BEFORE;
 use self::rejection::Rejection;
 pub use self::report::{ImportReport, ImportedFile, OutsideFile};
 pub use self::scan::is_data_file;
@@ -113,6 +115,9 @@ impl OfflineTable {
             self.delete_fenced_orphans(&scan.orphans).await?;
             self.commit_imports(&files, rejected.scanned_version).await?;
             self.commit_removals(&scan.outdated).await?;
+            if let Err(error) = self.remember_imports(&files).await {
+                tracing::warn!(%error, table = %self.url(), "note the imported files outside of the table");
+            }
             // The import is committed already, and the next scan tries these steps again.
             if let Err(error) = self.rewrite_mixed_files().await {
                 tracing::warn!(%error, table = %self.url(), "copy imported rows that another program has rewritten");
@@ -266,6 +271,8 @@ impl OfflineTable {
         for file in checked_files {
             if let Some(reason) = self.find_reverted_row(&file, &reverted).await? {
                 refused.push((file.meta, reason));
+            } else if !scan.outdated.contains_key(file.path()) && self.was_imported(&file).await? {
+                refused.push((file.meta, IMPORTED_BEFORE.to_owned()));
             } else {
                 scan.outdated.remove(file.path());
                 files.push(file);

@@ -82,4 +82,4 @@ pub use time_travel::{AsOf, TableVersion};
 pub use vacuum::VacuumPlan;
 pub use warehouse::Warehouse;
 pub use warehouse::bucket::open_bucket;
-pub use warehouse::owner::{Claim, Owner};
+pub use warehouse::owner::{Claim, Owner, RecordedWitnesses};

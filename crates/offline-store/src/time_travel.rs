@@ -92,7 +92,8 @@ impl OfflineTable {
     pub fn versions(&self, as_of: AsOf, count_max: usize) -> BoxFuture<'_, Result<Vec<TableVersion>, Error>> {
         Box::pin(async move {
             let last = self.find_version(as_of).await?;
-            let reads = (0..=last).rev().take(count_max).map(|number| self.read_version(number));
+            let first = self.last_erasure().await?.unwrap_or(0);
+            let reads = (first..=last).rev().take(count_max).map(|number| self.read_version(number));
             let (mut reads, mut versions) = (stream::iter(reads).buffered(COMMITS_IN_FLIGHT), Vec::new());
             while let Some(version) = reads.try_next().await? {
                 let Some(version) = version else {
@@ -124,8 +125,10 @@ impl OfflineTable {
             }
             AsOf::TimeMicros(time) => self.last_version_at(time).await?,
         };
+        // The log has earlier versions until a purge has ended, and after a backup was copied over the table.
+        let first = self.last_erasure().await?.unwrap_or(0);
         match found {
-            Some(number) if number <= self.version() => Ok(number),
+            Some(number) if (first..=self.version()).contains(&number) => Ok(number),
             _ => Err(self.missing_version(as_of, found).await?),
         }
     }
@@ -133,7 +136,9 @@ impl OfflineTable {
     /// The error for a version that cannot be read, which names the versions that can. Lists the whole log.
     async fn missing_version(&self, as_of: AsOf, number: Option<u64>) -> Result<Error, Error> {
         let oldest = self.first_loadable(self.version()).await?.unwrap_or(self.version());
-        if number.is_none_or(|number| number < oldest) && self.last_erasure().await? == Some(oldest) {
+        let erasure = self.last_erasure().await?;
+        let oldest = oldest.max(erasure.unwrap_or(0));
+        if number.is_none_or(|number| number < oldest) && erasure == Some(oldest) {
             return Ok(Error::VersionErased { requested: as_of.to_string(), oldest });
         }
         let mut ends = Vec::new();

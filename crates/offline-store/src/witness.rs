@@ -1,14 +1,15 @@
 //! Notices a table that was deleted or replaced by a copy, and so lacks a load, an import, an erasure or its retention.
 //!
 //! No shard knows of these changes. So each of their commits sets an application transaction to the time, and that time is then
-//! noted outside of the table. A copy that was made before the change has an earlier time, whatever else it has.
+//! noted outside of the table: at once in the warehouse, and then in the catalog, which a restore of the warehouse does not
+//! take back. A copy that was made before the change has an earlier time, whatever else it has.
 
 use std::time::Duration;
 
 use deltalake_core::kernel::{Action, Transaction};
 use deltalake_core::protocol::DeltaOperation;
 use futures::future::BoxFuture;
-use granary_types::FeatureGroup;
+use granary_types::{FeatureGroup, TableWitness};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
@@ -21,11 +22,10 @@ const TRANSACTION: &str = "granary.changedAt";
 /// The table property with the time at which a loss was last accepted, in milliseconds since the Unix epoch.
 const LOSS_PROPERTY: &str = "granary.lossAcceptedAt";
 
-/// What is noted about a table.
+/// A [`TableWitness`] as an object in the warehouse.
 #[derive(Debug, Serialize, Deserialize)]
-struct Witness {
+struct WitnessDocument {
     changed_at_us: i64,
-    /// 0 for forever. The table gets it again when a loss is accepted.
     retention_seconds: u64,
 }
 
@@ -36,15 +36,25 @@ impl OfflineTable {
         mut actions: Vec<Action>,
         operation: DeltaOperation,
     ) -> Result<(), Error> {
-        let changed_at_us = self.warehouse.runtime().now_micros().max(self.changed_at_us().await? + 1);
+        let previous = self.changed_at_us().await?.max(self.warehouse.recorded_witness(self.group.id).changed_at_us);
+        let changed_at_us = self.warehouse.runtime().now_micros().max(previous + 1);
         actions.push(Action::Txn(Transaction::new(TRANSACTION, changed_at_us)));
         self.try_commit(actions, operation).await?;
-        let retention_seconds = self.retention()?.unwrap_or_default().as_secs();
-        let witness = Witness { changed_at_us: self.changed_at_us().await?, retention_seconds };
-        if let Err(error) = self.warehouse.put_witness(&self.group, &witness).await {
+        if let Err(error) = self.warehouse.put_witness(&self.group, self.witness().await?).await {
             tracing::warn!(%error, table = %self.url(), "note the change outside of the table");
         }
         Ok(())
+    }
+
+    /// The last change up to the loaded version that no shard knows of.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn witness(&self) -> BoxFuture<'_, Result<TableWitness, Error>> {
+        Box::pin(async move {
+            let retention_seconds = self.retention()?.unwrap_or_default().as_secs();
+            Ok(TableWitness { changed_at_us: self.changed_at_us().await?, retention_seconds })
+        })
     }
 
     /// Whether the version that had this number at `read_at_ms` was lost. After an accepted loss, the numbers are used again.
@@ -92,9 +102,14 @@ impl Warehouse {
         table: Option<&'a OfflineTable>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let Some(Witness { changed_at_us, .. }) = self.witness(group).await? else {
-                return if table.is_none() { self.check_not_emptied().await } else { Ok(()) };
-            };
+            let stored = self.stored_witness(group).await?;
+            if stored.is_none() && table.is_none() {
+                self.check_not_emptied().await?;
+            }
+            let TableWitness { changed_at_us, .. } = self.recorded_witness(group.id).max(stored.unwrap_or_default());
+            if changed_at_us == 0 {
+                return Ok(());
+            }
             if let Some(table) = table
                 && table.changed_at_us().await? >= changed_at_us
             {
@@ -114,9 +129,11 @@ impl Warehouse {
     /// [`Error::ObjectStore`], [`Error::Table`], [`Error::Busy`].
     pub fn accept_lost_changes<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let (witness, mut table) = (self.witness(group).await?, self.table(group).await?);
-            if let Some(Witness { retention_seconds, .. }) = witness {
-                table.set_retention(Duration::from_secs(retention_seconds)).await?;
+            let witness = self.recorded_witness(group.id).max(self.stored_witness(group).await?.unwrap_or_default());
+            let mut table = self.table(group).await?;
+            self.forget_imports(group).await?;
+            if witness.changed_at_us > 0 {
+                table.set_retention(Duration::from_secs(witness.retention_seconds)).await?;
             }
             table.note_accepted_loss().await
         })
@@ -131,16 +148,19 @@ impl Warehouse {
     }
 
     /// No table matches a damaged witness.
-    async fn witness(&self, group: &FeatureGroup) -> Result<Option<Witness>, Error> {
+    async fn stored_witness(&self, group: &FeatureGroup) -> Result<Option<TableWitness>, Error> {
         let json = match self.object_store().get(&self.witness_path(group)?).await {
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
             found => found?.bytes().await?,
         };
-        Ok(Some(serde_json::from_slice(&json).unwrap_or(Witness { changed_at_us: i64::MAX, retention_seconds: 0 })))
+        let damaged = WitnessDocument { changed_at_us: i64::MAX, retention_seconds: 0 };
+        let WitnessDocument { changed_at_us, retention_seconds } = serde_json::from_slice(&json).unwrap_or(damaged);
+        Ok(Some(TableWitness { changed_at_us, retention_seconds }))
     }
 
-    async fn put_witness(&self, group: &FeatureGroup, witness: &Witness) -> Result<(), Error> {
-        let json = serde_json::to_vec(witness).expect("it is JSON");
+    async fn put_witness(&self, group: &FeatureGroup, witness: TableWitness) -> Result<(), Error> {
+        let TableWitness { changed_at_us, retention_seconds } = witness;
+        let json = serde_json::to_vec(&WitnessDocument { changed_at_us, retention_seconds }).expect("it is JSON");
         self.object_store().put(&self.witness_path(group)?, json.into()).await?;
         Ok(())
     }

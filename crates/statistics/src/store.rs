@@ -64,6 +64,14 @@ impl StatisticsStore {
         self.read_named(|manifest| Some(&manifest.timeline)).await
     }
 
+    /// Whether the warehouse has no statistics of the group.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub async fn is_empty(&self) -> Result<bool, Error> {
+        Ok(self.store.list(Some(&self.directory)).try_next().await?.is_none())
+    }
+
     /// Deletes all statistics of a group that was deleted, with the baselines.
     ///
     /// # Errors

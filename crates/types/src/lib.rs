@@ -21,6 +21,7 @@ pub mod suggest;
 pub mod ttl;
 pub mod value;
 pub mod version;
+mod witness;
 pub mod write;
 
 /// The name of [`Error`] in crates that have an `Error` of their own.
@@ -42,6 +43,7 @@ pub use record::Record;
 pub use ttl::{Ttl, TtlUnit};
 pub use value::{FeatureValue, Value};
 pub use version::{Cell, Version, Versioned, WriteStamp, supersedes};
+pub use witness::TableWitness;
 pub use write::{Idempotency, Targets, Write, WriteKind};
 
 /// The largest message between nodes and to clients, in bytes: a batch of 100 records of 350 KB each fits.

@@ -1,16 +1,13 @@
 """Jobs: they outlive their client and their process, can be cancelled, and pass permissions and the audit log."""
 
-import base64
-import contextlib
 import json
-import queue
-import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
 
 from file_search import files_with
+from running_jobs import open_load, paused, rows
 from secured import TIME, Cluster, definition, person
 from servers import wait_until
 from test_revert import known_then, now, online, put, trained
@@ -31,10 +28,6 @@ def cluster(tmp_path_factory):
         yield cluster
 
 
-def rows(records, trips):
-    return "id,at,trips\n" + "".join(f"{record},{TIME},{trips}\n" for record in records)
-
-
 def job(client, *arguments, code=0):
     """The JSON that a command has printed."""
     output = client.granary(*arguments, "--output=json", code=code)
@@ -49,27 +42,6 @@ def count(cluster, group):
 def audited(cluster, job_id):
     entries = [json.loads(line) for line in cluster.audit.read_text().splitlines()]
     return [(it["principal"], it["action"], it["outcome"]) for it in entries if (it["details"] or {}).get("job") == job_id]
-
-
-@contextlib.contextmanager
-def open_load(cluster, client, group):
-    """A load whose client has sent rows, and not the commit. Yields its job when the server has read some rows."""
-    messages, text = queue.Queue(), rows(range(60_000), 1).encode()
-    messages.put({"options": {"feature_group": group, "load_id": "open"}})
-    messages.put({"text": base64.b64encode(text).decode()})
-
-    def receiving():
-        jobs = cluster.history.call("ListJobs", feature_group=group, only_running=True).get("jobs", [])
-        return next((it for it in jobs if int(it.get("progress", {}).get("done", 0)) > 0), None)
-
-    with ThreadPoolExecutor(1) as pool:
-        pool.submit(lambda: list(client.stream("Load", iter(messages.get, None))))
-        try:
-            wait_until(receiving, 60, "rows in the job's progress")
-            yield receiving()
-        finally:
-            messages.put({"commit": True})
-            messages.put(None)
 
 
 def test_a_detached_job_is_listed_awaited_and_audited(cluster, name, tmp_path):
@@ -94,7 +66,7 @@ def test_a_detached_job_is_listed_awaited_and_audited(cluster, name, tmp_path):
 
 def test_a_load_that_is_cancelled_through_another_process_leaves_nothing(cluster, name):
     cluster.good.call("CreateFeatureGroup", **definition(name))
-    with open_load(cluster, cluster.victim.client(cluster.admin), name) as load:
+    with open_load(cluster.history, cluster.victim.client(cluster.admin), name) as load:
         cancelled = job(cluster.history, "job", "cancel", load["id"])
     assert (cancelled["state"], cancelled["error"]["message"]) == ("cancelled", "the job was cancelled by admin")
     assert count(cluster, name) == 0 and audited(cluster, load["id"]) == [("admin", "WriteHistory", "failed")]
@@ -104,7 +76,7 @@ def test_a_load_that_is_cancelled_through_another_process_leaves_nothing(cluster
 def test_a_load_stops_when_its_key_is_revoked(cluster, name):
     cluster.good.call("CreateFeatureGroup", **definition(name))
     key = cluster.add_key("carol", "loaders")
-    with open_load(cluster, cluster.query.client(key), name) as load:
+    with open_load(cluster.history, cluster.query.client(key), name) as load:
         cluster.remove_key(key)
         assert "revoked" in cluster.history.ended(load)["error"]["message"]
     assert count(cluster, name) == 0
@@ -128,15 +100,6 @@ def putting_load(cluster, client, group, tmp_path):
     load = job(client, "load", group, tmp_path / "rows.csv", "--online", "--detach")
     wait_until(lambda: online(cluster, group, [0]) == [2], 60, "the first put")
     return load
-
-
-@contextlib.contextmanager
-def paused(process):
-    process.process.send_signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        process.process.send_signal(signal.SIGCONT)
 
 
 def ended(cluster, started):
@@ -212,7 +175,7 @@ def test_a_load_puts_nothing_into_a_new_group_of_the_same_name(cluster, name, tm
 
 def test_a_drop_stops_a_load_that_could_still_write_files(cluster, name):
     cluster.good.call("CreateFeatureGroup", **definition(name))
-    with open_load(cluster, cluster.history, name) as load:
+    with open_load(cluster.history, cluster.history, name) as load:
         cluster.good.call("DeleteFeatureGroup", name=name)
         cluster.history.granary("offline", "drop", name)
         assert cluster.history.call("GetJob", id=load["id"])["state"] == "JOB_STATE_FAILED"
@@ -309,7 +272,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
         purge = job(victim, "purge", purged, "--record", str(erased), "--detach")
         wait_until(lambda: online(cluster, purged, [erased]) == [None], 30, "the erasure from the online store")
         assert "must complete" in cluster.history.granary("job", "cancel", purge["id"], code=8)
-        with open_load(cluster, cluster.victim.client(erin), unloaded) as unsent:
+        with open_load(cluster.history, cluster.victim.client(erin), unloaded) as unsent:
             load = putting_load(cluster, dana, loaded, tmp_path)
             cluster.victim.kill()
     (cluster.directory / f"lake/_granary/jobs/running/{unsent['id']}.rows#17").write_text("left by a killed put")

@@ -93,6 +93,23 @@ def test_a_rewrite_of_imported_files_changes_no_row_that_queries_see(server, nam
     assert not any(file.exists() for file in files) and server.rows(*everything) == before
 
 
+def test_a_backup_that_is_copied_over_a_table_brings_back_no_row(server, name, tmp_path):
+    create_group(server, name)
+    load(server, name, tmp_path, 1)
+    import_file(server, name, "old.parquet", id=["a", "b"], at=["2024-01-01T00:00:00Z"] * 2, n=[2, 3])
+    wait_until(lambda: status(server, name)["imported_files"] == 1, 60, "the import")
+    directory, version = Books(server, name).directory, status(server, name)["version"]
+    shutil.copytree(directory, tmp_path / "backup")
+    server.granary("purge", name, "--record=a")
+    shutil.copytree(tmp_path / "backup", directory, dirs_exist_ok=True)
+    refusals = lambda: [file["reason"] for file in status(server, name)["refused"]]
+    wait_until(lambda: any("has imported a file of this name" in reason for reason in refusals()), 60, "the refusal")
+    assert numbers(server, name) == [1, 3] and status(server, name)["has_erased_versions"]
+    assert "a record was erased" in server.run("sql", f'SELECT * FROM "{name}" FOR VERSION AS OF {version}').stderr
+    assert "old.parquet" in str(server.granary("purge", name, "--record=a"))
+    assert not status(server, name)["has_erased_versions"]
+
+
 def test_small_files_are_combined_by_themselves_except_in_sagemakers_layout(server, name, tmp_path):
     hourly = f"{name}-h"
     create_group(server, hourly, "--granularity=hour")

@@ -13,6 +13,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from athena_queries import failure, start
+from running_jobs import open_load, paused
 from secured import SALARY, TIME, Cluster, definition, granary, person
 from servers import ROOT, wait_until
 
@@ -54,11 +55,11 @@ def refusal(call, **request):
     return refused.value.response["ResponseMetadata"]["HTTPStatusCode"]
 
 
-def import_row(query, lake, record, **columns):
-    """Writes an external file with one row of 666 trips below the table of people, and waits for its import."""
-    count = lambda: query.granary("sql", f"SELECT count(*) AS n FROM people WHERE id = {record}", "--wait", "--output=json")
+def import_row(query, lake, record, group="people", **columns):
+    """Writes an external file with one row of 666 trips below the table of a group, and waits for its import."""
+    count = lambda: query.granary("sql", f"SELECT count(*) AS n FROM {group} WHERE id = {record}", "--wait", "--output=json")
     assert '"n":0' in count()
-    (table,) = lake.glob("**/people-*/data")
+    (table,) = lake.glob(f"**/{group}-*/data")
     polars.DataFrame({"id": [record], "at": [TIME], "trips": [666], **columns}).to_pandas().to_parquet(table / ".writing")
     (table / ".writing").rename(table / f"{record}.parquet")
     wait_until(lambda: '"n":1' in count(), 30, "the import")
@@ -184,9 +185,19 @@ def test_a_copy_of_the_warehouse_is_refused_unless_it_was_made_after_the_move(lo
     assert "another warehouse" in second.client(cluster.admin).granary("purge", "people", "--record=1", code=None)
     wait_until(lambda: "another warehouse" in status(cluster), 30, "the problem in the status")
 
-    peer.granary("offline", "move-warehouse", copy.as_uri(), *flags)
+    first = cluster.query.client(cluster.admin)
+    with open_load(first, first, "people") as load, paused(cluster.query):
+        peer.granary("offline", "move-warehouse", copy.as_uri(), *flags)
+
+    def is_refused():
+        code, job = first.outcome("GetJob", id=load["id"])
+        assert "JOB_STATE_SUCCEEDED" not in str(job), "a copy that was made during the pause lacks this load"
+        return code == "UNAVAILABLE"
+
+    wait_until(is_refused, 30, "the paused process learns of the move")
     assert "do not copy again" in peer.granary("offline", "move-warehouse", copy.as_uri(), *flags, code=5)
-    assert cluster.query.client(cluster.admin).status("Sql", sql="SELECT * FROM people") == "UNAVAILABLE"
+    unready_because(cluster.query, "the cluster has another warehouse")
+    assert first.status("Sql", sql="SELECT * FROM people") == "UNAVAILABLE"
     unready_because(second, "copied before")
     shutil.copytree(original, copy, dirs_exist_ok=True)
     second.wait()
@@ -199,20 +210,43 @@ def test_a_copy_of_the_warehouse_is_refused_unless_it_was_made_after_the_move(lo
     shutil.copytree(tmp_path / "gone", original, dirs_exist_ok=True)
 
 
-def test_a_backup_from_before_a_load_is_refused_until_it_is_adopted(lost, tmp_path):
-    cluster, warehouse = lost.cluster, lost.lake.parent
+def test_an_adopted_backup_says_which_tables_lack_something_and_which_drops(lost, tmp_path):
+    cluster, warehouse, rows = lost.cluster, lost.lake.parent, tmp_path / "rows.csv"
     peer, query = cluster.nodes[0].client(cluster.peer_key), cluster.query.wait().client(cluster.admin)
-    (tmp_path / "rows.csv").write_text(f"id,at,trips\n77,{TIME},1\n")
-    tokens = lambda: set((warehouse / "_granary" / "tokens").iterdir())
-    in_backup = tokens()
-    query.granary("load", "people", tmp_path / "rows.csv")
-    (raised,) = tokens() - in_backup
-    raised.unlink()
-    # Usually this load ends before the process checks the warehouse again. It must not raise the token of the backup.
-    query.granary("load", "people", tmp_path / "rows.csv", "--again", "--detach", code=None)
+    admin, changed = cluster.router.client(cluster.admin), ["imported", "kept_longer", "loaded"]
+    tokens = lambda: {token.name for token in (warehouse / "_granary" / "tokens").iterdir()}
+    tables = lambda: {it["feature_group"]: it for it in query.call("OfflineStatus")["tables"]}
+    rows.write_text(f"id,at,trips\n77,{TIME},1\n")
+    for name in [*changed, "dropped", "unchanged"]:
+        admin.call("CreateFeatureGroup", **definition(name))
+        query.granary("load", name, rows)
+    query.granary("offline", "retention", "kept_longer", "30000d")
+    with paused(*cluster.of("compactor")), paused(cluster.query):
+        shutil.copytree(warehouse, tmp_path / "backup")
+
+    before = tokens()
+    import_row(query, warehouse, 6, group="imported")
+    wait_until(lambda: tokens() - before, 30, "the token of the import")
+    query.granary("offline", "retention", "kept_longer", "forever")
+    query.granary("load", "loaded", rows, "--again")
+    admin.call("DeleteFeatureGroup", name="dropped")
+    query.granary("offline", "drop", "dropped")
+    with paused(*cluster.of("compactor")), paused(cluster.query):
+        shutil.rmtree(warehouse)
+        (tmp_path / "backup").rename(warehouse)
+    # Usually this load ends before the process checks the warehouse again. It must not hide that the backup lacks a load.
+    query.granary("load", "loaded", rows, "--again", "--detach", code=None)
     unready_because(cluster.query, "copied before the last load")
-    peer.granary("offline", "adopt-warehouse", f"--object-store={warehouse.as_uri()}", f"--seeds=127.0.0.1:{peer.port}")
+
+    flags = f"--object-store={warehouse.as_uri()}", f"--seeds=127.0.0.1:{peer.port}"
+    assert "granary offline drop dropped" in peer.granary("offline", "adopt-warehouse", *flags)
     cluster.query.wait()
+    assert sorted(name for name, table in tables().items() if "has lost acknowledged" in table.get("error", "")) == changed
+    query.granary("offline", "accept-data-loss", "kept_longer", "--yes")
+    assert not {"error", "retention_seconds"} & tables()["kept_longer"].keys()
+    assert "repeat the drop" in query.granary("purge", "dropped", "--record=77", code=8)
+    query.granary("offline", "drop", "dropped")
+    assert not list(warehouse.glob("**/dropped-*/**/*.parquet"))
 
 
 def test_a_node_that_returns_with_its_old_disk_is_not_ready(lost):

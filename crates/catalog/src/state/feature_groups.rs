@@ -63,6 +63,9 @@ impl CatalogState {
             (FeatureGroupStatus::Dropping, true) => {
                 self.groups_bytes -= message_len(&group);
                 self.groups.remove(&group.id);
+                if let Some(warehouse) = &mut self.warehouse {
+                    warehouse.witnesses.remove(&group.id);
+                }
             }
             (status, _) => {
                 let message = format!("feature group {:?} cannot be dropped now: status={status:?}", group.name);
@@ -97,7 +100,7 @@ impl CatalogState {
         Ok(())
     }
 
-    fn check_capacity(&self, bytes: usize) -> Result<(), Error> {
+    pub(super) fn check_capacity(&self, bytes: usize) -> Result<(), Error> {
         if self.groups_bytes + bytes > CATALOG_BYTES_MAX {
             return Err(Error::new(
                 ErrorKind::LimitExceeded,

@@ -14,6 +14,7 @@ use granary_proto::internal::{Catalog, Node, ShardInfo};
 use granary_types::{FeatureGroupStatus, NodeId, ShardId};
 
 use super::feature_groups::name_entry;
+use crate::warehouse::{witness_from_wire, witness_to_wire};
 use crate::{
     CLUSTER_VERSION, CatalogState, CatalogView, Error, Membership, NodeEntry, Policies, ReplicaEntry, ShardEntry,
     WarehouseEntry,
@@ -61,8 +62,11 @@ impl CatalogState {
         }
         state.load_services(&wire.feature_services)?;
         state.policies = Arc::new(Policies::new(wire.policies_version, wire.policies.iter().cloned()));
-        state.warehouse = (!wire.warehouse.is_empty())
-            .then(|| WarehouseEntry { location: wire.warehouse.clone(), token: wire.warehouse_token });
+        state.warehouse = (!wire.warehouse.is_empty()).then(|| WarehouseEntry {
+            location: wire.warehouse.clone(),
+            token: wire.warehouse_token,
+            witnesses: wire.table_witnesses.iter().map(witness_from_wire).collect(),
+        });
         state.next_node = wire.next_node;
         state.next_replica = wire.next_replica;
         state.next_feature_group = wire.next_feature_group;
@@ -120,6 +124,7 @@ impl CatalogView {
             policies_version: self.policies().version,
             warehouse: self.warehouse.as_ref().map(|it| it.location.clone()).unwrap_or_default(),
             warehouse_token: self.warehouse.as_ref().map_or(0, |it| it.token),
+            table_witnesses: self.warehouse.iter().flat_map(|it| &it.witnesses).map(witness_to_wire).collect(),
         }
     }
 

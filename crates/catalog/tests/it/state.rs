@@ -129,7 +129,12 @@ fn a_name_is_taken_until_its_group_is_deleted() {
 fn a_job_raises_the_token_only_of_the_present_warehouse() {
     let mut meta = Meta::new();
     let set = |previous: &str, location: &str, token| {
-        Command::SetWarehouse(SetWarehouse { location: location.to_owned(), previous: previous.to_owned(), token })
+        Command::SetWarehouse(SetWarehouse {
+            location: location.to_owned(),
+            previous: previous.to_owned(),
+            token,
+            ..SetWarehouse::default()
+        })
     };
     for (command, token) in [(set("", "a", 1), 1), (set("a", "a", 3), 3), (set("a", "a", 2), 3), (set("a", "b", 9), 9)]
     {
@@ -137,6 +142,35 @@ fn a_job_raises_the_token_only_of_the_present_warehouse() {
         assert_eq!(meta.state.view().warehouse.as_ref().map(|it| it.token), Some(token));
     }
     assert_eq!(meta.kind(set("a", "a", 10)), Err("in_use".to_owned()), "the job was paused during the move");
+}
+
+#[test]
+fn a_witness_only_rises_and_leaves_with_its_group_which_an_adopted_backup_brings_back() {
+    let (mut meta, id) = (Meta::new(), FeatureGroupId(1));
+    let set =
+        |change| Command::SetWarehouse(SetWarehouse { location: "a".to_owned(), previous: "a".to_owned(), ..change });
+    let changed_at = |changed_at_us| {
+        let witness = granary_proto::internal::TableWitness { changed_at_us, retention_seconds: 0 };
+        set(SetWarehouse { witnesses: [(id.0, witness)].into(), ..SetWarehouse::default() })
+    };
+    let recorded = |meta: &Meta| {
+        let restarted = CatalogState::from_wire(&meta.state.to_wire()).expect("a snapshot");
+        restarted.view().warehouse.expect("a warehouse").witness(id).changed_at_us
+    };
+    meta.create(create_at(online("a"), NOW_MS)).expect("the name is free");
+    let restored_groups = meta.state.to_wire().feature_groups;
+    let adopt = set(SetWarehouse { restored_groups, ..SetWarehouse::default() });
+    for command in [changed_at(5), changed_at(4), adopt.clone(), delete("a")] {
+        meta.apply(command).expect("it is valid");
+        assert_eq!((recorded(&meta), meta.state.view().is_dropped(id)), (5, false));
+    }
+    for is_complete in [false, true] {
+        meta.apply(Command::DropFeatureGroup(DropGroup { feature_group: id.0, is_complete })).expect("it is deleted");
+    }
+    meta.apply(changed_at(6)).expect("it is ignored");
+    assert_eq!((recorded(&meta), meta.state.view().deleted_groups().len()), (0, 0));
+    meta.apply(adopt).expect("it is valid");
+    assert!(meta.state.view().is_dropped(id) && meta.state.view().deleted_groups().len() == 1);
 }
 
 #[test]

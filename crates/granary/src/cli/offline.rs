@@ -121,7 +121,8 @@ Example:
     /// Make the cluster use a warehouse as it is, although that may lack loads or have purged records
     #[command(after_help = "\
 For a bucket that is lost or was restored from a backup, and to take back a move before the new warehouse was used.
-Loads that this warehouse lacks are lost without a further warning, and purges that it lacks must be repeated.
+A table that lacks events, loads, imports, purges or its retention is refused until `offline accept-data-loss`.
+A group that was dropped since the backup is listed again, and must be dropped again.
 
 Example:
   granary offline adopt-warehouse --object-store s3://lake/granary --seeds 127.0.0.1:7461")]
@@ -233,6 +234,9 @@ fn status_text(table: &OfflineTableStatus) -> String {
     if !table.error.is_empty() {
         return format!("{}: the table cannot be read: {}\n", table.feature_group, table.error);
     }
+    if table.has_erased_versions {
+        text += "files from before the last purge exist: repeat that purge if it was interrupted, or all purges since a backup that was copied here\n";
+    }
     if !table.suspended.is_empty() {
         text += &format!("imports are suspended, {} files wait: {}\n", table.waiting_files, table.suspended);
     }
@@ -272,6 +276,7 @@ fn status_json(table: &OfflineTableStatus) -> serde_json::Value {
         "files_after_optimize": table.files - table.small_files + table.rewritten_files,
         "retention_seconds": (table.retention_seconds > 0).then_some(table.retention_seconds),
         "removed_until_us": table.removed_until_us,
+        "has_erased_versions": table.has_erased_versions,
         "imported_files": table.imported_files,
         "imported_rows": table.imported_rows,
         "imported": table.imported.iter().map(imported).collect::<Vec<_>>(),

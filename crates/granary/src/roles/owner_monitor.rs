@@ -7,19 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use granary_catalog::CatalogView;
 use granary_catalog::watch::own_cluster;
-use granary_offline_store::Warehouse;
+use granary_catalog::{CatalogView, set_warehouse};
+use granary_offline_store::{RecordedWitnesses, Warehouse};
 use granary_proto::internal::node_health_client::NodeHealthClient;
 use granary_proto::internal::{SetWarehouse, WarehouseReport};
 use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
-use granary_types::with_causes;
+use granary_types::{FeatureGroupId, TableWitness, with_causes};
 use prometheus::Registry;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::cluster::warehouse::set_warehouse;
 use crate::metrics::register_warehouse_refused;
 
 /// How often the owner of the warehouse is read, and reported to the nodes.
@@ -40,7 +39,7 @@ pub(super) struct OwnerMonitor {
 }
 
 impl OwnerMonitor {
-    /// Adds the gauge `granary_warehouse_refused`.
+    /// Adds the gauge `granary_warehouse_refused`, and makes the warehouse refuse tables that are older than the catalog says.
     ///
     /// # Errors
     /// When the name is taken, which does not happen.
@@ -51,6 +50,7 @@ impl OwnerMonitor {
         registry: &Registry,
     ) -> prometheus::Result<Self> {
         register_warehouse_refused(registry, Arc::clone(warehouse))?;
+        warehouse.require_witnesses(Box::new(CatalogWitnesses(catalog.clone())));
         let channels = ChannelPool::new(runtime, granary_transport::Settings::default(), own_cluster(catalog));
         let (catalog, warehouse) = (catalog.clone(), Arc::clone(warehouse));
         Ok(Self { runtime: runtime.clone(), catalog, warehouse, channels, may_have_moved: false })
@@ -124,7 +124,7 @@ impl OwnerMonitor {
         self.warehouse.put_token(token).await?;
         let previous = recorded.map(|recorded| recorded.location.clone()).unwrap_or_default();
         let nodes: Vec<_> = catalog.nodes().iter().filter_map(|node| self.channels.get(&node.address).ok()).collect();
-        let change = SetWarehouse { location: location.to_owned(), previous, token };
+        let change = SetWarehouse { location: location.to_owned(), previous, token, ..SetWarehouse::default() };
         Ok(set_warehouse(&self.runtime, &nodes, change).await.err().map(|error| error.message))
     }
 
@@ -137,6 +137,15 @@ impl OwnerMonitor {
         };
         let calls: Vec<_> = catalog.nodes().iter().map(|node| send(&node.address)).collect();
         join_all(calls).await.iter().any(Option::is_some)
+    }
+}
+
+#[derive(Debug)]
+struct CatalogWitnesses(watch::Receiver<Arc<CatalogView>>);
+
+impl RecordedWitnesses for CatalogWitnesses {
+    fn witness(&self, group: FeatureGroupId) -> TableWitness {
+        self.0.borrow().warehouse.as_ref().map(|warehouse| warehouse.witness(group)).unwrap_or_default()
     }
 }
 

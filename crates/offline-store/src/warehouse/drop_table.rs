@@ -46,6 +46,7 @@ impl Warehouse {
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
             self.delete_witness(group).await?;
+            self.forget_imports(group).await?;
             let directory = self.group_directory(group)?;
             let others =
                 others.iter().filter(|other| other.id != group.id).filter_map(|other| self.group_directory(other).ok());

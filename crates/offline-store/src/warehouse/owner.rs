@@ -7,10 +7,10 @@
 //! counts, so a later one fences the cluster before it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::{StreamExt, TryStreamExt};
-use granary_types::ClusterId;
+use granary_types::{ClusterId, FeatureGroupId, TableWitness};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode};
 use parking_lot::RwLock;
@@ -48,6 +48,12 @@ pub enum Claim {
     Never,
 }
 
+/// The witnesses that the cluster's catalog has.
+pub trait RecordedWitnesses: std::fmt::Debug + Send + Sync {
+    /// The witness of a group's table; the default if none was recorded.
+    fn witness(&self, group: FeatureGroupId) -> TableWitness;
+}
+
 /// What a process of a cluster knows about the owner of its warehouse. All clones of the warehouse share it.
 #[derive(Debug)]
 pub(super) struct Ownership {
@@ -55,6 +61,7 @@ pub(super) struct Ownership {
     claim: Claim,
     /// The generation in which the cluster owns the warehouse, or why the warehouse must not be used.
     generation: RwLock<Result<u64, String>>,
+    witnesses: OnceLock<Box<dyn RecordedWitnesses>>,
 }
 
 impl Ownership {
@@ -74,7 +81,8 @@ impl Warehouse {
     /// [`Error::ObjectStore`], [`Error::Location`]. Another owner is no error here: see [`Self::owner`].
     pub async fn for_cluster(&self, cluster: ClusterId, claim: Claim) -> Result<Self, Error> {
         let generation = RwLock::new(Err("its owner has not been checked yet".to_owned()));
-        let warehouse = Self { ownership: Some(Arc::new(Ownership { cluster, claim, generation })), ..self.clone() };
+        let ownership = Ownership { cluster, claim, generation, witnesses: OnceLock::new() };
+        let warehouse = Self { ownership: Some(Arc::new(ownership)), ..self.clone() };
         warehouse.verify_owner().await?;
         Ok(warehouse)
     }
@@ -112,6 +120,18 @@ impl Warehouse {
             )),
         };
         Ok(())
+    }
+
+    /// Makes [`Self::check_witness`] refuse the tables that are older than the catalog says. Only the first call counts.
+    pub fn require_witnesses(&self, witnesses: Box<dyn RecordedWitnesses>) {
+        if let Some(ownership) = &self.ownership {
+            ownership.witnesses.get_or_init(|| witnesses);
+        }
+    }
+
+    pub(crate) fn recorded_witness(&self, group: FeatureGroupId) -> TableWitness {
+        let witnesses = self.ownership.as_ref().and_then(|ownership| ownership.witnesses.get());
+        witnesses.map(|witnesses| witnesses.witness(group)).unwrap_or_default()
     }
 
     /// Refuses every use of the warehouse until the next [`Self::verify_owner`].

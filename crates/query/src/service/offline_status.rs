@@ -144,6 +144,7 @@ async fn status_of_table(table: &OfflineTable) -> Result<OfflineTableStatus, gra
         rewritten_files: (own.new_files() + external.new_files()) as u64,
         retention_seconds: table.retention()?.unwrap_or_default().as_secs(),
         removed_until_us: table.removed_history()?.map(|removed| removed.last_event_us),
+        has_erased_versions: table.has_erased_versions().await?,
         imported_files,
         imported_rows,
         imported: imported.into_iter().map(imported_file).collect(),

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use anyhow::Context;
 use granary_catalog::CatalogView;
-use granary_offline_store::Warehouse;
+use granary_offline_store::{Owner, Warehouse};
 use granary_proto::convert::feature_group_to_wire;
 use granary_proto::internal::Catalog;
 use granary_types::{Error, ErrorKind, FeatureGroup, with_causes};
@@ -21,8 +20,7 @@ pub(super) async fn show(warehouse: &Warehouse, version: Option<u64>, output: Ou
     let stored = warehouse.stored_catalogs(owner).await.map_err(typed)?;
     let found = stored.iter().rfind(|(number, _)| version.is_none_or(|version| version == *number));
     let (version, stored_at_ms) = *found.ok_or_else(|| missing("the warehouse has no such version of the catalog"))?;
-    let encoded = warehouse.read_catalog(owner, version).await.map_err(typed)?;
-    let catalog = CatalogView::from_wire(&Catalog::decode(encoded).context("decode the catalog")?)?;
+    let catalog = read(warehouse, owner, version).await?;
     let heading = format!(
         "owner: cluster {}, generation {}\ncatalog: version {version}, stored {}; {} versions are kept",
         owner.cluster,
@@ -48,6 +46,13 @@ pub(super) async fn show(warehouse: &Warehouse, version: Option<u64>, output: Ou
                 "policies": catalog.policies().by_name.values().map(access::policy_json).collect::<Vec<_>>(),
             })
         },
+    )
+}
+
+pub(super) async fn read(warehouse: &Warehouse, owner: Owner, version: u64) -> Result<CatalogView, Error> {
+    let decoded = Catalog::decode(warehouse.read_catalog(owner, version).await.map_err(typed)?);
+    CatalogView::from_wire(
+        &decoded.map_err(|error| Error::new(ErrorKind::Corrupt, format!("decode the catalog: {error}")))?,
     )
 }
 

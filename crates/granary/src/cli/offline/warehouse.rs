@@ -3,21 +3,24 @@
 //! A move first gives the catalog the new URL and a new token, so that all processes stop to use the old warehouse. Only then
 //! does it write the token there. So a copy that has the token has every load and purge.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
-use granary_catalog::CatalogView;
+use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::{Claim, Warehouse};
+use granary_proto::convert::feature_group_to_wire;
 use granary_proto::internal::SetWarehouse;
+use granary_proto::v1;
 use granary_runtime::Runtime;
+use granary_statistics::StatisticsStore;
 use granary_types::{Error, ErrorKind};
 use serde_json::json;
 
-use super::stored_catalog::typed;
+use super::stored_catalog::{self, typed};
 use crate::cli::global::{self, Global};
 use crate::cli::role_args::ObjectArgs;
 use crate::cluster::first_catalog;
-use crate::cluster::warehouse::set_warehouse;
 use crate::config::Config;
 use crate::output::Output;
 use crate::roles::owner_monitor;
@@ -69,7 +72,7 @@ impl WarehouseCommand<'_> {
                 return Err(Error::invalid("the old warehouse is itself an incomplete or outdated copy").into());
             }
             let token = next_token(old_token);
-            self.record(&catalog, &new, token).await?;
+            self.record(&catalog, &new, token, Vec::new()).await?;
             token
         };
         self.runtime.sleep(2 * owner_monitor::INTERVAL).await;
@@ -87,13 +90,19 @@ impl WarehouseCommand<'_> {
         let warehouse = self.open(&catalog, Claim::IfUnused).await?;
         let recorded = catalog.warehouse.as_ref().map_or(0, |recorded| recorded.token);
         let token = next_token(warehouse.token().await.map_err(typed)?.max(recorded));
+        let restored = restored_groups(&warehouse, &catalog).await?;
+        let names: Vec<String> = restored.iter().map(|group| group.name.clone()).collect();
         warehouse.put_token(token).await.map_err(typed)?;
         let location = warehouse.location();
-        self.record(&catalog, location, token).await?;
+        self.record(&catalog, location, token, restored).await?;
+        let drop_again =
+            |name: &String| format!("\nit has files of a dropped group: repeat `granary offline drop {name}`");
         Output::new(self.global.output).write_result(
-            || format!("the cluster uses {location} as it is: first set the retentions that have changed since the copy, then repeat the loads and purges, \
-                     and delete the directories of the groups that were dropped since"),
-            || json!({ "location": location }),
+            || {
+                let drops: String = names.iter().map(drop_again).collect();
+                format!("the cluster uses {location} as it is: `granary offline status` names the tables that lack something{drops}")
+            },
+            || json!({ "location": location, "groups_to_drop_again": names }),
         )
     }
 
@@ -109,12 +118,43 @@ impl WarehouseCommand<'_> {
         Ok(warehouse)
     }
 
-    async fn record(&self, catalog: &CatalogView, location: &str, token: u64) -> anyhow::Result<()> {
+    async fn record(
+        &self,
+        catalog: &CatalogView,
+        location: &str,
+        token: u64,
+        restored_groups: Vec<v1::FeatureGroup>,
+    ) -> anyhow::Result<()> {
         let previous = catalog.warehouse.as_ref().map(|recorded| recorded.location.clone()).unwrap_or_default();
         let nodes = catalog.nodes().iter().map(|node| client::channel(&node.address, &self.global.nodes));
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
-        Ok(set_warehouse(self.runtime, &nodes, SetWarehouse { location: location.to_owned(), previous, token }).await?)
+        let change =
+            SetWarehouse { location: location.to_owned(), previous, token, restored_groups, ..SetWarehouse::default() };
+        Ok(set_warehouse(self.runtime, &nodes, change).await?)
     }
+}
+
+/// The groups that have left the catalog, but of which the warehouse has a table or statistics. The catalogs that are stored in
+/// the warehouse have their definitions.
+async fn restored_groups(warehouse: &Warehouse, catalog: &CatalogView) -> anyhow::Result<Vec<v1::FeatureGroup>> {
+    let Some(owner) = warehouse.owner().map_err(typed)? else { return Ok(Vec::new()) };
+    let (mut dropped, mut restored) = (BTreeMap::new(), Vec::new());
+    for (version, _) in warehouse.stored_catalogs(owner).await.map_err(typed)? {
+        let stored = match stored_catalog::read(warehouse, owner, version).await {
+            // The other versions have most of its groups.
+            Err(error) if error.kind == ErrorKind::Corrupt => continue,
+            stored => stored?,
+        };
+        let unknown = stored.groups_with_deleted().filter(|group| catalog.group_by_id(group.id).is_none());
+        dropped.extend(unknown.map(|group| (group.id, group.clone())));
+    }
+    for group in dropped.values() {
+        let has_table = group.offline.is_some() && warehouse.has_objects(group).await.map_err(typed)?;
+        if has_table || !StatisticsStore::new(warehouse, group)?.is_empty().await? {
+            restored.push(feature_group_to_wire(group));
+        }
+    }
+    Ok(restored)
 }
 
 fn next_token(token: u64) -> u64 {

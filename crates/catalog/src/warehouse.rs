@@ -1,0 +1,109 @@
+//! The cluster's warehouse as the catalog has it, and how a process records a change of it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use granary_proto::internal::meta_client::MetaClient;
+use granary_proto::internal::meta_command::Command;
+use granary_proto::internal::{self, MetaCommand, ProposeRequest, SetWarehouse, meta_reply};
+use granary_runtime::Runtime;
+use granary_types::{Error, ErrorKind, FeatureGroupId, TableWitness};
+use tokio::time::timeout;
+use tonic::client::GrpcService;
+use tonic::codegen::{Body, Bytes, StdError};
+
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The one warehouse of a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WarehouseEntry {
+    /// Its URL, without a slash at the end.
+    pub location: String,
+    /// Rises with each load, import, purge, drop, change of a retention and move. The warehouse has at least this token, unless
+    /// it is an outdated copy or was emptied.
+    pub token: u64,
+    /// What the tables had at that token. Only for groups of the catalog.
+    pub witnesses: BTreeMap<FeatureGroupId, TableWitness>,
+}
+
+impl WarehouseEntry {
+    /// The witness of a group's table; the default if none was recorded.
+    pub fn witness(&self, group: FeatureGroupId) -> TableWitness {
+        self.witnesses.get(&group).copied().unwrap_or_default()
+    }
+
+    /// The command which records that this warehouse has a higher token, and that some of its tables have changed.
+    pub fn raised_to(&self, token: u64, witnesses: &BTreeMap<FeatureGroupId, TableWitness>) -> SetWarehouse {
+        let (location, previous) = (self.location.clone(), self.location.clone());
+        let witnesses = witnesses.iter().map(witness_to_wire).collect();
+        SetWarehouse { location, previous, token, witnesses, restored_groups: Vec::new() }
+    }
+
+    /// # Errors
+    /// `InUse` if a warehouse with this token lacks something that the cluster has acknowledged.
+    pub fn check_token(&self, token: u64) -> Result<(), Error> {
+        let message = || {
+            format!(
+                "it was emptied, or copied before the last load, import, purge, drop or change of a retention, or before `granary offline move-warehouse` had ended: \
+                 restore a later copy, or see `granary offline adopt-warehouse --help`: location={}",
+                self.location
+            )
+        };
+        if token >= self.token { Ok(()) } else { Err(Error::new(ErrorKind::InUse, message())) }
+    }
+
+    /// # Errors
+    /// `InUse` if `location` is the URL of another warehouse.
+    pub fn check_location(&self, location: &str) -> Result<(), Error> {
+        let message = || {
+            format!(
+                "the cluster has another warehouse: correct object_store.url, or see `offline move-warehouse` and `offline adopt-warehouse`: \
+                 location={location} cluster_warehouse={}",
+                self.location
+            )
+        };
+        if self.location == location { Ok(()) } else { Err(Error::new(ErrorKind::InUse, message())) }
+    }
+}
+
+pub(crate) fn witness_to_wire((group, witness): (&FeatureGroupId, &TableWitness)) -> (u32, internal::TableWitness) {
+    let TableWitness { changed_at_us, retention_seconds } = *witness;
+    (group.0, internal::TableWitness { changed_at_us, retention_seconds })
+}
+
+pub(crate) fn witness_from_wire((group, witness): (&u32, &internal::TableWitness)) -> (FeatureGroupId, TableWitness) {
+    let internal::TableWitness { changed_at_us, retention_seconds } = *witness;
+    (FeatureGroupId(*group), TableWitness { changed_at_us, retention_seconds })
+}
+
+/// Proposes the change through one node after the other. `nodes` are the channels of a server or of a command.
+///
+/// # Errors
+/// `InUse` if the catalog has another warehouse; `Unknown` if no node has answered.
+pub async fn set_warehouse<T>(runtime: &Runtime, nodes: &[T], change: SetWarehouse) -> Result<(), Error>
+where
+    T: GrpcService<tonic::body::Body, Error: Into<StdError>> + Clone,
+    T::ResponseBody: Body<Data = Bytes, Error: Into<StdError> + Send> + Send + 'static,
+{
+    let request = ProposeRequest { command: Some(MetaCommand { command: Some(Command::SetWarehouse(change)) }) };
+    let (deadline, mut last_error) = (runtime.instant() + TIMEOUT, "no answer".to_owned());
+    for node in nodes.iter().cycle() {
+        match timeout(ATTEMPT_TIMEOUT, MetaClient::new(node.clone()).propose(request.clone())).await {
+            Ok(Ok(response)) => {
+                return match response.into_inner().reply.and_then(|reply| reply.result) {
+                    Some(meta_reply::Result::Error(error)) => Err(Error::new(ErrorKind::InUse, error.message)),
+                    _ => Ok(()),
+                };
+            }
+            Ok(Err(status)) => status.message().clone_into(&mut last_error),
+            Err(_) => {}
+        }
+        if runtime.instant() >= deadline {
+            break;
+        }
+        runtime.sleep(RETRY_INTERVAL).await;
+    }
+    Err(Error::new(ErrorKind::Unknown, format!("the warehouse may not be recorded in the catalog: {last_error}")))
+}
