@@ -26,3 +26,5 @@ def for_duckdb(sql):
 
 # Errors that say how to write the query instead. docs/api/sql.md lists them.
 REFUSALS = re.compile("is not supported: write a join")
+# A query that needs no reference may cast NaN to an integer, which has no right answer.
+RIGHT_ERRORS = re.compile("Can't cast value (NaN|-?inf) to type")

@@ -163,6 +163,11 @@ class Grammar:
         self.aliases += 1
         return f"{self.pick('tuv')}{self.aliases}"
 
+    def names(self, count):
+        """Names for columns. DataFusion's physical plans confuse columns that have the name of another column."""
+        of_tables = self.random.sample(["id", "n", "serial", "x"][: max(count, self.pick([2, 4]))], count)
+        return of_tables if self.chance(0.6) else [f"c{at}" for at in range(count)]
+
     # Expressions
 
     def literal(self, kind):
@@ -374,9 +379,10 @@ class Grammar:
 
     def derived_table(self, depth):
         kinds, alias = [INT] + [self.pick(SCALARS) for _ in range(self.random.randint(1, 2))], self.alias()
-        columns = [(f"{alias}.c{at}", kind) for at, kind in enumerate(kinds)]
+        names = self.names(len(kinds))
+        columns = [(f"{alias}.{name}", kind) for name, kind in zip(names, kinds)]
         # Rows that are equal in all columns can be swapped, but not within a window.
-        return node(f"({{}}) {alias}", self.query(kinds, depth)), Scope(columns, [text for text, _ in columns])
+        return node(f"({{}}) {alias}", self.query(kinds, names, depth)), Scope(columns, [text for text, _ in columns])
 
     def join_kind(self):
         return self.pick(["JOIN", "LEFT JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN"])
@@ -430,38 +436,40 @@ class Grammar:
 
     # Queries
 
-    def query(self, kinds, depth, is_final=False):
-        """A query with the columns c0, c1 and so on."""
+    def query(self, kinds, names, depth, is_final=False):
+        """A query whose columns have these types and names."""
+        shape = str((kinds, names))
         if self.chance(0.15):
             operator = self.pick(["UNION", "EXCEPT", "INTERSECT"]) + self.pick(["", " ALL"])
-            sides = (self.query(kinds, max(depth - 1, 0)) for _ in range(2))
-            query = node(f"({{}}) {operator} ({{}})", *sides, kind=str(kinds))
+            # The first side gives the names, and the wider side gives the types.
+            narrower = [INT if kind == DOUBLE and self.chance(0.3) else kind for kind in kinds]
+            sides = zip(self.random.sample([kinds, narrower], 2), [names, self.random.sample(names, len(names))])
+            query = node(f"({{}}) {operator} ({{}})", *(self.query(*side, max(depth - 1, 0)) for side in sides), kind=shape)
         elif depth and self.chance(0.08):
-            query = self.used_twice(kinds, depth - 1)
+            query = self.used_twice(kinds, names, depth - 1)
         else:
-            query = self.select(kinds, depth, is_final)
+            query = self.select(kinds, names, depth, is_final)
         if self.chance(0.15):
-            order = self.order([node(f"c{at}") for at in range(len(kinds))])
+            order = self.order([*map(node, names)])
             count, offset = self.pick([0, 1, 3, 8]), self.pick([0, 0, 2])
             limit = self.pick([f"LIMIT {count} OFFSET {offset}", f"OFFSET {offset} ROWS FETCH FIRST {count} ROWS ONLY"])
-            names = ", ".join(f"c{at}" for at in range(len(kinds)))
-            return node(f"SELECT {names} FROM ({{}}) {self.alias()} ORDER BY {{}} {limit}", query, order, kind=str(kinds))
+            return node(f"SELECT {', '.join(names)} FROM ({{}}) {self.alias()} ORDER BY {{}} {limit}", query, order, kind=shape)
         return query
 
-    def used_twice(self, kinds, depth):
+    def used_twice(self, kinds, names, depth):
         """A query of `WITH` that is joined with itself."""
         name, left, right = self.alias(), self.alias(), self.alias()
-        items = ", ".join(f"{self.pick([left, right])}.c{at}" for at in range(len(kinds)))
-        join = f"{name} {left} {self.join_kind()} {name} {right} ON {left}.c0 {self.pick(COMPARISONS)} {right}.c0"
-        return node(f"WITH {name} AS ({{}}) SELECT {items} FROM {join}", self.query(kinds, depth), kind=str(kinds))
+        items = ", ".join(f"{self.pick([left, right])}.{column}" for column in names)
+        join = f"{name} {left} {self.join_kind()} {name} {right} ON {left}.{names[0]} {self.pick(COMPARISONS)} {right}.{names[0]}"
+        return node(f"WITH {name} AS ({{}}) SELECT {items} FROM {join}", self.query(kinds, names, depth), kind=str((kinds, names)))
 
-    def select(self, kinds, depth, is_final):
+    def select(self, kinds, names, depth, is_final):
         source, scope = self.source(depth)
         where = optional(" WHERE {}", self.expression(scope, BOOLEAN, 2, self.chance(0.4))) if self.chance(0.6) else NOTHING
         items, tail = self.pick([self.plain, self.plain, self.grouped, self.windowed])(scope, kinds, is_final)
         distinct = optional("DISTINCT ") if not is_final and self.chance(0.15) else NOTHING
-        items = listed([node(f"{{}} AS c{at}", item) for at, item in enumerate(items)])
-        return node("SELECT {}{} FROM {}{}{}", distinct, items, source, where, tail, kind=str(kinds))
+        items = listed([node(f"{{}} AS {name}", item) for name, item in zip([*names, "extra"], items)])
+        return node("SELECT {}{} FROM {}{}{}", distinct, items, source, where, tail, kind=str((kinds, names)))
 
     def plain(self, scope, kinds, _is_final):
         # An outer join or a union makes a constant column vary.
@@ -488,7 +496,8 @@ class Grammar:
         return items, windows(named)
 
     def statement(self):
-        return self.query([self.pick(SCALARS) for _ in range(self.random.randint(1, 3))], self.pick([0, 0, 1, 1, 2]), True)
+        kinds = [self.pick(SCALARS) for _ in range(self.random.randint(1, 3))]
+        return self.query(kinds, self.names(len(kinds)), self.pick([0, 0, 1, 1, 2]), True)
 
     def partition(self):
         """The parts of a query and of a condition that is true, false or null for each of its rows. They may compute NaN."""

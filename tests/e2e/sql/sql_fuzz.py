@@ -25,7 +25,7 @@ import pyarrow as pa
 from adbc_driver_flightsql import dbapi
 
 import athena_queries
-from differences import DUCKDB_SETUP, REFUSALS, for_duckdb
+from differences import DUCKDB_SETUP, REFUSALS, RIGHT_ERRORS, for_duckdb
 from grammar import TABLES, TIMES, WORDS, Grammar
 from reflected import Reflected
 from servers import running
@@ -203,6 +203,8 @@ class Case:
         except duckdb.Error as error:
             return "refused by DuckDB", str(error)
         except Refused as error:
+            if self.is_partition and RIGHT_ERRORS.search(str(error)):
+                return "rightly failed", str(error)
             return "refused with advice" if REFUSALS.search(str(error)) else "ERROR", str(error)
         return ("WRONG", difference) if difference else ("equal", None)
 
