@@ -58,6 +58,7 @@ mod select_references;
 mod set_operations;
 mod sorted_functions;
 mod string_views;
+mod unique_keys;
 mod unnested_keys;
 pub(crate) mod unsigned_results;
 pub(crate) mod using_joins;
@@ -81,7 +82,8 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     fetch_first::to_limit(statement)?;
     row_comparisons::to_fields(statement)?;
     lag_defaults::to_case(statement)?;
-    named_windows::resolve(statement)
+    named_windows::resolve(statement)?;
+    Ok(())
 }
 
 /// Builds the state of a session with the workarounds that change plans and functions.
@@ -100,6 +102,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
         .build();
     optimizations::switch_off(state.config_mut().options_mut());
     file_statistics::distrust(state.config_mut().options_mut());
+    state.register_relation_planner(Arc::new(unique_keys::ForgetUniqueKeys))?;
     aggregates::register(&mut state)?;
     percentiles::register(&mut state)?;
     rounded_floats::register(&mut state)?;
@@ -141,6 +144,7 @@ fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     skip_rule(&mut rules, "eliminate_cross_join", null_safe_joins::has_null_safe_inner_join);
     let at = rules.iter().position(|rule| rule.name() == "decorrelate_predicate_subquery");
     rules.insert(at.expect("DataFusion has this rule"), Arc::new(in_subqueries::JoinSubqueriesOfColumns));
+    unique_keys::insert_rules(&mut rules);
     rules
 }
 
