@@ -58,6 +58,7 @@ mod select_references;
 mod set_operations;
 mod sorted_functions;
 mod string_views;
+mod union_names;
 mod unique_keys;
 mod unnested_keys;
 pub(crate) mod unsigned_results;
@@ -123,6 +124,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));
     rules.insert(0, Arc::new(lateral_unnest::UnnestLeftSide));
     rules.push(Arc::new(recursive_queries::CheckStepTypes));
+    rules.push(Arc::new(union_names::RenameUnionSides));
     rules.push(Arc::new(narrowing_casts::HideNarrowingCasts));
     rules.push(Arc::new(duration_parts::SplitDurations));
     rules.push(Arc::new(correlated_subqueries::PrepareCorrelatedSubqueries));
