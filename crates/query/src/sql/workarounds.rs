@@ -22,6 +22,7 @@ pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
 mod decimals_with_floats;
 mod duration_parts;
+mod empty_subqueries;
 mod equal_column_names;
 mod far_dates;
 mod fetch_first;
@@ -119,6 +120,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.insert(at, Arc::new(outer_column_types::WidenOuterColumns));
     rules.insert(at, Arc::new(decimals_with_floats::PreferDoubles));
     rules.insert(0, Arc::new(casts::RepairCasts));
+    rules.insert(0, Arc::new(empty_subqueries::NullableSubqueries));
     rules.insert(0, Arc::new(far_dates::CompareFarDates));
     rules.insert(0, Arc::new(range_frames::CheckRangeFrames));
     rules.insert(0, Arc::new(unnested_keys::HideUnnestedKeys));
