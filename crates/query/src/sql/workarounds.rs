@@ -18,6 +18,7 @@ use super::rewrite::visitor::rewrite_statement;
 pub(crate) mod aggregates;
 pub(crate) mod array_literals;
 mod casts;
+mod computed_list_items;
 pub(crate) mod constant_filters;
 pub(crate) mod correlated_subqueries;
 mod decimals_with_floats;
@@ -136,6 +137,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.push(Arc::new(ignore_nulls::ShiftWholePartitions));
     rules.push(Arc::new(float_keys::NormalizeFloatKeys::new()));
     rules.push(Arc::new(volatile_calls::PinVolatileCalls));
+    rules.push(Arc::new(computed_list_items::VaryListItems));
     rules.push(Arc::new(merged_lists::HideLists));
     rules.push(Arc::new(lambdas::HideLambdas));
     rules

@@ -26,7 +26,7 @@ mod sequence;
 pub(crate) mod strings;
 pub(crate) mod try_function;
 mod type_of;
-mod udf;
+pub(crate) mod udf;
 mod urls;
 pub(crate) mod whole_numbers;
 

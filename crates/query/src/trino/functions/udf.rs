@@ -31,7 +31,7 @@ struct RowFunction {
 }
 
 /// Defines a function with one of these numbers of arguments.
-pub(super) fn function(
+pub(crate) fn function(
     name: &'static str,
     argument_counts: &[usize],
     return_type: ReturnType,
