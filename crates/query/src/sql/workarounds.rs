@@ -25,6 +25,7 @@ mod decimals_with_floats;
 mod duration_parts;
 mod empty_subqueries;
 mod equal_column_names;
+mod equal_expression_names;
 mod far_dates;
 mod fetch_first;
 pub(crate) mod file_statistics;
@@ -86,6 +87,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     row_comparisons::to_fields(statement)?;
     lag_defaults::to_case(statement)?;
     named_windows::resolve(statement)?;
+    let _ = rewrite_statement(statement, &mut equal_expression_names::NameForms::default());
     Ok(())
 }
 

@@ -21,8 +21,8 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::planner::object_name_to_table_reference;
 use datafusion::sql::sqlparser::ast::{
     Cte, DuplicateTreatment, Expr, Function, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident,
-    JoinOperator, ObjectName, Query, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableAlias,
-    TableFactor, TableWithJoins, Value, WildcardAdditionalOptions,
+    JoinOperator, ObjectName, OrderBy, OrderByKind, Query, Select, SelectItem, SelectItemQualifiedWildcardKind,
+    SetExpr, TableAlias, TableFactor, TableWithJoins, Value, WildcardAdditionalOptions,
 };
 
 use super::ast::{call, first_argument, folded};
@@ -179,10 +179,27 @@ fn has_equal_names_by_casts(select: &Select) -> bool {
     let mut differ = false;
     for expr in items.chain(grouping_keys(select)) {
         let text = expr.to_string();
-        has_casts |= text.contains("CAST(");
+        has_casts |= has_cast(&text);
         differ |= seen.insert(datafusion_name(expr), text.clone()).is_some_and(|before| before != text);
     }
     has_casts && differ
+}
+
+/// Whether `ORDER BY` would take a cast without an alias for the value that is cast, whose name it has.
+fn sorts_by_name_of_cast(select: &Select, order: &OrderBy) -> bool {
+    let OrderByKind::Expressions(keys) = &order.kind else { return false };
+    select.projection.iter().any(|item| {
+        let SelectItem::UnnamedExpr(item) = item else { return false };
+        let text = item.to_string();
+        has_cast(&text) && {
+            let name = datafusion_name(item);
+            keys.iter().any(|key| key.expr.to_string() != text && datafusion_name(&key.expr).contains(&name))
+        }
+    })
+}
+
+fn has_cast(expression: &str) -> bool {
+    expression.contains("CAST(") || expression.contains("::")
 }
 
 /// The keys of `GROUP BY`, also those in grouping sets.
@@ -235,6 +252,9 @@ impl Rewriter for UniqueNames<'_> {
 
     fn leave_query(&mut self, query: &mut Query) {
         self.queries.pop();
+        if let (SetExpr::Select(select), Some(order)) = (query.body.as_ref(), &query.order_by) {
+            self.has_equal_names_by_casts |= sorts_by_name_of_cast(select, order);
+        }
         if let (SetExpr::Select(select), Some(order)) = (query.body.as_ref(), &mut query.order_by)
             && let Some(merged) = self.order_columns.remove(&address(select.as_ref()))
         {
@@ -332,9 +352,8 @@ impl UniqueNames<'_> {
             return;
         }
         let text = call.to_string();
-        let has_cast = text.contains("CAST(");
         if let Some(before) = self.calls.insert(datafusion_name(call), text.clone()) {
-            self.has_equal_names_by_casts = before != text && (has_cast || before.contains("CAST("));
+            self.has_equal_names_by_casts = before != text && (has_cast(&text) || has_cast(&before));
         }
     }
 
