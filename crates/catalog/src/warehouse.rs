@@ -9,6 +9,7 @@ use granary_proto::internal::{self, MetaCommand, ProposeRequest, SetWarehouse, m
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroupId, TableWitness};
 use tokio::time::timeout;
+use tonic::Code;
 use tonic::client::GrpcService;
 use tonic::codegen::{Body, Bytes, StdError};
 
@@ -81,7 +82,7 @@ pub(crate) fn witness_from_wire((group, witness): (&u32, &internal::TableWitness
 /// Proposes the change through one node after the other. `nodes` are the channels of a server or of a command.
 ///
 /// # Errors
-/// `InUse` if the catalog has another warehouse; `Unknown` if no node has answered.
+/// `InUse` if the catalog has another warehouse; `Forbidden`; `Unknown` if no node has answered.
 pub async fn set_warehouse<T>(runtime: &Runtime, nodes: &[T], change: SetWarehouse) -> Result<(), Error>
 where
     T: GrpcService<tonic::body::Body, Error: Into<StdError>> + Clone,
@@ -96,6 +97,13 @@ where
                     Some(meta_reply::Result::Error(error)) => Err(Error::new(ErrorKind::InUse, error.message)),
                     _ => Ok(()),
                 };
+            }
+            Ok(Err(status)) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => {
+                let message = format!(
+                    "changing the warehouse needs the credentials of Granary's processes: {}",
+                    status.message()
+                );
+                return Err(Error::new(ErrorKind::Forbidden, message));
             }
             Ok(Err(status)) => status.message().clone_into(&mut last_error),
             Err(_) => {}

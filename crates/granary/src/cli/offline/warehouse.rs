@@ -92,9 +92,10 @@ impl WarehouseCommand<'_> {
         let token = next_token(warehouse.token().await.map_err(typed)?.max(recorded));
         let restored = restored_groups(&warehouse, &catalog).await?;
         let names: Vec<String> = restored.iter().map(|group| group.name.clone()).collect();
-        warehouse.put_token(token).await.map_err(typed)?;
         let location = warehouse.location();
+        // The catalog comes first, so that the warehouse stays refused if either step fails.
         self.record(&catalog, location, token, restored).await?;
+        warehouse.put_token(token).await.map_err(typed)?;
         let drop_again =
             |name: &String| format!("\nit has files of a dropped group: repeat `granary offline drop {name}`");
         Output::new(self.global.output).write_result(
