@@ -1,10 +1,10 @@
 //! Checks that offline tables still hold the events that were trimmed from the change logs (CP-2), also those tables
-//! that get no new events.
+//! that get no new events, and the loads, imports and purges that the catalog knows of.
 //!
 //! The auditor lists the files that a reader needs to open a table. It reads all of them only if one of those that it
 //! has read before is gone or has changed, or if there is a new checkpoint. So a table at rest costs three requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use granary_catalog::CatalogView;
@@ -43,7 +43,9 @@ impl Auditor {
         let (mut schedule, mut audited) = (AuditSchedule::default(), BTreeMap::new());
         loop {
             self.runtime.sleep(self.settings.audit_interval).await;
-            let Some(id) = schedule.next_group(&self.watermarks, &self.failing) else { continue };
+            let mut groups = self.watermarks.groups();
+            groups.extend(self.catalog.borrow().warehouse.iter().flat_map(|warehouse| warehouse.witnesses.keys()));
+            let Some(id) = schedule.next_group(&groups, &self.failing) else { continue };
             let known = audited.remove(&id);
             let live =
                 |group: &Arc<FeatureGroup>| group.offline.is_some() && group.status == FeatureGroupStatus::Created;
@@ -77,6 +79,10 @@ impl Auditor {
         let is_unchanged = known.as_ref().is_some_and(|known| known.log == log);
         let mut table = match known.filter(|known| log.extends(&known.log)) {
             Some(known) => known.table,
+            None if watermarks.is_empty() => {
+                let table = self.warehouse.existing_table(group).await.map_err(failed)?;
+                table.ok_or_else(|| failed(granary_offline_store::Error::ChangesLost { group: group.name.clone() }))?
+            }
             None => open_existing(&self.warehouse, group, &watermarks).await?,
         };
         check_history(&mut table, &watermarks).await?;
@@ -101,16 +107,16 @@ struct AuditSchedule {
 }
 
 impl AuditSchedule {
-    /// The feature group whose table is checked next.
-    fn next_group(&mut self, watermarks: &TrimWatermarks, failing: &FailingTables) -> Option<FeatureGroupId> {
+    /// The feature group whose table is checked next. `groups` are those whose tables have something to lose.
+    fn next_group(&mut self, groups: &BTreeSet<FeatureGroupId>, failing: &FailingTables) -> Option<FeatureGroupId> {
         self.is_turn_of_failing = !self.is_turn_of_failing;
         let failing = failing.next_group(self.last_failing).filter(|_| self.is_turn_of_failing);
         // A table that has nothing to lose yet is tried again with its next events.
-        if let Some(failing) = failing.filter(|failing| !watermarks.of_group(*failing).is_empty()) {
+        if let Some(failing) = failing.filter(|failing| groups.contains(failing)) {
             self.last_failing = Some(failing);
             return Some(failing);
         }
-        self.last = watermarks.next_group(self.last);
+        self.last = groups.iter().find(|group| Some(**group) > self.last).or(groups.first()).copied();
         self.last
     }
 }

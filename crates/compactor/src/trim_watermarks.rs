@@ -4,7 +4,7 @@
 //! stream is below the group's watermark has therefore lost data: it was deleted or truncated, or replaced by an older
 //! copy. A group without a watermark has nothing to lose yet, because all of its events are still in the change logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use granary_proto::internal::ReadSegmentsResponse;
@@ -53,11 +53,9 @@ impl TrimWatermarks {
         !watermarks.groups.contains_key(&group) && streams.all(|stream| watermarks.complete_until.contains_key(&stream))
     }
 
-    /// The first group after `last` that has watermarks, or the first of all.
-    pub(crate) fn next_group(&self, last: Option<FeatureGroupId>) -> Option<FeatureGroupId> {
-        let watermarks = self.0.lock();
-        let after = watermarks.groups.keys().find(|group| last.is_none_or(|last| **group > last));
-        after.or_else(|| watermarks.groups.keys().next()).copied()
+    /// The groups that have watermarks.
+    pub(crate) fn groups(&self) -> BTreeSet<FeatureGroupId> {
+        self.0.lock().groups.keys().copied().collect()
     }
 }
 
