@@ -78,7 +78,7 @@ impl Context {
         self.warehouse.store_catalog(catalog.version, catalog.to_wire().encode_to_vec()).await?;
         self.warehouse.put_token(token + 1).await?;
         let change = recorded.raised_to(token + 1, &witnesses);
-        Ok(self.router.for_caller(Caller::trusted()).record_warehouse_token(change).await?)
+        Ok(self.router.for_caller(Caller::trusted()).record_warehouse(change).await?)
     }
 }
 

@@ -27,7 +27,7 @@ impl Context {
         caller: &Caller,
         request: DropFeatureGroupRequest,
     ) -> Result<Operation, Error> {
-        self.query.sync_catalog().await?;
+        self.find_restored_groups(&request.feature_group).await?;
         let DropFeatureGroupRequest { feature_group: name, id } = &request;
         let mut groups = self.catalog.borrow().deleted_groups_named(name);
         groups.retain(|group| *id == 0 || group.id.0 == *id);
@@ -93,6 +93,7 @@ impl Context {
         deleted_files += self.delete_files(groups).await?;
         for group in groups {
             job.store.erase_records(group, None).await?;
+            self.remember_dropped(group).await?;
             router.record_drop(group, true).await?;
         }
         Ok(deleted_files)

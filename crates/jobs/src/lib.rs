@@ -12,6 +12,7 @@
 mod context;
 mod data_loss;
 mod drop_group;
+mod dropped_groups;
 mod error;
 mod job;
 mod load;

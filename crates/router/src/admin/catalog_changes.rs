@@ -95,11 +95,11 @@ impl Router {
         Box::pin(self.propose_change(command, |_| Ok(()), |_| None)).await
     }
 
-    /// Records in the catalog that the warehouse has a higher token. For jobs: it checks no permission.
+    /// Records in the catalog what the warehouse has. For jobs: it checks no permission.
     ///
     /// # Errors
     /// `InUse` if the cluster has another warehouse; `Unavailable` or `Unknown` if the meta group did not respond.
-    pub async fn record_warehouse_token(&self, change: SetWarehouse) -> Result<(), Error> {
+    pub async fn record_warehouse(&self, change: SetWarehouse) -> Result<(), Error> {
         Box::pin(self.propose_change(Command::SetWarehouse(change), |_| Ok(()), |_| None)).await
     }
 
