@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashSet};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_types::ErrorKind;
-use object_store::ObjectMeta;
 use object_store::path::Path;
+use object_store::{ObjectMeta, ObjectStoreExt};
 
 use crate::table::notes::note_path;
 use crate::{AsOf, Error, OfflineTable};
@@ -60,6 +60,18 @@ impl OfflineTable {
             note.last_modified.timestamp_millis() < runtime.now_millis().cast_signed() - VACUUM_AGE_MAX_MS
         };
         Ok(listed.into_iter().filter(is_stale).map(|note| note.location).chain([note_path(VACUUMS, &name)]).collect())
+    }
+
+    /// Whether the table has a pin of this name.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`].
+    pub async fn has_pin(&self, name: &str) -> Result<bool, Error> {
+        match self.delta.object_store().head(&note_path(PINS, name)).await {
+            Ok(_) => Ok(true),
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Removes a pin, if it exists.

@@ -186,7 +186,10 @@ impl OfflineTable {
     }
 
     /// `None` if the commit is not in the log. One without a time has the modification time of its file.
-    pub(crate) async fn read_version(&self, number: u64) -> Result<Option<TableVersion>, Error> {
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`].
+    pub async fn read_version(&self, number: u64) -> Result<Option<TableVersion>, Error> {
         let path = Path::from(format!("{LOG_DIRECTORY}/{number:020}.json"));
         let file = match self.delta.object_store().get(&path).await {
             Ok(file) => file,

@@ -57,19 +57,6 @@ impl OfflineTable {
         })
     }
 
-    /// Whether the version that had this number at `read_at_ms` was lost. After an accepted loss, the numbers are used again.
-    ///
-    /// # Errors
-    /// [`Error::Table`], [`Error::ObjectStore`].
-    pub async fn has_lost_version(&self, version: u64, read_at_ms: u64) -> Result<bool, Error> {
-        if self.loss_accepted_at_ms()? < Some(read_at_ms) {
-            return Ok(false);
-        }
-        let commit = self.read_version(version).await?;
-        Ok(version > self.version()
-            || commit.is_some_and(|it| it.committed_at_micros / 1_000 > read_at_ms.cast_signed()))
-    }
-
     fn loss_accepted_at_ms(&self) -> Result<Option<u64>, Error> {
         Ok(self.delta.snapshot()?.metadata().configuration().get(LOSS_PROPERTY).and_then(|text| text.parse().ok()))
     }

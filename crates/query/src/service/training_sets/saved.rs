@@ -104,6 +104,7 @@ impl Inner {
         labels: &SpooledRows,
         rows: u64,
     ) -> Result<(), Error> {
+        let set = self.with_version_times(set).await?;
         let (store, unpinned) =
             (self.warehouse.object_store(), SavedTrainingSet { rows, pinned: false, ..set.clone() });
         labels.upload(&*store, &self.labels_path(&set)?).await?;
@@ -121,6 +122,18 @@ impl Inner {
             Err(error) => return Err(error.into()),
         }
         if set.pinned { self.pin_new_set(unpinned).await } else { Ok(()) }
+    }
+
+    async fn with_version_times(&self, mut set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
+        let session = self.session(&Caller::trusted(), Cancellation::default())?;
+        for group in self.groups_of(&set).into_iter().flatten() {
+            let Some(table) = session.table(&group, None).await?.table else { continue };
+            let Some(version) = versions_of(&set, &table).into_iter().max() else { continue };
+            if let Some(commit) = table.read_version(version).await? {
+                set.version_times_us.insert(group.id.0, commit.committed_at_micros);
+            }
+        }
+        Ok(set)
     }
 
     /// A purge or a vacuum may have deleted a version since the join has read it.
@@ -142,12 +155,26 @@ impl Inner {
             let (mut training_sets, session) =
                 (self.visible_sets(&caller).await?, self.session(&Caller::trusted(), Cancellation::default())?);
             for set in &mut training_sets {
-                if let Some(reason) = self.why_lost(&session, set).await? {
-                    (set.lost_because, set.pinned) = (reason, false);
-                }
+                set.lost_because = match self.why_lost(&session, set).await.map_err(ApiError::from) {
+                    Err(error) if error.kind == ErrorKind::Corrupt => error.message,
+                    reason => reason?.unwrap_or_default(),
+                };
+                set.pinned = set.pinned && set.lost_because.is_empty() && self.has_pins(&session, set).await?;
             }
             Ok(ListTrainingSetsResponse { training_sets })
         })
+    }
+
+    /// A table that was restored from a backup lacks the pins since.
+    async fn has_pins(&self, session: &Session, set: &SavedTrainingSet) -> Result<bool, Error> {
+        for group in self.groups_of(set).into_iter().flatten() {
+            if let Some(table) = session.table(&group, None).await?.table
+                && !table.has_pin(&set.name).await?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// The sets that the caller created, and those of whose groups it may read the history, the newest first.
@@ -323,10 +350,8 @@ impl Inner {
             let name = &join.feature_group;
             let Some(group) = group else { return Ok(Some(format!("feature group {name:?} was deleted"))) };
             let Some(table) = session.table(&group, None).await?.table else { continue };
-            for version in versions_of(set, &table) {
-                if table.has_lost_version(version, set.created_at_ms).await? {
-                    return Ok(Some(format!("the table of {name:?} has lost the version that the set has read")));
-                }
+            if has_lost_version(set, &table).await? {
+                return Ok(Some(format!("the table of {name:?} has lost the version that the set has read")));
             }
             let erasure = table.last_erasure().await?;
             if versions_of(set, &table).into_iter().any(|version| Some(version) < erasure) {
@@ -406,6 +431,13 @@ impl Inner {
 fn versions_of(set: &SavedTrainingSet, table: &OfflineTable) -> Vec<u64> {
     let joins = set.joins.iter().filter(|join| join.feature_group == table.group().name);
     joins.filter_map(|join| if let Some(AsOf::Version(version)) = join.as_of { Some(version) } else { None }).collect()
+}
+
+/// Whether a table was restored from before the versions that a set reads. Their numbers are then used again.
+async fn has_lost_version(set: &SavedTrainingSet, table: &OfflineTable) -> Result<bool, Error> {
+    let Some(version) = versions_of(set, table).into_iter().max() else { return Ok(false) };
+    let times = table.read_version(version).await?.zip(set.version_times_us.get(&table.group().id.0));
+    Ok(version > table.version() || times.is_some_and(|(commit, saved)| commit.committed_at_micros != *saved))
 }
 
 fn principal_of(caller: &Caller) -> &str {
