@@ -271,7 +271,9 @@ impl OfflineTable {
         for file in checked_files {
             if let Some(reason) = self.find_reverted_row(&file, &reverted).await? {
                 refused.push((file.meta, reason));
-            } else if !scan.outdated.contains_key(file.path()) && self.was_imported(&file).await? {
+            } else if !scan.outdated.get(file.path()).is_some_and(|it| file.is_same(it))
+                && self.was_imported(&file).await?
+            {
                 refused.push((file.meta, IMPORTED_BEFORE.to_owned()));
             } else {
                 scan.outdated.remove(file.path());
@@ -322,6 +324,7 @@ impl OfflineTable {
         if outdated.is_empty() {
             return Ok(());
         }
+        self.warehouse.check_witness(&self.group, Some(self)).await?;
         let now = i64::try_from(self.now_ms()).unwrap_or(i64::MAX);
         let operation = || DeltaOperation::Delete { predicate: None };
         self.commit_for_files(operation, |view, committed| {
@@ -331,7 +334,7 @@ impl OfflineTable {
         .await
     }
 
-    /// Commits the actions that `action_for` returns for the table's files, until it returns none.
+    /// Commits the actions that `action_for` returns for the table's files, until it returns none. A removal is witnessed.
     async fn commit_for_files(
         &mut self,
         operation: impl Fn() -> DeltaOperation,
@@ -345,7 +348,10 @@ impl OfflineTable {
             if actions.is_empty() {
                 return Ok(());
             }
-            self.try_commit(actions, operation()).await?;
+            match actions.iter().any(|action| matches!(action, Action::Remove(_))) {
+                true => self.try_commit_witnessed(actions, operation()).await?,
+                false => self.try_commit(actions, operation()).await?,
+            }
         }
         Err(Error::Busy { attempts })
     }
