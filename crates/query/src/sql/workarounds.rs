@@ -26,6 +26,7 @@ mod duration_parts;
 mod empty_subqueries;
 mod equal_column_names;
 mod equal_expression_names;
+mod equal_projections;
 mod far_dates;
 mod fetch_first;
 pub(crate) mod file_statistics;
@@ -77,6 +78,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     ignored_clauses::resolve(statement)?;
     let _ = rewrite_statement(statement, &mut select_references::SelectReferences);
     let _ = rewrite_statement(statement, &mut misread_syntax::WideFloats);
+    let _ = rewrite_statement(statement, &mut equal_projections::NameSubqueries::default());
     lateral_unnest::add_arrays(statement);
     recursive_queries::wrap_steps(statement)?;
     patterns::repair(statement)?;
