@@ -1,10 +1,12 @@
-//! Hides the constant columns of an input from outer joins and unions, and those of grouping sets from their readers.
+//! Hides the constant columns and the order of an input from operators that would draw wrong conclusions from them.
 //!
-//! DataFusion 55 leaves constants out of the keys of a sort. It takes a column for constant even after an outer join has added
-//! nulls to it. A union of two constants is constant in each partition, but the partitions of a sort with a limit share one
-//! threshold. In both cases `ORDER BY … LIMIT` returns the wrong rows. A key of `ROLLUP` stays constant or sorted although the
-//! totals add nulls to it, so a sort or a window above is left out. And a window that is partitioned by a cast of a sorted column gets no
-//! sort, and then fails.
+//! DataFusion 55 leaves constants out of the keys of a sort, and leaves out a sort of rows that it takes for sorted. It has these faults:
+//!
+//! * It takes a column for constant even after an outer join has added nulls to it.
+//! * A union of two constants is constant in each partition, but the partitions of a sort with a limit share one threshold.
+//! * A key of `ROLLUP` stays constant or sorted although the totals add nulls to it.
+//! * It takes a join of two sorted sides for sorted by the keys of both, also if the first keys have ties.
+//! * A window that is partitioned by a cast of a sorted column gets no sort, and then fails.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use datafusion::physical_plan::union::UnionExec;
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec};
 use datafusion::physical_plan::{
     ChildStats, ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, ExecutionPlanProperties,
-    PlanProperties, ReplaceChildrenOptions, SendableRecordBatchStream, StatisticsArgs,
+    PlanProperties, ReplaceChildrenOptions, SendableRecordBatchStream, StatisticsArgs, WindowExpr,
 };
 
 /// The rule for physical plans. It must run before the rules that place sorts.
@@ -32,21 +34,10 @@ pub(super) struct HideConstants;
 impl PhysicalOptimizerRule for HideConstants {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let rewrite = |node: Arc<dyn ExecutionPlan>| {
-            let (join, is_union, mut sides) = (join_type(node.as_ref()), node.is::<UnionExec>(), 0..);
-            let has_computed_key = has_computed_partition_key(node.as_ref());
-            node.map_children(|input| {
-                let gets_nulls = matches!(
-                    (join, sides.next()),
-                    (Some(JoinType::Full), _) | (Some(JoinType::Right), Some(0)) | (Some(JoinType::Left), Some(1))
-                );
-                let has_totals = input.downcast_ref::<AggregateExec>().is_some_and(|it| !it.group_expr().is_single());
-                if has_totals
-                    || has_computed_key && input.output_ordering().is_some()
-                    || (is_union || gets_nulls) && !input.equivalence_properties().constants().is_empty()
-                {
-                    return Ok(Transformed::yes(WithoutConstantsExec::above(input)));
-                }
-                Ok(Transformed::no(input))
+            let mut sides = 0..;
+            Arc::clone(&node).map_children(|input| match misleads(node.as_ref(), sides.next(), &input) {
+                true => Ok(Transformed::yes(WithoutConstantsExec::above(input))),
+                false => Ok(Transformed::no(input)),
             })
         };
         Ok(plan.transform_up(rewrite)?.data)
@@ -61,10 +52,30 @@ impl PhysicalOptimizerRule for HideConstants {
     }
 }
 
-fn has_computed_partition_key(node: &dyn ExecutionPlan) -> bool {
+/// Whether `node` must not know the constants and the order of its input number `side`.
+fn misleads(node: &dyn ExecutionPlan, side: Option<usize>, input: &Arc<dyn ExecutionPlan>) -> bool {
+    let join = join_type(node);
+    let gets_nulls = matches!(
+        (join, side),
+        (Some(JoinType::Full), _) | (Some(JoinType::Right), Some(0)) | (Some(JoinType::Left), Some(1))
+    );
+    let has_constants = !input.equivalence_properties().constants().is_empty();
+    let has_totals = input.downcast_ref::<AggregateExec>().is_some_and(|it| !it.group_expr().is_single());
+    let has_computed_key = windows(node).iter().flat_map(|window| window.partition_by()).any(|key| !key.is::<Column>());
+    has_totals
+        || has_constants && (gets_nulls || node.is::<UnionExec>())
+        || has_computed_key && input.output_ordering().is_some()
+        || join.is_some() && side == Some(0) && node.children().into_iter().all(may_be_sorted)
+}
+
+/// The sorts for windows are not in the plan yet.
+fn may_be_sorted(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    plan.exists(|node| Ok(node.output_ordering().is_some() || !windows(node.as_ref()).is_empty())).unwrap_or(true)
+}
+
+fn windows(node: &dyn ExecutionPlan) -> &[Arc<dyn WindowExpr>] {
     let bounded = node.downcast_ref::<BoundedWindowAggExec>().map(BoundedWindowAggExec::window_expr);
-    let windows = bounded.or(node.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr)).unwrap_or_default();
-    windows.iter().flat_map(|window| window.partition_by()).any(|key| !key.is::<Column>())
+    bounded.or(node.downcast_ref::<WindowAggExec>().map(WindowAggExec::window_expr)).unwrap_or_default()
 }
 
 fn join_type(node: &dyn ExecutionPlan) -> Option<JoinType> {

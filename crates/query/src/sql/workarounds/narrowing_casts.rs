@@ -1,7 +1,7 @@
 //! Hides the casts that can change a value from the optimizer.
 //!
 //! DataFusion 55 turns `CAST(x AS t) = 3` into `x = 3` if the constant fits the type of `x`. That is wrong if the cast rounds
-//! `x`, or if `TRY_CAST` makes it null.
+//! `x`, or if `TRY_CAST` makes it null. It also takes the times of day of sorted timestamps for sorted.
 
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::DataType;
@@ -34,7 +34,8 @@ fn hide(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         return Ok(Transformed::no(cast));
     };
     let to = field.data_type().clone();
-    let may_narrow = value.as_literal().is_none() && (digits(&to).is_some() || matches!(to, DataType::Timestamp(..)));
+    let may_narrow = value.as_literal().is_none()
+        && (digits(&to).is_some() || matches!(to, DataType::Timestamp(..) | DataType::Time32(_) | DataType::Time64(_)));
     if !may_narrow || !value.get_type(schema).is_ok_and(|from| narrows(&from, &to)) {
         return Ok(Transformed::no(cast));
     }
@@ -60,8 +61,10 @@ fn digits(kind: &DataType) -> Option<(i16, i16)> {
 }
 
 fn narrows(from: &DataType, to: &DataType) -> bool {
-    if let (DataType::Timestamp(from, _), DataType::Timestamp(to, _)) = (from, to) {
-        return to < from;
+    match (from, to) {
+        (DataType::Timestamp(from, _), DataType::Timestamp(to, _)) => return to < from,
+        (DataType::Timestamp(..), DataType::Time32(_) | DataType::Time64(_)) => return true,
+        _ => {}
     }
     let (Some(has), Some(keeps)) = (digits(from), digits(to)) else { return false };
     keeps.0 < has.0 || keeps.1 < has.1 || (keeps.0 == has.0 && from.is_decimal() && to.is_integer())
