@@ -62,6 +62,9 @@ enum Kind {
 fn kind_of(expr: &Expr) -> Kind {
     match expr {
         Expr::BinaryOp { .. } | Expr::UnaryOp { .. } | Expr::Nested(_) => Kind::Operation,
+        Expr::IsNull(_) | Expr::IsNotNull(_) | Expr::IsTrue(_) | Expr::IsNotTrue(_) | Expr::IsFalse(_) => {
+            Kind::Operation
+        }
         Expr::InSubquery { .. } | Expr::Exists { .. } | Expr::Subquery(_) => Kind::Operation,
         Expr::Function(_) => Kind::Call,
         _ => Kind::Other,

@@ -1,10 +1,10 @@
-//! Resolves two kinds of references to the columns of a `SELECT`.
+//! Resolves three kinds of references to the columns of a `SELECT`.
 //!
 //! In `sum(x) AS x … ORDER BY sum(x) / 2`, DataFusion 55 takes the second `x` for the alias, and fails. It takes the numbers in
-//! `ROLLUP (1, 2)` for constants.
+//! `ROLLUP (1, 2)` for constants. After `DISTINCT`, it does not find some expressions of `ORDER BY` among the columns.
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, GroupByExpr, Ident, OrderByKind, Query, Select, SelectItem, SetExpr, Value, ValueWithSpan,
+    Distinct, Expr, GroupByExpr, Ident, OrderByKind, Query, Select, SelectItem, SetExpr, Value, ValueWithSpan,
 };
 
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_expression};
@@ -29,6 +29,9 @@ impl Rewriter for SelectReferences {
     fn leave_query(&mut self, query: &mut Query) {
         let (SetExpr::Select(select), Some(order)) = (query.body.as_ref(), &mut query.order_by) else { return };
         let OrderByKind::Expressions(keys) = &mut order.kind else { return };
+        if select.distinct == Some(Distinct::Distinct) {
+            keys.iter_mut().for_each(|key| use_alias_of_equal_item(&mut key.expr, select));
+        }
         if matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty()) {
             return;
         }
@@ -41,6 +44,19 @@ impl Rewriter for SelectReferences {
                 }
             }
         }
+    }
+}
+
+/// A name or a number stays, because it refers to a column of the result.
+fn use_alias_of_equal_item(key: &mut Expr, select: &Select) {
+    let alias = select.projection.iter().find_map(|item| match item {
+        SelectItem::ExprWithAlias { expr: expr @ (Expr::Cast { .. } | Expr::Function(_)), alias } if expr == key => {
+            Some(alias)
+        }
+        _ => None,
+    });
+    if let Some(alias) = alias {
+        *key = Expr::Identifier(alias.clone());
     }
 }
 
