@@ -62,6 +62,7 @@ mod select_references;
 mod set_operations;
 mod sorted_functions;
 mod string_views;
+mod sums_beside_distinct;
 mod union_names;
 mod unique_keys;
 mod unnested_keys;
@@ -151,6 +152,7 @@ fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
     skip_rule(&mut rules, "push_down_filter", filters_on_totals::filters_total_without_column);
     skip_rule(&mut rules, "extract_equijoin_predicate", null_safe_joins::is_null_safe_join);
+    skip_rule(&mut rules, "single_distinct_aggregation_to_group_by", sums_beside_distinct::sums_decimals);
     skip_rule(&mut rules, "eliminate_cross_join", null_safe_joins::has_null_safe_inner_join);
     let at = rules.iter().position(|rule| rule.name() == "decorrelate_predicate_subquery");
     rules.insert(at.expect("DataFusion has this rule"), Arc::new(in_subqueries::JoinSubqueriesOfColumns));
