@@ -108,14 +108,18 @@ impl OfflineTable {
             if std::mem::replace(&mut rejected.last_erasure, last_erasure) != last_erasure {
                 rejected.files.retain(|_, reason| reason.is_some());
             }
+            if rejected.report.is_none() {
+                rejected.report = Some(self.import_report().await?);
+            }
             let mut scan = self.scan_directory(rejected).await?;
             let unchanged = self.take_unchanged(&mut scan).await?;
             self.commit_unchanged(&unchanged).await?;
+            let outdated = scan.outdated.clone();
             let (files, refused) = self.check_candidates(&mut scan).await?;
             self.delete_fenced_orphans(&scan.orphans).await?;
             self.commit_imports(&files, rejected.scanned_version).await?;
             self.commit_removals(&scan.outdated).await?;
-            if let Err(error) = self.remember_imports(&files).await {
+            if let Err(error) = self.remember_imports(&files, &outdated).await {
                 tracing::warn!(%error, table = %self.url(), "note the imported files outside of the table");
             }
             // The import is committed already, and the next scan tries these steps again.

@@ -120,6 +120,19 @@ def test_a_backup_that_is_copied_over_a_table_brings_back_no_row(server, name, t
     assert not list(directory.rglob("*.parquet"))
 
 
+def test_a_file_can_go_back_to_its_earlier_content_and_is_refused_aloud_if_it_has_left_the_table(server, name, tmp_path):
+    create_group(server, name)
+    load(server, name, tmp_path, 1, ids="a")
+    for values in ([2], [3, 3], [2]):
+        file = import_file(server, name, "rows.parquet", id=["b"] * len(values), at=["2024-01-01T00:00:00Z"] * len(values), n=values)
+        wait_until(lambda: status(server, name)["imported_rows"] == len(values), 60, "the import")
+    assert numbers(server, name) == [1, 2]
+    file.rename(tmp_path / "away")
+    wait_until(lambda: status(server, name)["imported_files"] == 0, 60, "the removal")
+    (tmp_path / "away").rename(file)
+    wait_until(lambda: status(server, name)["refused_files"] == 1, 60, "the refusal")
+
+
 def test_a_restored_table_neither_gives_a_saved_set_another_version_nor_hides_a_loss(server, name, tmp_path):
     def restore():
         shutil.rmtree(directory)

@@ -3,14 +3,20 @@
 //! The log forgets a removed file after a week, and at a purge. A backup that is copied over the table would then bring back
 //! erased rows, and old rows would win over their corrections. So each import leaves an empty object outside of the table, whose
 //! name is a hash of the file's path, size and checksum. Nothing lists these objects until they are deleted.
+//!
+//! A writer may go back to the earlier content of a file that it has overwritten. So the object of the overwritten content gets the
+//! table's version, and that content is only refused after a later erasure.
+
+use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::FeatureGroup;
+use object_store::ObjectStoreExt;
 use object_store::path::Path;
-use object_store::{ObjectStoreExt, PutPayload};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::check_file::ExternalFile;
+use super::fingerprint::CommittedFile;
 use crate::{Error, OfflineTable, Warehouse};
 
 const PUTS_IN_FLIGHT: usize = 16;
@@ -19,27 +25,45 @@ pub(super) const IMPORTED_BEFORE: &str = "the table has imported a file of this 
                                           backup, delete it; to import its rows again, copy it to a new name";
 
 impl OfflineTable {
-    /// Must be called after the commit, so that a file whose commit has failed is not refused.
-    pub(super) async fn remember_imports(&self, files: &[ExternalFile]) -> Result<(), Error> {
-        let store = self.warehouse.object_store();
-        let paths: Vec<Path> = files.iter().map(|file| self.past_import_path(file)).collect::<Result<_, _>>()?;
-        let puts: Vec<_> = paths.iter().map(|path| store.put(path, PutPayload::new())).collect();
+    /// Must be called after the commit, so that a file whose commit has failed is not refused. `before` has the table's files
+    /// before that commit.
+    pub(super) async fn remember_imports(
+        &self,
+        files: &[ExternalFile],
+        before: &BTreeMap<String, CommittedFile>,
+    ) -> Result<(), Error> {
+        let (store, mut objects) = (self.warehouse.object_store(), Vec::new());
+        for file in files {
+            objects.push((self.past_import_path(file.path(), file.meta.size, file.content_crc32)?, String::new()));
+            if let Some(overwritten) = before.get(file.path()).filter(|committed| !file.is_same(committed))
+                && let Some(crc32) = overwritten.tags.content_crc32
+            {
+                objects.push((
+                    self.past_import_path(file.path(), overwritten.size.cast_unsigned(), crc32)?,
+                    self.version().to_string(),
+                ));
+            }
+        }
+        let puts: Vec<_> = objects.iter().map(|(path, content)| store.put(path, content.clone().into())).collect();
         stream::iter(puts).buffer_unordered(PUTS_IN_FLIGHT).try_collect::<Vec<_>>().await?;
         Ok(())
     }
 
+    /// Whether the table has the file's rows already, or has erased some of them.
     pub(super) async fn was_imported(&self, file: &ExternalFile) -> Result<bool, Error> {
-        match self.warehouse.object_store().head(&self.past_import_path(file)?).await {
-            Ok(_) => Ok(true),
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
-            Err(error) => Err(error.into()),
-        }
+        let path = self.past_import_path(file.path(), file.meta.size, file.content_crc32)?;
+        let content = match self.warehouse.object_store().get(&path).await {
+            Err(object_store::Error::NotFound { .. }) => return Ok(false),
+            found => found?.bytes().await?,
+        };
+        let overwritten_at: Option<u64> = String::from_utf8_lossy(&content).parse().ok();
+        Ok(overwritten_at.is_none() || self.last_erasure().await? > overwritten_at)
     }
 
     /// A table that is created again, after its log was deleted, has another id.
-    fn past_import_path(&self, file: &ExternalFile) -> Result<Path, Error> {
+    fn past_import_path(&self, path: &str, size: u64, crc32: u32) -> Result<Path, Error> {
         let table = self.delta.snapshot()?.metadata().id();
-        let hash = xxh3_128(format!("{table} {} {} {}", file.meta.size, file.content_crc32, file.path()).as_bytes());
+        let hash = xxh3_128(format!("{table} {size} {crc32} {path}").as_bytes());
         Ok(self.warehouse.past_imports_directory(&self.group)?.join(format!("{hash:032x}")))
     }
 }

@@ -98,8 +98,11 @@ impl OfflineTable {
                 None if is_hidden(path) || (meta.size == 0 && !is_data_file(path)) => continue,
                 // Checked before the candidates are counted, because removed files could otherwise fill every scan.
                 None if self.is_removed(path, meta.size, rejected.scanned_version, &mut removed).await? => {
+                    // A file that is moved away and back keeps its modification time.
+                    let is_back =
+                        || rejected.report.iter().flat_map(|report| &report.removed).any(|file| file.path == path);
                     let is_written_again = !is_granary_file_name(name_of(path))
-                        && removed.as_ref().is_some_and(|removed| removed.is_written_again(&meta));
+                        && (is_back() || removed.as_ref().is_some_and(|removed| removed.is_written_again(&meta)));
                     scan.rejected.insert(file_version(&meta), is_written_again.then(|| WRITTEN_AGAIN.to_owned()));
                     continue;
                 }
