@@ -1,6 +1,7 @@
 //! The Delta table of one feature group: opening, creating, adding columns, reading offsets, and the snapshot for
 //! readers.
 
+pub(crate) mod checksum;
 pub(crate) mod commit;
 pub(crate) mod file_tags;
 pub(crate) mod layout;
@@ -301,7 +302,13 @@ impl OfflineTable {
     ///
     /// # Errors
     /// [`Error::Table`]. The commit may have been made nevertheless.
-    pub(crate) async fn try_commit(&mut self, actions: Vec<Action>, operation: DeltaOperation) -> Result<(), Error> {
+    pub(crate) async fn try_commit(
+        &mut self,
+        mut actions: Vec<Action>,
+        operation: DeltaOperation,
+    ) -> Result<(), Error> {
+        let accepts_loss = matches!(&operation, DeltaOperation::SetTableProperties { properties } if properties.contains_key(checksum::LOSS_PROPERTY));
+        actions.extend(self.checksum_actions(accepts_loss).await?);
         match self.commit_on_loaded(commit_properties(), actions, operation).await {
             Err(error) if !is_conflict(&error) => Err(error.into()),
             _ => self.refresh().await,

@@ -14,13 +14,11 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
+use crate::table::checksum::LOSS_PROPERTY;
 use crate::{Error, OfflineTable, Warehouse};
 
 /// The application transaction whose version is the time of the last change, in microseconds since the Unix epoch.
 const TRANSACTION: &str = "granary.changedAt";
-
-/// The table property with the time at which a loss was last accepted, in milliseconds since the Unix epoch.
-const LOSS_PROPERTY: &str = "granary.lossAcceptedAt";
 
 /// A [`TableWitness`] as an object in the warehouse.
 #[derive(Debug, Serialize, Deserialize)]
@@ -78,8 +76,8 @@ impl OfflineTable {
 }
 
 impl Warehouse {
-    /// Checks that the newest version of a group's table has all loads, imports and erasures, and its retention. `table` may be any
-    /// version of it.
+    /// Checks that the newest version of a group's table has all loads, imports and erasures, and its retention, and that no commit
+    /// was replaced. `table` may be any version of it.
     ///
     /// # Errors
     /// [`Error::ChangesLost`], [`Error::ObjectStore`], [`Error::Table`].
@@ -94,16 +92,17 @@ impl Warehouse {
                 self.check_not_emptied().await?;
             }
             let TableWitness { changed_at_us, .. } = self.recorded_witness(group.id).max(stored.unwrap_or_default());
-            if changed_at_us == 0 {
-                return Ok(());
-            }
+            let is_intact = async |table: &OfflineTable| {
+                Ok::<_, Error>(table.changed_at_us().await? >= changed_at_us && !table.has_replaced_commit().await?)
+            };
             if let Some(table) = table
-                && table.changed_at_us().await? >= changed_at_us
+                && is_intact(table).await?
             {
                 return Ok(());
             }
             match self.existing_table(group).await? {
-                Some(newest) if newest.changed_at_us().await? >= changed_at_us => Ok(()),
+                Some(newest) if is_intact(&newest).await? => Ok(()),
+                None if changed_at_us == 0 => Ok(()),
                 _ => Err(Error::ChangesLost { group: group.name.clone() }),
             }
         })

@@ -141,7 +141,9 @@ fn record_offsets(store: &Path, recorder: &Recorder) -> anyhow::Result<()> {
             for line in std::fs::read_to_string(&commit)?.lines() {
                 let action: serde_json::Value = serde_json::from_str(line)?;
                 let transaction = &action["txn"];
-                if let (Some(stream), Some(last)) = (transaction["appId"].as_str(), transaction["version"].as_u64()) {
+                if let (Some(stream), Some(last)) = (transaction["appId"].as_str(), transaction["version"].as_u64())
+                    && !stream.starts_with("granary.log.")
+                {
                     offsets.insert(stream.to_owned(), last);
                 }
             }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use granary_offline_store::{AsOf, Error, OfflineTable, Settings};
+use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
 use crate::optimize::{flush, warehouse_with};
@@ -60,4 +61,24 @@ async fn a_pin_must_keep_only_the_part_of_the_log_that_its_version_needs() {
     }
     assert_eq!(idle.offsets(&[stream(1)]).await.expect("a handle before the gap")[&stream(1)], 24);
     assert_eq!(sequences(&mut idle).await, (1..=24).collect::<Vec<_>>());
+}
+
+#[tokio::test]
+async fn a_commit_of_another_copy_in_the_middle_of_the_log_is_a_loss_until_it_is_accepted() {
+    let ((warehouse, _), (other, _)) =
+        (warehouse_with(Settings::default()).await, warehouse_with(Settings::default()).await);
+    let (mut table, mut copy) =
+        (warehouse.table(&group()).await.expect("a table"), other.table(&group()).await.expect("a table"));
+    for commit in 0..3 {
+        flush(&mut table, 2 * commit).await;
+        flush(&mut copy, 2 * commit).await;
+    }
+    warehouse.check_witness(&group(), None).await.expect("an intact log");
+    let path = Path::from(format!("_delta_log/{:020}.json", 2));
+    let commit = copy.delta().object_store().get(&path).await.expect("a commit").bytes().await.expect("its bytes");
+    table.delta().object_store().put(&path, commit.into()).await.expect("a put");
+    flush(&mut warehouse.table(&group()).await.expect("a table"), 6).await;
+    assert!(matches!(warehouse.check_witness(&group(), None).await, Err(Error::ChangesLost { .. })));
+    warehouse.accept_lost_changes(&group()).await.expect("a commit");
+    warehouse.check_witness(&group(), None).await.expect("an accepted loss");
 }

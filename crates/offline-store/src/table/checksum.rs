@@ -1,0 +1,44 @@
+//! Notices a log in which a commit was replaced by a commit of another copy of the table.
+//!
+//! After a restore, a table uses the numbers of its lost versions again. A later backup that is copied over the table then replaces
+//! commits in the middle of the log, and Delta reads the mixture without an error. So each commit of Granary puts a random number
+//! into one of [`SLOTS`] application transactions, and the XOR of all slots into another. The two only agree if the log has
+//! the commits that the last writer has seen.
+
+use deltalake_core::kernel::{Action, Transaction};
+
+use crate::table::transactions::Transactions;
+use crate::{Error, OfflineTable};
+
+/// The table property with the time at which a loss was last accepted, in milliseconds since the Unix epoch.
+pub(crate) const LOSS_PROPERTY: &str = "granary.lossAcceptedAt";
+
+const CHECKSUM: &str = "granary.log.checksum";
+/// More than the commits between two checkpoints. A reader does not use the earlier commits.
+const SLOTS: u64 = 128;
+
+fn slot(version: u64) -> String {
+    format!("granary.log.{}", version % SLOTS)
+}
+
+/// 0 if the checksum agrees with the slots.
+fn mismatch(transactions: &Transactions) -> i64 {
+    let applications = (0..SLOTS).map(slot).chain([CHECKSUM.to_owned()]);
+    applications.filter_map(|application| transactions.get(&application)).fold(0, |sum, number| sum ^ number)
+}
+
+impl OfflineTable {
+    /// Whether a commit up to the loaded version was replaced.
+    pub(crate) async fn has_replaced_commit(&self) -> Result<bool, Error> {
+        Ok(mismatch(&*self.transactions().await?) != 0)
+    }
+
+    /// The actions for the commit after the loaded version. A mismatch stays, unless that commit `accepts_loss`.
+    pub(crate) async fn checksum_actions(&self, accepts_loss: bool) -> Result<[Action; 2], Error> {
+        let (transactions, slot) = (self.transactions().await?, slot(self.version() + 1));
+        let number = i64::try_from(self.warehouse.runtime().random_id() >> 65).expect("it has 63 bits");
+        let [checksum, replaced] = [CHECKSUM, &slot].map(|application| transactions.get(application).unwrap_or(0));
+        let checksum = checksum ^ replaced ^ number ^ if accepts_loss { mismatch(&transactions) } else { 0 };
+        Ok([Transaction::new(slot, number), Transaction::new(CHECKSUM, checksum)].map(Action::Txn))
+    }
+}
