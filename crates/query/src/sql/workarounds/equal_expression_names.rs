@@ -66,6 +66,8 @@ fn kind_of(expr: &Expr) -> Kind {
             Kind::Operation
         }
         Expr::InSubquery { .. } | Expr::Exists { .. } | Expr::Subquery(_) => Kind::Operation,
+        // Their subquery must stay their direct operand.
+        Expr::AnyOp { .. } | Expr::AllOp { .. } => Kind::Operation,
         Expr::Function(_) => Kind::Call,
         _ => Kind::Other,
     }
