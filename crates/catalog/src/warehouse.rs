@@ -18,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The one warehouse of a cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WarehouseEntry {
     /// Its URL, without a slash at the end.
     pub location: String,
@@ -27,6 +27,9 @@ pub struct WarehouseEntry {
     pub token: u64,
     /// What the tables had at that token. Only for groups of the catalog.
     pub witnesses: BTreeMap<FeatureGroupId, TableWitness>,
+    /// When the last training set of each name was created, in milliseconds since the Unix epoch. The names are in lower case. A backup
+    /// may have an earlier set.
+    pub training_sets: BTreeMap<String, u64>,
 }
 
 impl WarehouseEntry {
@@ -39,7 +42,12 @@ impl WarehouseEntry {
     pub fn raised_to(&self, token: u64, witnesses: &BTreeMap<FeatureGroupId, TableWitness>) -> SetWarehouse {
         let (location, previous) = (self.location.clone(), self.location.clone());
         let witnesses = witnesses.iter().map(witness_to_wire).collect();
-        SetWarehouse { location, previous, token, witnesses, restored_groups: Vec::new() }
+        SetWarehouse { location, previous, token, witnesses, ..SetWarehouse::default() }
+    }
+
+    /// A command that changes nothing yet, and is refused if the cluster has another warehouse by then.
+    pub fn change(&self) -> SetWarehouse {
+        self.raised_to(self.token, &BTreeMap::new())
     }
 
     /// # Errors

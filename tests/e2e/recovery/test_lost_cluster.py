@@ -221,6 +221,10 @@ def test_an_adopted_backup_says_which_tables_lack_something_and_which_drops(lost
         admin.call("CreateFeatureGroup", **definition(name))
         query.granary("load", name, rows)
     query.granary("offline", "retention", "kept_longer", "30000d")
+    save = lambda name, key: query.granary(
+        "training-set", f"--spine=SELECT {key} AS id, '{TIME}' AS at", "--cut-off=at", "--with=unchanged:trips", f"--name={name}"
+    )
+    save("kept", 77), save("reused", 77)
     with paused(*cluster.of("compactor")), paused(cluster.query):
         shutil.copytree(warehouse, tmp_path / "backup")
 
@@ -231,6 +235,9 @@ def test_an_adopted_backup_says_which_tables_lack_something_and_which_drops(lost
     query.granary("load", "loaded", rows, "--again")
     admin.call("DeleteFeatureGroup", name="dropped")
     query.granary("offline", "drop", "dropped")
+    query.granary("training-set", "delete", "reused")
+    save("reused", 78)
+    query.granary("training-set", "delete", "reused")
     with paused(*cluster.of("compactor")), paused(cluster.query):
         shutil.rmtree(warehouse)
         (tmp_path / "backup").rename(warehouse)
@@ -242,6 +249,11 @@ def test_an_adopted_backup_says_which_tables_lack_something_and_which_drops(lost
     assert "granary offline drop dropped" in peer.granary("offline", "adopt-warehouse", *flags)
     cluster.query.wait()
     assert sorted(name for name, table in tables().items() if "has lost acknowledged" in table.get("error", "")) == changed
+    assert "77" in query.granary("training-set", "rebuild", "kept")
+    assert "a later set had its name" in query.granary("training-set", "rebuild", "reused", code=None)
+    query.granary("training-set", "delete", "reused")
+    save("reused", 79)
+    assert "79" in query.granary("training-set", "rebuild", "reused")
     query.granary("offline", "accept-data-loss", "kept_longer", "--yes")
     assert not {"error", "retention_seconds"} & tables()["kept_longer"].keys()
     assert "repeat the drop" in query.granary("purge", "dropped", "--record=77", code=8)

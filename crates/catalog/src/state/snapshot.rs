@@ -66,6 +66,7 @@ impl CatalogState {
             location: wire.warehouse.clone(),
             token: wire.warehouse_token,
             witnesses: wire.table_witnesses.iter().map(witness_from_wire).collect(),
+            training_sets: wire.training_sets.clone(),
         });
         state.next_node = wire.next_node;
         state.next_replica = wire.next_replica;
@@ -125,6 +126,7 @@ impl CatalogView {
             warehouse: self.warehouse.as_ref().map(|it| it.location.clone()).unwrap_or_default(),
             warehouse_token: self.warehouse.as_ref().map_or(0, |it| it.token),
             table_witnesses: self.warehouse.iter().flat_map(|it| &it.witnesses).map(witness_to_wire).collect(),
+            training_sets: self.warehouse.as_ref().map(|it| it.training_sets.clone()).unwrap_or_default(),
         }
     }
 

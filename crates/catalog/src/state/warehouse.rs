@@ -9,7 +9,10 @@ use granary_types::{Error, FeatureGroup, FeatureGroupStatus};
 use prost::Message;
 
 use crate::warehouse::witness_from_wire;
-use crate::{CatalogState, WarehouseEntry};
+use crate::CatalogState;
+
+/// Twice as many as a warehouse has, because the names of deleted sets stay. The oldest are forgotten first.
+const TRAINING_SETS_MAX: usize = 2_000;
 
 impl CatalogState {
     pub(super) fn set_warehouse(&mut self, command: &SetWarehouse) -> Result<(), Error> {
@@ -17,14 +20,20 @@ impl CatalogState {
             return present.check_location(&command.location);
         }
         self.restore_dropped_groups(&command.restored_groups)?;
-        let (token, mut witnesses) = self.warehouse.take().map(|it| (it.token, it.witnesses)).unwrap_or_default();
+        let warehouse = self.warehouse.get_or_insert_default();
+        warehouse.location.clone_from(&command.location);
+        warehouse.token = warehouse.token.max(command.token);
         for (group, witness) in command.witnesses.iter().map(witness_from_wire) {
             if self.groups.contains_key(&group) {
-                witnesses.entry(group).and_modify(|known| *known = witness.max(*known)).or_insert(witness);
+                warehouse.witnesses.entry(group).and_modify(|known| *known = witness.max(*known)).or_insert(witness);
             }
         }
-        let (location, token) = (command.location.clone(), token.max(command.token));
-        self.warehouse = Some(WarehouseEntry { location, token, witnesses });
+        warehouse.training_sets.extend(command.training_sets.clone());
+        while warehouse.training_sets.len() > TRAINING_SETS_MAX
+            && let Some((oldest, _)) = warehouse.training_sets.iter().min_by_key(|(_, created_at_ms)| **created_at_ms)
+        {
+            warehouse.training_sets.remove(&oldest.clone());
+        }
         Ok(())
     }
 

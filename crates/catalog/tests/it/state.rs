@@ -145,6 +145,17 @@ fn a_job_raises_the_token_only_of_the_present_warehouse() {
 }
 
 #[test]
+fn the_oldest_names_of_training_sets_are_forgotten_first() {
+    let (mut meta, location) = (Meta::new(), "a".to_owned());
+    let training_sets = (0..2_001).map(|number| (format!("set-{}", 9_999 - number), number)).collect();
+    meta.apply(Command::SetWarehouse(SetWarehouse { location, training_sets, ..SetWarehouse::default() }))
+        .expect("it is valid");
+    let restarted = CatalogState::from_wire(&meta.state.to_wire()).expect("a snapshot");
+    let sets = restarted.view().warehouse.expect("a warehouse").training_sets;
+    assert_eq!((sets.len(), sets.values().min()), (2_000, Some(&1)));
+}
+
+#[test]
 fn a_witness_only_rises_and_leaves_with_its_group_which_an_adopted_backup_brings_back() {
     let (mut meta, id) = (Meta::new(), FeatureGroupId(1));
     let set =

@@ -3,12 +3,15 @@
 //! A set is a `SavedTrainingSet` message in `_granary/training-sets/<name in lower case>.pb`, so that no two names
 //! differ only in case. Its labels are an Arrow stream in `labels/<id>.arrows` there. The labels may be the result of a
 //! query, so only the creator and administrators get them.
+//!
+//! The catalog has the time of the last set of each name, so that a backup cannot put an earlier set in the place of one with the same name.
 
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
+use granary_catalog::set_warehouse;
 use granary_offline_store::OfflineTable;
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::{
@@ -121,7 +124,29 @@ impl Inner {
             }
             Err(error) => return Err(error.into()),
         }
+        self.record_in_catalog(&set).await?;
         if set.pinned { self.pin_new_set(unpinned).await } else { Ok(()) }
+    }
+
+    async fn record_in_catalog(&self, set: &SavedTrainingSet) -> Result<(), Error> {
+        let catalog = Arc::clone(&self.catalog.borrow());
+        let Some(mut change) = catalog.warehouse.as_ref().map(|recorded| recorded.change()) else { return Ok(()) };
+        change.training_sets.insert(set.name.to_ascii_lowercase(), set.created_at_ms);
+        let nodes = catalog.nodes().iter().filter_map(|node| self.watermarks.replicas.channel(&node.address).ok());
+        Ok(set_warehouse(&self.runtime, &nodes.collect::<Vec<_>>(), change).await?)
+    }
+
+    /// Whether another set was saved under the name later, which the warehouse has lost.
+    async fn is_superseded(&self, set: &SavedTrainingSet) -> Result<bool, Error> {
+        let has_later_set = || {
+            let catalog = self.catalog.borrow();
+            let last = catalog.warehouse.as_ref().and_then(|it| it.training_sets.get(&set.name.to_ascii_lowercase()));
+            last.is_some_and(|created_at_ms| *created_at_ms > set.created_at_ms)
+        };
+        if has_later_set() {
+            self.catalog_sync.run(self.settings.node_call_timeout).await?;
+        }
+        Ok(has_later_set())
     }
 
     async fn with_version_times(&self, mut set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
@@ -346,6 +371,9 @@ impl Inner {
 
     /// Does not find versions that a vacuum has made unreadable, because that takes long.
     async fn why_lost(&self, session: &Session, set: &SavedTrainingSet) -> Result<Option<String>, Error> {
+        if self.is_superseded(set).await? {
+            return Ok(Some("it is from a backup, and a later set had its name".to_owned()));
+        }
         for (group, join) in self.groups_of(set).into_iter().zip(&set.joins) {
             let name = &join.feature_group;
             let Some(group) = group else { return Ok(Some(format!("feature group {name:?} was deleted"))) };
