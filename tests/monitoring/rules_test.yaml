@@ -53,6 +53,18 @@ tests:
       - {expr: *CatalogCopyFailing, eval_time: 16m, exp_samples: [{value: 1}]}
       - {expr: *CatalogCopyFailing, eval_time: 21m, exp_samples: []}
 
+  - name: an external file that stays refused
+    interval: 1m
+    input_series:
+      - series: granary_compactor_files_not_imported{job="granary"}
+        values: 1x2 0 2x20 0
+    promql_expr_test:
+      - expr: &FilesNotImported count(ALERTS{alertname="GranaryFilesNotImported", alertstate="firing"})
+        eval_time: 16m
+        exp_samples: []
+      - {expr: *FilesNotImported, eval_time: 20m, exp_samples: [{value: 1}]}
+      - {expr: *FilesNotImported, eval_time: 25m, exp_samples: []}
+
   - name: moves for over six hours
     interval: 1m
     input_series:

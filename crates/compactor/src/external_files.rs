@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use crate::Error;
 use crate::metadata::MetadataPublisher;
 use crate::metrics::{EXTERNAL_FILE_OUTCOMES, Metrics};
-use crate::tables::refreshed;
+use crate::tables::{FailingTables, refreshed};
 use crate::trim_watermarks::TrimWatermarks;
 
 /// The most refused files, and the most removed files, that the log names for one scan.
@@ -39,6 +39,7 @@ pub(crate) struct FileImporter {
     pub(crate) warehouse: Arc<Warehouse>,
     pub(crate) watermarks: TrimWatermarks,
     pub(crate) publisher: Arc<MetadataPublisher>,
+    pub(crate) failing: FailingTables,
     pub(crate) metrics: Metrics,
     /// The pause between two scans of all groups. Zero means that there are none.
     pub(crate) interval: Duration,
@@ -67,6 +68,12 @@ impl ScanState {
         self.failing.retain(|id| live.contains(id));
         self.suspended.retain(|id| live.contains(id));
     }
+
+    /// The number of files that are refused or wait, by the names of the groups that have some.
+    fn files_not_imported(&self, groups: &[Arc<FeatureGroup>]) -> BTreeMap<String, u64> {
+        let count = |group: &FeatureGroup| self.rejected.get(&group.id).map_or(0, RejectedFiles::files_not_imported);
+        groups.iter().map(|group| (group.name.clone(), count(group))).filter(|(_, files)| *files > 0).collect()
+    }
 }
 
 impl FileImporter {
@@ -91,6 +98,7 @@ impl FileImporter {
                     self.scan(&catalog, group, &mut state).await;
                 }
             }
+            self.failing.set_files_not_imported(state.files_not_imported(&groups));
             if let Err(error) = self.record_changes(std::mem::take(&mut state.witnesses), &channels).await {
                 tracing::warn!(%error, "record imports in the catalog, retrying after the next scan");
             }

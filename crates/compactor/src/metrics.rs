@@ -27,6 +27,7 @@ pub(crate) struct Metrics {
     pub(crate) buffered_bytes: IntGauge,
     pub(crate) waiting: IntGaugeVec,
     pub(crate) failing_tables: IntGauge,
+    pub(crate) files_not_imported: IntGauge,
     pub(crate) catalog_copy_failing: IntGauge,
     pub(crate) lost_tables: IntGauge,
     pub(crate) deleted_groups: IntGauge,
@@ -108,6 +109,10 @@ impl Metrics {
             failing_tables: gauge(
                 "granary_compactor_failing_tables",
                 "Offline tables whose last read or write failed",
+            )?,
+            files_not_imported: gauge(
+                "granary_compactor_files_not_imported",
+                "External files that are refused, or wait because the import is suspended",
             )?,
             deleted_groups: gauge(
                 "granary_compactor_deleted_groups",

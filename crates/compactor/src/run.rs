@@ -363,6 +363,7 @@ fn table_tasks(
         warehouse: warehouse.clone(),
         watermarks: tables.watermarks.clone(),
         publisher: publisher.clone(),
+        failing: tables.failing.clone(),
         metrics: metrics.clone(),
         interval: settings.external_files_scan_interval,
         open_max: settings.tables_open_max,

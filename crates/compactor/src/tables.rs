@@ -27,7 +27,7 @@ pub(crate) struct Tables {
 
 impl Tables {
     pub(crate) fn new(publisher: Arc<MetadataPublisher>, metrics: &Metrics, open_max: usize) -> Self {
-        let failing = FailingTables { tables: Arc::default(), metrics: metrics.clone() };
+        let failing = FailingTables { tables: Arc::default(), not_imported: Arc::default(), metrics: metrics.clone() };
         Self { watermarks: TrimWatermarks::default(), failing, publisher, open: HashMap::new(), open_max, uses: 0 }
     }
 
@@ -70,6 +70,8 @@ pub(crate) async fn refreshed(
 #[derive(Debug, Clone)]
 pub(crate) struct FailingTables {
     tables: Arc<Mutex<BTreeMap<FeatureGroupId, FailingTable>>>,
+    /// The number of external files whose rows a table lacks, by the name of its group.
+    not_imported: Arc<Mutex<BTreeMap<String, u64>>>,
     metrics: Metrics,
 }
 
@@ -131,8 +133,21 @@ impl FailingTables {
         self.metrics.lost_tables.set(i64::try_from(lost).unwrap_or(i64::MAX));
     }
 
-    /// A line of text for each table, for `granary status`.
+    /// Replaces the numbers of external files that are refused or wait, which are given by the names of their groups.
+    pub(crate) fn set_files_not_imported(&self, counts: BTreeMap<String, u64>) {
+        self.metrics.files_not_imported.set(i64::try_from(counts.values().sum::<u64>()).unwrap_or(i64::MAX));
+        *self.not_imported.lock() = counts;
+    }
+
+    /// A line of text for each table that fails or lacks the rows of external files, for `granary status`.
     pub(crate) fn lines(&self) -> Vec<String> {
-        self.tables.lock().values().map(|failing| format!("{}: {}", failing.group.name, failing.reason)).collect()
+        let failing = |table: &FailingTable| format!("{}: {}", table.group.name, table.reason);
+        let mut lines: Vec<String> = self.tables.lock().values().map(failing).collect();
+        lines.extend(self.not_imported.lock().iter().map(|(name, files)| {
+            format!(
+                "{name}: external files are not imported, and `granary offline status {name}` says why: files={files}"
+            )
+        }));
+        lines
     }
 }

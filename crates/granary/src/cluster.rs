@@ -94,7 +94,7 @@ impl ClusterState {
         reports.map(|report| (report.location.as_str(), report.problem.as_str())).collect()
     }
 
-    /// Tables that the compactors cannot write, as they report them to the nodes.
+    /// Tables that the compactors cannot write, or into which they cannot import files, as they report them to the nodes.
     pub(crate) fn failing_tables(&self) -> BTreeSet<&str> {
         let replicas = self.nodes.iter().flat_map(NodeStatus::replicas);
         replicas.flat_map(|replica| replica.failing_tables.iter().map(String::as_str)).collect()

@@ -427,6 +427,11 @@ impl RejectedFiles {
         self.listed
     }
 
+    /// The number of files that were refused, or that wait because the import is suspended. The table lacks their rows.
+    pub fn files_not_imported(&self) -> u64 {
+        self.report.as_ref().map_or(0, |report| report.refused_files + report.waiting_files)
+    }
+
     /// Remembers the result of a scan of the table at `version`.
     fn update(&mut self, scan: ScanResult, version: u64) {
         // If files have been waiting since the first scan, it is not known whether an older commit removed them.

@@ -8,8 +8,8 @@ use granary_proto::v1;
 use granary_types::{Error, FeatureGroup, FeatureGroupStatus};
 use prost::Message;
 
-use crate::warehouse::witness_from_wire;
 use crate::CatalogState;
+use crate::warehouse::witness_from_wire;
 
 /// Twice as many as a warehouse has, because the names of deleted sets stay. The oldest are forgotten first.
 const TRAINING_SETS_MAX: usize = 2_000;

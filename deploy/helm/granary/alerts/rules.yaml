@@ -186,6 +186,13 @@ groups:
         annotations:
           summary: "{{ $value }} offline tables have lost acknowledged events."
           runbook_url: docs/operations/runbooks/GranaryTableLostData.md
+      - alert: GranaryFilesNotImported
+        expr: max by (job) (granary_compactor_files_not_imported{job="granary"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} external files are not imported, so training sets lack their rows."
+          runbook_url: docs/operations/runbooks/GranaryFilesNotImported.md
       - alert: GranaryCatalogCopyFailing
         expr: max by (job) (granary_compactor_catalog_copy_failing{job="granary"}) > 0
         for: 15m
