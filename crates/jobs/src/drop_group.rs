@@ -27,7 +27,7 @@ impl Context {
         caller: &Caller,
         request: DropFeatureGroupRequest,
     ) -> Result<Operation, Error> {
-        self.find_restored_groups(&request.feature_group).await?;
+        self.find_restored_groups(caller, Action::DropFeatureGroup, &request.feature_group).await?;
         let DropFeatureGroupRequest { feature_group: name, id } = &request;
         let mut groups = self.catalog.borrow().deleted_groups_named(name);
         groups.retain(|group| *id == 0 || group.id.0 == *id);

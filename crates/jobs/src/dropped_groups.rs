@@ -2,11 +2,14 @@
 //!
 //! A drop leaves the group's definition in `_granary/dropped/<id>-<name in lower case>`. If a purge or a drop of that name finds
 //! files in the group's directory again, the group returns to the catalog with an unfinished drop.
+//!
+//! That covers a backup that was copied over the warehouse. A backup that replaces the warehouse lacks these definitions, so
+//! `adopt-warehouse` takes them from the backup's stored catalogs.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::TryStreamExt;
-use granary_auth::Caller;
+use granary_auth::{Action, Caller, Resource};
 use granary_proto::convert::{feature_group_from_wire, feature_group_to_wire};
 use granary_proto::internal::SetWarehouse;
 use granary_proto::v1;
@@ -35,9 +38,10 @@ impl Context {
         Ok(())
     }
 
-    /// Brings the catalog up to date, and returns to it the dropped groups of this name that have files again.
-    pub(crate) async fn find_restored_groups(&self, name: &str) -> Result<(), Error> {
-        let Some((recorded, token)) = self.check_warehouse().await? else { return Ok(()) };
+    /// Brings the catalog up to date, and returns to it the dropped groups of this name that have files again. Changes
+    /// nothing unless the caller may take `action` on all of them.
+    pub(crate) async fn find_restored_groups(&self, caller: &Caller, action: Action, name: &str) -> Result<(), Error> {
+        let Some((recorded, _)) = self.check_warehouse().await? else { return Ok(()) };
         let has_name = |path: &&Path| {
             path.filename().and_then(|file| file.split_once('-')).is_some_and(|(_, own)| own.eq_ignore_ascii_case(name))
         };
@@ -46,18 +50,19 @@ impl Context {
             let definition = v1::FeatureGroup::decode(self.warehouse.object_store().get(path).await?.bytes().await?);
             let definition =
                 definition.map_err(|error| ApiError::new(ErrorKind::Corrupt, format!("decode {path}: {error}")))?;
-            let group = feature_group_from_wire(&definition)?;
+            let group = Arc::new(feature_group_from_wire(&definition)?);
             let (directory, catalog) = (self.warehouse.group_directory(&group)?, self.catalog.borrow().clone());
             // The directory may by now belong to a group that was created within the same second, or lie around one.
             let is_reused = catalog
                 .groups_with_deleted()
                 .any(|other| self.warehouse.group_directory(other).is_ok_and(|other| other.prefix_matches(&directory)));
             if !is_reused && self.warehouse.has_objects(&group).await? {
+                caller.authorize(action, Resource::Group(&group))?;
                 restored_groups.push(definition);
             }
         }
         if !restored_groups.is_empty() {
-            let change = SetWarehouse { restored_groups, ..recorded.raised_to(token, &BTreeMap::new()) };
+            let change = SetWarehouse { restored_groups, ..recorded.change() };
             self.router.for_caller(Caller::trusted()).record_warehouse(change).await?;
             self.query.sync_catalog().await?;
         }

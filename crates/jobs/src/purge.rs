@@ -92,7 +92,7 @@ impl Context {
 
     /// The deleted groups that had the name, and last the group that has it. The caller must be permitted to purge all.
     async fn groups_to_purge(&self, caller: &Caller, name: &str) -> Result<Vec<Arc<FeatureGroup>>, Error> {
-        self.find_restored_groups(name).await?;
+        self.find_restored_groups(caller, Action::PurgeRecord, name).await?;
         let catalog = Arc::clone(&self.catalog.borrow());
         let mut groups = catalog.deleted_groups_named(name);
         if groups.is_empty() {

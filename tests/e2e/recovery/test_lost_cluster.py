@@ -227,6 +227,8 @@ def test_an_adopted_backup_says_which_tables_lack_something_and_which_drops(lost
     save("kept", 77), save("reused", 77)
     with paused(*cluster.of("compactor")), paused(cluster.query):
         shutil.copytree(warehouse, tmp_path / "backup")
+    (dropped,) = warehouse.glob("**/dropped-*/data")
+    shutil.copytree(dropped, tmp_path / "table")
 
     before = tokens()
     import_row(query, warehouse, 6, group="imported")
@@ -259,6 +261,13 @@ def test_an_adopted_backup_says_which_tables_lack_something_and_which_drops(lost
     assert "repeat the drop" in query.granary("purge", "dropped", "--record=77", code=8)
     query.granary("offline", "drop", "dropped")
     assert not list(warehouse.glob("**/dropped-*/**/*.parquet"))
+
+    shutil.copytree(tmp_path / "table", dropped, dirs_exist_ok=True)
+    admin.granary("access", "put", "no-bob", "-", text='forbid (principal == User::"bob", action, resource);')
+    is_listed = lambda: "dropped" in str(query.call("OfflineStatus").get("deleted"))
+    assert cluster.query.client(lost.bob).status("Purge", feature_group="dropped", records=["77"]) == "PERMISSION_DENIED"
+    assert not is_listed(), "a refused call changes nothing"
+    assert "repeat the drop" in query.granary("purge", "dropped", "--record=77", code=8) and is_listed()
 
 
 def test_a_node_that_returns_with_its_old_disk_is_not_ready(lost):
