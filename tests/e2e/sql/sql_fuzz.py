@@ -34,10 +34,15 @@ FEATURES = {"id": "Integral", "serial": "Integral", "n": "Integral", "x": "Fract
 ROWS = {"a": 24, "b": 15, "c": 6}
 # The most queries that shrinking one failure may run.
 SHRINK_STEPS_MAX = 400
+PROGRESS_EVERY = 1_000
 
 
 class Refused(Exception):
     """Granary answered with an error."""
+
+
+class TooSlow(Exception):
+    """Granary did not answer in time. The grammar can join a large result with itself."""
 
 
 def random_rows(table):
@@ -105,7 +110,7 @@ class Engines:
         try:
             messages = self.grpc.call("granary.v1.Query/Sql", json.dumps({"sql": query.text().replace("@", "")}))
         except grpc.RpcError as error:
-            raise Refused(error.details()) from None
+            raise (TooSlow if error.code() == grpc.StatusCode.DEADLINE_EXCEEDED else Refused)(error.details()) from None
         return [row for it in messages for row in rows_of(pa.ipc.open_stream(base64.b64decode(it["ipc"])).read_all())]
 
     def by_flight_sql(self, query):
@@ -123,7 +128,11 @@ class Engines:
         for table, name in self.catalog_names.items():
             sql = sql.replace(f"@{table}", name)
         started = athena_queries.start(self.athena, sql)
-        status = athena_queries.ended(self.athena, started)["Status"]
+        try:
+            status = athena_queries.ended(self.athena, started)["Status"]
+        except AssertionError as error:
+            self.athena.stop_query_execution(QueryExecutionId=started)
+            raise TooSlow(str(error)) from None
         if status["State"] != "SUCCEEDED":
             raise Refused(status["StateChangeReason"])
         pages = list(self.athena.get_paginator("get_query_results").paginate(QueryExecutionId=started))
@@ -202,6 +211,8 @@ class Case:
             difference = describe_difference(self.route(self.query(tree)), expected)
         except duckdb.Error as error:
             return "refused by DuckDB", str(error)
+        except TooSlow as error:
+            return "SLOW", str(error)
         except Refused as error:
             if self.is_partition and RIGHT_ERRORS.search(str(error)):
                 return "rightly failed", str(error)
@@ -233,8 +244,11 @@ def fuzz(engines, seeds, shrinks=True):
         case = Case(engines, seed)
         outcome, description = case.check(case.tree)
         outcomes[outcome] += 1
-        if outcome in ("WRONG", "ERROR"):
-            sql, description = case.shrink(outcome, description) if shrinks else (case.query(case.tree).text(), description)
+        if at and at % PROGRESS_EVERY == 0:
+            print(f"{at} of {len(seeds)}: {dict(outcomes)}", file=sys.stderr, flush=True)
+        if outcome in ("WRONG", "ERROR", "SLOW"):
+            is_shrunk = shrinks and outcome != "SLOW"
+            sql, description = case.shrink(outcome, description) if is_shrunk else (case.query(case.tree).text(), description)
             print(f"{outcome} seed={seed} route={case.route.__name__}\n  {sql}\n  {description}", flush=True)
     return outcomes
 
