@@ -37,7 +37,6 @@ use granary_types::{EventTime, Feature, FeatureType, WriteStamp};
 use super::computed_column::{FILE, derive, timestamp};
 use super::file_columns::FileMetadata;
 use crate::Error;
-use crate::sql::workarounds::constant_filters::WithoutConstantFilters;
 
 /// The external files in a table, by their URLs.
 #[derive(Debug, Default)]
@@ -99,11 +98,11 @@ pub(crate) async fn provider(
             None => all,
         }
     };
-    let plain: Arc<dyn TableProvider> = Arc::new(WithoutConstantFilters(builder().await?));
+    let plain: Arc<dyn TableProvider> = builder().await?;
     if times.0.is_empty() && files.is_none() {
         return Ok(plain);
     }
-    let with_file: Arc<dyn TableProvider> = Arc::new(WithoutConstantFilters(builder().with_file_column(FILE).await?));
+    let with_file: Arc<dyn TableProvider> = builder().with_file_column(FILE).await?;
     let Some(files) = files else { return Ok(with_filled_columns(table, times, plain, with_file, &[])?) };
     let hidden = files.columns();
     if times.0.is_empty() {

@@ -5,7 +5,7 @@ use datafusion::common::config::ConfigOptions;
 pub(super) fn switch_off(options: &mut ConfigOptions) {
     // `min(x), max(x)` is wrong if the first file has no column x (https://github.com/apache/datafusion/issues/25147).
     options.optimizer.enable_aggregate_dynamic_filter_pushdown = false;
-    // Below a limit, a window over another window, or a `lag` with a negative offset, would get too few of the following rows.
+    // Below a limit, a window over another window would get too few of the following rows.
     options.optimizer.enable_window_limits = false;
     // `SELECT * FROM (… ORDER BY x) LIMIT 3` would return any three rows.
     options.sql_parser.enable_subquery_sort_elimination = false;
