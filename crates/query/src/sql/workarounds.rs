@@ -58,6 +58,7 @@ mod rounded_floats;
 mod row_comparisons;
 mod select_references;
 mod set_operations;
+mod shadowed_sort_keys;
 mod sorted_functions;
 mod string_views;
 mod sums_beside_distinct;
@@ -76,6 +77,7 @@ mod window_aggregates;
 pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     ignored_clauses::resolve(statement)?;
     let _ = rewrite_statement(statement, &mut select_references::SelectReferences);
+    let _ = rewrite_statement(statement, &mut shadowed_sort_keys::SortOutside);
     let _ = rewrite_statement(statement, &mut misread_syntax::WideFloats);
     let _ = rewrite_statement(statement, &mut equal_projections::NameSubqueries::default());
     lateral_unnest::add_arrays(statement);
