@@ -292,9 +292,13 @@ class Grammar:
             lambda: self.call(scope, INEXACT),
             lambda: node("array_agg({} ORDER BY {})", self.value(scope, self.pick([INT, TEXT])), order),
             lambda: node("string_agg({}, '-' ORDER BY {})", self.value(scope, TEXT), order),
+            lambda: self.sorted_distinct(self.key(scope, [INT, TEXT])[0]),
             lambda: node("coalesce(count_if({}), 0)", self.test(scope, 0, False)),
         ]
         return self.pick(forms)()
+
+    def sorted_distinct(self, value):
+        return node("array_agg(DISTINCT {} ORDER BY {})", value, self.order([value]))
 
     def test_of_aggregates(self, scope):
         return node(f"{{}} {self.pick(COMPARISONS)} {{}}", self.aggregate(scope, INT), self.literal(INT))

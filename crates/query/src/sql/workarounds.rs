@@ -59,6 +59,7 @@ mod row_comparisons;
 mod select_references;
 mod set_operations;
 mod shadowed_sort_keys;
+mod sorted_distinct;
 mod sorted_functions;
 mod string_views;
 mod sums_beside_distinct;
@@ -139,6 +140,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.push(Arc::new(in_subqueries::ThreeValuedIn));
     rules.push(Arc::new(set_operations::CountCopies));
     rules.push(Arc::new(window_aggregates::WrapWindowAggregates));
+    rules.push(Arc::new(sorted_distinct::KeepDistinctOrder));
     rules.push(Arc::new(float_keys::NormalizeFloatKeys::new()));
     rules.push(Arc::new(volatile_calls::PinVolatileCalls));
     rules.push(Arc::new(computed_list_items::VaryListItems));
