@@ -76,6 +76,7 @@ mod window_aggregates;
 /// # Errors
 /// For a clause that DataFusion would get wrong, and that cannot be repaired.
 pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
+    let _ = rewrite_statement(statement, &mut equal_expression_names::NameScalarSubqueries);
     ignored_clauses::resolve(statement)?;
     let _ = rewrite_statement(statement, &mut select_references::SelectReferences);
     let _ = rewrite_statement(statement, &mut shadowed_sort_keys::SortOutside);

@@ -1,17 +1,38 @@
 //! Gives different expressions different names.
 //!
 //! The names of DataFusion 55 have neither parentheses nor the bodies of subqueries. It computes each aggregate and each key as a
-//! column, and so refuses `sum((a + b) * 2)` beside `sum(a + b * 2)`, also if they have aliases.
+//! column, and so refuses `sum((a + b) * 2)` beside `sum(a + b * 2)`, also if they have aliases. It names a scalar subquery
+//! after the subquery's column, and so refuses `(SELECT count(*) FROM a), (SELECT count(*) FROM b)`.
 
 use std::collections::HashMap;
 
-use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, OrderByKind, Query, Select, SelectItem, SetExpr};
+use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Ident, OrderByKind, Query, Select, SelectItem, SetExpr};
 
 use crate::sql::rewrite::ast::{call, null, text};
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_expression};
 use crate::trino::NAMED_CAST;
 
-/// The rewriter.
+/// The rewriter that names a scalar subquery by its text, if it stands beside other columns and its own column has no alias.
+pub(super) struct NameScalarSubqueries;
+
+impl Rewriter for NameScalarSubqueries {
+    fn enter_select(&mut self, select: &mut Select) {
+        if select.projection.len() < 2 {
+            return;
+        }
+        for item in &mut select.projection {
+            if let SelectItem::UnnamedExpr(expr @ Expr::Subquery(query)) = &*item
+                && let SetExpr::Select(inner) = query.body.as_ref()
+                && matches!(inner.projection.as_slice(), [SelectItem::UnnamedExpr(_)])
+            {
+                let alias = Ident::with_quote('"', expr.to_string());
+                *item = SelectItem::ExprWithAlias { expr: expr.clone(), alias };
+            }
+        }
+    }
+}
+
+/// The rewriter for operations.
 #[derive(Default)]
 pub(super) struct NameForms {
     /// The different expressions that have one name, in the order in which they were found.
