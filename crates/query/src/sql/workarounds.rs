@@ -57,6 +57,7 @@ mod recursive_queries;
 mod rounded_floats;
 mod row_comparisons;
 mod select_references;
+mod set_comparison_names;
 mod set_operations;
 mod shadowed_sort_keys;
 mod sorted_distinct;
@@ -147,6 +148,7 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.push(Arc::new(computed_list_items::VaryListItems));
     rules.push(Arc::new(merged_lists::HideLists));
     rules.push(Arc::new(lambdas::HideLambdas));
+    rules.push(Arc::new(set_comparison_names::NameSetComparisons));
     rules
 }
 
