@@ -44,7 +44,7 @@ const OPERATORS: [(&str, &str); 6] = [
     ("granary_subscript", "[]"),
 ];
 /// Parts of messages about valid SQL that DataFusion lacks, and what to write instead.
-const ALTERNATIVES: [(&str, &str); 17] = [
+const ALTERNATIVES: [(&str, &str); 28] = [
     ("'+' cannot be applied to date, bigint", "write date_add('day', n, date)"),
     ("'-' cannot be applied to date, bigint", "write date_add('day', -n, date)"),
     ("'-' cannot be applied to date, integer", "write date_add('day', -n, date)"),
@@ -62,6 +62,20 @@ const ALTERNATIVES: [(&str, &str); 17] = [
     ("input contains invalid characters", "a format is written like '%Y-%m-%d %H:%M:%S'"),
     ("Overflow converting", "nanoseconds end in the year 2262, so write CAST('…' AS timestamp(6))"),
     ("COUNT DISTINCT with multiple arguments", "write count(DISTINCT (a, b))"),
+    ("ANY in LIKE expression", "write one LIKE for each pattern, with OR"),
+    ("Tuple expressions are not supported for", "write GROUPING SETS"),
+    ("No field named all.", "name the columns, or their numbers, in ORDER BY"),
+    (
+        "QUALIFY clause requires window",
+        "if an alias is also the name of a column, write the window function in QUALIFY",
+    ),
+    ("only support Literal types for field", "write a constant, or a join on row_number()"),
+    ("Interval Expression with last_field", "add intervals that have one unit each"),
+    ("Decimal overflow while applying", "cast the value to a decimal with more digits"),
+    ("(DISTINCT) aggregations are not available", "aggregate a subquery with SELECT DISTINCT"),
+    ("Cannot run range queries on datatype", "order by a number, such as seconds, or write a frame of ROWS"),
+    ("Conflicting ordering requirements", "compute each order in a subquery of its own"),
+    ("which would be ambiguous", "give the column another alias"),
 ];
 /// The longest message, in characters. Longer ones contain a plan or a list of signatures.
 const CHARS_MAX: usize = 1_000;

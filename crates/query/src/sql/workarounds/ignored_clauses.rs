@@ -59,6 +59,8 @@ impl Rewriter for Clauses {
     }
 
     fn leave_table(&mut self, table: &mut TableFactor) {
+        self.refuse(matches!(table, TableFactor::Pivot { .. }), "PIVOT", "write aggregates with FILTER (WHERE ...)");
+        self.refuse(matches!(table, TableFactor::Unpivot { .. }), "UNPIVOT", "write UNION ALL");
         if let TableFactor::Table { with_ordinality, partitions, .. } = table {
             self.refuse(*with_ordinality, "WITH ORDINALITY", "use row_number()");
             self.refuse(!partitions.is_empty(), "PARTITION after a table", "use WHERE");
