@@ -108,6 +108,12 @@ pub enum Error {
         /// The newest version.
         newest: u64,
     },
+    /// An earlier version has commits of another copy of the table.
+    #[error("a backup that was copied over the table has replaced a commit of the version: version={version}")]
+    VersionReplaced {
+        /// The version.
+        version: u64,
+    },
     /// The object store did not respond to the first request.
     #[error(
         "the object store does not respond: check its address, and that there are credentials location={location} \
@@ -278,9 +284,10 @@ impl Error {
                 ErrorKind::Unavailable
             }
             Self::CatalogDamaged { .. } => ErrorKind::Corrupt,
-            Self::NoSuchVersion { .. } | Self::VersionLostFile { .. } | Self::VersionErased { .. } => {
-                ErrorKind::NotFound
-            }
+            Self::NoSuchVersion { .. }
+            | Self::VersionLostFile { .. }
+            | Self::VersionReplaced { .. }
+            | Self::VersionErased { .. } => ErrorKind::NotFound,
             Self::IcebergProposal { .. } | Self::TimeInFuture { .. } | Self::GraceTooLong { .. } => ErrorKind::Invalid,
             Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
                 ErrorKind::Conflict

@@ -215,8 +215,13 @@ impl OfflineTable {
                 return Err(self.log_replaced());
             }
             if has_later {
+                let loss = self.loss_accepted_at_ms()?;
                 if let Err(error) = self.delta.update_incremental(None).await {
                     return Err(self.explain_unreadable_log(error.into()).await);
+                }
+                if self.loss_accepted_at_ms()? != loss {
+                    // The loss may be that of commits which this handle has read before they were replaced.
+                    *self = Self::load_newest(&self.group, self.delta.log_store(), &self.warehouse).await?;
                 }
                 if let Some(known) = std::mem::take(&mut self.import_stamps).get() {
                     self.older_import_stamps = known.clone();

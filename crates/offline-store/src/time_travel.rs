@@ -60,7 +60,7 @@ impl OfflineTable {
     /// log from the checkpoint before that version, and looks up each file that has left the table since.
     ///
     /// # Errors
-    /// [`Error::NoSuchVersion`], [`Error::TimeInFuture`], [`Error::VersionLostFile`], [`Error::Table`],
+    /// [`Error::NoSuchVersion`], [`Error::TimeInFuture`], [`Error::VersionLostFile`], [`Error::VersionReplaced`], [`Error::Table`],
     /// [`Error::ObjectStore`].
     pub fn as_of(&self, as_of: AsOf) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
@@ -78,6 +78,9 @@ impl OfflineTable {
                 Err(error) if self.first_loadable(version).await?.is_some() => return Err(error),
                 Ok(_) | Err(_) => return Err(self.missing_version(as_of, Some(version)).await?),
             };
+            if !table.is_earlier_version_of(self).await? {
+                return Err(Error::VersionReplaced { version });
+            }
             match table.find_lost_file(self).await? {
                 Some(file) => Err(Error::VersionLostFile { version, file, newest: self.version() }),
                 None => Ok(table),

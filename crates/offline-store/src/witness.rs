@@ -55,7 +55,7 @@ impl OfflineTable {
         })
     }
 
-    fn loss_accepted_at_ms(&self) -> Result<Option<u64>, Error> {
+    pub(crate) fn loss_accepted_at_ms(&self) -> Result<Option<u64>, Error> {
         Ok(self.delta.snapshot()?.metadata().configuration().get(LOSS_PROPERTY).and_then(|text| text.parse().ok()))
     }
 

@@ -33,6 +33,14 @@ impl OfflineTable {
         Ok(mismatch(&*self.transactions().await?) != 0)
     }
 
+    /// Whether the loaded version is as it was when the commits of `newer` were made. A log whose commits are all from another copy
+    /// up to this version is only noticed while `newer` has this version's slot.
+    pub(crate) async fn is_earlier_version_of(&self, newer: &Self) -> Result<bool, Error> {
+        let (own, slot) = (self.transactions().await?, slot(self.version()));
+        let is_slot_reused = newer.version() - self.version() >= SLOTS;
+        Ok(mismatch(&own) == 0 && (is_slot_reused || own.get(&slot) == newer.transactions().await?.get(&slot)))
+    }
+
     /// The actions for the commit after the loaded version. A mismatch stays, unless that commit `accepts_loss`.
     pub(crate) async fn checksum_actions(&self, accepts_loss: bool) -> Result<[Action; 2], Error> {
         let (transactions, slot) = (self.transactions().await?, slot(self.version() + 1));

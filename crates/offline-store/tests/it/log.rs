@@ -1,5 +1,6 @@
 //! A table's log gets its checkpoints whoever opens the table, and loses the files that no version needs.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::TryStreamExt;
@@ -73,6 +74,7 @@ async fn a_commit_of_another_copy_in_the_middle_of_the_log_is_a_loss_until_it_is
         flush(&mut table, 2 * commit).await;
         flush(&mut copy, 2 * commit).await;
     }
+    table.refresh().await.expect("the last commit");
     warehouse.check_witness(&group(), None).await.expect("an intact log");
     let path = Path::from(format!("_delta_log/{:020}.json", 2));
     let commit = copy.delta().object_store().get(&path).await.expect("a commit").bytes().await.expect("its bytes");
@@ -81,4 +83,11 @@ async fn a_commit_of_another_copy_in_the_middle_of_the_log_is_a_loss_until_it_is
     assert!(matches!(warehouse.check_witness(&group(), None).await, Err(Error::ChangesLost { .. })));
     warehouse.accept_lost_changes(&group()).await.expect("a commit");
     warehouse.check_witness(&group(), None).await.expect("an accepted loss");
+
+    let opened = warehouse.table(&group()).await.expect("a table");
+    table.refresh().await.expect("the later commits");
+    let files = |table: &OfflineTable| table.file_sizes().expect("files").into_iter().collect::<BTreeSet<_>>();
+    assert_eq!(files(&table), files(&opened), "a handle that has read the replaced commit");
+    table.as_of(AsOf::Version(1)).await.expect("a version before that commit");
+    assert!(matches!(table.as_of(AsOf::Version(3)).await, Err(Error::VersionReplaced { version: 3 })));
 }
