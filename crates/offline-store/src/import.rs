@@ -36,7 +36,7 @@ use object_store::ObjectMeta;
 use self::check_file::{ExternalFile, check_file};
 use self::check_rows::TimeLimits;
 use self::fingerprint::{CommittedFile, e_tag_crc32};
-use self::past_imports::IMPORTED_BEFORE;
+use self::past_imports::{IMPORTED_BEFORE, PastImport};
 use self::rejection::Rejection;
 pub use self::report::{ImportReport, ImportedFile, OutsideFile};
 pub use self::scan::is_data_file;
@@ -272,12 +272,15 @@ impl OfflineTable {
             }
         }
         let (reverted, mut files) = (self.reverted_stamps(&checked_files).await?, Vec::new());
-        for file in checked_files {
+        for mut file in checked_files {
+            let is_committed = scan.outdated.get(file.path()).is_some_and(|it| file.is_same(it));
+            let past = if is_committed { PastImport::None } else { self.past_import(&file).await? };
+            if let PastImport::Overwritten { imported_at, ttl_seconds } = past {
+                file.earlier_import = Some((imported_at, ttl_seconds));
+            }
             if let Some(reason) = self.find_reverted_row(&file, &reverted).await? {
                 refused.push((file.meta, reason));
-            } else if !scan.outdated.get(file.path()).is_some_and(|it| file.is_same(it))
-                && self.was_imported(&file).await?
-            {
+            } else if matches!(past, PastImport::Final) {
                 refused.push((file.meta, IMPORTED_BEFORE.to_owned()));
             } else {
                 scan.outdated.remove(file.path());
@@ -397,6 +400,7 @@ impl ExternalFile {
     }
 
     fn to_add(&self, imported_at: WriteStamp, ttl_seconds: Option<u64>, overwritten: Option<&CommittedFile>) -> Add {
+        let (imported_at, ttl_seconds) = self.earlier_import.unwrap_or((imported_at, ttl_seconds));
         let latest_stamp = Some(imported_at.max(self.latest_write()));
         let tags = FileTags {
             imported_at: Some(imported_at),

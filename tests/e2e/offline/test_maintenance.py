@@ -126,7 +126,11 @@ def test_a_file_can_go_back_to_its_earlier_content_and_is_refused_aloud_if_it_ha
     for values in ([2], [3, 3], [2]):
         file = import_file(server, name, "rows.parquet", id=["b"] * len(values), at=["2024-01-01T00:00:00Z"] * len(values), n=values)
         wait_until(lambda: status(server, name)["imported_rows"] == len(values), 60, "the import")
-    assert numbers(server, name) == [1, 2]
+        if values == [3, 3]:
+            load(server, name, tmp_path, 4, ids="b")
+    assert numbers(server, name) == [1, 2, 4]
+    (joined,) = server.rows("training-set", "--spine", "SELECT 'b' AS id, now() AS cut", "--cut-off=cut", f"--with={name}:n")
+    assert joined["n"] == 4, "the earlier content does not undo a correction"
     file.rename(tmp_path / "away")
     wait_until(lambda: status(server, name)["imported_files"] == 0, 60, "the removal")
     (tmp_path / "away").rename(file)

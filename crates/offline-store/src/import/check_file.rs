@@ -37,6 +37,8 @@ pub(super) struct ExternalFile {
     pub(super) write_times: Option<RangeInclusive<WriteStamp>>,
     /// The statistics for the `add` action.
     pub(super) stats: String,
+    /// If the file has gone back to an earlier content: the import stamp and the time to live that this content had.
+    pub(super) earlier_import: Option<(WriteStamp, Option<u64>)>,
 }
 
 /// Reads a file's footer, then all bytes for the checksum, and then the identifiers and times of its rows.
@@ -97,6 +99,7 @@ pub(super) async fn check_file(
         rows,
         write_times: checked.write_times,
         stats: checked.statistics.to_json(),
+        earlier_import: None,
     })
 }
 
