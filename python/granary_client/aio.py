@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, TypeVar, overload
 
 from . import control, records
-from .connection import DEFAULT_TIMEOUT, AsyncConnection, default_endpoint
+from .connection import DEFAULT_TIMEOUT, AsyncConnection, with_defaults
 from .credentials import Credentials
 from .features import AsyncFeatureQuery, ServiceGroups, get_many, join_tables
 from .ingest import PutResult, put_one
@@ -36,15 +36,18 @@ class AsyncStore:
         self,
         endpoint: str | None = None,
         *,
+        query_endpoint: str | None = None,
         timeout: float = DEFAULT_TIMEOUT,
         time_zone: str | None = None,
         credentials: Credentials | None = None,
     ) -> None:
-        endpoint = endpoint or default_endpoint()
-        self._connection = AsyncConnection(endpoint, timeout, credentials)
+        endpoint, query_endpoint = with_defaults(endpoint, query_endpoint)
+        self._connection = AsyncConnection(endpoint, timeout, credentials, query_endpoint)
         self._service_groups: ServiceGroups = {}
         #: The store for threads, with the methods that are missing here.
-        self.sync = Store(endpoint, timeout=timeout, time_zone=time_zone, credentials=credentials)
+        self.sync = Store(
+            endpoint, query_endpoint=query_endpoint, timeout=timeout, time_zone=time_zone, credentials=credentials
+        )
 
     async def feature_group(self, name: str) -> AsyncFeatureGroup:
         """As `Store.feature_group`."""

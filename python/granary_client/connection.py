@@ -1,4 +1,4 @@
-"""Connections to a router, with a deadline for every call and retries within a budget.
+"""Connections to a router and a query service, with a deadline for every call and retries within a budget.
 
 `Connection` and `AsyncConnection` send the same `Call`s: a call has its request and the function that parses the
 response, so both clients share everything but the waiting.
@@ -48,6 +48,10 @@ class Method:
     is_repeatable: bool = True
     #: Whether requests and responses are streams.
     streams: tuple[bool, bool] = (False, False)
+
+    @property
+    def needs_query_service(self) -> bool:
+        return self.path.startswith(("/granary.v1.Query/", "/granary.v1.Jobs/"))
 
 
 @dataclass(frozen=True)
@@ -132,9 +136,15 @@ def _serialize(message: Message) -> bytes:
     return message.SerializeToString()
 
 
-def default_endpoint() -> str:
-    """Returns the variable GRANARY_ENDPOINT, which the commands of `granary` also read, or the usual local address."""
-    return os.environ.get("GRANARY_ENDPOINT") or "http://127.0.0.1:7460"
+def with_defaults(endpoint: str | None, query_endpoint: str | None) -> tuple[str, str | None]:
+    """Takes missing endpoints from GRANARY_ENDPOINT, which the commands also read, and GRANARY_QUERY_ENDPOINT.
+
+    The second variable is ignored if `endpoint` is given, because it may name another cluster.
+    """
+    if endpoint:
+        return endpoint, query_endpoint
+    endpoint = os.environ.get("GRANARY_ENDPOINT") or "http://127.0.0.1:7460"
+    return endpoint, query_endpoint or os.environ.get("GRANARY_QUERY_ENDPOINT")
 
 
 def parse_endpoint(endpoint: str) -> tuple[str, bool]:
@@ -157,17 +167,25 @@ def parse_endpoint(endpoint: str) -> tuple[str, bool]:
 class Connection:
     """A connection for threads. It is opened by the first call of each process, so it survives a fork."""
 
-    def __init__(self, endpoint: str, timeout: float = DEFAULT_TIMEOUT, credentials: Credentials | None = None) -> None:
+    def __init__(
+        self,
+        endpoint: str,
+        timeout: float = DEFAULT_TIMEOUT,
+        credentials: Credentials | None = None,
+        query_endpoint: str | None = None,
+    ) -> None:
         _, uses_tls = parse_endpoint(endpoint)
         self.credentials = LoadedCredentials(credentials or from_environment(), uses_tls)
         self.endpoint = endpoint
         self.timeout = timeout
         self._retries = Retries()
         self._open: _Channel | None = None
+        self._queries = Connection(query_endpoint, timeout, credentials) if query_endpoint else None
 
-    def __reduce__(self) -> tuple[type[Connection], tuple[str, float, Credentials]]:
+    def __reduce__(self) -> tuple[type[Connection], tuple[str, float, Credentials, str | None]]:
         # Ray, Spark and process pools send stores to other processes.
-        return Connection, (self.endpoint, self.timeout, self.credentials.source)
+        query_endpoint = self._queries.endpoint if self._queries else None
+        return Connection, (self.endpoint, self.timeout, self.credentials.source, query_endpoint)
 
     def run(self, call: Call[T]) -> T:
         """Sends a call and returns its parsed response. Streams of responses are returned as a list.
@@ -175,6 +193,8 @@ class Connection:
         Raises:
             GranaryError: Of the type that says what to do.
         """
+        if self._queries and call.method.needs_query_service:
+            return self._queries.run(call)
         timeout = self.timeout if call.timeout is None else call.timeout
         # A query may take minutes, but a server that is away is reported after the connection's timeout.
         started = time.monotonic()
@@ -211,6 +231,8 @@ class Connection:
 
     def close(self) -> None:
         """Closes the connection. A later call opens it again."""
+        if self._queries:
+            self._queries.close()
         channel, self._open = self._open, None
         if channel is not None and channel.owner == os.getpid():
             channel.channel.close()
@@ -219,16 +241,25 @@ class Connection:
 class AsyncConnection:
     """A connection for asyncio. It is opened by the first call in each event loop."""
 
-    def __init__(self, endpoint: str, timeout: float = DEFAULT_TIMEOUT, credentials: Credentials | None = None) -> None:
+    def __init__(
+        self,
+        endpoint: str,
+        timeout: float = DEFAULT_TIMEOUT,
+        credentials: Credentials | None = None,
+        query_endpoint: str | None = None,
+    ) -> None:
         _, uses_tls = parse_endpoint(endpoint)
         self.credentials = LoadedCredentials(credentials or from_environment(), uses_tls)
         self.endpoint = endpoint
         self.timeout = timeout
         self._retries = Retries()
         self._open: _Channel | None = None
+        self._queries = AsyncConnection(query_endpoint, timeout, credentials) if query_endpoint else None
 
     async def run(self, call: Call[T]) -> T:
         """As `Connection.run`."""
+        if self._queries and call.method.needs_query_service:
+            return await self._queries.run(call)
         timeout = self.timeout if call.timeout is None else call.timeout
         started = time.monotonic()
         deadline, retry_until = started + timeout, started + min(timeout, self.timeout)
@@ -263,6 +294,8 @@ class AsyncConnection:
 
     async def close(self) -> None:
         """Closes the connection. A later call opens it again."""
+        if self._queries:
+            await self._queries.close()
         channel, self._open = self._open, None
         if channel is not None and channel.owner is asyncio.get_running_loop():
             await channel.channel.close()

@@ -166,6 +166,9 @@ def from_rpc(error: grpc.RpcError, endpoint: str) -> GranaryError:
         return TlsError(f"{advice}; {details} endpoint={endpoint}")
     if kind is Unavailable:
         return Unavailable(f"{details} endpoint={endpoint}")
+    if status is grpc.StatusCode.UNIMPLEMENTED and not details:
+        advice = "a cluster needs connect(router, query_endpoint=query_service)"
+        return ServerError(f"{status.name}: the server does not have this call; {advice} endpoint={endpoint}")
     if kind is ServerError:
         return ServerError(f"{status.name}: {details}")
     return kind(details)

@@ -11,7 +11,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar, overload
 
 from . import control, erasure, history, jobs, offline, records
-from .connection import DEFAULT_TIMEOUT, Connection, default_endpoint
+from .connection import DEFAULT_TIMEOUT, Connection, with_defaults
 from .credentials import Credentials
 from .dev_server import DevServer
 from .erasure import DeletedFeatureGroup, PurgeReceipt
@@ -66,11 +66,12 @@ class Store:
         self,
         endpoint: str,
         *,
+        query_endpoint: str | None = None,
         timeout: float = DEFAULT_TIMEOUT,
         time_zone: str | None = None,
         credentials: Credentials | None = None,
     ) -> None:
-        self._connection = Connection(endpoint, timeout, credentials)
+        self._connection = Connection(endpoint, timeout, credentials, query_endpoint)
         self._time_zone = time_zone
         self._service_groups: ServiceGroups = {}
 
@@ -746,6 +747,7 @@ class FeatureGroup:
 def connect(
     endpoint: str | None = None,
     *,
+    query_endpoint: str | None = None,
     timeout: float = DEFAULT_TIMEOUT,
     time_zone: str | None = None,
     credentials: Credentials | None = None,
@@ -755,6 +757,8 @@ def connect(
     Args:
         endpoint: The URL of a router. The default is the variable GRANARY_ENDPOINT, or http://127.0.0.1:7460.
             With `https://` the connection uses TLS.
+        query_endpoint: The URL of a query service, which runs SQL, training sets, loads and other jobs. `granary dev`
+            needs none. Without `endpoint`, the default is the variable GRANARY_QUERY_ENDPOINT.
         timeout: Seconds that a call may take, with its retries. Queries and puts of frames have their own.
         time_zone: The zone of times that have none, such as `UTC` or `Europe/Berlin`. Without it they are refused.
         credentials: By default each attribute of `Credentials` comes from the variable of its name, such as
@@ -763,7 +767,8 @@ def connect(
     Raises:
         InvalidRequest: If the credentials are incomplete or ambiguous, or one of their files cannot be used.
     """
-    return Store(endpoint or default_endpoint(), timeout=timeout, time_zone=time_zone, credentials=credentials)
+    endpoint, query_endpoint = with_defaults(endpoint, query_endpoint)
+    return Store(endpoint, query_endpoint=query_endpoint, timeout=timeout, time_zone=time_zone, credentials=credentials)
 
 
 def dev(

@@ -2,6 +2,7 @@
 
 import multiprocessing
 import os
+import pickle
 import signal
 import subprocess
 import sys
@@ -88,3 +89,14 @@ except granary_client.MissingPackage as error:
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert (done.stdout, done.stderr) == ("this needs pyarrow: pip install 'granary-client[arrow]'\n", "")
+
+
+def test_queries_and_jobs_go_to_the_query_endpoint(store: granary.Store, users: granary.FeatureGroup) -> None:
+    nowhere = "http://127.0.0.1:1"
+    without_router = pickle.loads(pickle.dumps(granary.connect(nowhere, query_endpoint=store.endpoint, timeout=1.0)))
+    assert without_router.sql("SELECT 7 AS n", wait=False).arrow()["n"].to_pylist() == [7]
+    with pytest.raises(granary.Unavailable, match=nowhere):
+        without_router.feature_group(users.name)
+    group = granary.connect(store.endpoint, query_endpoint=nowhere, timeout=1.0).feature_group(users.name)
+    with pytest.raises(granary.Unavailable, match=nowhere):
+        group.set_retention(None)
