@@ -5,12 +5,15 @@
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArguments, GroupByExpr, JoinOperator, LimitClause, Query, Select, SetExpr, TableAlias, TableFactor,
-    TableSample, TableSampleKind, TableSampleMethod, TableSampleUnit,
+    DuplicateTreatment, Expr, Function, FunctionArguments, GroupByExpr, JoinOperator, LimitClause, Query, Select,
+    SetExpr, TableAlias, TableFactor, TableSample, TableSampleKind, TableSampleMethod, TableSampleUnit,
 };
 
 use crate::sql::rewrite::ast::parse_query;
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_statement};
+
+/// The beginnings of the names of aggregates that ignore `DISTINCT`, although it changes their result.
+const WITHOUT_DISTINCT: [&str; 5] = ["corr", "covar", "regr_", "approx_percentile", "nth_value"];
 
 /// # Errors
 /// For a clause that is not supported.
@@ -56,6 +59,11 @@ impl Rewriter for Clauses {
     fn enter_expression(&mut self, expression: &mut Expr) {
         let has_parameters = matches!(expression, Expr::Function(call) if call.parameters != FunctionArguments::None);
         self.refuse(has_parameters, "a call of the form f(...)(...)", "write all arguments in one list");
+        self.refuse(
+            has_ignored_distinct(expression),
+            "DISTINCT in this aggregate",
+            "aggregate a subquery with SELECT DISTINCT",
+        );
     }
 
     fn leave_table(&mut self, table: &mut TableFactor) {
@@ -75,6 +83,12 @@ impl Rewriter for Clauses {
             None => self.refuse(true, "this TABLESAMPLE", "write TABLESAMPLE BERNOULLI (a percentage from 0 to 100)"),
         }
     }
+}
+
+fn has_ignored_distinct(expression: &Expr) -> bool {
+    let Expr::Function(Function { name, args: FunctionArguments::List(list), .. }) = expression else { return false };
+    list.duplicate_treatment == Some(DuplicateTreatment::Distinct)
+        && WITHOUT_DISTINCT.iter().any(|prefix| name.to_string().to_lowercase().starts_with(prefix))
 }
 
 /// The probability of each row. `SYSTEM` may keep or skip rows in blocks of any size, so it is the same as `BERNOULLI`.

@@ -568,7 +568,10 @@ type Statistic = fn(f64, f64, f64, f64) -> Option<f64>;
 fn statistic(arguments: &[ArrayRef], compute: Statistic) -> Result<ArrayRef> {
     let lists = strict_cast(&arguments[0], &DataType::new_list(DataType::Float64, true))?;
     let values = lists.as_list::<i32>().iter().map(|values| {
-        let values: Vec<f64> = values?.as_primitive::<Float64Type>().iter().flatten().collect();
+        let mut values: Vec<f64> = values?.as_primitive::<Float64Type>().iter().flatten().collect();
+        // Otherwise the mean of equal values would be rounded, and differ from them.
+        let first = values.first().copied().unwrap_or_default();
+        values.iter_mut().for_each(|value| *value -= first);
         #[expect(clippy::cast_precision_loss, reason = "arrays are much shorter")]
         let count = values.len() as f64;
         let mean = values.iter().sum::<f64>() / count;
