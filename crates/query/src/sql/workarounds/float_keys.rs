@@ -1,4 +1,4 @@
-//! Normalizes floats that are keys of `GROUP BY`, `PARTITION BY`, `DISTINCT` and `ORDER BY`, or that `nullif`, `CASE` or a function of
+//! Normalizes floats that are keys of `GROUP BY`, `PARTITION BY`, `DISTINCT` and `ORDER BY`, or that `nullif`, `CASE`, `IN` or a function of
 //! arrays compares.
 //!
 //! 0.0 and -0.0 are equal, and all NaNs should be. But DataFusion 55 compares the bits of floats in some plans. So
@@ -14,7 +14,7 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::utils::base_type;
 use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::logical_expr::expr::ScalarFunction;
+use datafusion::logical_expr::expr::{InList, ScalarFunction};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
     Aggregate, Case, ColumnarValue, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, ReturnFieldArgs,
@@ -25,7 +25,22 @@ use datafusion::optimizer::AnalyzerRule;
 use crate::sql::rewrite::expressions::rewrite_expressions;
 
 /// The functions that compare the bits of their arguments.
-const COMPARING_FUNCTIONS: [&str; 5] = ["nullif", "array_has", "array_position", "array_distinct", "array_remove_all"];
+const COMPARING_FUNCTIONS: [&str; 14] = [
+    "nullif",
+    "contains",
+    "array_has",
+    "array_has_any",
+    "array_has_all",
+    "array_position",
+    "array_positions",
+    "array_distinct",
+    "array_remove",
+    "array_remove_all",
+    "array_replace_all",
+    "array_intersect",
+    "array_except",
+    "array_union",
+];
 
 /// The analyzer rule.
 #[derive(Debug)]
@@ -93,11 +108,15 @@ impl NormalizeFloatKeys {
             Expr::Case(Case { expr: Some(value), when_then_expr, .. }) => {
                 when_then_expr.iter_mut().map(|(when, _)| &mut **when).chain([&mut **value]).collect()
             }
+            Expr::InList(InList { expr: value, list, .. }) => list.iter_mut().chain([&mut **value]).collect(),
             _ => Vec::new(),
         };
         let mut changed = false;
         for operand in operands {
-            if operand.get_type(schema).is_ok_and(|kind| is_double(&base_type(&kind))) {
+            // A list of literals is faster than a list of calls.
+            let is_normal =
+                matches!(operand, Expr::Literal(ScalarValue::Float64(Some(number)), _) if number.is_normal());
+            if !is_normal && operand.get_type(schema).is_ok_and(|kind| is_double(&base_type(&kind))) {
                 *operand = self.0.call(vec![std::mem::take(operand)]);
                 changed = true;
             }
@@ -166,7 +185,7 @@ impl AnalyzerRule for NormalizeFloatKeys {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         let compares = |expr: &Expr| match expr {
             Expr::ScalarFunction(call) => COMPARING_FUNCTIONS.contains(&call.name()),
-            other => matches!(other, Expr::Case(Case { expr: Some(_), .. })),
+            other => matches!(other, Expr::Case(Case { expr: Some(_), .. }) | Expr::InList(_)),
         };
         let plan = rewrite_expressions(plan, &compares, &|expr, schema| Ok(self.operands(expr, schema)))?;
         Ok(plan.transform_up_with_subqueries(|plan| self.rewrite_node(plan))?.data)
