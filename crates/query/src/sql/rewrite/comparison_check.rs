@@ -5,10 +5,11 @@
 //! with a text literal is still allowed, because the literal is converted once, while the query is planned.
 //!
 //! For a comparison with a date, DataFusion would cut the time of day off a text. In structs it takes two nulls for equal.
-//! It compares intervals part by part, so a month would be longer than 45 days.
+//! It takes a number beside a date for days since 1970, and makes texts of a `CASE` of numbers and texts. It compares intervals part by part, so a month would be longer than 45 days.
 //!
 //! The same pass refuses arrays as arguments of functions of texts, formats of `to_char` that would be returned as they are,
-//! `AT TIME ZONE` of a time without a zone, and the difference of such a time and a local time.
+//! `AT TIME ZONE` of a time without a zone, the difference of such a time and a local time, and the function `range` of dates, which
+//! leaves out its last step.
 
 use std::sync::{Arc, LazyLock};
 
@@ -17,8 +18,10 @@ use datafusion::common::plan_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::functions::{datetime, string, unicode};
-use datafusion::logical_expr::expr::{InList, InSubquery};
-use datafusion::logical_expr::{Between, BinaryExpr, Case, Expr, ExprSchemable, LogicalPlan, Operator, ScalarUDF};
+use datafusion::logical_expr::expr::{InList, InSubquery, ScalarFunction, SetComparison};
+use datafusion::logical_expr::{
+    Between, BinaryExpr, Case, Cast, Expr, ExprSchemable, LogicalPlan, Operator, ScalarUDF, TryCast, Union,
+};
 
 use crate::sql::functions::intervals::is_interval;
 use crate::sql::type_names::type_name;
@@ -49,6 +52,9 @@ pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
         if let LogicalPlan::Join(join) = node {
             join.on.iter().try_for_each(|(left, right)| types.check("=", left, right))?;
         }
+        if let LogicalPlan::Union(union) = node {
+            check_union(union)?;
+        }
         node.apply_expressions(|expr| {
             expr.apply(|expr| {
                 types.check_expression(expr)?;
@@ -64,6 +70,7 @@ struct Types<'a>(Vec<&'a LogicalPlan>);
 
 impl Types<'_> {
     fn check_expression(&self, expr: &Expr) -> Result<()> {
+        let is_in = matches!(expr, Expr::InSubquery(_));
         match expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if COMPARING.contains(op) => {
                 let operator = if *op == Operator::NotEq { "<>".to_owned() } else { op.to_string() };
@@ -74,34 +81,71 @@ impl Types<'_> {
                 self.check("BETWEEN", expr, high)
             }
             Expr::InList(InList { expr, list, .. }) => self.check_all("IN", expr, list.iter()),
-            Expr::InSubquery(InSubquery { expr, subquery, .. }) => {
+            Expr::InSubquery(InSubquery { expr, subquery, .. })
+            | Expr::SetComparison(SetComparison { expr, subquery, .. }) => {
                 let fields = subquery.subquery.schema().fields();
                 match (self.of(expr), fields.first()) {
-                    (Some(left), Some(right)) => differ("IN", &left, right.data_type()),
+                    (Some(left), Some(right)) => {
+                        differ(if is_in { "IN" } else { "ANY or ALL" }, &left, right.data_type())
+                    }
                     _ => Ok(()),
                 }
             }
-            Expr::Case(Case { expr: Some(expr), when_then_expr, .. }) => {
-                self.check_all("=", expr, when_then_expr.iter().map(|(when, _)| when.as_ref()))
-            }
+            Expr::Case(case) => self.check_case(case),
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) => {
                 self.check_difference([&**left, right])
             }
-            Expr::ScalarFunction(call) if ["granary_subtract", "date_diff"].contains(&call.name()) => {
-                call.args.last_chunk().map_or(Ok(()), |times: &[Expr; 2]| self.check_difference(times.each_ref()))
+            Expr::Cast(Cast { expr, field }) | Expr::TryCast(TryCast { expr, field })
+                if *field.data_type() == DataType::Date32 =>
+            {
+                self.check_date(expr)
             }
             Expr::Cast(cast) => self.check_time_zone(&cast.expr, cast.field.data_type()),
-            Expr::ScalarFunction(call) if call.func == datetime::to_char() => check_time_format(call.args.get(1)),
-            Expr::ScalarFunction(call) if TEXT_FUNCTIONS.contains(&call.func) => {
-                match call.args.iter().filter_map(|argument| self.of(argument)).find(DataType::is_nested) {
-                    Some(kind) => {
-                        plan_err!("{} takes texts, not {}: use a function of arrays", call.name(), type_name(&kind))
-                    }
-                    None => Ok(()),
-                }
-            }
+            Expr::ScalarFunction(call) => self.check_call(call),
             _ => Ok(()),
         }
+    }
+
+    fn check_call(&self, call: &ScalarFunction) -> Result<()> {
+        let kinds = |skipped: usize| {
+            call.args.iter().skip(skipped).filter_map(|argument| self.of(argument)).collect::<Vec<_>>()
+        };
+        match call.name() {
+            "granary_subtract" | "date_diff" => {
+                call.args.last_chunk().map_or(Ok(()), |times: &[Expr; 2]| self.check_difference(times.each_ref()))
+            }
+            "to_date" => call.args.iter().try_for_each(|value| self.check_date(value)),
+            "range" if kinds(0).contains(&DataType::Date32) => {
+                plan_err!("range of dates is not supported: write generate_series, which includes its end")
+            }
+            "nvl" => check_alternatives(&kinds(0)),
+            "nvl2" => check_alternatives(&kinds(1)),
+            "greatest" | "least" | "nullif" => check_times_and_numbers(&kinds(0)),
+            _ if call.func == datetime::to_char() => check_time_format(call.args.get(1)),
+            name if TEXT_FUNCTIONS.contains(&call.func) => match kinds(0).into_iter().find(DataType::is_nested) {
+                Some(kind) => plan_err!("{name} takes texts, not {}: use a function of arrays", type_name(&kind)),
+                None => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    fn check_case(&self, case: &Case) -> Result<()> {
+        if let Some(value) = &case.expr {
+            self.check_all("=", value, case.when_then_expr.iter().map(|(when, _)| when.as_ref()))?;
+        }
+        let results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
+        check_alternatives(&results.filter_map(|result| self.of(result)).collect::<Vec<_>>())
+    }
+
+    /// Checks a value that is converted to a date.
+    fn check_date(&self, value: &Expr) -> Result<()> {
+        if self.of(value).is_some_and(|kind| kind.is_numeric()) {
+            return plan_err!(
+                "a number is no date: write date_parse(CAST(n AS varchar), '%Y%m%d'), or from_unixtime(n)"
+            );
+        }
+        Ok(())
     }
 
     /// `AT TIME ZONE` is planned as a cast, which would leave the hours of a time without a zone as they are.
@@ -144,14 +188,13 @@ impl Types<'_> {
         if matches!(kind, DataType::Struct(_)) && !operator.contains("DISTINCT") {
             return plan_err!("'{operator}' cannot be applied to these rows: compare their fields");
         }
-        if !is_text(&kind) && !is_number_or_date(&kind) && !is_interval(&kind) {
+        if !is_text(&kind) && !kind.is_numeric() && !is_time(&kind) && !is_interval(&kind) {
             return Ok(());
         }
         for right in others.filter(|right| !matches!(right, Expr::BinaryExpr(_))) {
-            let text = if is_text(&kind) { left } else { right };
-            if (is_interval(&kind) || !matches!(text, Expr::Literal(..)))
-                && let Some(other) = self.of(right)
-            {
+            let Some(other) = self.of(right) else { continue };
+            let is_literal = |operand: &Expr, kind| is_text(kind) && matches!(operand, Expr::Literal(..));
+            if is_interval(&kind) || !(is_literal(left, &kind) || is_literal(right, &other)) {
                 differ(operator, &kind, &other)?;
             }
         }
@@ -164,6 +207,28 @@ impl Types<'_> {
         }
         self.0.iter().find_map(|input| expr.get_type(input.schema()).ok())
     }
+}
+
+/// Checks the types of the values of which `CASE` or a function returns one.
+fn check_alternatives(kinds: &[DataType]) -> Result<()> {
+    if kinds.iter().any(is_text) && kinds.iter().any(DataType::is_numeric) {
+        return plan_err!("the results of CASE, if or ifnull are numbers and texts: cast them to one type");
+    }
+    check_times_and_numbers(kinds)
+}
+
+fn check_times_and_numbers(kinds: &[DataType]) -> Result<()> {
+    if kinds.iter().any(is_time) && kinds.iter().any(DataType::is_numeric) {
+        return plan_err!("times and numbers have no common type: write DATE '2024-01-31', or from_unixtime(n)");
+    }
+    Ok(())
+}
+
+fn check_union(union: &Union) -> Result<()> {
+    (0..union.schema.fields().len()).try_for_each(|column| {
+        let fields = union.inputs.iter().filter_map(|input| input.schema().fields().get(column));
+        check_times_and_numbers(&fields.map(|field| field.data_type().clone()).collect::<Vec<_>>())
+    })
 }
 
 fn check_time_format(format: Option<&Expr>) -> Result<()> {
@@ -182,7 +247,17 @@ fn is_number_or_date(kind: &DataType) -> bool {
     kind.is_numeric() || *kind == DataType::Date32
 }
 
+fn is_time(kind: &DataType) -> bool {
+    matches!(kind, DataType::Date32 | DataType::Timestamp(..))
+}
+
 fn differ(operator: &str, left: &DataType, right: &DataType) -> Result<()> {
+    if (is_time(left) && right.is_numeric()) || (left.is_numeric() && is_time(right)) {
+        let (left, right) = (type_name(left), type_name(right));
+        return plan_err!(
+            "'{operator}' cannot be applied to {left}, {right}: write DATE '2024-01-31', or from_unixtime(n)"
+        );
+    }
     let have_one_unit = matches!(
         (left, right),
         (DataType::Duration(_), DataType::Duration(_))
