@@ -1,9 +1,10 @@
-//! Repairs four kinds of casts.
+//! Repairs five kinds of casts.
 //!
 //! DataFusion 55 casts a text to an array by making it the only element, so the usual way to unnest JSON gives one row. It casts a
 //! local time to a timestamp without a zone by going back to UTC, although casts to dates and times stay local. And it writes a
 //! timestamp with a `T`, which sorts after the space of every other database's texts. It does not read
-//! `2024-01-01 10:00`, `1e2` or a text with spaces around it, so `TRY_CAST` gives null.
+//! `2024-01-01 10:00`, `1e2` or a text with spaces around it, so `TRY_CAST` gives null. That is also its result for a valid time
+//! that nanoseconds cannot hold.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, ListArray, StringArray, UInt64Array, new_null_array};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::{CastOptions, cast_with_options, concat, take};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, TimeUnit, TimestampSecondType};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, exec_err, plan_err};
@@ -64,6 +65,14 @@ fn repair(mut cast: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         (_, DataType::List(_)) if from.is_primitive() => {
             return plan_err!("cannot cast {} to an array: write ARRAY[x]", type_name(&from));
         }
+        (_, DataType::Timestamp(TimeUnit::Nanosecond, _)) if safe && from.is_string() => {
+            prepare("granary_near_text", std::mem::take(value), DataType::Utf8, |texts, kind| {
+                if_near(&in_usual_form(texts, kind)?, kind)
+            })
+        }
+        (DataType::Date32, DataType::Timestamp(TimeUnit::Nanosecond, _)) if safe => {
+            prepare("granary_near_date", std::mem::take(value), from, if_near)
+        }
         _ if is_parsed && from.is_string() => {
             prepare("granary_usual_form", std::mem::take(value), DataType::Utf8, in_usual_form)
         }
@@ -96,6 +105,16 @@ fn in_usual_form(texts: &ArrayRef, _: &DataType) -> Result<ArrayRef> {
     }
     let usual = plain.as_string::<i32>().iter().map(|text| changed(text?).or_else(|| text.map(str::to_owned)));
     Ok(Arc::new(usual.collect::<StringArray>()))
+}
+
+/// The texts or dates as they are, unless one of them is a time that nanoseconds cannot hold.
+fn if_near(values: &ArrayRef, _: &DataType) -> Result<ArrayRef> {
+    let seconds = arrow::compute::cast(values, &DataType::Timestamp(TimeUnit::Second, None))?;
+    if seconds.as_primitive::<TimestampSecondType>().iter().flatten().any(|it| it.checked_mul(1_000_000_000).is_none())
+    {
+        return exec_err!("a timestamp has nanoseconds, which reach from 1677 to 2262: cast to timestamp(6)");
+    }
+    Ok(Arc::clone(values))
 }
 
 fn with_space(times: &ArrayRef, _: &DataType) -> Result<ArrayRef> {
