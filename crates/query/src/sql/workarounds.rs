@@ -16,9 +16,11 @@ use datafusion::sql::parser::Statement;
 use super::rewrite::visitor::rewrite_statement;
 
 pub(crate) mod aggregates;
+mod any_of_arrays;
 pub(crate) mod array_literals;
 mod casts;
 mod computed_list_items;
+mod constant_groups;
 pub(crate) mod correlated_subqueries;
 mod decimals_with_floats;
 mod duration_parts;
@@ -82,6 +84,8 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     let _ = rewrite_statement(statement, &mut select_references::SelectReferences);
     let _ = rewrite_statement(statement, &mut shadowed_sort_keys::SortOutside);
     let _ = rewrite_statement(statement, &mut misread_syntax::WideFloats);
+    let _ = rewrite_statement(statement, &mut any_of_arrays::NegateAll);
+    let _ = rewrite_statement(statement, &mut constant_groups::AggregateConstants);
     let _ = rewrite_statement(statement, &mut equal_projections::NameSubqueries::default());
     lateral_unnest::add_arrays(statement);
     recursive_queries::wrap_steps(statement)?;
