@@ -44,7 +44,7 @@ const OPERATORS: [(&str, &str); 6] = [
     ("granary_subscript", "[]"),
 ];
 /// Parts of messages about valid SQL that DataFusion lacks, and what to write instead.
-const ALTERNATIVES: [(&str, &str); 28] = [
+const ALTERNATIVES: [(&str, &str); 32] = [
     ("'+' cannot be applied to date, bigint", "write date_add('day', n, date)"),
     ("'-' cannot be applied to date, bigint", "write date_add('day', -n, date)"),
     ("'-' cannot be applied to date, integer", "write date_add('day', -n, date)"),
@@ -62,6 +62,10 @@ const ALTERNATIVES: [(&str, &str); 28] = [
     ("input contains invalid characters", "a format is written like '%Y-%m-%d %H:%M:%S'"),
     ("Overflow converting", "nanoseconds end in the year 2262, so write CAST('…' AS timestamp(6))"),
     ("COUNT DISTINCT with multiple arguments", "write count(DISTINCT (a, b))"),
+    ("Cast error: Format error", "a format is written like '%Y-%m-%d %H:%M:%S'"),
+    ("function contains does not take (array", "write array_has(array, element)"),
+    ("Invalid function 'strftime'", "write date_format(t, '%Y-%m')"),
+    ("Unsupported JOIN operator", "write EXISTS or NOT EXISTS for SEMI JOIN and ANTI JOIN"),
     ("ANY in LIKE expression", "write one LIKE for each pattern, with OR"),
     ("Tuple expressions are not supported for", "write GROUPING SETS"),
     ("No field named all.", "name the columns, or their numbers, in ORDER BY"),
