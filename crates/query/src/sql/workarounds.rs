@@ -11,6 +11,7 @@ use datafusion::error::Result;
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::optimizer::{Analyzer, AnalyzerRule, ApplyOrder, Optimizer, OptimizerConfig, OptimizerRule};
+use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::sql::parser::Statement;
 
 use super::rewrite::visitor::rewrite_statement;
@@ -37,7 +38,6 @@ pub(crate) mod function_aliases;
 mod ignored_clauses;
 mod in_subqueries;
 pub(crate) mod is_distinct_from;
-mod kept_limits;
 mod lag_defaults;
 mod lambdas;
 mod lateral_unnest;
@@ -106,7 +106,7 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
 /// # Errors
 /// When the session accepts no functions.
 pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> {
-    let mut physical_rules = kept_limits::physical_optimizer_rules();
+    let mut physical_rules = PhysicalOptimizer::new().rules;
     physical_rules.insert(0, Arc::new(lost_constants::HideConstants));
     equal_column_names::replace_rules(&mut physical_rules);
     projecting_filters::replace_rules(&mut physical_rules);
