@@ -33,6 +33,7 @@ mod far_dates;
 mod fetch_first;
 pub(crate) mod file_statistics;
 mod filters_on_totals;
+mod float_join_keys;
 mod float_keys;
 pub(crate) mod function_aliases;
 mod ignored_clauses;
@@ -109,6 +110,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
     let mut physical_rules = PhysicalOptimizer::new().rules;
     physical_rules.insert(0, Arc::new(lost_constants::HideConstants));
     equal_column_names::replace_rules(&mut physical_rules);
+    float_join_keys::replace_rule(&mut physical_rules);
     projecting_filters::replace_rules(&mut physical_rules);
     let mut state = builder
         .with_analyzer_rules(analyzer_rules())
