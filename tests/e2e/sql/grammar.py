@@ -144,6 +144,7 @@ AGGREGATES = {
 }
 # Their last digits depend on the order of rows, so no other part of a query uses their values.
 INEXACT = [("avg({})", INT), ("avg({})", DOUBLE), ("avg(DISTINCT {})", INT), ("var_pop({})", DOUBLE), ("var_samp({})", INT)]
+INEXACT += [("covar_pop({}, {})", DOUBLE, INT), ("covar_samp({}, {})", INT, INT)]
 
 
 class Grammar:

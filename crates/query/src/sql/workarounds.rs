@@ -45,6 +45,7 @@ mod lateral_unnest;
 mod lost_constants;
 mod merged_lists;
 pub(crate) mod misread_syntax;
+mod moments;
 mod named_windows;
 mod narrowing_casts;
 mod null_safe_joins;
@@ -121,6 +122,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
     file_statistics::distrust(state.config_mut().options_mut());
     state.register_relation_planner(Arc::new(unique_keys::ForgetUniqueKeys))?;
     aggregates::register(&mut state)?;
+    moments::register(&mut state)?;
     percentiles::register(&mut state)?;
     rounded_floats::register(&mut state)?;
     sorted_functions::register(&mut state)?;

@@ -1,11 +1,10 @@
-//! `sum`, `avg`, `min`, `max` and `corr` whose results do not depend on the plan.
+//! `sum`, `avg`, `min` and `max` whose results do not depend on the plan.
 //!
 //! The results of DataFusion 55 depend on how it runs a query. With `GROUP BY`, `max` ignores the values before a NaN; without,
 //! it returns NaN. A sum of integers or decimals wraps around on overflow. Here:
 //!
 //! * `min` and `max` ignore NaN unless there is no other value, as in Trino.
 //! * If a sum overflows, that is an error, as for `+`.
-//! * `corr` is computed as without `GROUP BY`. With it, DataFusion subtracts sums of squares, and loses all digits of Unix times.
 //!
 //! These functions call DataFusion's functions, but convert the arguments to types for which those are correct
 //! ([`Encoding`]).
@@ -30,7 +29,7 @@ use datafusion::logical_expr::{
 use crate::sql::type_names::type_name;
 
 /// DataFusion's names of the functions that are replaced.
-const REPLACED: [&str; 5] = ["sum", "avg", "min", "max", "corr"];
+const REPLACED: [&str; 4] = ["sum", "avg", "min", "max"];
 
 /// Replaces DataFusion's functions in a session.
 ///
@@ -235,7 +234,7 @@ impl AggregateUDFImpl for EncodedAggregate {
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs) -> bool {
-        self.name() != "corr" && self.with_encoded_types(args, AggregateUDF::groups_accumulator_supported)
+        self.with_encoded_types(args, AggregateUDF::groups_accumulator_supported)
     }
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
