@@ -1,23 +1,19 @@
 //! Keeps a computed item of an `IN` list from being taken for a constant.
 //!
 //! DataFusion 55 evaluates a list for no rows, and takes it for constant if each item then gives a single value. `CASE`, and with it
-//! `coalesce`, can do so although it uses columns. This analyzer rule makes such an item give a value for each row.
+//! `coalesce`, can do so although it uses columns, and the optimizer can put such an expression in the place of a column. This analyzer
+//! rule makes each item with a column give a value for each row.
 
-use std::sync::{Arc, LazyLock};
-
+use arrow::datatypes::DataType;
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::{Expr, LogicalPlan, ScalarUDF};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, LogicalPlan, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 use datafusion::optimizer::AnalyzerRule;
 
 use crate::sql::rewrite::expressions::rewrite_expressions;
-use crate::trino::functions::udf::function;
-
-/// Returns its first argument. The second is a column.
-static FOR_EACH_ROW: LazyLock<Arc<ScalarUDF>> = LazyLock::new(|| {
-    function("granary_for_each_row", &[2], |_, types| Ok(types[0].clone()), |arguments| Ok(Arc::clone(&arguments[0])))
-});
 
 /// The analyzer rule. It must run after the coercion of types.
 #[derive(Debug)]
@@ -34,18 +30,36 @@ impl AnalyzerRule for VaryListItems {
 }
 
 fn is_computed(item: &Expr) -> bool {
-    !matches!(item, Expr::Column(_)) && (item.any_column_refs() || item.contains_outer())
+    item.any_column_refs() || item.contains_outer()
 }
 
 fn vary(mut expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::InList(list) = &mut expr else { return Ok(Transformed::no(expr)) };
+    let for_each_row = ScalarUDF::from(ForEachRow(Signature::any(1, Volatility::Immutable)));
     for item in list.list.iter_mut().filter(|item| is_computed(item)) {
-        let mut column = None;
-        item.exists(|part| {
-            column = matches!(part, Expr::Column(_) | Expr::OuterReferenceColumn(..)).then(|| part.clone());
-            Ok(column.is_some())
-        })?;
-        *item = FOR_EACH_ROW.call([std::mem::take(item)].into_iter().chain(column).collect());
+        *item = for_each_row.call(vec![std::mem::take(item)]);
     }
     Ok(Transformed::yes(expr))
+}
+
+/// Returns its argument, but never as a single value.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ForEachRow(Signature);
+
+impl ScalarUDFImpl for ForEachRow {
+    fn name(&self) -> &'static str {
+        "granary_for_each_row"
+    }
+
+    fn signature(&self) -> &Signature {
+        &self.0
+    }
+
+    fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        Ok(arguments[0].clone())
+    }
+
+    fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        args.args[0].to_array(args.number_rows).map(ColumnarValue::Array)
+    }
 }
