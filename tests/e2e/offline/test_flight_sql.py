@@ -95,7 +95,10 @@ def test_rows_are_those_of_the_grpc_api(cluster, cursor, sql):
     expected = pa.concat_tables(pa.ipc.open_stream(stream).read_all() for stream in streams)
     cursor.execute(sql)
     table = cursor.fetch_arrow_table()
-    assert table.column_names == expected.column_names and table.columns == expected.columns
+    assert table.column_names == expected.column_names and table.schema.types == expected.schema.types
+    # The order of a dictionary depends on which file is read first.
+    decoded = lambda column: column.cast(column.type.value_type) if pa.types.is_dictionary(column.type) else column
+    assert list(map(decoded, table.columns)) == list(map(decoded, expected.columns))
     assert cursor.adbc_execute_schema(sql) == table.schema
 
 
