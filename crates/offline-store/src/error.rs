@@ -109,7 +109,9 @@ pub enum Error {
         newest: u64,
     },
     /// An earlier version has commits of another copy of the table.
-    #[error("a backup that was copied over the table has replaced a commit of the version: version={version}")]
+    #[error(
+        "a backup that was copied over the table has replaced a commit of the version, or a commit that vouches for it: version={version}"
+    )]
     VersionReplaced {
         /// The version.
         version: u64,

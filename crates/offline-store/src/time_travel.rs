@@ -15,6 +15,7 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::Deserialize;
 
+use crate::table::ancestors::Ancestry;
 use crate::table::log::{LOG_DIRECTORY, LogFileKind, list_log};
 use crate::{Error, OfflineTable};
 
@@ -78,8 +79,12 @@ impl OfflineTable {
                 Err(error) if self.first_loadable(version).await?.is_some() => return Err(error),
                 Ok(_) | Err(_) => return Err(self.missing_version(as_of, Some(version)).await?),
             };
-            if !table.is_earlier_version_of(self).await? {
-                return Err(Error::VersionReplaced { version });
+            match table.ancestry_of(self).await? {
+                Ancestry::Proven => {}
+                Ancestry::Replaced => return Err(Error::VersionReplaced { version }),
+                // Without a pin, a backup may have brought the version back.
+                Ancestry::Expired if self.pins().await?.values().any(|pinned| pinned.contains(&version)) => {}
+                Ancestry::Expired => return Err(self.missing_version(as_of, Some(version)).await?),
             }
             match table.find_lost_file(self).await? {
                 Some(file) => Err(Error::VersionLostFile { version, file, newest: self.version() }),

@@ -7,6 +7,7 @@
 
 use deltalake_core::kernel::{Action, Transaction};
 
+use crate::table::ancestors::{Ancestry, link_actions};
 use crate::table::transactions::Transactions;
 use crate::{Error, OfflineTable};
 
@@ -33,20 +34,26 @@ impl OfflineTable {
         Ok(mismatch(&*self.transactions().await?) != 0)
     }
 
-    /// Whether the loaded version is as it was when the commits of `newer` were made. A log whose commits are all from another copy
-    /// up to this version is only noticed while `newer` has this version's slot.
-    pub(crate) async fn is_earlier_version_of(&self, newer: &Self) -> Result<bool, Error> {
+    /// Whether the loaded version is as it was when the commits of `newer` were made.
+    pub(crate) async fn ancestry_of(&self, newer: &Self) -> Result<Ancestry, Error> {
         let (own, slot) = (self.transactions().await?, slot(self.version()));
-        let is_slot_reused = newer.version() - self.version() >= SLOTS;
-        Ok(mismatch(&own) == 0 && (is_slot_reused || own.get(&slot) == newer.transactions().await?.get(&slot)))
+        if mismatch(&own) != 0 {
+            return Ok(Ancestry::Replaced);
+        }
+        if newer.version() - self.version() >= SLOTS {
+            return newer.ancestry_by_links(&own).await;
+        }
+        let has_same_slot = own.get(&slot) == newer.transactions().await?.get(&slot);
+        Ok(if has_same_slot { Ancestry::Proven } else { Ancestry::Replaced })
     }
 
     /// The actions for the commit after the loaded version. A mismatch stays, unless that commit `accepts_loss`.
-    pub(crate) async fn checksum_actions(&self, accepts_loss: bool) -> Result<[Action; 2], Error> {
+    pub(crate) async fn checksum_actions(&self, accepts_loss: bool) -> Result<Vec<Action>, Error> {
         let (transactions, slot) = (self.transactions().await?, slot(self.version() + 1));
         let number = i64::try_from(self.warehouse.runtime().random_id() >> 65).expect("it has 63 bits");
         let [checksum, replaced] = [CHECKSUM, &slot].map(|application| transactions.get(application).unwrap_or(0));
         let checksum = checksum ^ replaced ^ number ^ if accepts_loss { mismatch(&transactions) } else { 0 };
-        Ok([Transaction::new(slot, number), Transaction::new(CHECKSUM, checksum)].map(Action::Txn))
+        let actions = [Transaction::new(slot, number), Transaction::new(CHECKSUM, checksum)].map(Action::Txn);
+        Ok(actions.into_iter().chain(link_actions(&transactions, self.version() + 1, number)).collect())
     }
 }

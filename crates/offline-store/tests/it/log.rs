@@ -91,3 +91,37 @@ async fn a_commit_of_another_copy_in_the_middle_of_the_log_is_a_loss_until_it_is
     table.as_of(AsOf::Version(1)).await.expect("a version before that commit");
     assert!(matches!(table.as_of(AsOf::Version(3)).await, Err(Error::VersionReplaced { version: 3 })));
 }
+
+/// The backup has versions 0 to 5. The table was restored to version 2, has gone on from there, and then the backup is copied over it.
+#[tokio::test]
+async fn an_old_version_with_only_the_commits_of_a_backup_must_be_refused() {
+    let (warehouse, _) = warehouse_with(Settings { checkpoint_interval: 10, ..Settings::default() }).await;
+    let mut table = warehouse.table(&group()).await.expect("a table");
+    let (store, path) =
+        (table.delta().object_store(), |version: u64| Path::from(format!("_delta_log/{version:020}.json")));
+    for commit in 0..5 {
+        flush(&mut table, 2 * commit).await;
+    }
+    let mut backup = Vec::new();
+    for version in 3..=5 {
+        backup.push((version, store.get(&path(version)).await.expect("a commit").bytes().await.expect("its bytes")));
+        store.delete(&path(version)).await.expect("a deletion");
+    }
+    let mut table = warehouse.table(&group()).await.expect("the restored table");
+    for commit in 2..140 {
+        flush(&mut table, 2 * commit).await;
+        table.refresh().await.expect("the newest version");
+        table.checkpoint_if_due().await.expect("a checkpoint");
+    }
+    for version in [0, 2, 3, 5, 8] {
+        table.as_of(AsOf::Version(version)).await.expect("a version of an intact log");
+    }
+    for (version, commit) in backup {
+        store.put(&path(version), commit.into()).await.expect("a put");
+    }
+    for version in [3, 4, 5, 9] {
+        let read = table.as_of(AsOf::Version(version)).await;
+        assert!(matches!(read, Err(Error::VersionReplaced { .. })), "version {version}: {read:?}");
+    }
+    table.as_of(AsOf::Version(11)).await.expect("a version after the next checkpoint");
+}

@@ -61,7 +61,7 @@ pub(crate) async fn warehouse_with(settings: Settings) -> (Warehouse, Arc<TestTi
 
 /// Flushes the next two events after `offset`: one into the directory of 8 o'clock, and one into that of 9.
 pub(crate) async fn flush(table: &mut OfflineTable, offset: u64) {
-    let (group, id) = (Arc::clone(table.group()), format!("r{}", 99 - offset));
+    let (group, id) = (Arc::clone(table.group()), format!("r{}", 99 - offset.cast_signed()));
     let rows = vec![simple(&group, stream(1), offset + 1, &id, 8), simple(&group, stream(1), offset + 2, &id, 9)];
     append(table, offset, rows).await.expect("a commit");
 }
