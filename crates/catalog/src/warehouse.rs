@@ -38,6 +38,16 @@ impl WarehouseEntry {
         self.witnesses.get(&group).copied().unwrap_or_default()
     }
 
+    /// Whether a training set with this name was saved after the set of `created_at_ms`.
+    pub fn has_later_set(&self, name: &str, created_at_ms: u64) -> bool {
+        self.training_sets.get(&name.to_ascii_lowercase()).is_some_and(|last_ms| *last_ms > created_at_ms)
+    }
+
+    /// The creation time of a new training set: `now_ms`, unless the last set with this name was saved by a clock that is ahead.
+    pub fn time_for_new_set(&self, name: &str, now_ms: u64) -> u64 {
+        self.training_sets.get(&name.to_ascii_lowercase()).map_or(now_ms, |last_ms| now_ms.max(last_ms + 1))
+    }
+
     /// The command which records that this warehouse has a higher token, and that some of its tables have changed.
     pub fn raised_to(&self, token: u64, witnesses: &BTreeMap<FeatureGroupId, TableWitness>) -> SetWarehouse {
         let (location, previous) = (self.location.clone(), self.location.clone());
@@ -122,4 +132,19 @@ where
         runtime.sleep(RETRY_INTERVAL).await;
     }
     Err(Error::new(ErrorKind::Unknown, format!("the warehouse may not be recorded in the catalog: {last_error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_set_must_supersede_the_last_set_of_its_name_although_its_clock_is_behind() {
+        let mut warehouse =
+            WarehouseEntry { training_sets: [("june".to_owned(), 5_000)].into(), ..WarehouseEntry::default() };
+        assert_eq!(warehouse.time_for_new_set("July", 2_000), 2_000);
+        let created_at_ms = warehouse.time_for_new_set("June", 2_000);
+        warehouse.training_sets.insert("june".to_owned(), created_at_ms);
+        assert!(warehouse.has_later_set("June", 5_000) && !warehouse.has_later_set("June", created_at_ms));
+    }
 }

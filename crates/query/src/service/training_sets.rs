@@ -153,7 +153,7 @@ impl Inner {
                 }
             }
             if let Some(((set, labels), baselines)) = new_set.zip(received).zip(baselines) {
-                self.save_set(set.clone(), labels, response.rows).await?;
+                let set = self.save_set(set, labels, response.rows).await?;
                 self.save_baselines(&set, baselines.finish()).await?;
                 self.discard_if_lost(&set).await?;
             }

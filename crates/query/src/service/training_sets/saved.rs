@@ -86,7 +86,6 @@ impl Inner {
             feature_service: options.feature_service.clone(),
             feature_service_version: options.feature_service_version,
             created_by: principal_of(caller).to_owned(),
-            created_at_ms: self.runtime.now_millis(),
             pinned: save.pin,
             label_versions: label_tables.into_iter().map(|(group, version)| (group.0, version)).collect(),
             ..SavedTrainingSet::default()
@@ -101,13 +100,14 @@ impl Inner {
     }
 
     /// Stores the labels, the set and then its pins. So whatever a failure leaves pinned can be listed and deleted.
+    /// Returns the stored set.
     pub(in crate::service) async fn save_set(
         &self,
         set: SavedTrainingSet,
         labels: &SpooledRows,
         rows: u64,
-    ) -> Result<(), Error> {
-        let set = self.with_version_times(set).await?;
+    ) -> Result<SavedTrainingSet, Error> {
+        let set = self.with_creation_time(self.with_version_times(set).await?).await?;
         let (store, unpinned) =
             (self.warehouse.object_store(), SavedTrainingSet { rows, pinned: false, ..set.clone() });
         labels.upload(&*store, &self.labels_path(&set)?).await?;
@@ -125,7 +125,17 @@ impl Inner {
             Err(error) => return Err(error.into()),
         }
         self.record_in_catalog(&set).await?;
-        if set.pinned { self.pin_new_set(unpinned).await } else { Ok(()) }
+        if set.pinned {
+            self.pin_new_set(unpinned).await?;
+        }
+        Ok(set)
+    }
+
+    async fn with_creation_time(&self, set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
+        self.catalog_sync.run(self.settings.node_call_timeout).await?;
+        let (catalog, now_ms) = (self.catalog.borrow(), self.runtime.now_millis());
+        let created_at_ms = catalog.warehouse.as_ref().map_or(now_ms, |it| it.time_for_new_set(&set.name, now_ms));
+        Ok(SavedTrainingSet { created_at_ms, ..set })
     }
 
     async fn record_in_catalog(&self, set: &SavedTrainingSet) -> Result<(), Error> {
@@ -140,8 +150,7 @@ impl Inner {
     async fn is_superseded(&self, set: &SavedTrainingSet) -> Result<bool, Error> {
         let has_later_set = || {
             let catalog = self.catalog.borrow();
-            let last = catalog.warehouse.as_ref().and_then(|it| it.training_sets.get(&set.name.to_ascii_lowercase()));
-            last.is_some_and(|created_at_ms| *created_at_ms > set.created_at_ms)
+            catalog.warehouse.as_ref().is_some_and(|it| it.has_later_set(&set.name, set.created_at_ms))
         };
         if has_later_set() {
             self.catalog_sync.run(self.settings.node_call_timeout).await?;
