@@ -164,8 +164,10 @@ def parse_endpoint(endpoint: str) -> tuple[str, bool]:
     return target, scheme == "https"
 
 
-class Connection:
-    """A connection for threads. It is opened by the first call of each process, so it survives a fork."""
+class _ConnectionBase:
+    """What connections for threads and for asyncio have in common."""
+
+    _queries: _ConnectionBase | None
 
     def __init__(
         self,
@@ -180,7 +182,13 @@ class Connection:
         self.timeout = timeout
         self._retries = Retries()
         self._open: _Channel | None = None
-        self._queries = Connection(query_endpoint, timeout, credentials) if query_endpoint else None
+        self._queries = type(self)(query_endpoint, timeout, credentials) if query_endpoint else None
+
+
+class Connection(_ConnectionBase):
+    """A connection for threads. It is opened by the first call of each process, so it survives a fork."""
+
+    _queries: Connection | None
 
     def __reduce__(self) -> tuple[type[Connection], tuple[str, float, Credentials, str | None]]:
         # Ray, Spark and process pools send stores to other processes.
@@ -238,23 +246,10 @@ class Connection:
             channel.channel.close()
 
 
-class AsyncConnection:
+class AsyncConnection(_ConnectionBase):
     """A connection for asyncio. It is opened by the first call in each event loop."""
 
-    def __init__(
-        self,
-        endpoint: str,
-        timeout: float = DEFAULT_TIMEOUT,
-        credentials: Credentials | None = None,
-        query_endpoint: str | None = None,
-    ) -> None:
-        _, uses_tls = parse_endpoint(endpoint)
-        self.credentials = LoadedCredentials(credentials or from_environment(), uses_tls)
-        self.endpoint = endpoint
-        self.timeout = timeout
-        self._retries = Retries()
-        self._open: _Channel | None = None
-        self._queries = AsyncConnection(query_endpoint, timeout, credentials) if query_endpoint else None
+    _queries: AsyncConnection | None
 
     async def run(self, call: Call[T]) -> T:
         """As `Connection.run`."""
