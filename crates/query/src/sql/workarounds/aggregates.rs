@@ -25,6 +25,7 @@ use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, ReversedUDAF, Signature, StatisticsArgs,
 };
+use datafusion_functions_aggregate_common::aggregate::groups_accumulator::prim_op::PrimitiveGroupsAccumulator;
 
 use crate::sql::type_names::type_name;
 
@@ -121,6 +122,11 @@ impl Encoding {
         }
     }
 
+    /// Whether this is `min` or `max` of doubles. Their partial results are not encoded, so that groups need no encoding at all.
+    fn is_for_doubles(self, kind: &DataType) -> bool {
+        matches!((self, kind), (Self::NanFirst | Self::NanLast, DataType::Float64))
+    }
+
     fn encode_all(self, values: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
         values.iter().map(|values| self.encode(values)).collect()
     }
@@ -129,6 +135,15 @@ impl Encoding {
 /// Converts the bits of doubles to integers with the same order, and back.
 fn to_ordered_bits(bits: i64) -> i64 {
     bits ^ (bits >> 63).cast_unsigned().wrapping_shr(1).cast_signed()
+}
+
+/// `min` or `max` of doubles by group. `pick` ignores NaN.
+fn extreme_of_groups(pick: impl Fn(f64, f64) -> f64 + Send + Sync + 'static) -> Box<dyn GroupsAccumulator> {
+    // Adding 0.0 turns -0.0 into 0.0, as the encoding does.
+    let update = move |extreme: &mut f64, value: f64| *extreme = pick(*extreme, value + 0.0);
+    Box::new(
+        PrimitiveGroupsAccumulator::<Float64Type, _>::new(&DataType::Float64, update).with_starting_value(f64::NAN),
+    )
 }
 
 impl EncodedAggregate {
@@ -216,6 +231,9 @@ impl AggregateUDFImpl for EncodedAggregate {
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         let encoding = self.encoding(args.return_field.data_type());
+        if encoding.is_for_doubles(args.return_field.data_type()) {
+            return self.function.state_fields(args);
+        }
         let fields: Vec<FieldRef> = args.input_fields.iter().map(|field| encoded_field(field, encoding)).collect();
         let return_field = encoded_field(&args.return_field, encoding);
         self.function.state_fields(StateFieldsArgs { return_field, input_fields: &fields, ..args })
@@ -239,8 +257,15 @@ impl AggregateUDFImpl for EncodedAggregate {
 
     fn create_groups_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
         let kind = args.return_field.data_type().clone();
-        let inner = self.with_encoded_types(args, AggregateUDF::create_groups_accumulator)?;
         let encoding = self.encoding(&kind);
+        if encoding.is_for_doubles(&kind) {
+            return Ok(if encoding == Encoding::NanFirst {
+                extreme_of_groups(f64::max)
+            } else {
+                extreme_of_groups(f64::min)
+            });
+        }
+        let inner = self.with_encoded_types(args, AggregateUDF::create_groups_accumulator)?;
         Ok(if encoding == Encoding::Same { inner } else { Box::new(EncodedAccumulator { inner, encoding, kind }) })
     }
 }
@@ -283,11 +308,15 @@ impl Accumulator for EncodedAccumulator<Box<dyn Accumulator>> {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        self.inner.state()
+        if self.encoding.is_for_doubles(&self.kind) { Ok(vec![self.evaluate()?]) } else { self.inner.state() }
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.inner.merge_batch(states)
+        if self.encoding.is_for_doubles(&self.kind) {
+            self.update_batch(states)
+        } else {
+            self.inner.merge_batch(states)
+        }
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
