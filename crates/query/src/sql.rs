@@ -9,6 +9,7 @@
 //! * `workarounds` repairs wrong answers of DataFusion and delta-rs, until a later version is right.
 //! * `functions` has the arithmetic operators and the comparison of floats.
 //! * `limits` refuses statements that are too large to plan.
+//! * `scan_conditions` removes the repeated conditions of a scan.
 //! * `footer_cache` keeps the footers of Parquet files between queries.
 //! * `spill_directory` holds the temporary files, and removes those of processes that were killed.
 //! * `cancellation` makes running queries stop when they are cancelled, and yield to others.
@@ -23,6 +24,7 @@ pub(crate) mod limits;
 mod memory_pool;
 pub(crate) mod parser_dialect;
 pub(crate) mod rewrite;
+mod scan_conditions;
 mod session;
 mod spill_directory;
 pub(crate) mod tables;

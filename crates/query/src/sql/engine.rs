@@ -22,6 +22,7 @@ use super::footer_cache::FooterCache;
 use super::functions::arithmetic::ArithmeticPlanner;
 use super::memory_pool::MeasuredPool;
 use super::rewrite::event_time_order::OrderEventTimes;
+use super::scan_conditions::DistinctScanConditions;
 use super::session::{Session, SqlExtension};
 use super::spill_directory::SpillDirectory;
 use super::tables::catalog::GroupCatalog;
@@ -195,6 +196,7 @@ fn template(
         .with_default_features()
         .with_config(config(settings))
         .with_runtime_env(Arc::clone(environment))
+        .with_physical_optimizer_rule(Arc::new(DistinctScanConditions))
         .with_query_planner(extension.query_planner());
     let mut template = workarounds::build_state(builder)?;
     // Adds Trino's functions that DataFusion lacks. Three are replaced: DataFusion's `sqrt` fails for negative numbers,

@@ -74,6 +74,17 @@ async fn the_marker_of_an_expiry_is_left_out_if_a_late_event_has_kept_its_record
 }
 
 #[tokio::test]
+async fn a_scan_must_evaluate_a_condition_once() {
+    let mut fixture = Fixture::new().await;
+    fixture.append("customers", vec![event(1, "a", 1, 0), event(2, "b", 5, 0)]).await;
+    let plan = fixture.sql(r#"EXPLAIN SELECT id FROM "customers$raw" WHERE age <> 12345"#).await.expect("a plan");
+    let plan = plan.concat().concat();
+    let (_, predicate) = plan.split_once(", predicate=").expect("a scan with a predicate");
+    let predicate = predicate.split(", ").next().unwrap_or_default();
+    assert_eq!(predicate.matches("12345").count(), 1, "{plan}");
+}
+
+#[tokio::test]
 async fn reverted_events_and_their_markers_are_left_out_whoever_rewrites_the_files() {
     let mut fixture = Fixture::new().await;
     let events = vec![event(1, "a", 1, 0), event(2, "a", 5, 0), event(2, "b", 5, 0), event(3, "a", 6, 0)];
