@@ -20,7 +20,7 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Emit
 type Statistic = fn(&Moments) -> Option<f64>;
 
 /// By DataFusion's names. The arguments are `y` and `x`, or a single one that stands for both.
-const STATISTICS: [(&str, Statistic); 13] = [
+const STATISTICS: [(&str, Statistic); 15] = [
     ("var_pop", |it| Some(it.xx / it.count)),
     ("var", |it| it.of_sample(it.xx)),
     ("stddev_pop", |it| Some((it.xx / it.count).sqrt())),
@@ -31,6 +31,8 @@ const STATISTICS: [(&str, Statistic); 13] = [
     ("regr_slope", Moments::slope),
     ("regr_intercept", |it| it.slope().map(|slope| it.mean_y - slope * it.mean_x)),
     ("regr_r2", |it| it.slope().map(|_| it.correlation().map_or(1.0, |r| r * r))),
+    ("regr_avgx", |it| Some(it.mean_x)),
+    ("regr_avgy", |it| Some(it.mean_y)),
     ("regr_sxx", |it| Some(it.xx)),
     ("regr_syy", |it| Some(it.yy)),
     ("regr_sxy", |it| Some(it.xy)),
@@ -75,8 +77,8 @@ impl Moments {
             let share = other.count / (self.count + other.count);
             let weight = self.count * share;
             self.count += other.count;
-            self.mean_x += dx * share;
-            self.mean_y += dy * share;
+            self.mean_x = merged_mean(self.mean_x, other.mean_x, share);
+            self.mean_y = merged_mean(self.mean_y, other.mean_y, share);
             self.xx += other.xx + dx * dx * weight;
             self.yy += other.yy + dy * dy * weight;
             self.xy += other.xy + dx * dy * weight;
@@ -96,6 +98,12 @@ impl Moments {
         let divisor = if product.is_normal() { product.sqrt() } else { self.xx.sqrt() * self.yy.sqrt() };
         (self.xx != 0.0 && self.yy != 0.0).then(|| (self.xy / divisor).clamp(-1.0, 1.0))
     }
+}
+
+/// `share` is that of the rows whose mean is `other`. An infinite mean stays infinite.
+fn merged_mean(mean: f64, other: f64, share: f64) -> f64 {
+    let difference = other - mean;
+    if difference.is_finite() { mean + difference * share } else { mean * (1.0 - share) + other * share }
 }
 
 /// The moments of each row of the arguments. A row with a null, or one that the filter rejects, has the count 0.
