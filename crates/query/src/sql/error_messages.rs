@@ -44,7 +44,7 @@ const OPERATORS: [(&str, &str); 6] = [
     ("granary_subscript", "[]"),
 ];
 /// Parts of messages about valid SQL that DataFusion lacks, and what to write instead.
-const ALTERNATIVES: [(&str, &str); 32] = [
+const ALTERNATIVES: [(&str, &str); 33] = [
     ("'+' cannot be applied to date, bigint", "write date_add('day', n, date)"),
     ("'-' cannot be applied to date, bigint", "write date_add('day', -n, date)"),
     ("'-' cannot be applied to date, integer", "write date_add('day', -n, date)"),
@@ -79,6 +79,7 @@ const ALTERNATIVES: [(&str, &str); 32] = [
     ("(DISTINCT) aggregations are not available", "aggregate a subquery with SELECT DISTINCT"),
     ("Cannot run range queries on datatype", "order by a number, such as seconds, or write a frame of ROWS"),
     ("Conflicting ordering requirements", "compute each order in a subquery of its own"),
+    ("Divide by zero", "write x / nullif(y, 0), because another condition may be evaluated later"),
     ("which would be ambiguous", "give the column another alias"),
 ];
 /// The longest message, in characters. Longer ones contain a plan or a list of signatures.
