@@ -9,6 +9,7 @@
 //! * `rewrite` translates the syntax, such as `VALUES 1, 2` or `TRY(x)`, and calls of functions that have other names
 //!   or arguments in DataFusion.
 //! * `functions` has the functions that DataFusion lacks or defines differently.
+//! * `nan_comparisons` makes NaN match nothing in `IN` and its relatives.
 //!
 //! Names are found without regard to case, and nulls are sorted last.
 
@@ -16,6 +17,7 @@ mod catalog;
 mod file_list;
 pub(crate) mod functions;
 mod json_lines;
+mod nan_comparisons;
 mod parquet_columns;
 mod rewrite;
 #[cfg(test)]
@@ -101,7 +103,10 @@ pub(crate) fn template(datafusion: &SessionState) -> SessionState {
     let mut planners: Vec<Arc<dyn ExprPlanner>> =
         vec![Arc::new(ArrayPlanner(Dialect::Trino)), Arc::new(ArithmeticPlanner::new(Dialect::Trino))];
     planners.extend(datafusion.expr_planners().iter().cloned());
-    let builder = SessionStateBuilder::new_from_existing(datafusion.clone()).with_config(config);
+    let mut rules = datafusion.analyzer().rules.clone();
+    rules.push(Arc::new(nan_comparisons::NanMatchesNothing));
+    let builder =
+        SessionStateBuilder::new_from_existing(datafusion.clone()).with_config(config).with_analyzer_rules(rules);
     let context = SessionContext::new_with_state(builder.with_expr_planners(planners).build());
     for function in all_functions() {
         context.register_udf(function.as_ref().clone());

@@ -13,7 +13,7 @@ DUCKDB_SETUP = [
 # * `1.5` is a decimal in DuckDB, and a double in Granary. The grammar writes `1.5e0`.
 # * A cast of a double to an integer rounds to even in DuckDB, rounds up in Trino's dialect, and truncates in the native one.
 # * A date plus an interval is a timestamp in DuckDB, and a date in Granary. The grammar casts the result.
-# * NaN equals itself in DuckDB, and nothing in Granary. Only queries that need no reference compute NaN.
+# * NaN equals itself in DuckDB, and `=` finds it equal to nothing in Granary. Only queries that need no reference compute NaN.
 # * The place of nulls in a sort differs by default, and so does `count_if` of no rows.
 # * In comparisons of rows, DuckDB takes null for a value. The grammar replaces these nulls.
 # * `array_to_string` of only nulls is null in DuckDB, and empty in Granary.

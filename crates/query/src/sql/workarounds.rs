@@ -34,7 +34,7 @@ mod fetch_first;
 pub(crate) mod file_statistics;
 mod filters_on_totals;
 mod float_join_keys;
-mod float_keys;
+pub(crate) mod float_keys;
 pub(crate) mod function_aliases;
 mod ignored_clauses;
 mod in_subqueries;

@@ -1,5 +1,5 @@
-//! Normalizes floats that are keys of `GROUP BY`, `PARTITION BY`, `DISTINCT` and `ORDER BY`, or that `nullif`, `CASE`, `IN` or a function of
-//! arrays compares.
+//! Normalizes floats that are keys of `GROUP BY`, `PARTITION BY`, `DISTINCT`, `ORDER BY` and set operations, or that `nullif`, `CASE`, `IN`,
+//! `ANY`, `IS DISTINCT FROM` or a function of arrays compares. That includes the floats inside of arrays, rows and maps.
 //!
 //! 0.0 and -0.0 are equal, and all NaNs should be. But DataFusion 55 compares the bits of floats in some plans. So
 //! `count(DISTINCT x)` could change when another aggregate was added to the query, and a NaN was sorted before or after
@@ -8,24 +8,26 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, ListArray};
+use arrow::array::{ArrayRef, AsArray, make_array};
 use arrow::datatypes::{DataType, FieldRef, Float32Type, Float64Type};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::utils::base_type;
-use datafusion::common::{DFSchema, Result, ScalarValue};
-use datafusion::logical_expr::expr::{InList, ScalarFunction};
+use datafusion::common::{DFSchema, NullEquality, Result, ScalarValue};
+use datafusion::logical_expr::expr::{InList, InSubquery, ScalarFunction, SetComparison};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{
-    Aggregate, Case, ColumnarValue, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, ReturnFieldArgs,
-    ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, SortExpr, Volatility, Window, cast,
+    Aggregate, BinaryExpr, Case, ColumnarValue, Distinct, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder,
+    Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, SortExpr, Subquery, Volatility,
+    Window, cast,
 };
 use datafusion::optimizer::AnalyzerRule;
 
-use crate::sql::rewrite::expressions::rewrite_expressions;
+use crate::sql::rewrite::expressions::{rewrite_expressions, with_same_name};
 
 /// The functions that compare the bits of their arguments.
-const COMPARING_FUNCTIONS: [&str; 14] = [
+const COMPARING_FUNCTIONS: [&str; 16] = [
+    "granary_arrays_equal",
+    "arrays_overlap",
     "nullif",
     "contains",
     "array_has",
@@ -42,18 +44,20 @@ const COMPARING_FUNCTIONS: [&str; 14] = [
     "array_union",
 ];
 
+const SUBQUERY_COLUMN: &str = "granary_compared";
+
 /// The analyzer rule.
 #[derive(Debug)]
 pub(crate) struct NormalizeFloatKeys(Arc<ScalarUDF>);
 
 impl NormalizeFloatKeys {
     pub(crate) fn new() -> Self {
-        Self(Arc::new(ScalarUDF::from(NormalizeFloat(Signature::any(1, Volatility::Immutable)))))
+        Self(Arc::new(normalizing_function(Nan::Highest)))
     }
 
-    /// Wraps a key in the function if it is a float.
+    /// Wraps a key in the function if it has floats.
     fn key(&self, expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
-        if !expr.get_type(schema).is_ok_and(|kind| is_double(&kind)) {
+        if !expr.get_type(schema).is_ok_and(|kind| has_floats(&kind)) {
             return Transformed::no(expr);
         }
         Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(Arc::clone(&self.0), vec![expr])))
@@ -84,7 +88,9 @@ impl NormalizeFloatKeys {
                 Expr::AggregateFunction(call) if call.params.distinct => self.keys(&mut call.params.args, schema),
                 // `approx_distinct` does not support floats.
                 Expr::AggregateFunction(call) if call.func.name() == "approx_distinct" => {
-                    let changed = self.keys(&mut call.params.args, schema);
+                    let is_float =
+                        call.params.args.iter().all(|arg| arg.get_type(schema).is_ok_and(|kind| kind.is_floating()));
+                    let changed = is_float && self.keys(&mut call.params.args, schema);
                     if changed {
                         call.params.args.iter_mut().for_each(|arg| *arg = cast(std::mem::take(arg), DataType::Utf8));
                     }
@@ -101,14 +107,26 @@ impl NormalizeFloatKeys {
         })
     }
 
-    /// Normalizes the floats, and arrays of floats, that an expression compares.
-    fn operands(&self, mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
+    /// Normalizes the floats that an expression compares.
+    fn operands(&self, mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         let operands: Vec<&mut Expr> = match &mut expr {
             Expr::ScalarFunction(call) => call.args.iter_mut().collect(),
             Expr::Case(Case { expr: Some(value), when_then_expr, .. }) => {
                 when_then_expr.iter_mut().map(|(when, _)| &mut **when).chain([&mut **value]).collect()
             }
             Expr::InList(InList { expr: value, list, .. }) => list.iter_mut().chain([&mut **value]).collect(),
+            Expr::InSubquery(InSubquery { expr: value, subquery, .. })
+            | Expr::SetComparison(SetComparison { expr: value, subquery, .. }) => {
+                apply_to_floats_of(subquery, &self.0)?;
+                vec![value]
+            }
+            // The other comparisons of plain floats are planned by `compare_floats`.
+            Expr::BinaryExpr(BinaryExpr { left, op, right })
+                if matches!(op, Operator::IsDistinctFrom | Operator::IsNotDistinctFrom)
+                    || left.get_type(schema).is_ok_and(|kind| kind.is_nested()) =>
+            {
+                vec![left, right]
+            }
             _ => Vec::new(),
         };
         let mut changed = false;
@@ -116,12 +134,12 @@ impl NormalizeFloatKeys {
             // A list of literals is faster than a list of calls.
             let is_normal =
                 matches!(operand, Expr::Literal(ScalarValue::Float64(Some(number)), _) if number.is_normal());
-            if !is_normal && operand.get_type(schema).is_ok_and(|kind| is_double(&base_type(&kind))) {
+            if !is_normal && operand.get_type(schema).is_ok_and(|kind| has_floats(&kind)) {
                 *operand = self.0.call(vec![std::mem::take(operand)]);
                 changed = true;
             }
         }
-        Transformed::new_transformed(expr, changed)
+        Ok(Transformed::new_transformed(expr, changed))
     }
 
     fn rewrite_node(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
@@ -130,10 +148,9 @@ impl NormalizeFloatKeys {
             LogicalPlan::Aggregate(Aggregate { input, mut group_expr, mut aggr_expr, schema, .. }) => {
                 let mut changed = false;
                 for group in &mut group_expr {
-                    let name = names.save(group);
-                    let key = self.key(std::mem::take(group), input.schema());
+                    let key = with_same_name(std::mem::take(group), &names, &|key| Ok(self.key(key, input.schema())))?;
                     changed |= key.transformed;
-                    *group = if key.transformed { name.restore(key.data) } else { key.data };
+                    *group = key.data;
                 }
                 changed |= self.all_nested_keys(&mut aggr_expr, input.schema(), &names)?;
                 Ok(if changed {
@@ -154,8 +171,16 @@ impl NormalizeFloatKeys {
                 let plan = LogicalPlan::Sort(sort);
                 Ok(if changed { Transformed::yes(plan) } else { Transformed::no(plan) })
             }
+            LogicalPlan::Join(mut join) if join.null_equality == NullEquality::NullEqualsNull => {
+                let mut changed = false;
+                for (left, right) in &mut join.on {
+                    changed |= self.keys(std::slice::from_mut(left), join.left.schema());
+                    changed |= self.keys(std::slice::from_mut(right), join.right.schema());
+                }
+                Ok(Transformed::new_transformed(LogicalPlan::Join(join), changed))
+            }
             LogicalPlan::Distinct(Distinct::All(input))
-                if input.schema().fields().iter().any(|field| is_double(field.data_type())) =>
+                if input.schema().fields().iter().any(|field| has_floats(field.data_type())) =>
             {
                 let columns = input.schema().columns().into_iter().map(|column| {
                     let key = self.key(Expr::Column(column.clone()), input.schema());
@@ -185,9 +210,12 @@ impl AnalyzerRule for NormalizeFloatKeys {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         let compares = |expr: &Expr| match expr {
             Expr::ScalarFunction(call) => COMPARING_FUNCTIONS.contains(&call.name()),
-            other => matches!(other, Expr::Case(Case { expr: Some(_), .. }) | Expr::InList(_)),
+            // Finding the types of long chains of operators would be slow.
+            Expr::BinaryExpr(it) => it.op.negate().is_some() && !matches!(*it.left, Expr::BinaryExpr(_)),
+            Expr::Case(case) => case.expr.is_some(),
+            other => matches!(other, Expr::InList(_) | Expr::InSubquery(_) | Expr::SetComparison(_)),
         };
-        let plan = rewrite_expressions(plan, &compares, &|expr, schema| Ok(self.operands(expr, schema)))?;
+        let plan = rewrite_expressions(plan, &compares, &|expr, schema| self.operands(expr, schema))?;
         Ok(plan.transform_up_with_subqueries(|plan| self.rewrite_node(plan))?.data)
     }
 
@@ -196,17 +224,55 @@ impl AnalyzerRule for NormalizeFloatKeys {
     }
 }
 
-fn is_double(kind: &DataType) -> bool {
-    matches!(kind, DataType::Float32 | DataType::Float64)
+/// Whether a type is that of floats, or has floats inside.
+pub(crate) fn has_floats(kind: &DataType) -> bool {
+    match kind {
+        DataType::List(item)
+        | DataType::LargeList(item)
+        | DataType::FixedSizeList(item, _)
+        | DataType::Map(item, _) => has_floats(item.data_type()),
+        DataType::Struct(fields) => fields.iter().any(|field| has_floats(field.data_type())),
+        other => matches!(other, DataType::Float32 | DataType::Float64),
+    }
+}
+
+/// Applies a function to the column of a subquery, if that column has floats.
+///
+/// # Errors
+/// When the function does not take the column.
+pub(crate) fn apply_to_floats_of(subquery: &mut Subquery, function: &ScalarUDF) -> Result<()> {
+    let (relation, field) = subquery.subquery.schema().qualified_field(0);
+    if has_floats(field.data_type()) {
+        let column = function.call(vec![Expr::Column((relation, field).into())]).alias(SUBQUERY_COLUMN);
+        subquery.subquery =
+            Arc::new(LogicalPlanBuilder::from(Arc::clone(&subquery.subquery)).project([column])?.build()?);
+    }
+    Ok(())
+}
+
+/// Where all NaNs are in Arrow's order of floats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Nan {
+    /// Above all numbers, which is the normal form.
+    Highest,
+    /// Below all numbers. Such a NaN is not equal to a NaN in the normal form.
+    Lowest,
 }
 
 /// The function that normalizes floats.
+pub(crate) fn normalizing_function(nan: Nan) -> ScalarUDF {
+    ScalarUDF::from(NormalizeFloat(Signature::any(1, Volatility::Immutable), nan))
+}
+
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct NormalizeFloat(Signature);
+struct NormalizeFloat(Signature, Nan);
 
 impl ScalarUDFImpl for NormalizeFloat {
     fn name(&self) -> &str {
-        "granary_normalize_float"
+        match self.1 {
+            Nan::Highest => "granary_normalize_float",
+            Nan::Lowest => "granary_lowest_nan",
+        }
     }
 
     fn signature(&self) -> &Signature {
@@ -223,29 +289,37 @@ impl ScalarUDFImpl for NormalizeFloat {
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         match &args.args[0] {
-            ColumnarValue::Array(values) => Ok(ColumnarValue::Array(normalize_floats(values))),
+            ColumnarValue::Array(values) => Ok(ColumnarValue::Array(normalize_floats(values, self.1)?)),
             ColumnarValue::Scalar(value) => {
-                ScalarValue::try_from_array(&normalize_floats(&value.to_array()?), 0).map(ColumnarValue::Scalar)
+                ScalarValue::try_from_array(&normalize_floats(&value.to_array()?, self.1)?, 0)
+                    .map(ColumnarValue::Scalar)
             }
         }
     }
 }
 
 /// Replaces -0.0 by 0.0, and each NaN by the same one. The sum of -0.0 and 0.0 is 0.0.
-fn normalize_floats(values: &ArrayRef) -> ArrayRef {
-    match values.data_type() {
+///
+/// # Errors
+/// None for valid arrays.
+pub(crate) fn normalize_floats(values: &ArrayRef, nan: Nan) -> Result<ArrayRef> {
+    let sign = if nan == Nan::Highest { 1.0_f32 } else { -1.0 };
+    Ok(match values.data_type() {
         DataType::Float64 => {
-            let one = |value: f64| if value.is_nan() { f64::NAN } else { value + 0.0 };
+            let one = |value: f64| if value.is_nan() { f64::NAN.copysign(sign.into()) } else { value + 0.0 };
             Arc::new(values.as_primitive::<Float64Type>().unary::<_, Float64Type>(one))
         }
         DataType::Float32 => {
-            let one = |value: f32| if value.is_nan() { f32::NAN } else { value + 0.0 };
+            let one = |value: f32| if value.is_nan() { f32::NAN.copysign(sign) } else { value + 0.0 };
             Arc::new(values.as_primitive::<Float32Type>().unary::<_, Float32Type>(one))
         }
-        DataType::List(_) => {
-            let (element, offsets, values, nulls) = values.as_list::<i32>().clone().into_parts();
-            Arc::new(ListArray::new(element, offsets, normalize_floats(&values), nulls))
+        kind if has_floats(kind) => {
+            let data = values.to_data();
+            let children =
+                data.child_data().iter().map(|child| Ok(normalize_floats(&make_array(child.clone()), nan)?.to_data()));
+            let children = children.collect::<Result<_>>()?;
+            make_array(data.into_builder().child_data(children).build()?)
         }
         _ => Arc::clone(values),
-    }
+    })
 }

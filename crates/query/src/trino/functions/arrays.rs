@@ -20,6 +20,7 @@ use datafusion::logical_expr::ScalarUDF;
 use datafusion::logical_expr::binary::comparison_coercion;
 
 use super::udf::{function, integers, invalid_argument, is_text, strict_cast, texts, unsupported_types};
+use crate::sql::workarounds::float_keys::{Nan, normalize_floats};
 
 /// The function for `x[i]` and `m[k]`. Unlike `element_at`, it fails if there is no such element.
 pub(crate) const SUBSCRIPT: &str = "granary_subscript";
@@ -284,7 +285,7 @@ fn values_of_keys(maps: &MapArray, wanted: &ArrayRef, strict: bool) -> Result<Ar
     let kind = common_type(maps.keys().data_type(), wanted.data_type())
         .ok_or_else(|| unsupported_types("element_at", &[maps.data_type().clone(), wanted.data_type().clone()]))?;
     let (keys, wanted) = (strict_cast(maps.keys(), &kind)?, strict_cast(wanted, &kind)?);
-    let compare = comparator(&keys, &wanted)?;
+    let compare = comparator(&normalize_floats(&keys, Nan::Highest)?, &normalize_floats(&wanted, Nan::Highest)?)?;
     let found = ranges(maps.offsets()).enumerate().map(|(row, (from, to))| {
         if maps.is_null(row) || wanted.is_null(row) {
             return Ok(None);
@@ -438,7 +439,7 @@ struct Groups {
 /// Groups the elements of each row by their keys, in order of occurrence. Elements without a key are ignored.
 fn group_by_key(lists: &ListArray, keys: &ArrayRef) -> Result<Groups> {
     let rows = arrow::row::RowConverter::new(vec![arrow::row::SortField::new(keys.data_type().clone())])?
-        .convert_columns(&[Arc::clone(keys)])?;
+        .convert_columns(&[normalize_floats(keys, Nan::Highest)?])?;
     let mut found = Groups { keys: Vec::new(), members: Vec::new(), lengths: Vec::new() };
     for (row, (from, to)) in ranges(lists.offsets()).enumerate() {
         let before = found.keys.len();
