@@ -144,6 +144,19 @@ impl OfflineTable {
         })
     }
 
+    /// The number of external files that the next scans will import. Reads them, and changes nothing. Counts at most 1,000.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`], [`Error::Table`].
+    pub fn count_waiting_files(&self) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let mut scan = self.scan_directory(&RejectedFiles::default()).await?;
+            self.take_unchanged(&mut scan).await?;
+            let (files, _) = self.check_candidates(&mut scan).await?;
+            Ok(files.len() as u64 + scan.waiting)
+        })
+    }
+
     /// Checks that queries of the loaded version read each imported row as it was imported. Looks up all imported files.
     ///
     /// # Errors

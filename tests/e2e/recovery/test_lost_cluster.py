@@ -3,6 +3,7 @@
 import datetime
 import io
 import json
+import pathlib
 import re
 import shutil
 import textwrap
@@ -186,6 +187,12 @@ def test_a_copy_of_the_warehouse_is_refused_unless_it_was_made_after_the_move(lo
     wait_until(lambda: "another warehouse" in status(cluster), 30, "the problem in the status")
 
     first = cluster.query.client(cluster.admin)
+    table = pathlib.Path(first.call("OfflineStatus", feature_group="people")["tables"][0]["location"].removeprefix("file://"))
+    with paused(*cluster.of("compactor")):
+        for name in ["z-wrong.parquet", "a-correction.parquet"]:
+            polars.DataFrame({"id": [90], "at": [TIME]}).write_parquet(table / name)
+        assert "files=2" in peer.granary("offline", "move-warehouse", copy.as_uri(), *flags, code=None)
+    wait_until(lambda: '"n":2' in first.granary("sql", "SELECT count(*) AS n FROM people WHERE id = 90", "--output=json"), 30, "the import")
     with open_load(first, first, "people") as load, paused(cluster.query):
         peer.granary("offline", "move-warehouse", copy.as_uri(), *flags)
 

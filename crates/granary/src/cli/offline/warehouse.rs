@@ -71,6 +71,7 @@ impl WarehouseCommand<'_> {
             if old_token < recorded.token {
                 return Err(Error::invalid("the old warehouse is itself an incomplete or outdated copy").into());
             }
+            check_no_files_wait(&warehouse, &catalog).await?;
             let token = next_token(old_token);
             self.record(&catalog, &new, token, Vec::new()).await?;
             token
@@ -133,6 +134,23 @@ impl WarehouseCommand<'_> {
             SetWarehouse { location: location.to_owned(), previous, token, restored_groups, ..SetWarehouse::default() };
         Ok(set_warehouse(self.runtime, &nodes, change).await?)
     }
+}
+
+/// Of two external files that wait for their import, the later one wins. A copy changes the times that tell which is the later one.
+async fn check_no_files_wait(warehouse: &Warehouse, catalog: &CatalogView) -> Result<(), Error> {
+    for group in catalog.groups().filter(|group| group.offline.is_some()) {
+        let Some(table) = warehouse.existing_table(group).await.map_err(typed)? else { continue };
+        let files = table.count_waiting_files().await.map_err(typed)?;
+        if files > 1 {
+            let message = format!(
+                "external files wait for their import, and a copy would lose their order: repeat the command after the compactor's \
+                 next scan: feature_group={} files={files}",
+                group.name
+            );
+            return Err(Error::new(ErrorKind::Conflict, message));
+        }
+    }
+    Ok(())
 }
 
 /// The groups that have left the catalog, but of which the warehouse has a table or statistics. The catalogs that are stored in
