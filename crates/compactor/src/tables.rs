@@ -89,7 +89,12 @@ impl FailingTables {
         let (name, reason) = (&group.name, with_causes(error));
         let is_data_loss = matches!(
             error,
-            Error::DataLoss { .. } | Error::Table { source: granary_offline_store::Error::ChangesLost { .. }, .. }
+            Error::DataLoss { .. }
+                | Error::Table {
+                    source: granary_offline_store::Error::ChangesLost { .. }
+                        | granary_offline_store::Error::CommitsReplaced { .. },
+                    ..
+                }
         );
         let mut failing = self.tables.lock();
         if failing.get(&group.id).is_some_and(|known| known.is_data_loss == is_data_loss) {

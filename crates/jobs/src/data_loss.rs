@@ -45,20 +45,30 @@ impl Context {
         Box::pin(async move {
             let group = self.query.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
             let (_, moves) = self.find_lost_events(&group).await?;
-            let has_lost_loads = match self.warehouse.check_witness(&group, None).await {
-                Err(granary_offline_store::Error::ChangesLost { .. }) => true,
-                checked => checked.map(|()| false)?,
+            let (has_lost_loads, has_replaced_commits) = match self.warehouse.check_witness(&group, None).await {
+                Err(granary_offline_store::Error::CommitsReplaced { .. }) => (true, true),
+                Err(granary_offline_store::Error::ChangesLost { .. }) => (true, false),
+                checked => checked.map(|()| (false, false))?,
             };
             let accepted = !request.dry_run && (has_lost_loads || !moves.is_empty());
             if accepted {
-                let details =
-                    json!({ "accept_data_loss": true, "lost_streams": moves.len(), "has_lost_loads": has_lost_loads });
+                let details = json!({
+                    "accept_data_loss": true,
+                    "lost_streams": moves.len(),
+                    "has_lost_loads": has_lost_loads,
+                    "has_replaced_commits": has_replaced_commits,
+                });
                 let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
                 audit.finish(self.skip_lost_history(&group, &moves).await.map_err(ApiError::from))?;
             }
             let lost =
                 |it: &OffsetMove| LostEvents { stream: it.stream.to_string(), after: it.expected, until: it.new };
-            Ok(AcceptDataLossResponse { accepted, lost: moves.iter().map(lost).collect(), has_lost_loads })
+            Ok(AcceptDataLossResponse {
+                accepted,
+                lost: moves.iter().map(lost).collect(),
+                has_lost_loads,
+                has_replaced_commits,
+            })
         })
     }
 

@@ -248,6 +248,14 @@ pub enum Error {
         /// The name of the feature group.
         group: String,
     },
+    /// A backup was copied over the table, and has replaced commits in the middle of its log.
+    #[error(
+        "the table of {group} has lost acknowledged commits, which another copy has replaced: restore it exactly, or see `granary offline accept-data-loss`"
+    )]
+    CommitsReplaced {
+        /// The name of the feature group.
+        group: String,
+    },
     /// The table was deleted, truncated or replaced by an older copy, and lacks events that the shards have trimmed.
     #[error("the table of {group} has lost acknowledged events: restore it, or see `granary offline accept-data-loss`")]
     EventsLost {
@@ -294,7 +302,7 @@ impl Error {
             Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
                 ErrorKind::Conflict
             }
-            Self::ChangesLost { .. } | Self::EventsLost { .. } => ErrorKind::Corrupt,
+            Self::ChangesLost { .. } | Self::CommitsReplaced { .. } | Self::EventsLost { .. } => ErrorKind::Corrupt,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,
             Self::TableMismatch { .. } | Self::Arrow(_) | Self::Parquet(_) | Self::TaskDied => ErrorKind::Internal,
         }

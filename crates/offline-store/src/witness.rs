@@ -55,7 +55,11 @@ impl OfflineTable {
         })
     }
 
-    pub(crate) fn loss_accepted_at_ms(&self) -> Result<Option<u64>, Error> {
+    /// When a loss of this table's history was last accepted, in milliseconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn loss_accepted_at_ms(&self) -> Result<Option<u64>, Error> {
         Ok(self.delta.snapshot()?.metadata().configuration().get(LOSS_PROPERTY).and_then(|text| text.parse().ok()))
     }
 
@@ -80,7 +84,7 @@ impl Warehouse {
     /// was replaced. `table` may be any version of it.
     ///
     /// # Errors
-    /// [`Error::ChangesLost`], [`Error::ObjectStore`], [`Error::Table`].
+    /// [`Error::ChangesLost`], [`Error::CommitsReplaced`], [`Error::ObjectStore`], [`Error::Table`].
     pub fn check_witness<'a>(
         &'a self,
         group: &'a FeatureGroup,
@@ -102,6 +106,9 @@ impl Warehouse {
             }
             match self.existing_table(group).await? {
                 Some(newest) if is_intact(&newest).await? => Ok(()),
+                Some(newest) if newest.has_replaced_commit().await? => {
+                    Err(Error::CommitsReplaced { group: group.name.clone() })
+                }
                 None if changed_at_us == 0 => Ok(()),
                 _ => Err(Error::ChangesLost { group: group.name.clone() }),
             }

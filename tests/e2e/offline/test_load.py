@@ -322,3 +322,21 @@ def test_event_times_in_floats_of_32_bits_are_refused(server, name, tmp_path):
     for command in [["load", name], ["ingest", "--group", name]]:
         done = server.run(*command, narrow)
         assert done.returncode == 2 and "may have lost digits" in done.stdout + done.stderr, done
+
+
+def test_accepting_replaced_commits_says_that_puts_are_lost_and_which_sets(server, name):
+    create_group(server, name)
+    for n in range(3):
+        server.granary("put", name, f"id=r{n}", f"at={TIME}", f"n={n}")
+        server.rows("sql", "--wait", f'SELECT count(*) FROM "{name}"')
+    server.rows("training-set", "--spine", "SELECT 'r1' AS id, now() AS cut", "--cut-off=cut", f"--with={name}:n", f"--name={name}")
+    # The commit of another copy has another random number.
+    commit = Books(server, name).directory / "data" / "_delta_log" / f"{1:020}.json"
+    actions = [json.loads(line) for line in commit.read_text().splitlines()]
+    next(it["txn"] for it in actions if it.get("txn", {}).get("appId") == "granary.log.1")["version"] ^= 1
+    commit.write_text("\n".join(map(json.dumps, actions)))
+    shown = subprocess.run([binary(), "offline", "accept-data-loss", name, f"--endpoint={server.endpoint}"], capture_output=True, text=True)
+    assert "their rows are lost, also those of puts" in shown.stdout
+    assert server.granary("offline", "accept-data-loss", name, "--yes")["has_replaced_commits"]
+    (listed,) = [it for it in server.granary("training-set", "list")["training_sets"] if it["name"] == name]
+    assert "has lost the version" in listed["lost_because"]

@@ -80,7 +80,7 @@ async fn a_commit_of_another_copy_in_the_middle_of_the_log_is_a_loss_until_it_is
     let commit = copy.delta().object_store().get(&path).await.expect("a commit").bytes().await.expect("its bytes");
     table.delta().object_store().put(&path, commit.into()).await.expect("a put");
     flush(&mut warehouse.table(&group()).await.expect("a table"), 6).await;
-    assert!(matches!(warehouse.check_witness(&group(), None).await, Err(Error::ChangesLost { .. })));
+    assert!(matches!(warehouse.check_witness(&group(), None).await, Err(Error::CommitsReplaced { .. })));
     warehouse.accept_lost_changes(&group()).await.expect("a commit");
     warehouse.check_witness(&group(), None).await.expect("an accepted loss");
 

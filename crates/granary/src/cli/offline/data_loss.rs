@@ -6,6 +6,9 @@ use granary_proto::v1::{AcceptDataLossRequest, AcceptDataLossResponse, LostEvent
 use crate::cli::Context;
 use crate::output;
 
+const REPLACED_COMMITS: &str = "a backup was copied over the table, and has replaced commits: their rows are lost, also those of puts, \
+                                and cannot be listed; the table has the backup's rows instead";
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The compactor does not write to a table that was deleted, truncated, or replaced by an older copy; `granary status`
@@ -33,7 +36,7 @@ pub(super) async fn run(
 }
 
 fn text(group: &str, response: &AcceptDataLossResponse) -> String {
-    let AcceptDataLossResponse { accepted, ref lost, has_lost_loads } = *response;
+    let AcceptDataLossResponse { accepted, ref lost, has_lost_loads, has_replaced_commits } = *response;
     let loads = match (has_lost_loads, accepted) {
         (false, _) => String::new(),
         (true, false) => {
@@ -43,6 +46,7 @@ fn text(group: &str, response: &AcceptDataLossResponse) -> String {
             format!("{group}: accepted the loss: repeat the loads (with --again), purges and reverts since the copy\n")
         }
     };
+    let loads = if has_replaced_commits { format!("{group}: {REPLACED_COMMITS}\n{loads}") } else { loads };
     if lost.is_empty() {
         return if has_lost_loads {
             loads

@@ -474,7 +474,13 @@ fn versions_of(set: &SavedTrainingSet, table: &OfflineTable) -> Vec<u64> {
 async fn has_lost_version(set: &SavedTrainingSet, table: &OfflineTable) -> Result<bool, Error> {
     let Some(version) = versions_of(set, table).into_iter().max() else { return Ok(false) };
     let times = table.read_version(version).await?.zip(set.version_times_us.get(&table.group().id.0));
-    Ok(version > table.version() || times.is_some_and(|(commit, saved)| commit.committed_at_micros != *saved))
+    if version > table.version() || times.is_some_and(|(commit, saved)| commit.committed_at_micros != *saved) {
+        return Ok(true);
+    }
+    // Loading a version takes long, so only a table that has lost history is searched for replaced commits.
+    let is_replaced = |read| matches!(read, Err(granary_offline_store::Error::VersionReplaced { .. }));
+    Ok(table.loss_accepted_at_ms()?.is_some()
+        && is_replaced(table.as_of(granary_offline_store::AsOf::Version(version)).await))
 }
 
 fn principal_of(caller: &Caller) -> &str {
