@@ -1,7 +1,7 @@
 //! The Delta table of one feature group: opening, creating, adding columns, reading offsets, and the snapshot for
 //! readers.
 
-pub(crate) mod ancestors;
+mod ancestors;
 pub(crate) mod checksum;
 pub(crate) mod commit;
 pub(crate) mod file_tags;

@@ -7,6 +7,7 @@ use deltalake_core::kernel::{Action, Transaction};
 use deltalake_core::logstore::get_actions;
 
 use crate::table::transactions::Transactions;
+use crate::time_travel::Ancestry;
 use crate::{Error, OfflineTable};
 
 const APPLICATION_PREFIX: &str = "granary.log.ancestor.";
@@ -25,17 +26,6 @@ impl Link {
     fn version(self) -> u64 {
         (self.0 >> RANDOM_BITS).cast_unsigned()
     }
-}
-
-/// What the log says about an earlier version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ancestry {
-    /// The later commits were made on this version.
-    Proven,
-    /// A commit of this version, or a commit that the proof needs, is from another copy of the table.
-    Replaced,
-    /// A commit that the proof needs has left the log.
-    Expired,
 }
 
 fn application(level: u32) -> String {
