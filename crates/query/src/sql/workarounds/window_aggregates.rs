@@ -12,9 +12,9 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef};
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::compute::concat;
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::{DataType, FieldRef, Float64Type};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Result, ScalarValue, internal_err};
@@ -96,9 +96,13 @@ impl AggregateUDFImpl for WindowAggregate {
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let is_exact = !args.return_field.data_type().is_floating();
+        let has_doubles = matches!(args.expr_fields, [field] if *field.data_type() == DataType::Float64);
         match self.name() {
             "count" | "min" | "max" => self.0.create_sliding_accumulator(args),
             "sum" if is_exact && !args.is_distinct => self.0.create_sliding_accumulator(args),
+            name @ ("sum" | "avg") if has_doubles && !args.is_distinct => {
+                Ok(Box::new(MovingSum { is_average: name == "avg", ..MovingSum::default() }))
+            }
             name if !args.is_distinct && MERGEABLE.iter().any(|prefix| name.starts_with(prefix)) => {
                 Ok(Box::new(TwoStacks::new(factory(&self.0, &args))?))
             }
@@ -276,5 +280,68 @@ impl Accumulator for TwoStacks {
     fn size(&self) -> usize {
         let states = self.older.iter().flatten().map(ScalarValue::size).sum::<usize>();
         size_of_val(self) + self.newer.size() + states + self.rows.len() * size_of::<Vec<ArrayRef>>()
+    }
+}
+
+/// [`TwoStacks`] for `sum` and `avg` of doubles, the most common moving aggregates, without an allocation for each row.
+#[derive(Debug, Default)]
+struct MovingSum {
+    is_average: bool,
+    /// For each older row, the sum and the number of the values in this row and in the later older rows.
+    older: Vec<(f64, u64)>,
+    newer: (f64, u64),
+    rows: Vec<Option<f64>>,
+}
+
+/// Adds a row to a sum and to its number of values.
+fn add((sum, count): (f64, u64), row: Option<f64>) -> (f64, u64) {
+    row.map_or((sum, count), |value| (sum + value, count + 1))
+}
+
+impl Accumulator for MovingSum {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for row in values[0].as_primitive::<Float64Type>() {
+            self.newer = add(self.newer, row);
+            self.rows.push(row);
+        }
+        Ok(())
+    }
+
+    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        for _ in 0..row_count(values) {
+            if self.older.is_empty() {
+                let mut sum = Default::default();
+                for row in self.rows.drain(..).rev() {
+                    sum = add(sum, row);
+                    self.older.push(sum);
+                }
+                self.newer = Default::default();
+            }
+            self.older.pop();
+        }
+        Ok(())
+    }
+
+    fn supports_retract_batch(&self) -> bool {
+        true
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let older = self.older.last().copied().unwrap_or_default();
+        let (sum, count) = (older.0 + self.newer.0, older.1 + self.newer.1);
+        let divisor = if self.is_average { count as f64 } else { 1.0 };
+        Ok(ScalarValue::Float64((count > 0).then_some(sum / divisor)))
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        internal_err!("a moving aggregate has no mergeable state")
+    }
+
+    fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
+        internal_err!("a moving aggregate has no mergeable state")
+    }
+
+    fn size(&self) -> usize {
+        size_of_val(self) + size_of_val(self.older.as_slice()) + size_of_val(self.rows.as_slice())
     }
 }
