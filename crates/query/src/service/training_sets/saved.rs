@@ -478,9 +478,15 @@ async fn has_lost_version(set: &SavedTrainingSet, table: &OfflineTable) -> Resul
         return Ok(true);
     }
     // Loading a version takes long, so only a table that has lost history is searched for replaced commits.
-    let is_replaced = |read| matches!(read, Err(granary_offline_store::Error::VersionReplaced { .. }));
-    Ok(table.loss_accepted_at_ms()?.is_some()
-        && is_replaced(table.as_of(granary_offline_store::AsOf::Version(version)).await))
+    if table.loss_accepted_at_ms()?.is_none() {
+        return Ok(false);
+    }
+    match table.as_of(granary_offline_store::AsOf::Version(version)).await {
+        Err(granary_offline_store::Error::VersionReplaced { .. }) => Ok(true),
+        // A version that has left the log, or that lacks a file, has reasons of its own.
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(false),
+    }
 }
 
 fn principal_of(caller: &Caller) -> &str {
