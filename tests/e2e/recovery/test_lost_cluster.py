@@ -189,6 +189,10 @@ def test_a_copy_of_the_warehouse_is_refused_unless_it_was_made_after_the_move(lo
     first = cluster.query.client(cluster.admin)
     table = pathlib.Path(first.call("OfflineStatus", feature_group="people")["tables"][0]["location"].removeprefix("file://"))
     with paused(*cluster.of("compactor")):
+        damaged = table / "_delta_log" / f"{max(int(it.stem) for it in table.glob('_delta_log/*.json')) + 2:020}.json"
+        damaged.write_text("no commit")
+        assert "table" in peer.granary("offline", "move-warehouse", copy.as_uri(), *flags, code=None), "its files may wait"
+        damaged.unlink()
         for name in ["z-wrong.parquet", "a-correction.parquet"]:
             polars.DataFrame({"id": [90], "at": [TIME]}).write_parquet(table / name)
         assert "files=2" in peer.granary("offline", "move-warehouse", copy.as_uri(), *flags, code=None)
