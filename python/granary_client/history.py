@@ -20,16 +20,19 @@ class DataLoss:
     Attributes:
         lost_events: For each change log with lost events, by its name in the column `granary_stream`: the sequence numbers
             among which they are. Events of other groups have numbers in that range too.
-        has_lost_loads: The table lacks a load, an import, a purge or a change of its retention.
+        has_lost_loads: The table lacks a load, an import, a purge, a change of its retention or a commit of another program.
         accepted: The call has accepted the loss. False for a dry run, and if nothing is missing.
         has_replaced_commits: A backup that was copied over the table has replaced commits. Their rows are lost, also those of
             puts, although `lost_events` cannot name them. The table has the rows of the backup's commits instead.
+        has_waiting_files: External files are imported as new files once the loss is accepted. They win over all rows of the table,
+            and over each other by their modification times, which a restore may have changed.
     """
 
     lost_events: dict[str, range]
     has_lost_loads: bool
     accepted: bool
     has_replaced_commits: bool = False
+    has_waiting_files: bool = False
 
 
 def set_retention(group: str, retention: dt.timedelta | None, history_reloaded: bool) -> Call[dt.datetime | None]:
@@ -54,4 +57,4 @@ def accept_data_loss(group: str, dry_run: bool) -> Call[DataLoss]:
 
 def _parse_loss(response: wire.AcceptDataLossResponse) -> DataLoss:
     events = {lost.stream: range(lost.after + 1, lost.until + 1) for lost in response.lost}
-    return DataLoss(events, response.has_lost_loads, response.accepted, response.has_replaced_commits)
+    return DataLoss(events, response.has_lost_loads, response.accepted, response.has_replaced_commits, response.has_waiting_files)

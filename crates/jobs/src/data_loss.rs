@@ -44,13 +44,15 @@ impl Context {
     ) -> BoxFuture<'static, Result<AcceptDataLossResponse, Error>> {
         Box::pin(async move {
             let group = self.query.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
-            let (_, moves) = self.find_lost_events(&group).await?;
+            let (table, moves) = self.find_lost_events(&group).await?;
             let (has_lost_loads, has_replaced_commits) = match self.warehouse.check_witness(&group, None).await {
                 Err(granary_offline_store::Error::CommitsReplaced { .. }) => (true, true),
                 Err(granary_offline_store::Error::ChangesLost { .. }) => (true, false),
                 checked => checked.map(|()| (false, false))?,
             };
-            let accepted = !request.dry_run && (has_lost_loads || !moves.is_empty());
+            let has_loss = has_lost_loads || !moves.is_empty();
+            let has_waiting_files = has_loss && self.warehouse.imports_files_after_loss(&group, table.as_ref()).await?;
+            let accepted = !request.dry_run && has_loss;
             if accepted {
                 let details = json!({
                     "accept_data_loss": true,
@@ -68,6 +70,7 @@ impl Context {
                 lost: moves.iter().map(lost).collect(),
                 has_lost_loads,
                 has_replaced_commits,
+                has_waiting_files,
             })
         })
     }

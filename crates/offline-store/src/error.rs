@@ -242,7 +242,7 @@ pub enum Error {
     },
     /// The table was deleted or replaced by an older copy, and lacks a change that no shard knows of.
     #[error(
-        "the table of {group} has lost acknowledged loads, imports, purges or settings: restore it, or see `granary offline accept-data-loss`"
+        "the table of {group} has lost acknowledged loads, imports, purges or settings, or commits of other programs: restore it, or see `granary offline accept-data-loss`"
     )]
     ChangesLost {
         /// The name of the feature group.

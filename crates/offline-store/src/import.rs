@@ -30,7 +30,7 @@ use deltalake_core::kernel::{Action, Add, LogicalFileView, Remove};
 use deltalake_core::protocol::DeltaOperation;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use granary_types::WriteStamp;
+use granary_types::{FeatureGroup, WriteStamp};
 use object_store::ObjectMeta;
 
 use self::check_file::{ExternalFile, check_file};
@@ -44,7 +44,8 @@ use self::scan::{FileVersion, ScanResult, TOO_OLD, file_version};
 use crate::parquet_reader::ReadError;
 use crate::table::append_operation;
 use crate::table::file_tags::FileTags;
-use crate::{Error, OfflineTable};
+use crate::table::layout::{is_granary_file_name, name_of};
+use crate::{Error, OfflineTable, Warehouse};
 
 /// The number of files that are read at the same time: two columns of a row group of each.
 const FILES_IN_FLIGHT: usize = 4;
@@ -71,6 +72,9 @@ pub struct RejectedFiles {
 
 /// Imported files by path, as the log describes them and as they were listed.
 type UnchangedFiles = BTreeMap<String, (CommittedFile, ObjectMeta)>;
+
+/// The paths of refused files, with the reasons.
+type Refusals = Vec<(String, String)>;
 
 /// The result of one scan of a table's directory.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -126,6 +130,9 @@ impl OfflineTable {
             if let Err(error) = self.rewrite_mixed_files().await {
                 tracing::warn!(%error, table = %self.url(), "copy imported rows that another program has rewritten");
             }
+            if let Err(error) = self.witness_other_writers().await {
+                tracing::warn!(%error, table = %self.url(), "note the commits of other programs");
+            }
             if let Err(error) = self.backfill_statistics().await {
                 tracing::warn!(%error, table = %self.url(), "backfill statistics of the table's files");
             }
@@ -149,11 +156,16 @@ impl OfflineTable {
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Table`].
     pub fn count_waiting_files(&self) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move { Ok(self.preview_import().await?.0) })
+    }
+
+    /// The number of files that wait, and the paths of the files that would be refused, with the reasons.
+    fn preview_import(&self) -> BoxFuture<'_, Result<(u64, Refusals), Error>> {
         Box::pin(async move {
             let mut scan = self.scan_directory(&RejectedFiles::default()).await?;
             self.take_unchanged(&mut scan).await?;
-            let (files, _) = self.check_candidates(&mut scan).await?;
-            Ok(files.len() as u64 + scan.waiting)
+            let (files, refused) = self.check_candidates(&mut scan).await?;
+            Ok((files.len() as u64 + scan.waiting, refused))
         })
     }
 
@@ -248,10 +260,7 @@ impl OfflineTable {
 
     /// Reads the candidates of a scan. Returns those that can be imported, and paths and reasons of those that are
     /// refused.
-    async fn check_candidates(
-        &self,
-        scan: &mut ScanResult,
-    ) -> Result<(Vec<ExternalFile>, Vec<(String, String)>), Error> {
+    async fn check_candidates(&self, scan: &mut ScanResult) -> Result<(Vec<ExternalFile>, Refusals), Error> {
         let (store, group) = (self.delta.object_store(), self.group.clone());
         let times = TimeLimits {
             now_us: i64::try_from(self.now_ms().saturating_mul(1_000)).unwrap_or(i64::MAX),
@@ -378,6 +387,24 @@ impl OfflineTable {
 
     fn now_ms(&self) -> u64 {
         self.warehouse.runtime().now_millis()
+    }
+}
+
+impl Warehouse {
+    /// Whether external files will be imported when the loss of a table's history is accepted. `table` is `None` if its log is gone.
+    ///
+    /// # Errors
+    /// The errors of [`Self::has_files`], and [`Error::Table`].
+    pub async fn imports_files_after_loss(
+        &self,
+        group: &FeatureGroup,
+        table: Option<&OfflineTable>,
+    ) -> Result<bool, Error> {
+        let Some(table) = table else {
+            return self.has_file(group, |path| is_data_file(path) && !is_granary_file_name(name_of(path))).await;
+        };
+        let (waiting, refused) = table.preview_import().await?;
+        Ok(waiting > 0 || refused.iter().any(|(_, reason)| reason == IMPORTED_BEFORE))
     }
 }
 

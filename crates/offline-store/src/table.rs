@@ -314,6 +314,7 @@ impl OfflineTable {
         operation: DeltaOperation,
     ) -> Result<(), Error> {
         let accepts_loss = matches!(&operation, DeltaOperation::SetTableProperties { properties } if properties.contains_key(checksum::LOSS_PROPERTY));
+        actions.extend(self.unwitnessed_action(&actions).await?);
         actions.extend(self.checksum_actions(accepts_loss).await?);
         match self.commit_on_loaded(commit_properties(), actions, operation).await {
             Err(error) if !is_conflict(&error) => Err(error.into()),

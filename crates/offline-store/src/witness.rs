@@ -1,8 +1,11 @@
-//! Notices a table that was deleted or replaced by a copy, and so lacks a load, an import, an erasure or its retention.
+//! Notices a table that was deleted or replaced by a copy, and so lacks a load, an import, an erasure, its retention
+//! or a commit of another program.
 //!
 //! No shard knows of these changes. So each of their commits sets an application transaction to the time, and that time is then
 //! noted outside of the table: at once in the warehouse, and then in the catalog, which a restore of the warehouse does not
 //! take back. A copy that was made before the change has an earlier time, whatever else it has.
+//!
+//! A commit of another program, such as its `DELETE`, cannot set that time. The next scan for external files sets the time instead.
 
 use std::time::Duration;
 
@@ -14,11 +17,14 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
+use crate::table::append_operation;
 use crate::table::checksum::LOSS_PROPERTY;
 use crate::{Error, OfflineTable, Warehouse};
 
 /// The application transaction whose version is the time of the last change, in microseconds since the Unix epoch.
 const TRANSACTION: &str = "granary.changedAt";
+/// The application transaction that is 1 if another program has made a commit since that time.
+const UNWITNESSED: &str = "granary.log.unwitnessed";
 
 /// A [`TableWitness`] as an object in the warehouse.
 #[derive(Debug, Serialize, Deserialize)]
@@ -42,6 +48,31 @@ impl OfflineTable {
             tracing::warn!(%error, table = %self.url(), "note the change outside of the table");
         }
         Ok(())
+    }
+
+    /// Makes a witnessed commit if another program has made a commit since the last.
+    pub(crate) async fn witness_other_writers(&mut self) -> Result<(), Error> {
+        let attempts = self.warehouse.settings().commit_attempts_max;
+        for _ in 0..attempts {
+            if !self.has_unwitnessed_commit().await? {
+                return Ok(());
+            }
+            self.warehouse.check_witness(&self.group, Some(self)).await?;
+            self.try_commit_witnessed(Vec::new(), append_operation()).await?;
+        }
+        Err(Error::Busy { attempts })
+    }
+
+    /// What the next commit, which has these actions, must record about the commits of other programs. A flush cannot set the time
+    /// itself, because it has not checked the witness, and a new time would hide a loss.
+    pub(crate) async fn unwitnessed_action(&self, actions: &[Action]) -> Result<Option<Action>, Error> {
+        let is_witnessed = actions.iter().any(|action| matches!(action, Action::Txn(it) if it.app_id == TRANSACTION));
+        let action = Action::Txn(Transaction::new(UNWITNESSED, i64::from(!is_witnessed)));
+        Ok(self.has_unwitnessed_commit().await?.then_some(action))
+    }
+
+    async fn has_unwitnessed_commit(&self) -> Result<bool, Error> {
+        Ok(self.transaction_version(UNWITNESSED).await? == Some(1) || !self.is_own_commit().await?)
     }
 
     /// The last change up to the loaded version that no shard knows of.

@@ -361,16 +361,18 @@ class AcceptDataLossRequest(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
 
 class AcceptDataLossResponse(_message.Message):
-    __slots__ = ("accepted", "lost", "has_lost_loads", "has_replaced_commits")
+    __slots__ = ("accepted", "lost", "has_lost_loads", "has_replaced_commits", "has_waiting_files")
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
     HAS_LOST_LOADS_FIELD_NUMBER: _ClassVar[int]
     HAS_REPLACED_COMMITS_FIELD_NUMBER: _ClassVar[int]
+    HAS_WAITING_FILES_FIELD_NUMBER: _ClassVar[int]
     accepted: bool
     lost: _containers.RepeatedCompositeFieldContainer[LostEvents]
     has_lost_loads: bool
     has_replaced_commits: bool
-    def __init__(self, accepted: bool = ..., lost: _Optional[_Iterable[_Union[LostEvents, _Mapping]]] = ..., has_lost_loads: bool = ..., has_replaced_commits: bool = ...) -> None: ...
+    has_waiting_files: bool
+    def __init__(self, accepted: bool = ..., lost: _Optional[_Iterable[_Union[LostEvents, _Mapping]]] = ..., has_lost_loads: bool = ..., has_replaced_commits: bool = ..., has_waiting_files: bool = ...) -> None: ...
 
 class LostEvents(_message.Message):
     __slots__ = ("stream", "after", "until")

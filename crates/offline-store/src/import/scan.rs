@@ -236,10 +236,14 @@ impl Warehouse {
     /// # Errors
     /// [`Error::NoOfflineStore`], [`Error::Location`], [`Error::ObjectStore`].
     pub async fn has_files(&self, group: &FeatureGroup) -> Result<bool, Error> {
+        self.has_file(group, is_data_file).await
+    }
+
+    pub(super) async fn has_file(&self, group: &FeatureGroup, is_wanted: fn(&str) -> bool) -> Result<bool, Error> {
         let store = self.log_store(group)?.object_store(None);
         let mut listing = store.list(None);
         while let Some(meta) = listing.try_next().await? {
-            if is_data_file(meta.location.as_ref()) {
+            if is_wanted(meta.location.as_ref()) {
                 return Ok(true);
             }
         }

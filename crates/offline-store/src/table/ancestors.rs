@@ -50,6 +50,11 @@ pub(super) fn link_actions(transactions: &Transactions, version: u64, random: i6
 }
 
 impl OfflineTable {
+    /// Whether Granary has committed the loaded version. The creation of a table counts as such a commit.
+    pub(crate) async fn is_own_commit(&self) -> Result<bool, Error> {
+        Ok(last_link(&*self.transactions().await?).map_or(0, Link::version) == self.version())
+    }
+
     /// Follows the links from the loaded version to the version of `earlier`.
     pub(super) async fn ancestry_by_links(&self, earlier: &Transactions) -> Result<Ancestry, Error> {
         let Some(target) = last_link(earlier) else { return Ok(Ancestry::Proven) };

@@ -8,6 +8,9 @@ use crate::output;
 
 const REPLACED_COMMITS: &str = "a backup was copied over the table, and has replaced commits: their rows are lost, also those of puts, \
                                 and cannot be listed; the table has the backup's rows instead";
+const WAITING_FILES: &str = "external files that the table lacks are imported as new files after the loss is accepted: they win over the \
+                             table's rows, and over each other by modification times that a restore may have changed; if files correct \
+                             each other, move them away first, and put them back in their order";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -36,17 +39,23 @@ pub(super) async fn run(
 }
 
 fn text(group: &str, response: &AcceptDataLossResponse) -> String {
-    let AcceptDataLossResponse { accepted, ref lost, has_lost_loads, has_replaced_commits } = *response;
+    let AcceptDataLossResponse { accepted, ref lost, has_lost_loads, has_replaced_commits, has_waiting_files } =
+        *response;
     let loads = match (has_lost_loads, accepted) {
         (false, _) => String::new(),
         (true, false) => {
-            format!("{group}: loads, imports, purges or settings are missing, accept their loss with --yes\n")
+            format!(
+                "{group}: loads, imports, purges, settings or commits of other programs are missing, accept their loss with --yes\n"
+            )
         }
         (true, true) => {
-            format!("{group}: accepted the loss: repeat the loads (with --again), purges and reverts since the copy\n")
+            format!(
+                "{group}: accepted the loss: repeat the loads (with --again), purges, reverts and changes by other programs since the copy\n"
+            )
         }
     };
     let loads = if has_replaced_commits { format!("{group}: {REPLACED_COMMITS}\n{loads}") } else { loads };
+    let loads = if has_waiting_files { format!("{group}: {WAITING_FILES}\n{loads}") } else { loads };
     if lost.is_empty() {
         return if has_lost_loads {
             loads
