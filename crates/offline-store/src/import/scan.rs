@@ -61,6 +61,20 @@ pub(super) struct ScanResult {
     pub(super) is_partial: bool,
 }
 
+impl ScanResult {
+    /// Leaves the newest candidates for later scans, so that a correction is never imported before the file that it corrects.
+    fn keep_oldest_candidates(&mut self) {
+        if self.candidates.len() <= FILES_MAX {
+            return;
+        }
+        self.is_partial = true;
+        self.candidates.sort_by(|a, b| (a.last_modified, &a.location).cmp(&(b.last_modified, &b.location)));
+        for waiting in self.candidates.drain(FILES_MAX..) {
+            self.outdated.remove(waiting.location.as_ref());
+        }
+    }
+}
+
 impl OfflineTable {
     /// Whether the table's newest version contains a file, given by its path below the table.
     ///
@@ -118,11 +132,11 @@ impl OfflineTable {
                 None => {}
             }
             scan.candidates.push(meta);
-            if scan.candidates.len() >= FILES_MAX {
-                scan.is_partial = true;
-                return Ok(scan);
+            if scan.candidates.len() >= 2 * FILES_MAX {
+                scan.keep_oldest_candidates();
             }
         }
+        scan.keep_oldest_candidates();
         let unlisted = committed.into_iter().filter(|(_, file)| file.is_imported).take(FILES_MAX).collect();
         scan.outdated.append(&mut self.confirm_deleted(unlisted).await);
         Ok(scan)

@@ -516,6 +516,18 @@ async fn a_file_that_is_replaced_with_the_same_size_and_time_is_imported_again()
 }
 
 #[tokio::test]
+async fn a_correction_wins_although_more_files_wait_than_one_scan_imports() {
+    let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
+    let (file, mut rejected) = (with_age(1), RejectedFiles::default());
+    for number in 0..1_000 {
+        put(&table, &format!("part-{number:04}.parquet"), file.clone()).await;
+    }
+    put(&table, "correction.parquet", with_age(2)).await;
+    assert_eq!(import_files(&mut table, &mut rejected).await.files.len(), 1_000);
+    assert_eq!(import_files(&mut table, &mut rejected).await.files, ["correction.parquet"]);
+}
+
+#[tokio::test]
 async fn files_added_since_a_version_are_only_known_while_the_table_grows() {
     let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
     let mut added_by = async |path: &str, ids: Option<&[&str]>| {
