@@ -35,6 +35,7 @@ use object_store::ObjectMeta;
 
 use self::check_file::{ExternalFile, check_file};
 use self::check_rows::TimeLimits;
+pub use self::fingerprint::ImportedContent;
 use self::fingerprint::{CommittedFile, e_tag_crc32};
 use self::past_imports::{IMPORTED_BEFORE, PastImport};
 use self::rejection::Rejection;
@@ -179,12 +180,20 @@ impl OfflineTable {
             if self.import_stamps().await?.is_empty() {
                 return Ok(());
             }
-            if let Some(path) = self.mixed_files().await?.into_keys().next() {
-                return Err(Error::ImportsMixed { path });
-            }
+            self.check_import_stamps().await?;
             let mut imported = self.committed_files()?;
             imported.retain(|_, file| file.is_imported);
             self.find_lost(imported).await?.map_or(Ok(()), |path| Err(Error::ImportOverwritten { path }))
+        })
+    }
+
+    /// Checks that [`Self::import_stamps`] and [`Self::import_ttls`] hold for every row of their files.
+    ///
+    /// # Errors
+    /// [`Error::ImportsMixed`], which the next scan mends for later versions; [`Error::ObjectStore`], [`Error::Table`].
+    pub fn check_import_stamps(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.mixed_files().await?.into_keys().next().map_or(Ok(()), |path| Err(Error::ImportsMixed { path }))
         })
     }
 

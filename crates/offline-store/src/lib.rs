@@ -57,7 +57,9 @@ mod witness;
 pub use erasure::{ErasureSummary, RemainingFile};
 pub use error::Error;
 pub use iceberg::is_proposed_metadata;
-pub use import::{ImportReport, ImportSummary, ImportedFile, OutsideFile, RejectedFiles, is_data_file};
+pub use import::{
+    ImportReport, ImportSummary, ImportedContent, ImportedFile, OutsideFile, RejectedFiles, is_data_file,
+};
 pub use load::history::{ErasedSinceLoad, LoadHistory, LoadState, LoadedFile, PastLoad};
 pub use load::{Load, LoadOutcome, LoadRecord};
 pub use markers::Markers;

@@ -42,7 +42,7 @@ impl OfflineTable {
     /// whether to go on. If not, the groups up to then are committed.
     ///
     /// # Errors
-    /// [`Error::ObjectStore`], [`Error::Parquet`], [`Error::Table`], [`Error::Busy`], [`Error::FileMissing`];
+    /// [`Error::ObjectStore`], [`Error::Parquet`], [`Error::Table`], [`Error::Busy`], [`Error::FileMissing`], [`Error::ImportOverwritten`];
     /// [`Error::TableMismatch`] if a file has other rows than the log says. Earlier commits stay.
     pub fn optimize<'a>(
         &'a mut self,

@@ -19,7 +19,7 @@ use crate::markers::Markers;
 use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{open_committed, read_columns};
 use crate::table::file_tags::{FileTags, latest_stamp_of, modified_at};
-use crate::table::schema::{EVENT_TIME, OPERATION, REVERTED_STAMP};
+use crate::table::schema::EVENT_TIME;
 use crate::{Error, OfflineTable};
 
 /// The most files that are read in one call.
@@ -182,7 +182,7 @@ async fn measure(
         _ => FileTags { latest_import: import_stamp, latest_stamp: Some(latest_stamp.max(modified_at(file))), ..tags },
     };
     let ttl_seconds = import_stamp.map(|_| tags.ttl_seconds.or(group.ttl_seconds()).unwrap_or(0));
-    let markers = match read_markers(store, &meta, footer.clone()).await {
+    let markers = match Markers::of_file(store, &meta, footer.clone()).await {
         Err(ParquetError::External(error)) => return Err(ParquetError::External(error).into()),
         markers => markers.ok(),
     };
@@ -218,18 +218,4 @@ async fn read_statistics(
         statistics.add(&batch)?;
     }
     Ok(statistics)
-}
-
-/// Another Delta writer may have copied Granary's markers into its file.
-async fn read_markers(
-    store: &ObjectStoreRef,
-    meta: &ObjectMeta,
-    footer: ArrowReaderMetadata,
-) -> Result<Markers, ParquetError> {
-    let mut batches = read_columns(store, meta, footer, |name| [OPERATION, REVERTED_STAMP].contains(&name))?;
-    let mut markers = Markers::default();
-    while let Some(batch) = batches.try_next().await? {
-        markers = markers.merge(Markers::of_batch(&batch)?);
-    }
-    Ok(markers)
 }

@@ -4,12 +4,15 @@
 //! A copy of a warehouse changes the last two, so if only they differ, the checksum of the content decides. A file with
 //! the same content keeps its import stamp and time to live. With a new stamp, its rows would win over later puts.
 
+use deltalake_core::kernel::LogicalFileView;
 use deltalake_core::logstore::ObjectStoreRef;
 use futures::TryStreamExt;
+use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 
 use crate::parquet_reader::ReadError;
 use crate::table::file_tags::FileTags;
+use crate::{Error, OfflineTable};
 
 /// Some stores list milliseconds, but give whole seconds for a single object. So the log's time may be this much later.
 const LATER_MS_MAX: i64 = 999;
@@ -25,6 +28,11 @@ pub(super) struct CommittedFile {
 }
 
 impl CommittedFile {
+    pub(super) fn of(view: &LogicalFileView) -> Self {
+        let tags = FileTags::of(view);
+        Self { size: view.size(), modified_ms: view.modification_time(), tags, is_imported: tags.imported_at.is_some() }
+    }
+
     /// Whether the listed file of the same path may not be the imported file. The modification times of files that Granary
     /// wrote come from other clocks, so they are not compared. A file that was moved into place can be older.
     pub(super) fn may_differ_from(&self, meta: &ObjectMeta) -> bool {
@@ -41,6 +49,15 @@ impl CommittedFile {
         }
     }
 
+    /// Whether this file's content is no longer at its path.
+    pub(super) async fn is_lost(&self, store: &ObjectStoreRef, found: &ObjectMeta) -> Result<bool, Error> {
+        match self.is_overwritten_by(store, found).await {
+            Ok(is_overwritten) => Ok(is_overwritten),
+            Err(ReadError::Changed | ReadError::Invalid(_)) => Ok(true),
+            Err(ReadError::Store(error)) => Err(error),
+        }
+    }
+
     /// The modification time with which the log names the next file of this path. It is never this file's time, because
     /// readers cache footers by path, size and time.
     pub(super) fn next_modified_ms(&self, meta: &ObjectMeta) -> i64 {
@@ -53,6 +70,58 @@ impl CommittedFile {
 
     fn has_time_of(&self, meta: &ObjectMeta) -> bool {
         (0..=LATER_MS_MAX).contains(&self.modified_ms.saturating_sub(meta.last_modified.timestamp_millis()))
+    }
+}
+
+/// Tells a reader whether an imported file still has the content that a version of the table has imported.
+#[derive(Debug, Clone)]
+pub struct ImportedContent {
+    store: ObjectStoreRef,
+    path: Path,
+    file: CommittedFile,
+    /// The file as it was when it last had the imported content.
+    verified: Option<ObjectMeta>,
+}
+
+impl ImportedContent {
+    /// The file's path below the table.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Makes one request, and reads the whole file once if only its modification time or its ETag has changed. A deleted file passes,
+    /// because its readers fail by themselves.
+    ///
+    /// # Errors
+    /// [`Error::ImportOverwritten`], [`Error::ObjectStore`].
+    pub async fn check(&mut self) -> Result<(), Error> {
+        let meta = match self.store.head(&self.path).await {
+            Err(object_store::Error::NotFound { .. }) => return Ok(()),
+            // A store with a prefix returns the whole path, but expects the path below the prefix.
+            found => ObjectMeta { location: self.path.clone(), ..found? },
+        };
+        if self.verified.as_ref() != Some(&meta) && self.file.is_lost(&self.store, &meta).await? {
+            return Err(Error::ImportOverwritten { path: self.path.to_string() });
+        }
+        self.verified = Some(meta);
+        Ok(())
+    }
+}
+
+impl OfflineTable {
+    /// The imported files of the loaded version.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn imported_contents(&self) -> Result<Vec<ImportedContent>, Error> {
+        let (store, views) = (self.delta.object_store(), self.delta.snapshot()?.log_data());
+        let contents = views.iter().map(|view| ImportedContent {
+            store: store.clone(),
+            path: view.object_store_path(),
+            file: CommittedFile::of(&view),
+            verified: None,
+        });
+        Ok(contents.filter(|content| content.file.is_imported).collect())
     }
 }
 

@@ -9,12 +9,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use deltalake_core::DeltaTableError;
-use deltalake_core::kernel::Action;
+use deltalake_core::kernel::{Action, LogicalFileView};
 use deltalake_core::logstore::get_actions;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::WriteStamp;
 
-use crate::table::file_tags::{FileTags, import_stamp, import_ttl};
+use crate::table::file_tags::{FileTags, import_stamp, import_ttl, modified_at};
 use crate::table_file::TableFile;
 use crate::{Error, OfflineTable};
 
@@ -50,9 +50,14 @@ impl OfflineTable {
     /// # Errors
     /// [`Error::Table`], [`Error::ObjectStore`].
     pub(crate) async fn mixed_files(&self) -> Result<Origins, Error> {
+        let stamps = self.import_stamps().await?;
+        if stamps.is_empty() {
+            return Ok(Origins::new());
+        }
         let files = self.delta.snapshot()?.log_data();
-        let untagged =
-            files.iter().filter(|file| FileTags::of(file) == FileTags::default() && import_stamp(file).is_some());
+        // A file without origins has its own modification time as its stamp.
+        let has_origins = |file: &LogicalFileView| stamps.get(&*file.path()).is_some_and(|it| *it != modified_at(file));
+        let untagged = files.iter().filter(|file| has_origins(file) && FileTags::of(file) == FileTags::default());
         let untagged: HashSet<String> = untagged.map(|file| file.path().into_owned()).collect();
         let mut origins = self.rewritten_imports(untagged.clone()).await?;
         let has_other_ttl =

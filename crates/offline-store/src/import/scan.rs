@@ -12,8 +12,6 @@ use object_store::{ObjectMeta, ObjectStoreExt};
 use super::RejectedFiles;
 use super::fingerprint::CommittedFile;
 use super::removed_files::RemovedFiles;
-use crate::parquet_reader::ReadError;
-use crate::table::file_tags::FileTags;
 use crate::table::layout::{is_granary_file_name, name_of};
 use crate::{Error, OfflineTable, Warehouse};
 
@@ -154,7 +152,7 @@ impl OfflineTable {
             && let Some(meta) = listing.try_next().await?
         {
             if let Some(file) = unlisted.remove(meta.location.as_ref())
-                && self.is_lost(&file, &meta).await?
+                && file.is_lost(&self.delta.object_store(), &meta).await?
             {
                 return Err(Error::ImportOverwritten { path: meta.location.into() });
             }
@@ -176,12 +174,7 @@ impl OfflineTable {
     /// The files of the loaded version, by path.
     pub(super) fn committed_files(&self) -> Result<BTreeMap<String, CommittedFile>, Error> {
         let views = self.delta.snapshot()?.log_data();
-        let files = views.iter().map(|view| {
-            let (path, tags) = (view.path().into_owned(), FileTags::of(&view));
-            let is_imported = tags.imported_at.is_some();
-            (path, CommittedFile { size: view.size(), modified_ms: view.modification_time(), tags, is_imported })
-        });
-        Ok(files.collect())
+        Ok(views.iter().map(|view| (view.path().into_owned(), CommittedFile::of(&view))).collect())
     }
 
     /// A file of the loaded version that was deleted or overwritten. Files that `newer` still has are not looked up.
@@ -208,7 +201,7 @@ impl OfflineTable {
         while let Some((found, path, file)) = looks.next().await {
             let is_lost = match found {
                 // A store with a prefix returns the whole path, but expects the path below the prefix.
-                Ok(meta) => self.is_lost(&file, &ObjectMeta { location: path.clone(), ..meta }).await?,
+                Ok(meta) => file.is_lost(&store, &ObjectMeta { location: path.clone(), ..meta }).await?,
                 Err(object_store::Error::NotFound { .. }) => true,
                 Err(error) => return Err(error.into()),
             };
@@ -217,15 +210,6 @@ impl OfflineTable {
             }
         }
         Ok(None)
-    }
-
-    /// Whether the content of a committed file is no longer at its path.
-    async fn is_lost(&self, file: &CommittedFile, found: &ObjectMeta) -> Result<bool, Error> {
-        match file.is_overwritten_by(&self.delta.object_store(), found).await {
-            Ok(is_overwritten) => Ok(is_overwritten),
-            Err(ReadError::Changed | ReadError::Invalid(_)) => Ok(true),
-            Err(ReadError::Store(error)) => Err(error),
-        }
     }
 
     /// Whether a commit removed the file of this path and size. `removed` caches what the log says about removals.

@@ -36,6 +36,8 @@ impl OfflineTable {
     pub(crate) async fn copy_rows(&self, old: Vec<TableFile>, filter: RowFilter) -> Result<Replacement, Error> {
         let (stamps, written_at_ms) = (self.import_stamps().await?, self.warehouse.runtime().now_millis());
         let mixed = self.mixed_files().await?;
+        let mut imported: HashMap<_, _> =
+            self.imported_contents()?.into_iter().map(|it| (it.path().clone(), it)).collect();
         let mut writer = FileWriter::new(self, self.warehouse.settings().optimize_memory_bytes);
         let copied = async {
             for file in &old {
@@ -45,6 +47,10 @@ impl OfflineTable {
                 };
                 while let Some(batch) = batches.try_next().await? {
                     writer.write(filter(batch)?).await?;
+                }
+                // Other content has not been checked, and must not get the import stamp of the old content.
+                if let Some(content) = imported.get_mut(&file.location) {
+                    content.check().await?;
                 }
             }
             writer.flush().await

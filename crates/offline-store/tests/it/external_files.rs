@@ -12,7 +12,7 @@ use deltalake_core::datafusion::prelude::{col, lit};
 use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
 use granary_offline_store::{
-    Error, ImportSummary, OfflineTable, Options, RejectedFiles, RemainingFile, TableState, Warehouse,
+    Error, ImportSummary, OfflineTable, OptimizeScope, Options, RejectedFiles, RemainingFile, TableState, Warehouse,
 };
 use granary_test_object_store::{Fault, FaultyStore, is_commit};
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
@@ -510,6 +510,8 @@ async fn a_file_that_is_replaced_with_the_same_size_and_time_is_imported_again()
     std::fs::rename(path.with_file_name("_new"), &path).expect("replaced");
 
     assert!(matches!(table.check_imports().await, Err(Error::ImportOverwritten { .. })), "until the next scan");
+    let plan = table.plan_optimize(OptimizeScope::ImportedFiles).expect("a plan");
+    assert!(matches!(table.optimize(&plan, &|_| true).await, Err(Error::ImportOverwritten { .. })));
     assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await.files, ["a.parquet"]);
     assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await, ImportSummary::default());
     assert_eq!(ages(&mut table).await, [2]);

@@ -204,12 +204,14 @@ impl Fixture {
 
     async fn import_batch(&mut self, group: &str, file: &str, batch: &RecordBatch) {
         let mut table = self.table(group).await;
-        let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).expect("a writer");
-        writer.write(batch).expect("written");
-        let bytes = writer.into_inner().expect("a file");
-        std::fs::write(table.url().to_file_path().expect("a local table").join(file), bytes).expect("a file");
+        write_file(&table, file, batch);
         let taken = table.import_external_files(&mut RejectedFiles::default()).await.expect("a look");
         assert_eq!(taken.files, [file], "{taken:?}");
+    }
+
+    /// Writes an imported file of `customers` again, without a scan.
+    pub(crate) async fn overwrite(&self, file: &str, rows: &[Imported]) {
+        write_file(&self.table("customers").await, file, &imported_batch(rows));
     }
 
     /// Appends rows as another Delta writer would.
@@ -334,4 +336,12 @@ pub(crate) fn texts(batches: &[RecordBatch]) -> Vec<Vec<String>> {
         }
     }
     rows
+}
+
+fn write_file(table: &OfflineTable, file: &str, batch: &RecordBatch) {
+    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), None).expect("a writer");
+    writer.write(batch).expect("written");
+    let (directory, bytes) = (table.url().to_file_path().expect("a local table"), writer.into_inner().expect("a file"));
+    std::fs::write(directory.join("_new"), bytes).expect("a file");
+    std::fs::rename(directory.join("_new"), directory.join(file)).expect("renamed");
 }

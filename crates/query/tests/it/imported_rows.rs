@@ -189,3 +189,36 @@ async fn file_that_was_overwritten_with_the_same_size_must_be_read_with_its_new_
     }
     assert_eq!(sizes[0], sizes[1]);
 }
+
+#[tokio::test]
+async fn a_file_that_is_overwritten_with_the_same_size_must_not_be_read_before_the_next_scan() {
+    let mut fixture = Fixture::new().await;
+    fixture.import("customers", "a.parquet", &[imported("a", 21, MARCH)]).await;
+    fixture.import("customers", "x.parquet", &[imported("x", 50, MARCH)]).await;
+    let all = "SELECT id, age FROM customers ORDER BY id";
+    fixture.overwrite("a.parquet", &[imported("a", 21, MARCH)]).await;
+    assert_eq!(fixture.sql(all).await.expect("the same content"), [["a", "21"], ["x", "50"]]);
+
+    fixture.overwrite("a.parquet", &[imported("b", 22, MARCH)]).await;
+    for sql in [all, "SELECT age FROM customers WHERE id = 'a'", "SELECT id FROM customers FOR VERSION AS OF 1"] {
+        let refusal = fixture.sql(sql).await.expect_err(sql);
+        assert!(refusal.message().starts_with("an imported file was overwritten"), "{refusal}");
+    }
+    assert_eq!(fixture.sql("SELECT age FROM customers WHERE id = 'x'").await.expect("another file"), [["50"]]);
+    fixture.import("customers", "a.parquet", &[imported("b", 22, MARCH)]).await;
+    assert_eq!(fixture.sql(all).await.expect("the new content"), [["b", "22"], ["x", "50"]]);
+}
+
+#[tokio::test]
+async fn write_times_of_imports_that_another_program_has_mixed_must_be_refused_until_the_next_scan() {
+    let mut fixture = Fixture::new().await;
+    fixture.import("customers", "first.parquet", &[imported("a", 21, MARCH)]).await;
+    fixture.import("customers", "second.parquet", &[imported("a", 22, MARCH)]).await;
+    fixture.compact_by_delta("customers").await;
+    assert_eq!(fixture.sql("SELECT sum(age) FROM customers WHERE NOT is_deleted").await.expect("features"), [["43"]]);
+    let refusal =
+        fixture.sql("SELECT age FROM customers ORDER BY write_time DESC LIMIT 1").await.expect_err("no order");
+    assert!(refusal.message().contains("wait for the next scan"), "{refusal}");
+    fixture.import("customers", "third.parquet", &[imported("b", 30, MARCH)]).await;
+    assert_eq!(latest(&mut fixture).await, [["a", "22"], ["b", "30"]]);
+}

@@ -101,7 +101,7 @@ async fn reverted_events_and_their_markers_are_left_out_whoever_rewrites_the_fil
     assert_eq!(rows(&mut fixture, "customers").await, expected);
     let mut table = fixture.table("customers").await;
     table.import_external_files(&mut RejectedFiles::default()).await.expect("a scan");
-    let stamps: Vec<_> = table.markers().expect("markers").iter().map(|it| it.reverted_stamps).collect();
+    let stamps: Vec<_> = table.markers().await.expect("markers").iter().map(|it| it.reverted_stamps).collect();
     assert_eq!(stamps, [Some((WriteStamp(2_000), WriteStamp(4_000)))]);
     assert_eq!(rows(&mut fixture, "customers").await, expected);
 }

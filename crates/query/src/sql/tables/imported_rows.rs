@@ -34,13 +34,17 @@ use granary_offline_store::{
 };
 use granary_types::{EventTime, Feature, FeatureType, WriteStamp};
 
+use super::checked_imports::{CheckedImports, ImportedContents};
 use super::computed_column::{FILE, derive, timestamp};
 use super::file_columns::FileMetadata;
 use crate::Error;
 
-/// The external files in a table, by their URLs.
-#[derive(Debug, Default)]
-pub(crate) struct ImportTimes(HashMap<String, Import>);
+/// The external files in a table.
+#[derive(Debug)]
+pub(crate) struct Imports {
+    by_url: HashMap<String, Import>,
+    contents: ImportedContents,
+}
 
 /// When a file was imported, in microseconds since the Unix epoch, and the time to live of its rows.
 #[derive(Debug, Clone, Copy)]
@@ -49,8 +53,8 @@ struct Import {
     ttl_seconds: Option<u64>,
 }
 
-impl ImportTimes {
-    /// Reads the times from the loaded version of `table`.
+impl Imports {
+    /// Reads the imports from the loaded version of `table`.
     pub(crate) async fn of(table: &OfflineTable) -> Result<Self, Error> {
         let stamps = table.import_stamps().await?;
         let ttls = if stamps.is_empty() { HashMap::new() } else { table.import_ttls()? };
@@ -58,13 +62,14 @@ impl ImportTimes {
             let url = table.url().join(path).map_err(|error| DataFusionError::External(Box::new(error)))?;
             Ok((url.into(), Import { time_us: stamp.micros(), ttl_seconds: ttls.get(path).copied() }))
         };
-        stamps.iter().map(import).collect::<Result<_, Error>>().map(Self)
+        let contents = if stamps.is_empty() { ImportedContents::default() } else { ImportedContents::of(table)? };
+        Ok(Self { by_url: stamps.iter().map(import).collect::<Result<_, Error>>()?, contents })
     }
 
     /// The import of each distinct URL in the column [`FILE`], and for each row the index of its URL.
     fn look_up<'a>(&self, files: &'a ArrayRef) -> (Vec<Option<Import>>, &'a UInt16Array) {
         let files = files.as_dictionary::<UInt16Type>();
-        (files.values().as_string::<i32>().iter().map(|url| self.0.get(url?).copied()).collect(), files.keys())
+        (files.values().as_string::<i32>().iter().map(|url| self.by_url.get(url?).copied()).collect(), files.keys())
     }
 
     fn write_times(&self, files: &ArrayRef) -> Result<ArrayRef> {
@@ -86,7 +91,7 @@ impl ImportTimes {
 /// rows and hidden columns is read directly, without a view.
 pub(crate) async fn provider(
     table: &OfflineTable,
-    times: &Arc<ImportTimes>,
+    imports: &Arc<Imports>,
     files: Option<&Arc<FileMetadata>>,
     state: &Arc<SessionState>,
     only_files: Option<&[String]>,
@@ -98,32 +103,33 @@ pub(crate) async fn provider(
             None => all,
         }
     };
-    let plain: Arc<dyn TableProvider> = builder().await?;
-    if times.0.is_empty() && files.is_none() {
+    let checked = |provider| CheckedImports::wrap(provider, table, &imports.contents);
+    let plain = checked(builder().await?);
+    if imports.by_url.is_empty() && files.is_none() {
         return Ok(plain);
     }
-    let with_file: Arc<dyn TableProvider> = builder().with_file_column(FILE).await?;
-    let Some(files) = files else { return Ok(with_filled_columns(table, times, plain, with_file, &[])?) };
+    let with_file = checked(builder().with_file_column(FILE).await?);
+    let Some(files) = files else { return Ok(with_filled_columns(table, imports, plain, with_file, &[])?) };
     let hidden = files.columns();
-    if times.0.is_empty() {
+    if imports.by_url.is_empty() {
         let columns = plain.schema().fields().iter().map(|field| ident(field.name())).chain(hidden).collect::<Vec<_>>();
         let all = LogicalPlanBuilder::scan("written", provider_as_source(with_file), None)?.project(columns)?;
         return Ok(Arc::new(ViewTable::new(all.build()?, None)));
     }
-    Ok(with_filled_columns(table, times, plain, with_file, &hidden)?)
+    Ok(with_filled_columns(table, imports, plain, with_file, &hidden)?)
 }
 
 /// A view with the union of Granary's own rows and the imported rows with filled columns. If the log of the table has
 /// the number of nulls in a file's `granary_event_time`, only one of the two scans opens the file.
 fn with_filled_columns(
     table: &OfflineTable,
-    times: &Arc<ImportTimes>,
+    imports: &Arc<Imports>,
     plain: Arc<dyn TableProvider>,
     with_file: Arc<dyn TableProvider>,
     hidden: &[Expr],
 ) -> Result<Arc<dyn TableProvider>> {
     let schema = plain.schema();
-    let row = ImportedRow { event_time: table.group().event_time_feature(), schema: &schema, times };
+    let row = ImportedRow { event_time: table.group().event_time_feature(), schema: &schema, imports };
     let mut columns = schema.fields().iter().map(|field| row.column(field)).collect::<Result<Vec<_>>>()?;
     columns.extend(hidden.iter().cloned());
     let written = if hidden.is_empty() { plain } else { Arc::clone(&with_file) };
@@ -144,7 +150,7 @@ fn with_filled_columns(
 struct ImportedRow<'a> {
     event_time: &'a Feature,
     schema: &'a Schema,
-    times: &'a Arc<ImportTimes>,
+    imports: &'a Arc<Imports>,
 }
 
 impl ImportedRow<'_> {
@@ -158,7 +164,7 @@ impl ImportedRow<'_> {
             EVENT_TIME => self.event_time_column(name, micros)?,
             EVENT_NANOS => self.event_time_column(name, nanos)?,
             WRITE_STAMP => derive(name, self.write_time(), timestamp(), DataType::Int64, |times| Ok(stamps(times))),
-            EXPIRES_AT if self.times.0.values().any(|import| import.ttl_seconds.is_some()) => self.expiry()?,
+            EXPIRES_AT if self.imports.by_url.values().any(|import| import.ttl_seconds.is_some()) => self.expiry()?,
             OPERATION => when(is_deleted(), lit("delete")).otherwise(lit("put"))?,
             _ => ident(name),
         };
@@ -166,16 +172,17 @@ impl ImportedRow<'_> {
     }
 
     fn write_time(&self) -> Expr {
-        let times = Arc::clone(self.times);
-        let imported = derive(WRITE_TIME, ident(FILE), file_type(), timestamp(), move |files| times.write_times(files));
+        let imports = Arc::clone(self.imports);
+        let imported =
+            derive(WRITE_TIME, ident(FILE), file_type(), timestamp(), move |files| imports.write_times(files));
         coalesce(vec![ident(WRITE_TIME), imported])
     }
 
     fn expiry(&self) -> Result<Expr> {
-        let times = Arc::clone(self.times);
+        let imports = Arc::clone(self.imports);
         let run = move |arguments: &[ColumnarValue]| {
             let columns = ColumnarValue::values_to_arrays(arguments)?;
-            Ok(times.expiries(&columns[0], &columns[1]).into())
+            Ok(imports.expiries(&columns[0], &columns[1]).into())
         };
         let (name, from) = (format!("{EXPIRES_AT}_of"), vec![file_type(), timestamp()]);
         let function = create_udf(&name, from, timestamp(), Volatility::Immutable, Arc::new(run));

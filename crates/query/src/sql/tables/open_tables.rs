@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard};
 
 use super::file_columns::{FileMetadata, may_use_file_columns};
-use super::imported_rows::{self, ImportTimes};
+use super::imported_rows::{self, Imports};
 use super::permitted_columns::PermittedColumns;
 use super::statistics::StatisticsTable;
 use super::table_name::{Content, TableName};
@@ -36,11 +36,11 @@ const EARLIER_VERSIONS_MAX: usize = 100;
 /// An entry of the cache. It is locked while the newest commits are read, so that concurrent queries share that work.
 type Handle = Arc<AsyncMutex<Option<OpenTable>>>;
 
-/// An open table, with the import times of its loaded version.
+/// An open table, with the imports of its loaded version.
 #[derive(Debug)]
 struct OpenTable {
     table: OfflineTable,
-    imported: Arc<ImportTimes>,
+    imported: Arc<Imports>,
 }
 
 /// A table at one version, ready for scans.
@@ -149,7 +149,7 @@ impl OpenTables {
 
 impl OpenTable {
     async fn new(table: OfflineTable) -> Result<Self, Error> {
-        Ok(Self { imported: Arc::new(ImportTimes::of(&table).await?), table })
+        Ok(Self { imported: Arc::new(Imports::of(&table).await?), table })
     }
 
     async fn provider(&self, state: &Arc<SessionState>, with_file_columns: bool) -> Result<Scannable, Error> {
@@ -158,13 +158,13 @@ impl OpenTable {
         Ok(Scannable { provider, table: Some(self.table.clone()) })
     }
 
-    /// Changes table and import times together, because the query can be cancelled at each step.
+    /// Changes table and imports together, because the query can be cancelled at each step.
     async fn refresh(&mut self, group: &Arc<FeatureGroup>) -> Result<(), Error> {
         let mut table = self.table.clone();
         table.refresh().await?;
         table.evolve_schema(group).await?;
         if table.version() != self.table.version() {
-            self.imported = Arc::new(ImportTimes::of(&table).await?);
+            self.imported = Arc::new(Imports::of(&table).await?);
         }
         self.table = table;
         Ok(())
@@ -266,7 +266,7 @@ impl QueryTables {
         table: &OfflineTable,
         paths: &[String],
     ) -> Result<Arc<dyn TableProvider>, Error> {
-        let imported = Arc::new(ImportTimes::of(table).await?);
+        let imported = Arc::new(Imports::of(table).await?);
         imported_rows::provider(table, &imported, None, &self.state, Some(paths)).await
     }
 
@@ -281,9 +281,8 @@ impl QueryTables {
             match (content, as_of) {
                 (Content::Rows, _) => {
                     let Scannable { provider, table } = self.open_scannable(group, as_of).await?;
-                    let markers = table.as_ref().map(OfflineTable::markers).transpose()?.unwrap_or_default();
-                    let overdue_until_us = table.as_ref().map(OfflineTable::overdue_until_us).transpose()?.flatten();
-                    Ok(valid_rows::provider(provider, group, &markers, overdue_until_us)?)
+                    let Some(table) = table else { return Ok(provider) };
+                    Ok(valid_rows::provider(provider, group, &table.markers().await?, table.overdue_until_us()?)?)
                 }
                 (Content::RawRows, _) => Ok(self.open_scannable(group, as_of).await?.provider),
                 (Content::Versions, _) => self.open_versions(group, as_of).await,
