@@ -74,8 +74,9 @@ pub(super) async fn vacuum(
 pub(in crate::cli) fn describe_optimize(group: &str, response: &OptimizeResponse) -> (String, Value) {
     let OptimizeResponse { dry_run, files, bytes, removed_files, added_files } = *response;
     let verb = if dry_run { "would rewrite" } else { "rewrote" };
+    // The files that replace imported files may be rewritten too, so more files may be rewritten than the table had.
     let text =
-        format!("{group}: {verb} {removed_files} of {files} files ({} in all) into {added_files}", HumanBytes(bytes));
+        format!("{group}: {files} files ({}): {verb} {removed_files} files into {added_files}", HumanBytes(bytes));
     (text, json_of_group(group, response))
 }
 
