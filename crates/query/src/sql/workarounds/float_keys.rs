@@ -81,7 +81,7 @@ impl NormalizeFloatKeys {
         changed
     }
 
-    /// Normalizes the keys of DISTINCT aggregates and of window functions in an expression.
+    /// Normalizes the keys of DISTINCT and ordered aggregates and of window functions in an expression.
     fn nested_keys(&self, expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         expr.transform_up(|mut expr| {
             let changed = match &mut expr {
@@ -96,6 +96,7 @@ impl NormalizeFloatKeys {
                     }
                     changed
                 }
+                Expr::AggregateFunction(call) => self.sort_keys(&mut call.params.order_by, schema),
                 Expr::WindowFunction(call) => {
                     let distinct = call.params.distinct && self.keys(&mut call.params.args, schema);
                     let ordered = self.sort_keys(&mut call.params.order_by, schema);
