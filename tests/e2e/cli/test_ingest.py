@@ -107,3 +107,9 @@ def test_a_year_of_hourly_values_makes_few_files(server, name, tmp_path):
     assert depths == {3}, "year=, month=, and the file"
     # A few flushes, each with a file a month.
     assert len(files) < 300, len(files)
+
+
+def test_tags_are_set_and_removed(server, name):
+    create(server, name)
+    assert server.granary("feature-group", "tag", name, "team=growth", "owner=ann") == {"tags": {"owner": "ann", "team": "growth"}}
+    assert server.granary("feature-group", "tag", name, "--remove=owner") == {"tags": {"team": "growth"}}

@@ -148,4 +148,17 @@ mod tests {
     fn the_command_line_definition_is_valid() {
         Cli::command().debug_assert();
     }
+
+    /// clap gives the value of such an argument to the global flag too, and panics if their types differ.
+    #[test]
+    fn no_command_has_an_argument_with_the_name_of_a_global_flag() {
+        let root = Cli::command();
+        let globals: Vec<_> = root.get_arguments().filter(|it| it.is_global_set()).map(clap::Arg::get_id).collect();
+        let mut commands: Vec<_> = root.get_subcommands().collect();
+        while let Some(command) = commands.pop() {
+            let clash = command.get_arguments().find(|it| globals.contains(&it.get_id()));
+            assert!(clash.is_none(), "{}: {:?}", command.get_name(), clash.map(clap::Arg::get_id));
+            commands.extend(command.get_subcommands());
+        }
+    }
 }

@@ -131,15 +131,15 @@ pub(crate) struct UpdateArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  granary feature-group tag users --set team=growth --remove owner")]
+#[command(after_help = "Example:\n  granary feature-group tag users team=growth --remove owner")]
 pub(crate) struct TagArgs {
     /// Name of the feature group
     pub(crate) name: String,
-    /// A tag to set; can be repeated
-    #[arg(long, value_name = "KEY=VALUE")]
-    pub(crate) set: Vec<Assignment>,
+    /// The tags to set
+    #[arg(value_name = "KEY=VALUE")]
+    pub(crate) tags: Vec<Assignment>,
     /// The key of a tag to remove; can be repeated
-    #[arg(long, value_name = "KEY", required_unless_present = "set")]
+    #[arg(long, value_name = "KEY", required_unless_present = "tags")]
     pub(crate) remove: Vec<String>,
 }
 
@@ -217,7 +217,7 @@ fn to_update(args: UpdateArgs) -> UpdateFeatureGroupRequest {
 }
 
 async fn tag(context: &Context, args: TagArgs) -> anyhow::Result<()> {
-    let request = UpdateTagsRequest { feature_group: args.name, set: tags_of(&args.set)?, remove: args.remove };
+    let request = UpdateTagsRequest { feature_group: args.name, set: tags_of(&args.tags)?, remove: args.remove };
     let response = context.client.store.clone().update_tags(request).await;
     let group = response.map_err(|status| context.client.error(&status))?.into_inner();
     let shown = || group.tags.iter().collect::<BTreeMap<_, _>>();
