@@ -16,6 +16,7 @@ mod check_file;
 mod check_rows;
 mod fingerprint;
 mod past_imports;
+mod past_refusals;
 mod rejection;
 mod removed_files;
 mod report;
@@ -38,6 +39,7 @@ use self::check_rows::TimeLimits;
 pub use self::fingerprint::ImportedContent;
 use self::fingerprint::{CommittedFile, e_tag_crc32};
 use self::past_imports::{IMPORTED_BEFORE, PastImport};
+use self::past_refusals::REFUSED_BEFORE;
 use self::rejection::Rejection;
 pub use self::report::{ImportReport, ImportedFile, OutsideFile};
 pub use self::scan::is_data_file;
@@ -74,8 +76,8 @@ pub struct RejectedFiles {
 /// Imported files by path, as the log describes them and as they were listed.
 type UnchangedFiles = BTreeMap<String, (CommittedFile, ObjectMeta)>;
 
-/// The paths of refused files, with the reasons.
-type Refusals = Vec<(String, String)>;
+/// Refused files, with the reasons.
+type Refusals = Vec<(ObjectMeta, String)>;
 
 /// The result of one scan of a table's directory.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -121,6 +123,7 @@ impl OfflineTable {
             self.commit_unchanged(&unchanged).await?;
             let outdated = scan.outdated.clone();
             let (files, refused) = self.check_candidates(&mut scan).await?;
+            self.remember_refusals(&refused).await?;
             self.delete_fenced_orphans(&scan.orphans).await?;
             self.commit_imports(&files, rejected.scanned_version).await?;
             self.commit_removals(&scan.outdated).await?;
@@ -143,7 +146,7 @@ impl OfflineTable {
             let summary = ImportSummary {
                 rows: files.iter().map(|file| file.rows).sum(),
                 files: files.into_iter().map(|file| file.meta.location.into()).collect(),
-                refused,
+                refused: refused.into_iter().map(|(meta, reason)| (meta.location.into(), reason)).collect(),
                 removed: scan.outdated.keys().cloned().collect(),
                 suspended: scan.suspended.clone(),
             };
@@ -160,7 +163,7 @@ impl OfflineTable {
         Box::pin(async move { Ok(self.preview_import().await?.0) })
     }
 
-    /// The number of files that wait, and the paths of the files that would be refused, with the reasons.
+    /// The number of files that wait, and the files that would be refused.
     fn preview_import(&self) -> BoxFuture<'_, Result<(u64, Refusals), Error>> {
         Box::pin(async move {
             let mut scan = self.scan_directory(&RejectedFiles::default()).await?;
@@ -256,7 +259,7 @@ impl OfflineTable {
 
     /// The files that are too old to be imported, with the reason. A file that an optimization has replaced is not refused, because
     /// the table has its rows.
-    async fn refuse_old_files(&self, scan: &mut ScanResult) -> Result<Vec<(ObjectMeta, String)>, Error> {
+    async fn refuse_old_files(&self, scan: &mut ScanResult) -> Result<Refusals, Error> {
         if scan.too_old.is_empty() {
             return Ok(Vec::new());
         }
@@ -267,8 +270,7 @@ impl OfflineTable {
         Ok(others.into_iter().map(|meta| (meta, TOO_OLD.to_owned())).collect())
     }
 
-    /// Reads the candidates of a scan. Returns those that can be imported, and paths and reasons of those that are
-    /// refused.
+    /// Reads the candidates of a scan. Returns those that can be imported, and those that are refused.
     async fn check_candidates(&self, scan: &mut ScanResult) -> Result<(Vec<ExternalFile>, Refusals), Error> {
         let (store, group) = (self.delta.object_store(), self.group.clone());
         let times = TimeLimits {
@@ -313,13 +315,15 @@ impl OfflineTable {
                 refused.push((file.meta, reason));
             } else if matches!(past, PastImport::Final) {
                 refused.push((file.meta, IMPORTED_BEFORE.to_owned()));
+            } else if !is_committed && file.earlier_import.is_none() && self.stays_refused(&file.meta).await? {
+                refused.push((file.meta, REFUSED_BEFORE.to_owned()));
             } else {
                 scan.outdated.remove(file.path());
                 files.push(file);
             }
         }
         scan.rejected.extend(refused.iter().map(|(meta, reason)| (file_version(meta), Some(reason.clone()))));
-        Ok((files, refused.into_iter().map(|(meta, reason)| (meta.location.into(), reason)).collect()))
+        Ok((files, refused))
     }
 
     /// Commits all files at once. After a commit of another process the log is read again, because that commit may have
@@ -413,7 +417,8 @@ impl Warehouse {
             return self.has_file(group, |path| is_data_file(path) && !is_granary_file_name(name_of(path))).await;
         };
         let (waiting, refused) = table.preview_import().await?;
-        Ok(waiting > 0 || refused.iter().any(|(_, reason)| reason == IMPORTED_BEFORE))
+        Ok(waiting > 0
+            || refused.iter().any(|(_, reason)| [IMPORTED_BEFORE, REFUSED_BEFORE].contains(&reason.as_str())))
     }
 }
 

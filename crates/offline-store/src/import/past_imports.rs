@@ -89,10 +89,13 @@ impl OfflineTable {
         })
     }
 
-    /// A table that is created again, after its log was deleted, has another id.
     fn past_import_path(&self, path: &str, size: u64, crc32: u32) -> Result<Path, Error> {
-        let table = self.delta.snapshot()?.metadata().id();
-        let hash = xxh3_128(format!("{table} {size} {crc32} {path}").as_bytes());
+        self.note_of_file(&format!("{size} {crc32} {path}"))
+    }
+
+    /// The object that remembers the file with this description. A table that is created again, after its log was deleted, has another id.
+    pub(super) fn note_of_file(&self, file: &str) -> Result<Path, Error> {
+        let hash = xxh3_128(format!("{} {file}", self.delta.snapshot()?.metadata().id()).as_bytes());
         Ok(self.warehouse.past_imports_directory(&self.group)?.join(format!("{hash:032x}")))
     }
 }

@@ -530,6 +530,49 @@ async fn a_correction_wins_although_more_files_wait_than_one_scan_imports() {
 }
 
 #[tokio::test]
+async fn a_file_that_was_too_old_stays_refused_in_a_copy_of_the_warehouse() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let warehouse = Warehouse::open(&format!("file://{}", directory.path().display()), Options::default()).await;
+    let mut table = warehouse.expect("a warehouse").table(&group()).await.expect("a table");
+    put(&table, "old.parquet", with_age(1)).await;
+    let file = std::fs::File::open(table.url().to_file_path().expect("a directory").join("old.parquet"));
+    let file = file.expect("a file");
+    let written = file.metadata().and_then(|meta| meta.modified()).expect("a time");
+    for (modified, reason) in [(std::time::UNIX_EPOCH, "so old"), (written, "refused before")] {
+        file.set_modified(modified).expect("set");
+        let summary = import_files(&mut table, &mut RejectedFiles::default()).await;
+        assert!(matches!(&summary.refused[..], [(_, why)] if why.contains(reason)), "{summary:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_new_feature_does_not_import_a_refused_file_over_its_correction() {
+    let warehouse = memory_warehouse().await;
+    let column = |name| (name, FeatureType::String, false);
+    let features = [column("id"), column("at"), ("age", FeatureType::Integral, false), column("city")];
+    let wide = |age: i64| {
+        let ages: ArrayRef = Arc::new(Int64Array::from(vec![age]));
+        parquet(vec![
+            ("id", text(&["a"])),
+            ("at", text(&["2024-01-31T08:00:00Z"])),
+            ("age", ages),
+            ("city", text(&["x"])),
+        ])
+    };
+    let mut table = warehouse.table(&group_of(1, &features[..3])).await.expect("a table");
+    put(&table, "wrong.parquet", wide(1)).await;
+    put(&table, "correction.parquet", with_age(2)).await;
+    assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await.files, ["correction.parquet"]);
+    put(&table, "later.parquet", wide(3)).await;
+    assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await.refused.len(), 2);
+
+    let mut table = warehouse.table(&group_of(2, &features)).await.expect("a table");
+    let summary = import_files(&mut table, &mut RejectedFiles::default()).await;
+    assert_eq!(summary.files, ["later.parquet"]);
+    assert!(matches!(&summary.refused[..], [(_, why)] if why.contains("refused before")), "{summary:?}");
+}
+
+#[tokio::test]
 async fn files_added_since_a_version_are_only_known_while_the_table_grows() {
     let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
     let mut added_by = async |path: &str, ids: Option<&[&str]>| {
