@@ -220,7 +220,11 @@ fn events_of(group: &FeatureGroup, batch: &RecordBatch) -> Result<Vec<(String, E
         let identifier = values[usize::from(group.record_identifier.0)].take().ok_or_else(damaged)?;
         let identifier = RecordIdentifier::parse(group.record_identifier_feature(), identifier.into_texts().concat())?;
         values[usize::from(group.event_time.0)] = None;
-        let event = event_of(batch, row, operations.as_string::<i32>().value(row), values)?;
+        let operation = operations.as_string::<i32>().value(row);
+        if operation == granary_offline_store::UNORDERED {
+            return Err(granary_offline_store::Error::RowsUnordered.into());
+        }
+        let event = event_of(batch, row, operation, values)?;
         // A double cannot hold the nanoseconds of an event time.
         let exact_time = || event.version.event_time.text(group.event_time_feature().kind).into();
         let time = if let RawValue::Text(_) = time { time } else { exact_time() };

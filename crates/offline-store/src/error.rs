@@ -240,6 +240,21 @@ pub enum Error {
         /// The path of the rewritten file below the table.
         path: String,
     },
+    /// Another Delta writer has changed the event time or `is_deleted` of a row, and left the derived columns as they were.
+    #[error(
+        "another program has changed the event time or is_deleted of rows, but not granary_event_time or granary_operation: undo \
+         the change, or set granary_event_time to null in these rows, which makes them imported rows path={path}"
+    )]
+    EventsChanged {
+        /// The path of the file below the table.
+        path: String,
+    },
+    /// A row has the operation [`UNORDERED`](crate::UNORDERED).
+    #[error(
+        "another program has updated imported rows that correct each other, so their order is lost: find the rows with \
+         granary_operation = 'unordered', delete them through Delta, and import the right rows in a new file"
+    )]
+    RowsUnordered,
     /// The table was deleted or replaced by an older copy, and lacks a change that no shard knows of.
     #[error(
         "the table of {group} has lost acknowledged loads, imports, purges or settings, or commits of other programs: restore it, or see `granary offline accept-data-loss`"
@@ -302,7 +317,11 @@ impl Error {
             Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
                 ErrorKind::Conflict
             }
-            Self::ChangesLost { .. } | Self::CommitsReplaced { .. } | Self::EventsLost { .. } => ErrorKind::Corrupt,
+            Self::ChangesLost { .. }
+            | Self::CommitsReplaced { .. }
+            | Self::EventsLost { .. }
+            | Self::EventsChanged { .. }
+            | Self::RowsUnordered => ErrorKind::Corrupt,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,
             Self::TableMismatch { .. } | Self::Arrow(_) | Self::Parquet(_) | Self::TaskDied => ErrorKind::Internal,
         }

@@ -12,6 +12,7 @@
 //! An imported file that no longer exists would make every reader of the table fail, so it is removed from the table. A
 //! file that was overwritten ([`fingerprint`]) is checked again, and then imported again or removed.
 
+mod changed_events;
 mod check_file;
 mod check_rows;
 mod fingerprint;
@@ -177,12 +178,13 @@ impl OfflineTable {
     ///
     /// # Errors
     /// [`Error::ImportOverwritten`] and [`Error::ImportsMixed`], which the next scan mends for later versions;
-    /// [`Error::ObjectStore`], [`Error::Table`].
+    /// [`Error::EventsChanged`], [`Error::ObjectStore`], [`Error::Table`].
     pub fn check_imports(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             if self.import_stamps().await?.is_empty() {
                 return Ok(());
             }
+            self.check_other_writers().await?;
             self.check_import_stamps().await?;
             let mut imported = self.committed_files()?;
             imported.retain(|_, file| file.is_imported);

@@ -67,7 +67,7 @@ pub use mentions::Mentions;
 pub use optimize::{OptimizePlan, OptimizeScope, OptimizeSummary};
 pub use parquet_file::{WrittenFile, is_written_by_granary};
 pub use profiling::{DataFile, TableState};
-pub use record_batch::{OfflineRow, Operation, record_batch};
+pub use record_batch::{OfflineRow, Operation, UNORDERED, record_batch};
 pub use retention::RemovedHistory;
 pub use settings::{Options, Settings};
 pub use table::OfflineTable;

@@ -18,6 +18,9 @@ use granary_types::{EventTime, FeatureGroup, FeatureOrdinal, StreamId, WriteId, 
 use crate::Error;
 use crate::table::schema::{arrow_schema, feature_type};
 
+/// The `granary_operation` of imported rows of one record and event time whose order another program's `UPDATE` has made unknown.
+pub const UNORDERED: &str = "unordered";
+
 /// The number of rows that are read column by column at a time. This many stay in the processor's cache until the last
 /// column.
 const CHUNK_ROWS: usize = 256;

@@ -12,7 +12,7 @@ mod owner;
 pub(crate) mod schema;
 mod transactions;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
@@ -27,6 +27,7 @@ use deltalake_core::{DeltaTable, DeltaTableError};
 use futures::future::BoxFuture;
 use granary_types::{FeatureGroup, FeatureGroupId, StreamId, WriteStamp};
 use object_store::path::Path;
+use parking_lot::Mutex;
 use url::Url;
 
 use crate::parquet_file::WrittenFile;
@@ -67,6 +68,8 @@ pub struct OfflineTable {
     pub(crate) unmeasurable: Vec<String>,
     /// The latest write stamps of files without tags, from their footers.
     pub(crate) untagged_stamps: Arc<HashMap<Path, WriteStamp>>,
+    /// The files without tags that have passed [`Self::check_other_writers`].
+    pub(crate) consistent_files: Arc<Mutex<HashSet<Path>>>,
 }
 
 impl fmt::Debug for OfflineTable {
@@ -165,6 +168,7 @@ impl OfflineTable {
             statistics_checked_at: None,
             unmeasurable: Vec::new(),
             untagged_stamps: Arc::default(),
+            consistent_files: Arc::default(),
         };
         table.last_commit = table.find_commit().await?.0;
         Ok(table)

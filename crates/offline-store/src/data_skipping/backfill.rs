@@ -44,6 +44,7 @@ impl OfflineTable {
         if self.statistics_checked_at == Some(self.version()) {
             return Ok(());
         }
+        self.check_other_writers().await?;
         let measured = self.measure_files().await?;
         self.commit_statistics(&measured).await?;
         self.update_column_list().await?;

@@ -3,11 +3,14 @@
 //! A row belongs to a row of an origin with the same features. If there is none, because an `UPDATE` has changed the row,
 //! it belongs to the last origin with a row of the same record and event time. The search needs memory for the rows of the
 //! rewritten file only.
+//!
+//! If an `UPDATE` has changed rows of which one corrects another, nothing tells which row is the correction. Such rows get the
+//! operation [`UNORDERED`], which joins refuse.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, StringArray};
 use arrow::compute::filter_record_batch;
 use arrow::row::{RowConverter, SortField};
 use futures::stream::BoxStream;
@@ -17,7 +20,10 @@ use granary_types::FeatureGroup;
 use super::rewritten_files::Origin;
 use crate::table::file_tags::import_ttl;
 use crate::table_file::{TableFile, complete};
-use crate::{EVENT_TIME, Error, OfflineTable};
+use crate::{EVENT_TIME, Error, OPERATION, OfflineTable, UNORDERED, WRITE_TIME};
+
+/// Stands for the origin of a row whose order among the rows of its record and event time is lost.
+const NO_ORDER: u32 = u32::MAX;
 
 /// What is known about a row of the rewritten file.
 #[derive(Clone, Copy)]
@@ -27,13 +33,25 @@ struct Row {
     origin: Option<u32>,
 }
 
+/// The imported rows of a rewritten file that have the same record and event time.
+#[derive(Default)]
+struct EventRows {
+    /// The indexes of the rows without an exact match in an origin, and with such a match.
+    open: Vec<usize>,
+    matched: Vec<usize>,
+    /// Whether a row has no write time of its own.
+    needs_origin: bool,
+    /// The first and the last origin with a row of this record and event time.
+    origins: Option<(u32, u32)>,
+}
+
 /// The rows of a rewritten file.
 #[derive(Default)]
 struct Rows {
     hasher: ahash::RandomState,
     rows: Vec<Row>,
-    /// The indexes of the imported rows that have no exact match yet, by the hash of record and event time.
-    by_event: HashMap<u64, Vec<usize>, ahash::RandomState>,
+    /// By the hash of record and event time.
+    by_event: HashMap<u64, EventRows, ahash::RandomState>,
 }
 
 impl OfflineTable {
@@ -51,10 +69,11 @@ impl OfflineTable {
             present.sort_unstable();
             present.dedup();
             let part = |index: u32| {
-                let Origin { file, imported_at } = &origins[index as usize];
+                let Origin { file, imported_at } = origins.get(index as usize).unwrap_or(&origins[origins.len() - 1]);
                 let is_of_origin: BooleanArray = of_batch.iter().map(|origin| Some(*origin == index)).collect();
                 let rows = filter_record_batch(&batch, &is_of_origin)?;
-                complete(&group, &rows, Some(*imported_at), import_ttl(file.ttl_tag, &group), |_| true)
+                let rows = complete(&group, &rows, Some(*imported_at), import_ttl(file.ttl_tag, &group), |_| true)?;
+                if index == NO_ORDER { as_unordered(&rows) } else { Ok(rows) }
             };
             stream::iter(present.into_iter().map(part).collect::<Vec<_>>())
         });
@@ -82,15 +101,25 @@ impl OfflineTable {
                 rows.assign(&self.group, &batch, index)?;
             }
         }
+        rows.mark_unordered();
         Ok(rows.rows.iter().map(|row| row.origin.unwrap_or(fallback)).collect())
     }
 }
 
+fn as_unordered(rows: &RecordBatch) -> Result<RecordBatch, Error> {
+    let mut columns = rows.columns().to_vec();
+    columns[rows.schema_ref().index_of(OPERATION)?] = Arc::new(StringArray::from(vec![UNORDERED; rows.num_rows()]));
+    Ok(RecordBatch::try_new(rows.schema(), columns)?)
+}
+
 impl Rows {
     fn add(&mut self, group: &FeatureGroup, batch: &RecordBatch) -> Result<(), Error> {
-        for hashes in self.hashes(group, batch)? {
+        let write_times = batch.column_by_name(WRITE_TIME).expect("the rows have all columns");
+        for (row, hashes) in self.hashes(group, batch)?.into_iter().enumerate() {
             if let Some((event, _)) = hashes {
-                self.by_event.entry(event).or_default().push(self.rows.len());
+                let event = self.by_event.entry(event).or_default();
+                event.open.push(self.rows.len());
+                event.needs_origin |= write_times.is_null(row);
             }
             self.rows.push(Row { features: hashes.unwrap_or_default().1, origin: None });
         }
@@ -100,13 +129,29 @@ impl Rows {
     /// Gives the rows that match a batch of an origin the index of that origin.
     fn assign(&mut self, group: &FeatureGroup, batch: &RecordBatch, origin: u32) -> Result<(), Error> {
         for (event, features) in self.hashes(group, batch)?.into_iter().flatten() {
-            let Some(open) = self.by_event.get_mut(&event) else { continue };
-            match open.iter().position(|row| self.rows[*row].features == features) {
-                Some(exact) => self.rows[open.swap_remove(exact)].origin = Some(origin),
-                None => open.iter().for_each(|row| self.rows[*row].origin = Some(origin)),
-            }
+            let Some(EventRows { open, matched, origins, .. }) = self.by_event.get_mut(&event) else { continue };
+            *origins = Some((origins.map_or(origin, |(first, _)| first), origin));
+            open.iter().for_each(|row| self.rows[*row].origin = Some(origin));
+            let exact = open.iter().position(|row| self.rows[*row].features == features);
+            matched.extend(exact.map(|exact| open.swap_remove(exact)));
         }
         Ok(())
+    }
+
+    /// Gives up the origins of changed rows that compete with other rows. A match of these other rows may be a coincidence.
+    fn mark_unordered(&mut self) {
+        for event in self.by_event.values().filter(|event| event.needs_origin && !event.open.is_empty()) {
+            let rows = || event.open.iter().chain(&event.matched).copied();
+            let differ = rows().any(|row| self.rows[row].features != self.rows[event.open[0]].features);
+            let is_unordered = match event.origins {
+                // The rewrite may have put the other rows into another file.
+                Some((first, last)) => first != last && (differ || rows().count() == 1),
+                None => differ,
+            };
+            if is_unordered {
+                rows().for_each(|row| self.rows[row].origin = Some(NO_ORDER));
+            }
+        }
     }
 
     /// For each row, the hashes of record and event time, and of all features; `None` for a row that Granary has written.

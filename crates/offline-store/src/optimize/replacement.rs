@@ -35,6 +35,7 @@ impl OfflineTable {
     /// Copies rows of the loaded version's files, of any size and any writer, into files of Granary.
     pub(crate) async fn copy_rows(&self, old: Vec<TableFile>, filter: RowFilter) -> Result<Replacement, Error> {
         let (stamps, written_at_ms) = (self.import_stamps().await?, self.warehouse.runtime().now_millis());
+        self.check_other_writers().await?;
         let mixed = self.mixed_files().await?;
         let mut imported: HashMap<_, _> =
             self.imported_contents()?.into_iter().map(|it| (it.path().clone(), it)).collect();

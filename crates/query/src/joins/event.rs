@@ -6,7 +6,7 @@ use arrow::array::{Array, AsArray, Int32Array, Int64Array, RecordBatch, StringAr
 use arrow::buffer::NullBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, Int64Type, TimeUnit, TimestampMicrosecondType};
-use granary_offline_store::{NOT_SERVED, ttl_of};
+use granary_offline_store::{NOT_SERVED, UNORDERED, ttl_of};
 use granary_types::ttl::expires_at;
 use granary_types::{EventTime, Version, WriteStamp};
 
@@ -167,6 +167,7 @@ fn operation(text: &str) -> Result<(Operation, Option<Operation>), Error> {
         "restore-put" => Ok((Operation::Marker, Some(Operation::Put))),
         "restore-delete" => Ok((Operation::Marker, Some(Operation::Delete))),
         "restore-reset" => Ok((Operation::Marker, Some(Operation::Marker))),
+        UNORDERED => Err(Error::Damaged { reason: granary_offline_store::Error::RowsUnordered.to_string() }),
         other => Err(Error::Damaged { reason: format!("unknown operation {other:?}") }),
     }
 }

@@ -221,6 +221,16 @@ impl Fixture {
         written.expect("a commit");
     }
 
+    /// Runs `UPDATE customers SET column = value`, as another Delta writer would.
+    pub(crate) async fn update_by_delta(&mut self, column: &str, value: &str) {
+        self.table("customers").await.delta().clone().update().with_update(column, value).await.expect("a commit");
+    }
+
+    /// Scans `customers` for external files.
+    pub(crate) async fn scan(&mut self) {
+        self.table("customers").await.import_external_files(&mut RejectedFiles::default()).await.expect("a scan");
+    }
+
     /// Rewrites all files into one, as another Delta writer would.
     pub(crate) async fn compact_by_delta(&mut self, group: &str) {
         let (_, metrics) = self.table(group).await.delta().clone().optimize().await.expect("a commit");

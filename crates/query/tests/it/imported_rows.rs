@@ -222,3 +222,48 @@ async fn write_times_of_imports_that_another_program_has_mixed_must_be_refused_u
     fixture.import("customers", "third.parquet", &[imported("b", 30, MARCH)]).await;
     assert_eq!(latest(&mut fixture).await, [["a", "22"], ["b", "30"]]);
 }
+
+/// The message with which a join of the record `a` is refused.
+async fn refusal_of_join(fixture: &mut Fixture) -> String {
+    let request = PointInTimeJoinRequest {
+        spine_sql: "SELECT 'a' AS id, timestamp '2024-04-01T00:00:00' AS at".to_owned(),
+        cut_off_column: "at".to_owned(),
+        joins: vec![joined("customers", "")],
+        ..Default::default()
+    };
+    fixture.join(request).await.expect_err("a refusal").message().to_owned()
+}
+
+#[tokio::test]
+async fn a_correction_whose_order_an_update_has_lost_must_be_refused() {
+    for (column, value) in [("age", "age * 100"), ("age", "age + 1"), ("event_time", "'2024-02-01T00:00:00Z'")] {
+        let mut fixture = Fixture::new().await;
+        fixture.import("customers", "first.parquet", &[imported("a", 2, MARCH), imported("b", 0, MARCH)]).await;
+        fixture.import("customers", "second.parquet", &[imported("a", 3, MARCH)]).await;
+        fixture.update_by_delta(column, value).await;
+        fixture.scan().await;
+        assert!(refusal_of_join(&mut fixture).await.contains("their order is lost"), "{value}");
+        let unordered = fixture.sql("SELECT id FROM customers WHERE granary_operation = 'unordered'").await;
+        assert_eq!(unordered.expect("rows"), [["a"], ["a"]], "{value}");
+    }
+}
+
+#[tokio::test]
+async fn events_that_another_program_has_changed_in_part_must_be_refused() {
+    for (column, value, joined) in
+        [("is_deleted", "true", ["-", "-"]), ("event_time", "'2024-05-01T00:00:00Z'", ["-", "21"])]
+    {
+        let (mut fixture, times) = (Fixture::new().await, ["2024-04-01T00:00:00", "2024-06-01T00:00:00"]);
+        fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
+        fixture.update_by_delta("age", "age + 1").await;
+        assert_eq!(as_of(&mut fixture, "a", &times, false).await, ["21", "21"]);
+        fixture.update_by_delta(column, value).await;
+        for _ in 0..2 {
+            assert!(refusal_of_join(&mut fixture).await.contains("has changed the event time or is_deleted"));
+            fixture.sql("SELECT * FROM customers").await.expect_err("rows that contradict themselves");
+            fixture.scan().await;
+        }
+        fixture.update_by_delta("granary_event_time", "NULL").await;
+        assert_eq!(as_of(&mut fixture, "a", &times, false).await, joined);
+    }
+}

@@ -103,6 +103,9 @@ pub(crate) async fn provider(
             None => all,
         }
     };
+    if !imports.by_url.is_empty() {
+        table.check_other_writers().await?;
+    }
     let checked = |provider| CheckedImports::wrap(provider, table, &imports.contents);
     let plain = checked(builder().await?);
     if imports.by_url.is_empty() && files.is_none() {
