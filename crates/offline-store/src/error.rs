@@ -252,7 +252,7 @@ pub enum Error {
     /// A row has the operation [`UNORDERED`](crate::UNORDERED).
     #[error(
         "another program has updated imported rows that correct each other, so their order is lost: find the rows with \
-         granary_operation = 'unordered', delete them through Delta, and import the right rows in a new file"
+         granary_operation = 'unordered' in \"<table>$raw\", delete them through Delta, and import the right rows in a new file"
     )]
     RowsUnordered,
     /// The table was deleted or replaced by an older copy, and lacks a change that no shard knows of.

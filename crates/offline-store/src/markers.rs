@@ -13,7 +13,7 @@ use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::errors::ParquetError;
 
 use crate::parquet_reader::read_columns;
-use crate::record_batch::Operation;
+use crate::record_batch::{Operation, UNORDERED};
 use crate::table::schema::{OPERATION, REVERTED_STAMP};
 
 /// A summary of the markers among some rows.
@@ -23,6 +23,8 @@ pub struct Markers {
     pub has_expiries: bool,
     /// Whether a row is the marker of a restore.
     pub has_restores: bool,
+    /// Whether a row has the operation [`UNORDERED`]. Only known once the file was read.
+    pub has_unordered: bool,
     /// The first and the last stamp that markers of reverts name.
     pub reverted_stamps: Option<(WriteStamp, WriteStamp)>,
 }
@@ -32,6 +34,7 @@ impl Markers {
     pub(crate) const ANY: Self = Self {
         has_expiries: true,
         has_restores: true,
+        has_unordered: false,
         reverted_stamps: Some((WriteStamp(0), WriteStamp(i64::MAX.cast_unsigned()))),
     };
 
@@ -39,7 +42,7 @@ impl Markers {
     pub(crate) fn of_operation(operation: Operation) -> Self {
         let reverted_stamps = operation.reverted_stamp().map(|stamp| (stamp, stamp));
         let has_restores = Operation::RESTORES.contains(&operation);
-        Self { has_expiries: operation == Operation::Expire, has_restores, reverted_stamps }
+        Self { has_expiries: operation == Operation::Expire, has_restores, has_unordered: false, reverted_stamps }
     }
 
     /// The summary of a batch, which may lack the columns of provenance.
@@ -49,13 +52,14 @@ impl Markers {
         let names = || operations.iter().flat_map(|operations| operations.as_string::<i32>().iter().flatten());
         let has_expiries = names().any(|name| name == Operation::Expire.as_str());
         let has_restores = names().any(Operation::names_restore);
+        let has_unordered = names().any(|name| name == UNORDERED);
         let stamps = column(REVERTED_STAMP, DataType::Int64)?.filter(|stamps| stamps.null_count() < stamps.len());
         let stamps = stamps.iter().flat_map(|stamps| stamps.as_primitive::<Int64Type>().iter().flatten());
         let reverts =
             stamps.map(|stamp| Operation::Revert { stamp: WriteStamp(stamp.cast_unsigned()), is_deleted: true });
         Ok(reverts
             .map(Self::of_operation)
-            .fold(Self { has_expiries, has_restores, reverted_stamps: None }, Self::merge))
+            .fold(Self { has_expiries, has_restores, has_unordered, reverted_stamps: None }, Self::merge))
     }
 
     /// The summary of a file, into which another Delta writer may have copied Granary's markers.
@@ -78,6 +82,7 @@ impl Markers {
         Self {
             has_expiries: self.has_expiries || other.has_expiries,
             has_restores: self.has_restores || other.has_restores,
+            has_unordered: self.has_unordered || other.has_unordered,
             reverted_stamps: ranges.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1))),
         }
     }

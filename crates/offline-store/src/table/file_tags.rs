@@ -38,6 +38,7 @@ const E_TAG_CRC32: &str = "granary.eTagCrc32";
 /// The parts of [`Markers`]. The first is 0 or 1, and is missing if the markers are not known.
 const HAS_EXPIRIES: &str = "granary.hasExpiries";
 const HAS_RESTORES: &str = "granary.hasRestores";
+const HAS_UNORDERED: &str = "granary.hasUnordered";
 const FIRST_REVERTED_STAMP: &str = "granary.firstRevertedStamp";
 const LAST_REVERTED_STAMP: &str = "granary.lastRevertedStamp";
 /// The number of footers that are read at the same time.
@@ -74,7 +75,13 @@ impl FileTags {
         let checksums = checksums.map(|(name, checksum)| (name, checksum.map(u64::from)));
         let has_expiries = self.markers.map(|markers| markers.has_expiries.into());
         let has_restores = self.markers.and_then(|markers| markers.has_restores.then_some(1));
-        let numbers = [(TTL_SECONDS, self.ttl_seconds), (HAS_EXPIRIES, has_expiries), (HAS_RESTORES, has_restores)];
+        let has_unordered = self.markers.and_then(|markers| markers.has_unordered.then_some(1));
+        let numbers = [
+            (TTL_SECONDS, self.ttl_seconds),
+            (HAS_EXPIRIES, has_expiries),
+            (HAS_RESTORES, has_restores),
+            (HAS_UNORDERED, has_unordered),
+        ];
         let tags = tags.into_iter().chain(numbers).chain(checksums);
         tags.filter_map(|(name, number)| Some((name.to_owned(), Some(number?.to_string())))).collect()
     }
@@ -84,9 +91,14 @@ impl FileTags {
         let checksum = |name: &str| number(name)?.try_into().ok();
         let reverted_stamps =
             number(FIRST_REVERTED_STAMP).map(WriteStamp).zip(number(LAST_REVERTED_STAMP).map(WriteStamp));
-        let has_restores = number(HAS_RESTORES).is_some();
+        let [has_restores, has_unordered] = [HAS_RESTORES, HAS_UNORDERED].map(|name| number(name).is_some());
         Self {
-            markers: number(HAS_EXPIRIES).map(|flag| Markers { has_expiries: flag > 0, has_restores, reverted_stamps }),
+            markers: number(HAS_EXPIRIES).map(|flag| Markers {
+                has_expiries: flag > 0,
+                has_restores,
+                has_unordered,
+                reverted_stamps,
+            }),
             imported_at: number(IMPORTED_AT).map(WriteStamp),
             latest_stamp: number(LATEST_WRITE_STAMP).map(WriteStamp),
             latest_import: number(LATEST_IMPORT).map(WriteStamp),

@@ -243,8 +243,14 @@ async fn a_correction_whose_order_an_update_has_lost_must_be_refused() {
         fixture.update_by_delta(column, value).await;
         fixture.scan().await;
         assert!(refusal_of_join(&mut fixture).await.contains("their order is lost"), "{value}");
-        let unordered = fixture.sql("SELECT id FROM customers WHERE granary_operation = 'unordered'").await;
+        let refusal = fixture.sql("SELECT * FROM customers").await.expect_err("no latest row");
+        assert!(refusal.message().contains("their order is lost"), "{refusal}");
+        let unordered = fixture.sql("SELECT id FROM \"customers$raw\" WHERE granary_operation = 'unordered'").await;
         assert_eq!(unordered.expect("rows"), [["a"], ["a"]], "{value}");
+        let deletion = fixture.table("customers").await.delta().clone().delete();
+        deletion.with_predicate("granary_operation = 'unordered'").await.expect("a commit");
+        fixture.import("customers", "right.parquet", &[imported("a", 7, MARCH)]).await;
+        assert_eq!(latest(&mut fixture).await[0], ["a", "7"]);
     }
 }
 

@@ -282,7 +282,11 @@ impl QueryTables {
                 (Content::Rows, _) => {
                     let Scannable { provider, table } = self.open_scannable(group, as_of).await?;
                     let Some(table) = table else { return Ok(provider) };
-                    Ok(valid_rows::provider(provider, group, &table.markers().await?, table.overdue_until_us()?)?)
+                    let markers = table.markers().await?;
+                    if markers.iter().any(|markers| markers.has_unordered) {
+                        return Err(naming(group, granary_offline_store::Error::RowsUnordered));
+                    }
+                    Ok(valid_rows::provider(provider, group, &markers, table.overdue_until_us()?)?)
                 }
                 (Content::RawRows, _) => Ok(self.open_scannable(group, as_of).await?.provider),
                 (Content::Versions, _) => self.open_versions(group, as_of).await,
