@@ -255,6 +255,17 @@ pub enum Error {
          granary_operation = 'unordered' in \"<table>$raw\", delete them through Delta, and import the right rows in a new file"
     )]
     RowsUnordered,
+    /// An imported row differs from another row with the same record, event time and write time.
+    #[error(
+        "rows of record {identifier:?} differ, but have the same event time {event_time} and the same write_time, so no row \
+         is the latest: import the right row in a new file without write_time, or use `granary load`, where the last row wins"
+    )]
+    RowsTied {
+        /// The record identifier.
+        identifier: String,
+        /// The event time of the rows.
+        event_time: granary_types::EventTime,
+    },
     /// The table was deleted or replaced by an older copy, and lacks a change that no shard knows of.
     #[error(
         "the table of {group} has lost acknowledged loads, imports, purges or settings, or commits of other programs: restore it, or see `granary offline accept-data-loss`"
@@ -321,7 +332,8 @@ impl Error {
             | Self::CommitsReplaced { .. }
             | Self::EventsLost { .. }
             | Self::EventsChanged { .. }
-            | Self::RowsUnordered => ErrorKind::Corrupt,
+            | Self::RowsUnordered
+            | Self::RowsTied { .. } => ErrorKind::Corrupt,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,
             Self::TableMismatch { .. } | Self::Arrow(_) | Self::Parquet(_) | Self::TaskDied => ErrorKind::Internal,
         }

@@ -176,6 +176,9 @@ pub enum Error {
         /// The row's cut-off.
         cut_off: EventTime,
     },
+    /// The features of a row depend on which of several imported rows is taken.
+    #[error(transparent)]
+    TiedRows(granary_offline_store::Error),
     /// The history has rows that an offline table cannot have.
     #[error("history is damaged: {reason}")]
     Damaged {

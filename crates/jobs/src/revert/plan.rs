@@ -4,14 +4,13 @@
 //! has the values that stand at its event time without the reverted events, and is written again when these change. The
 //! online store gets the newest version that stays. A plan that is carried out leaves nothing to do for the next.
 
-use std::cmp::Ordering;
 use std::collections::HashSet;
 
 use granary_offline_store::{Operation, RemovedHistory};
 use granary_router::OnlineState;
 use granary_types::record::RawValue;
 use granary_types::ttl::expires_at;
-use granary_types::{Version, WriteStamp};
+use granary_types::{EventTime, Version, WriteStamp};
 
 /// An event of a record's history, other than the marker of an expiry.
 #[derive(Debug, Clone, PartialEq)]
@@ -77,12 +76,17 @@ impl Event {
         self.effective_stamp.unwrap_or(self.version.stamp)
     }
 
-    /// Orders by version. Of imported rows with equal versions, the row that a join picks is the greatest: a delete, or
-    /// else the row with the smallest values.
-    pub(super) fn compare(&self, other: &Self) -> Ordering {
-        let rank = |event: &Self| (event.version, event.is_logged, event.operation != Operation::Put);
-        let by_values = || other.values.partial_cmp(&self.values).unwrap_or(Ordering::Equal);
-        rank(self).cmp(&rank(other)).then_with(by_values)
+    /// The order of a history. Only imported rows can have the version of another event, and Granary's own event comes last then.
+    pub(super) fn rank(&self) -> (Version, bool) {
+        (self.version, self.is_logged)
+    }
+
+    /// Whether a read would return something else for an imported row with this event's version. A copy of Granary's own event has
+    /// no time to live of its own.
+    fn differs_from(&self, imported: &Self) -> bool {
+        let is_put = self.operation == Operation::Put;
+        is_put != (imported.operation == Operation::Put)
+            || is_put && (self.values != imported.values || !self.is_logged && self.ttl_seconds != imported.ttl_seconds)
     }
 }
 
@@ -124,6 +128,19 @@ impl History {
 
     fn stays(&self, event: &Event) -> bool {
         !event.is_marker() && !self.is_taken_back(event)
+    }
+
+    /// The event time of imported rows that differ and have no order, if a marker or the online record would get their values.
+    pub(super) fn tied_source(&self) -> Option<EventTime> {
+        let taken_back = self.events.iter().filter(|event| self.is_taken_back(event));
+        let until = |event: &Event| self.events.partition_point(|it| it.version.event_time <= event.version.event_time);
+        let sources = taken_back.filter_map(|event| self.events[..until(event)].iter().rposition(|it| self.stays(it)));
+        let is_tied = |index: &usize| {
+            let source = &self.events[*index];
+            let mut equal = self.events[..*index].iter().rev().take_while(|event| event.version == source.version);
+            equal.any(|event| !event.is_logged && source.differs_from(event))
+        };
+        sources.chain(self.online_version()).find(is_tied).map(|index| self.events[index].version.event_time)
     }
 
     /// The markers that the history lacks.
@@ -241,7 +258,6 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use granary_types::EventTime;
     use proptest::prelude::*;
 
     use super::*;
@@ -376,12 +392,17 @@ mod tests {
     }
 
     #[test]
-    fn of_imported_rows_with_equal_versions_the_one_that_joins_pick_is_restored() {
+    fn imported_rows_that_differ_without_an_order_are_not_restored() {
         let imported = |value| Event { is_logged: false, values: vec![value], ..event(1, 1, Operation::Put) };
-        let mut events = [21, 9, 20].map(|value| imported(Some(RawValue::Integral(value)))).to_vec();
-        events.sort_by(Event::compare);
-        assert_eq!(events[2].values, [Some(RawValue::Integral(9))]);
-        assert_eq!(imported(None).compare(&events[2]), Ordering::Greater);
+        let tied_time = |values: [i64; 3], stamps| {
+            let mut events = values.map(|value| imported(Some(RawValue::Integral(value)))).to_vec();
+            events.extend([event(2, 2, Operation::Put), event(3, 3, Operation::Put)]);
+            select(&events, stamps).tied_source().map(EventTime::micros)
+        };
+        assert_eq!(tied_time([9, 21, 21], &[2]), Some(1_000_000));
+        assert_eq!(tied_time([21, 21, 21], &[2]), None);
+        assert_eq!(tied_time([9, 21, 21], &[3]), None);
+        assert_eq!(tied_time([9, 21, 21], &[1, 2, 3]), None);
     }
 
     #[test]

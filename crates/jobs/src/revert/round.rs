@@ -74,10 +74,14 @@ impl<'a> Round<'a> {
     pub(super) async fn add(&mut self, identifier: String, mut events: Vec<(Event, RawValue)>) -> Result<(), ApiError> {
         let restores = events.extract_if(.., |(event, _)| Operation::RESTORES.contains(&event.operation));
         let restores = restores.map(|(event, _)| event).collect();
-        events.sort_by(|(one, _), (other, _)| one.compare(other));
+        events.sort_by_key(|(event, _)| event.rank());
         self.pending_values += events.len() * self.group.schema.features().len();
         let (events, times) = events.into_iter().unzip();
-        self.pending.push(Record { identifier, history: History::of(events, restores), times });
+        let history = History::of(events, restores);
+        if let Some(event_time) = history.tied_source() {
+            return Err(crate::Error::from(granary_offline_store::Error::RowsTied { identifier, event_time }).into());
+        }
+        self.pending.push(Record { identifier, history, times });
         if self.pending.len() >= RECORDS_BUFFERED || self.pending_values >= VALUES_BUFFERED {
             self.flush().await?;
         }

@@ -10,17 +10,16 @@
 //! The features of events that were replaced are removed by a compaction whenever the memory has doubled. Memory is
 //! therefore proportional to the number of lookups, however many events there are.
 
-use std::cmp::Ordering;
 use std::mem::{replace, size_of, take};
 use std::ops::Range;
 
 use arrow::array::{RecordBatch, UInt32Array, make_comparator};
 use arrow::compute::{BatchCoalescer, SortOptions, take_record_batch};
 use arrow::datatypes::SchemaRef;
-use granary_types::supersedes;
+use granary_types::{EventTime, supersedes};
 
 use super::Error;
-use super::event::{Event, Operation};
+use super::event::{Event, Operation, Source};
 use super::lookups::VisibleEvent;
 
 /// The most rows in a batch after a compaction. Small enough that a batch of wide records has only megabytes.
@@ -37,6 +36,8 @@ pub(super) struct Candidate {
     pub(super) row: u32,
     /// How many nodes have this candidate. Without any, batch and row are no longer valid.
     nodes: u32,
+    /// Whether another event with the same version says something else, so that the right result is not known.
+    pub(super) is_tied: bool,
 }
 
 /// The newest events for a fixed number of lookups.
@@ -68,7 +69,7 @@ impl Candidates {
         // In a sorted file the newest event of a key is the last, and the others then lose at once.
         for VisibleEvent { row, event, lookups, is_cut_short, .. } in events.iter().rev() {
             let index = to_u32(self.candidates.len());
-            self.candidates.push(Candidate { event: *event, batch, row: to_u32(*row), nodes: 0 });
+            self.candidates.push(Candidate { event: *event, batch, row: to_u32(*row), nodes: 0, is_tied: false });
             match is_cut_short {
                 true => self.offer_to_range(lookups.clone(), index)?,
                 false => self.offer(2 * self.lookup_count() + lookups.start, index)?,
@@ -142,7 +143,7 @@ impl Candidates {
     fn offer(&mut self, node: usize, index: u32) -> Result<(), Error> {
         let present = self.tree[node];
         if present != NONE {
-            if !self.wins(&self.candidates[index as usize], &self.candidates[present as usize])? {
+            if !self.wins(index as usize, present as usize)? {
                 return Ok(());
             }
             self.candidates[present as usize].nodes -= 1;
@@ -152,28 +153,40 @@ impl Candidates {
         Ok(())
     }
 
-    /// Whether `one` is joined rather than `other`. Only imported rows can have equal versions. So that the result does
-    /// not depend on the order of the input, Granary's own event wins then, or else a delete, or else the row with the
-    /// smallest features.
-    fn wins(&self, one: &Candidate, other: &Candidate) -> Result<bool, Error> {
-        if one.event.version != other.event.version {
-            return Ok(supersedes(&one.event.version, &other.event.version));
-        }
-        self.wins_tie(one, other)
+    /// Whether the candidate `one` is joined rather than `other`.
+    fn wins(&mut self, one: usize, other: usize) -> Result<bool, Error> {
+        let [version, other_version] = [one, other].map(|index| &self.candidates[index].event.version);
+        if version == other_version { self.wins_tie(one, other) } else { Ok(supersedes(version, other_version)) }
     }
 
+    /// Only an imported row can have the version of another event. Events that differ are tied then. The put that is served longest
+    /// stands for them, whatever the order of the input, but an imported copy of Granary's own event has no time to live of its own.
     #[cold]
-    fn wins_tie(&self, one: &Candidate, other: &Candidate) -> Result<bool, Error> {
-        let rank = |candidate: &Candidate| (candidate.event.is_imported(), candidate.event.operation == Operation::Put);
-        let mut order = rank(one).cmp(&rank(other));
+    fn wins_tie(&mut self, one: usize, other: usize) -> Result<bool, Error> {
+        let pair = [one, other].map(|index| self.candidates[index]);
+        let ranks = pair.map(|Candidate { event, .. }| {
+            (event.operation == Operation::Put, !event.is_imported(), event.expires_at().unwrap_or(EventTime::MAX))
+        });
+        let differ = match pair.map(|candidate| candidate.event.source) {
+            [Source::File, Source::File] => ranks[0] != ranks[1] || self.features_differ(pair)?,
+            [Source::File, Source::ChangeLog] | [Source::ChangeLog, Source::File] => {
+                ranks[0].0 != ranks[1].0 || self.features_differ(pair)?
+            }
+            _ => false,
+        };
+        let is_tied = differ || pair[0].is_tied || pair[1].is_tied;
+        (self.candidates[one].is_tied, self.candidates[other].is_tied) = (is_tied, is_tied);
+        Ok(ranks[0] > ranks[1])
+    }
+
+    fn features_differ(&self, [one, other]: [Candidate; 2]) -> Result<bool, Error> {
         let [ones, others] = [one, other].map(|candidate| self.batches[candidate.batch as usize].columns());
         for (ones, others) in ones.iter().zip(others) {
-            if order != Ordering::Equal {
-                break;
+            if make_comparator(ones, others, SortOptions::default())?(one.row as usize, other.row as usize).is_ne() {
+                return Ok(true);
             }
-            order = make_comparator(ones, others, SortOptions::default())?(one.row as usize, other.row as usize);
         }
-        Ok(order == Ordering::Less)
+        Ok(false)
     }
 
     /// Takes a node's candidate, if it has one, and offers it to others.

@@ -77,18 +77,24 @@ impl<'a> GroupJoin<'a> {
     }
 
     /// The features of the events that are the newest for some lookup, including deletes, each once.
+    ///
+    /// # Errors
+    /// `TiedRows`, also if another share of the history has a newer event. The coordinator then scans the history itself.
     pub(super) fn into_winners(self) -> Result<Vec<RecordBatch>, Error> {
-        Ok(self.candidates.finish(self.lookups.by_key())?.batches)
+        let newest = self.candidates.finish(self.lookups.by_key())?;
+        check_ties(self.spec, &self.lookups, &newest)?;
+        Ok(newest.batches)
     }
 
     /// The features for all rows of the spine, after all batches were added.
     ///
     /// # Errors
-    /// `BeyondRetention`.
+    /// `BeyondRetention`, `TiedRows`.
     pub(super) fn finish(self) -> Result<JoinedFeatures, Error> {
         let newest = self.candidates.finish(self.lookups.by_key())?;
         check_invariants(self.spec, &self.hidden, &newest);
         check_retention(self.spec, &self.lookups, &newest)?;
+        check_ties(self.spec, &self.lookups, &newest)?;
         let record = |lookup: usize| {
             let candidate =
                 newest.of(lookup).filter(|it| is_served(self.spec, &it.event, self.lookups.cut_off(lookup)))?;
@@ -119,6 +125,18 @@ fn is_served(spec: &JoinSpec, newest: &Event, cut_off: EventTime) -> bool {
     let expires_at = newest.expires_at().filter(|_| !spec.ignores_ttl);
     newest.operation == Operation::Put
         && is_fresh(newest.version.event_time, expires_at, spec.look_back_seconds, cut_off.nanos())
+}
+
+/// Refuses the join if the features of a lookup depend on which of several imported rows is taken.
+fn check_ties(spec: &JoinSpec, lookups: &Lookups, newest: &Newest) -> Result<(), Error> {
+    for lookup in 0..lookups.count() {
+        let tied = newest.of(lookup).filter(|it| it.is_tied && is_served(spec, &it.event, lookups.cut_off(lookup)));
+        if let Some(tied) = tied {
+            let (identifier, event_time) = (lookups.identifier(lookup), tied.event.version.event_time);
+            return Err(Error::TiedRows(granary_offline_store::Error::RowsTied { identifier, event_time }));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses the join if an event that retention has removed could change the features of a lookup.

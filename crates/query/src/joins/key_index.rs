@@ -103,6 +103,15 @@ impl KeyIndex {
         new_ids
     }
 
+    /// The text of a key, once the keys are sorted.
+    pub(super) fn text(&self, id: usize) -> String {
+        match self.kind {
+            DataType::Utf8 => self.sorted_texts.value(id).to_owned(),
+            DataType::Float64 => f64::from_bits(self.sorted_numbers[id].cast_unsigned()).to_string(),
+            _ => self.sorted_numbers[id].to_string(),
+        }
+    }
+
     /// The range of the keys, once they are sorted.
     pub(super) fn range(&self) -> KeyRange {
         let Some(last) = self.count().checked_sub(1) else { return KeyRange::Empty };

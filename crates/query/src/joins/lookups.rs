@@ -85,6 +85,11 @@ impl Lookups {
         self.cut_offs[lookup]
     }
 
+    /// The record identifier of a lookup, for messages.
+    pub(super) fn identifier(&self, lookup: usize) -> String {
+        self.keys.text(self.starts.partition_point(|start| *start <= lookup) - 1)
+    }
+
     pub(super) fn only_written_by_cut_off(&self) -> bool {
         self.only_written_by_cut_off
     }

@@ -35,7 +35,7 @@ enum Kind {
 }
 
 /// One row of a history. Its index in the list is the value of its feature `number`.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Copy)]
 struct Row {
     key: u8,
     version: Version,
@@ -297,29 +297,41 @@ proptest! {
 
 /// Imported rows may have the same event time and write time.
 #[test]
-fn winner_among_equal_versions_must_not_depend_on_their_order() {
-    let event_time = EventTime::from_nanos(0).expect("1970");
-    let row = |kind| Row {
+fn equal_versions_that_differ_must_be_refused_in_any_order_unless_no_row_is_served() {
+    let row = |kind, stamp, ttl_seconds| Row {
         key: 1,
-        version: Version { event_time, stamp: WriteStamp(5) },
+        version: Version { event_time: EventTime::from_nanos(0).expect("1970"), stamp: WriteStamp(stamp) },
         kind,
         imported: true,
-        ttl_seconds: None,
+        ttl_seconds,
         effective_stamp: None,
     };
-    let found = |rows: [(usize, Kind); 3]| {
-        let spine = spine(vec![spine_batch(&[SpineRow { key: Some(1), cut_off: Some(1_000) }])]);
-        let history = rows.map(|(number, kind)| history_batch(&[row(kind)], number));
-        let together = concat_batches(&history_schema(), &history).expect("batches with one schema");
-        let found = join_batches(&history, &spine, NO_RULES).expect("a join").0;
-        assert_eq!(join_batches(&[together], &spine, NO_RULES).expect("a join").0, found);
-        found
-    };
-    let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
-    for order in orders {
-        assert_eq!(found(order.map(|number| (number, Kind::Put))), [Some(0)], "{order:?}");
-        let deleted = |number| (number, if number == 2 { Kind::Delete } else { Kind::Put });
-        assert_eq!(found(order.map(deleted)), [None], "{order:?}");
+    let (put, delete, correction) = (row(Kind::Put, 5, None), row(Kind::Delete, 5, None), row(Kind::Put, 6, None));
+    let (expired, own) = (row(Kind::Put, 5, Some(1)), Row { imported: false, ..put });
+    let spine = spine(vec![spine_batch(&[SpineRow { key: Some(1), cut_off: Some(2_000_000_000) }])]);
+    // The number of a row is its feature. `None` stands for a refusal.
+    for (rows, expected) in [
+        ([(put, 0), (put, 0), (put, 0)], Some(Some(0))),
+        ([(put, 0), (put, 0), (put, 1)], None),
+        ([(put, 0), (put, 0), (delete, 0)], None),
+        ([(put, 0), (expired, 0), (expired, 0)], None),
+        ([(put, 0), (put, 1), (correction, 2)], Some(Some(2))),
+        ([(put, 0), (put, 0), (own, 2)], None),
+        ([(expired, 2), (expired, 2), (own, 2)], Some(Some(2))),
+        ([(delete, 0), (delete, 1), (delete, 2)], Some(None)),
+        ([(expired, 0), (expired, 1), (delete, 2)], Some(None)),
+    ] {
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            let apart = order.map(|index| history_batch(&[rows[index].0], rows[index].1));
+            let together = [concat_batches(&history_schema(), &apart).expect("batches with one schema")];
+            for history in [&apart[..], &together] {
+                let found = match join_batches(history, &spine, NO_RULES) {
+                    Err(Error::TiedRows(_)) => None,
+                    joined => Some(joined.expect("a join").0[0]),
+                };
+                assert_eq!(found, expected, "{rows:?} in the order {order:?}");
+            }
+        }
     }
 }
 

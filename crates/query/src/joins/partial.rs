@@ -83,7 +83,6 @@ pub(crate) async fn run_partial(
     let (Some(share), Some(cut_offs)) = (history.share(session, index, count).await?, spine.cut_off_range()) else {
         return Ok(vec![end]);
     };
-    // The features come first, because they decide between equal events.
     let whole_events =
         JoinSpec { features: history.event_columns().into_iter().map(as_is).collect(), ..history.spec.clone() };
     let lookups = history.lookups(&spine)?;
