@@ -12,7 +12,7 @@ mod owner;
 pub(crate) mod schema;
 mod transactions;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
@@ -30,6 +30,7 @@ use object_store::path::Path;
 use parking_lot::Mutex;
 use url::Url;
 
+use crate::markers::Markers;
 use crate::parquet_file::WrittenFile;
 use crate::table::commit::is_conflict;
 use crate::table::file_tags::ImportStamps;
@@ -68,8 +69,8 @@ pub struct OfflineTable {
     pub(crate) unmeasurable: Vec<String>,
     /// The latest write stamps of files without tags, from their footers.
     pub(crate) untagged_stamps: Arc<HashMap<Path, WriteStamp>>,
-    /// The files without tags that have passed [`Self::check_other_writers`].
-    pub(crate) consistent_files: Arc<Mutex<HashSet<Path>>>,
+    /// The markers of the files without tags that have passed [`Self::check_other_writers`].
+    pub(crate) untagged_markers: Arc<Mutex<HashMap<Path, Markers>>>,
 }
 
 impl fmt::Debug for OfflineTable {
@@ -168,7 +169,7 @@ impl OfflineTable {
             statistics_checked_at: None,
             unmeasurable: Vec::new(),
             untagged_stamps: Arc::default(),
-            consistent_files: Arc::default(),
+            untagged_markers: Arc::default(),
         };
         table.last_commit = table.find_commit().await?.0;
         Ok(table)

@@ -3,7 +3,7 @@
 //! Joins go by `granary_event_time` and `granary_operation`. After `UPDATE … SET is_deleted = true` they would still serve the row, and SQL
 //! would show it as deleted. So a file with such a row gets no tags, is not rewritten, and makes the readers of its table fail.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Float64Type, TimestampMicrosecondType};
@@ -12,10 +12,11 @@ use futures::future::BoxFuture;
 use granary_types::{EventTime, FeatureGroup};
 use object_store::path::Path;
 
+use crate::markers::Markers;
 use crate::parquet_reader::{open_committed, read_columns};
 use crate::table::file_tags::FileTags;
 use crate::table_file::complete;
-use crate::{EVENT_TIME, Error, IS_DELETED, OPERATION, OfflineTable, Operation};
+use crate::{EVENT_TIME, Error, IS_DELETED, OPERATION, OfflineTable, Operation, REVERTED_STAMP};
 
 impl OfflineTable {
     /// Checks the files that other Delta writers have committed, and that no scan has accepted yet. A handle and its clones read a
@@ -24,33 +25,38 @@ impl OfflineTable {
     /// # Errors
     /// [`Error::EventsChanged`], [`Error::ObjectStore`], [`Error::Parquet`], [`Error::Table`].
     pub fn check_other_writers(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            let files = self.delta.snapshot()?.log_data();
-            let untagged = files.iter().filter(|file| FileTags::of(file) == FileTags::default());
-            let untagged: HashSet<Path> = untagged.map(|file| file.object_store_path()).collect();
-            self.consistent_files.lock().retain(|path| untagged.contains(path));
-            for path in untagged {
-                if !self.consistent_files.lock().contains(&path) {
-                    self.check_events_of(&path).await?;
-                    self.consistent_files.lock().insert(path);
-                }
-            }
-            Ok(())
-        })
+        Box::pin(async move { self.read_untagged_files().await.map(drop) })
     }
 
-    /// A file that cannot be opened passes, because its readers fail by themselves.
-    async fn check_events_of(&self, path: &Path) -> Result<(), Error> {
+    /// Does the work of [`Self::check_other_writers`], and returns the markers of each file.
+    pub(crate) async fn read_untagged_files(&self) -> Result<HashMap<Path, Markers>, Error> {
+        let files = self.delta.snapshot()?.log_data();
+        let untagged = files.iter().filter(|file| FileTags::of(file) == FileTags::default());
+        let untagged: HashSet<Path> = untagged.map(|file| file.object_store_path()).collect();
+        self.untagged_markers.lock().retain(|path, _| untagged.contains(path));
+        let mut all = HashMap::new();
+        for path in untagged {
+            let known = self.untagged_markers.lock().get(&path).copied();
+            let markers = if let Some(markers) = known { markers } else { self.check_events_of(&path).await? };
+            self.untagged_markers.lock().insert(path.clone(), markers);
+            all.insert(path, markers);
+        }
+        Ok(all)
+    }
+
+    /// Returns the markers of the file. A file that cannot be opened passes, because its readers fail by themselves.
+    async fn check_events_of(&self, path: &Path) -> Result<Markers, Error> {
         let (store, feature) = (self.delta.object_store(), &self.group.event_time_feature().name);
-        let Some((meta, footer)) = open_committed(&store, path).await? else { return Ok(()) };
-        let is_wanted = |name: &str| [feature, EVENT_TIME, IS_DELETED, OPERATION].contains(&name);
-        let mut batches = read_columns(&store, &meta, footer, is_wanted)?;
+        let Some((meta, footer)) = open_committed(&store, path).await? else { return Ok(Markers::ANY) };
+        let is_wanted = |name: &str| [feature, EVENT_TIME, IS_DELETED, OPERATION, REVERTED_STAMP].contains(&name);
+        let (mut batches, mut markers) = (read_columns(&store, &meta, footer, is_wanted)?, Markers::default());
         while let Some(batch) = batches.try_next().await? {
             if has_changed_event(&self.group, &complete(&self.group, &batch, None, None, is_wanted)?) {
                 return Err(Error::EventsChanged { path: path.to_string() });
             }
+            markers = markers.merge(Markers::of_batch(&batch)?);
         }
-        Ok(())
+        Ok(markers)
     }
 }
 

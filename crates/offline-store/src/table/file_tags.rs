@@ -175,28 +175,19 @@ impl OfflineTable {
     }
 
     /// The markers that the files of the loaded version may have, one summary for each file that may have any. A file that
-    /// another program has committed may have any markers until the next scan has read the file. Only files that mix imports are
-    /// read at once, because a search for markers needs the write stamps, which such files lack.
+    /// another program has committed, and that no scan has tagged yet, is read once for each handle.
     ///
     /// # Errors
-    /// [`Error::Table`], [`Error::ObjectStore`].
+    /// Those of [`Self::check_other_writers`].
     pub async fn markers(&self) -> Result<Vec<Markers>, Error> {
-        let (mixed, mut markers, mut unread) = (self.mixed_files().await?, Vec::new(), Vec::new());
-        for file in self.delta.snapshot()?.log_data().iter() {
-            match FileTags::of(&file) {
-                FileTags { imported_at: Some(_), .. } => {}
-                _ if mixed.contains_key(&*file.path()) => unread.push(file.object_store_path()),
-                tags => markers.push(tags.markers.unwrap_or(Markers::ANY)),
-            }
-        }
-        let store = self.delta.object_store();
-        for path in unread {
-            let (meta, footer) =
-                open_committed(&store, &path).await?.ok_or_else(|| Error::FileMissing { path: path.to_string() })?;
-            markers.push(Markers::of_file(&store, &meta, footer).await?);
-        }
-        markers.retain(|markers| *markers != Markers::default());
-        Ok(markers)
+        let untagged = self.read_untagged_files().await?;
+        let markers = |file: LogicalFileView| match FileTags::of(&file) {
+            FileTags { imported_at: Some(_), .. } => Markers::default(),
+            FileTags { markers: Some(markers), .. } => markers,
+            _ => untagged.get(&file.object_store_path()).copied().unwrap_or(Markers::ANY),
+        };
+        let files = self.delta.snapshot()?.log_data();
+        Ok(files.iter().map(markers).filter(|markers| *markers != Markers::default()).collect())
     }
 
     /// The latest write stamp in the loaded version. Reads the footers of files without tags, once for each handle.
