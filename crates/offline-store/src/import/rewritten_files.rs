@@ -4,17 +4,20 @@
 //! Their rows must still count as written when they were imported, and keep their time to live. With the time of the
 //! rewrite, they would win over puts that came in between. So the log is searched for the commit that added a file, and
 //! the version before that commit still has the tags.
+//!
+//! A `MERGE` or a write also brings rows of its own, which count as written then. So its file is its own last origin.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use deltalake_core::DeltaTableError;
-use deltalake_core::kernel::{Action, LogicalFileView};
+use deltalake_core::kernel::{Action, Add, LogicalFileView};
 use deltalake_core::logstore::get_actions;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::WriteStamp;
+use object_store::path::Path;
 
-use crate::table::file_tags::{FileTags, import_stamp, import_ttl, modified_at};
+use crate::table::file_tags::{FileTags, import_stamp, import_ttl, modified_at, stamp_of_micros};
 use crate::table_file::TableFile;
 use crate::{Error, OfflineTable};
 
@@ -29,6 +32,10 @@ const REWRITES_MAX: usize = 100;
 pub(crate) struct Origin {
     pub(crate) file: TableFile,
     pub(crate) imported_at: WriteStamp,
+    /// Whether this is a rewritten file, which is the origin only of the rows that no earlier origin has.
+    pub(crate) is_rewrite: bool,
+    /// Whether an `UPDATE` or a `MERGE` may have changed its rows since.
+    pub(crate) is_updated: bool,
 }
 
 /// The origins of rewritten files by path, in the order of their import. No list is empty.
@@ -37,10 +44,61 @@ pub(crate) type Origins = HashMap<String, Arc<[Origin]>>;
 /// A commit that replaced files.
 struct Rewrite {
     /// The requested files that it added.
-    added: Vec<String>,
+    added: Vec<Add>,
+    /// The name of its operation, for example `MERGE`.
+    operation: String,
     /// The external files that it removed, and whether each has tags. An older rewrite may have made a file
     /// without tags.
     removed: Vec<(Origin, bool)>,
+}
+
+impl Rewrite {
+    /// Adds the origins of the files that it added. `origins` has those of the earlier rewrites.
+    fn add_origins(self, origins: &mut Origins) {
+        let of = |(origin, _): (Origin, bool)| {
+            origins.get(&origin.file.path).map_or(vec![origin], |earlier| earlier.to_vec())
+        };
+        let mut all: Vec<Origin> = self.removed.into_iter().flat_map(of).collect();
+        all.iter_mut().for_each(|origin| origin.is_updated |= ["UPDATE", "MERGE"].contains(&self.operation.as_str()));
+        all.sort_by(|one, other| {
+            (one.imported_at, &one.file.path, other.is_updated).cmp(&(
+                other.imported_at,
+                &other.file.path,
+                one.is_updated,
+            ))
+        });
+        all.dedup_by(|one, other| one.file.path == other.file.path);
+        let Some(latest) = all.last().map(|origin| origin.imported_at) else { return };
+        let all: Arc<[Origin]> = all.into();
+        for add in self.added {
+            let may_insert = add.data_change && !["UPDATE", "DELETE", "RESTORE"].contains(&self.operation.as_str());
+            let with_own = || all.iter().cloned().chain([Origin::of_rewrite(&add, latest)]).collect();
+            origins.insert(add.path.clone(), if may_insert { with_own() } else { Arc::clone(&all) });
+        }
+    }
+}
+
+impl Origin {
+    /// The origin of the new rows in a rewritten file, whose other origins were imported until `latest`.
+    fn of_rewrite(add: &Add, latest: WriteStamp) -> Self {
+        let file = TableFile {
+            path: add.path.clone(),
+            location: Path::parse(&add.path).unwrap_or_else(|_| add.path.as_str().into()),
+            bytes: u64::try_from(add.size).unwrap_or(0),
+            modified_ms: add.modification_time,
+            rows: None,
+            has_deletion_vector: add.deletion_vector.is_some(),
+            ttl_tag: None,
+        };
+        // A microsecond later, because a file with its modification time as its stamp counts as having no origins.
+        let written = stamp_of_micros(add.modification_time.saturating_mul(1_000)).max(latest);
+        Self {
+            file,
+            imported_at: WriteStamp(written.0.saturating_add(WriteStamp::STEP)),
+            is_rewrite: true,
+            is_updated: false,
+        }
+    }
 }
 
 impl OfflineTable {
@@ -80,47 +138,32 @@ impl OfflineTable {
         let mut rewrites = Vec::new();
         while !paths.is_empty() && rewrites.len() < REWRITES_MAX {
             let Some((version, Some(commit))) = commits.try_next().await? else { break };
-            let (mut added, mut removed) = (Vec::new(), HashSet::new());
+            let (mut added, mut removed, mut operation) = (Vec::new(), HashSet::new(), String::new());
             for action in get_actions(version, &commit)? {
                 match action {
-                    Action::Add(add) if paths.contains(&add.path) => added.push((add.path, add.data_change)),
+                    Action::Add(add) if paths.contains(&add.path) => added.push(add),
+                    Action::CommitInfo(info) => operation = info.operation.unwrap_or_default(),
                     Action::Remove(remove) => drop(removed.insert(remove.path)),
                     _ => {}
                 }
             }
             // A commit without removals that changes no data names a file again, which an older commit added.
-            added.retain(|(_, changes_data)| *changes_data || !removed.is_empty());
-            let added: Vec<String> = added.into_iter().map(|(path, _)| path).collect();
-            paths.retain(|path| !added.contains(path));
+            added.retain(|add| add.data_change || !removed.is_empty());
+            added.iter().for_each(|add| _ = paths.remove(&add.path));
             if !added.is_empty() && !removed.is_empty() {
-                let rewrite = self.read_rewrite(version, added, &removed).await?;
+                let rewrite = Rewrite { added, operation, removed: self.replaced_files(version, &removed).await? };
                 let untagged = rewrite.removed.iter().filter(|(_, is_tagged)| !is_tagged);
                 paths.extend(untagged.map(|(origin, _)| origin.file.path.clone()));
                 rewrites.push(rewrite);
             }
         }
         let mut origins = Origins::new();
-        for Rewrite { added, removed } in rewrites.into_iter().rev().filter(|rewrite| !rewrite.removed.is_empty()) {
-            let of = |(origin, _): (Origin, bool)| {
-                origins.get(&origin.file.path).map_or(vec![origin], |earlier| earlier.to_vec())
-            };
-            let mut all: Vec<Origin> = removed.into_iter().flat_map(of).collect();
-            all.sort_by(|one, other| (one.imported_at, &one.file.path).cmp(&(other.imported_at, &other.file.path)));
-            all.dedup_by(|one, other| one.file.path == other.file.path);
-            let all: Arc<[Origin]> = all.into();
-            origins.extend(added.into_iter().map(|path| (path, Arc::clone(&all))));
-        }
+        rewrites.into_iter().rev().for_each(|rewrite| rewrite.add_origins(&mut origins));
         Ok(origins)
     }
 
-    /// Reads the tags of the files that a commit removed from the version before it.
-    async fn read_rewrite(
-        &self,
-        version: u64,
-        added: Vec<String>,
-        removed: &HashSet<String>,
-    ) -> Result<Rewrite, Error> {
-        let mut rewrite = Rewrite { added, removed: Vec::new() };
+    /// Reads the tags of the files that a commit removed from the version before it. Returns [`Rewrite::removed`].
+    async fn replaced_files(&self, version: u64, removed: &HashSet<String>) -> Result<Vec<(Origin, bool)>, Error> {
         let mut before = self.delta.clone();
         match before.load_version(version - 1).await {
             Ok(()) => {}
@@ -128,14 +171,14 @@ impl OfflineTable {
             Err(error) => {
                 // The log was cleaned up, so only the time of the rewrite is known.
                 tracing::warn!(%error, version, table = %self.url(), "read the files that a rewrite replaced");
-                return Ok(rewrite);
+                return Ok(Vec::new());
             }
         }
+        let origin = |file: LogicalFileView| {
+            let (imported_at, is_tagged) = (import_stamp(&file)?, FileTags::of(&file) != FileTags::default());
+            Some((Origin { file: TableFile::of(&file), imported_at, is_rewrite: false, is_updated: false }, is_tagged))
+        };
         let files = before.snapshot()?.log_data();
-        for file in files.iter().filter(|file| removed.contains(&*file.path())) {
-            let origin = import_stamp(&file).map(|imported_at| Origin { file: TableFile::of(&file), imported_at });
-            rewrite.removed.extend(origin.map(|origin| (origin, FileTags::of(&file) != FileTags::default())));
-        }
-        Ok(rewrite)
+        Ok(files.iter().filter(|file| removed.contains(&*file.path())).filter_map(origin).collect())
     }
 }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, TimestampMicrosecondArray};
 use deltalake_core::kernel::{Action, Add};
+use deltalake_core::protocol::DeltaOperation;
 use granary_offline_store::{Error, ImportSummary, OfflineTable, RejectedFiles};
 use granary_types::WriteStamp;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
 use crate::external_files::{from_spark, import_files, parquet, put, text};
-use crate::support::{append, commit, group, memory_warehouse, query, simple, stream};
+use crate::support::{append, commit, commit_as, group, memory_warehouse, query, simple, stream};
 
 /// A write stamp as far ahead of the clock as a write time may be.
 fn ahead() -> WriteStamp {
@@ -122,7 +123,7 @@ async fn rewrite(table: &mut OfflineTable, from: &[&str], to: &str, data_change:
     let mut actions: Vec<Action> = removed.map(|file| Action::Remove(file.remove_action(data_change))).collect();
     assert_eq!(actions.len(), from.len());
     actions.push(Action::Add(add));
-    commit(table, actions).await;
+    commit_as(table, DeltaOperation::Delete { predicate: None }, actions).await;
 }
 
 #[tokio::test]

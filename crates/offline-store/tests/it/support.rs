@@ -126,8 +126,13 @@ pub(crate) async fn append(
 
 /// Commits actions as another Delta writer does.
 pub(crate) async fn commit(table: &mut OfflineTable, actions: Vec<Action>) {
+    commit_as(table, DeltaOperation::Write { mode: SaveMode::Append, partition_by: None, predicate: None }, actions)
+        .await;
+}
+
+/// As [`commit`], with another operation than a write.
+pub(crate) async fn commit_as(table: &mut OfflineTable, operation: DeltaOperation, actions: Vec<Action>) {
     let delta = table.delta();
-    let operation = DeltaOperation::Write { mode: SaveMode::Append, partition_by: None, predicate: None };
     let on = Some(delta.snapshot().expect("loaded") as &dyn TableReference);
     CommitBuilder::default().with_actions(actions).build(on, delta.log_store(), operation).await.expect("committed");
     table.refresh().await.expect("newest");

@@ -221,6 +221,14 @@ impl Fixture {
         written.expect("a commit");
     }
 
+    /// Replaces the rows of `customers` that fulfil a condition, as another Delta writer would.
+    pub(crate) async fn replace_by_delta(&mut self, condition: &str, rows: &[Imported]) {
+        let write = self.table("customers").await.delta().clone().write([imported_batch(rows)]);
+        let write =
+            write.with_schema_mode(SchemaMode::Merge).with_save_mode(deltalake_core::protocol::SaveMode::Overwrite);
+        write.with_replace_where(condition).await.expect("a commit");
+    }
+
     /// Runs `UPDATE customers SET column = value`, as another Delta writer would.
     pub(crate) async fn update_by_delta(&mut self, column: &str, value: &str) {
         self.table("customers").await.delta().clone().update().with_update(column, value).await.expect("a commit");

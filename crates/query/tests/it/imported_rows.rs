@@ -236,7 +236,9 @@ async fn refusal_of_join(fixture: &mut Fixture) -> String {
 
 #[tokio::test]
 async fn a_correction_whose_order_an_update_has_lost_must_be_refused() {
-    for (column, value) in [("age", "age * 100"), ("age", "age + 1"), ("event_time", "'2024-02-01T00:00:00Z'")] {
+    for (column, value) in
+        [("age", "age * 100"), ("age", "age + 1"), ("age", "5 - age"), ("event_time", "'2024-02-01T00:00:00Z'")]
+    {
         let mut fixture = Fixture::new().await;
         fixture.import("customers", "first.parquet", &[imported("a", 2, MARCH), imported("b", 0, MARCH)]).await;
         fixture.import("customers", "second.parquet", &[imported("a", 3, MARCH)]).await;
@@ -247,6 +249,9 @@ async fn a_correction_whose_order_an_update_has_lost_must_be_refused() {
         assert!(refusal.message().contains("their order is lost"), "{refusal}");
         let unordered = fixture.sql("SELECT id FROM \"customers$raw\" WHERE granary_operation = 'unordered'").await;
         assert_eq!(unordered.expect("rows"), [["a"], ["a"]], "{value}");
+        fixture.update_by_delta("age", "age").await;
+        let refusal = fixture.sql("SELECT * FROM customers").await.expect_err("a file that no scan has read");
+        assert!(refusal.message().contains("their order is lost"), "{refusal}");
         let deletion = fixture.table("customers").await.delta().clone().delete();
         deletion.with_predicate("granary_operation = 'unordered'").await.expect("a commit");
         fixture.import("customers", "right.parquet", &[imported("a", 7, MARCH)]).await;
@@ -272,4 +277,63 @@ async fn events_that_another_program_has_changed_in_part_must_be_refused() {
         fixture.update_by_delta("granary_event_time", "NULL").await;
         assert_eq!(as_of(&mut fixture, "a", &times, false).await, joined);
     }
+}
+
+#[tokio::test]
+async fn rows_that_differ_without_an_order_must_be_refused_until_a_file_corrects_them() {
+    let written = |age| Imported { written: Some(MARCH), ..imported("a", age, MARCH) };
+    for way in ["one file", "equal write times", "another writer"] {
+        let mut fixture = Fixture::new().await;
+        let rows = [imported("a", 5, MARCH), imported("a", 1, MARCH), imported("b", 3, MARCH), imported("b", 3, MARCH)];
+        match way {
+            "one file" => fixture.import("customers", "rows.parquet", &rows).await,
+            "another writer" => fixture.append_by_delta("customers", &rows).await,
+            _ => {
+                fixture.import("customers", "first.parquet", &[written(5), imported("b", 3, MARCH)]).await;
+                fixture.import("customers", "second.parquet", &[written(1)]).await;
+            }
+        }
+        let refusal = refusal_of_join(&mut fixture).await;
+        assert!(refusal.contains(r#"record "a" differ, but have the same event time 2024-03-01"#), "{way}: {refusal}");
+        assert_eq!(as_of(&mut fixture, "a", &["2024-02-01T00:00:00"], false).await, ["-"], "{way}");
+        assert_eq!(as_of(&mut fixture, "b", &["2024-04-01T00:00:00"], false).await, ["3"], "{way}");
+        fixture.import("customers", "right.parquet", &[imported("a", 7, MARCH)]).await;
+        assert_eq!(as_of(&mut fixture, "a", &["2024-04-01T00:00:00"], false).await, ["7"], "{way}");
+    }
+}
+
+/// The write time of each row, in the order of record and age.
+async fn write_times(fixture: &mut Fixture) -> Vec<String> {
+    fixture.sql("SELECT granary_write_stamp FROM customers ORDER BY id, age").await.expect("rows").concat()
+}
+
+#[tokio::test]
+async fn rows_that_another_writer_inserts_during_a_rewrite_must_not_count_as_imported_earlier() {
+    let mut fixture = Fixture::new().await;
+    fixture.import("customers", "first.parquet", &[imported("b", 1, MARCH), imported("c", 2, MARCH)]).await;
+    fixture.import("customers", "second.parquet", &[imported("b", 3, MARCH)]).await;
+    let before = write_times(&mut fixture).await;
+    fixture.replace_by_delta("id < 'c'", &[imported("a", 9, MARCH), imported("b", 4, MARCH)]).await;
+    assert!(refusal_of_join(&mut fixture).await.contains("wait for the next scan"));
+    fixture.scan().await;
+    assert_eq!(latest(&mut fixture).await, [["a", "9"], ["b", "4"], ["c", "2"]]);
+    let after = write_times(&mut fixture).await;
+    assert!(after[0] > before[1] && after[1] > before[1] && after[2] == before[2], "{before:?} {after:?}");
+}
+
+#[tokio::test]
+async fn a_row_whose_event_time_an_update_changes_must_keep_its_moment_or_be_refused() {
+    let mut fixture = Fixture::new().await;
+    fixture.import("customers", "first.parquet", &[imported("a", 1, MARCH)]).await;
+    fixture.import("customers", "second.parquet", &[imported("b", 2, MARCH)]).await;
+    let before = write_times(&mut fixture).await;
+    fixture.update_by_delta("event_time", "'2024-02-01T00:00:00Z'").await;
+    fixture.scan().await;
+    assert_eq!(write_times(&mut fixture).await, before);
+
+    fixture.import("customers", "third.parquet", &[imported("c", 3, MARCH)]).await;
+    fixture.import("customers", "fourth.parquet", &[imported("d", 4, MARCH)]).await;
+    fixture.update_by_delta("id", "CASE id WHEN 'c' THEN 'a' ELSE id END").await;
+    fixture.scan().await;
+    assert!(refusal_of_join(&mut fixture).await.contains("their order is lost"));
 }
