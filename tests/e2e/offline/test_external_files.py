@@ -2,6 +2,7 @@
 
 import datetime
 import pathlib
+import shutil
 import time
 
 import deltalake
@@ -179,6 +180,69 @@ def test_filters_of_pyarrow_lose_no_rows(server, name):
     ]:
         found = by_every_reader(delta(directory), column, value)
         assert set(found.values()) == {count}, (column, value, found)
+
+
+def import_rows(server, directory, name, file, trips):
+    """Imports a file with a row of the record `a` for each number of trips, all at one event time."""
+    before = len(rows(server, name))
+    columns = {"user_id": ["a"] * len(trips), "trips": trips, "event_time": ["2024-01-01T08:00:00Z"] * len(trips)}
+    directory.mkdir(parents=True, exist_ok=True)
+    pyarrow.parquet.write_table(pyarrow.table(columns), directory / ".writing")
+    (directory / ".writing").rename(directory / file)
+    wait_until(lambda: len(rows(server, name)) == before + len(trips), 30, "the file's rows")
+
+
+def test_a_revert_does_not_restore_imported_rows_that_have_no_order(server, name):
+    control = server.client("sagemaker")
+    create_users(control, name)
+    directory = prefix(server, control, name)
+    import_rows(server, directory, name, "tied.parquet", [5, 1])
+    since = datetime.datetime.now(datetime.timezone.utc).isoformat()
+    server.granary("put", name, "user_id=a", "trips=666", "event_time=2024-02-01T00:00:00Z")
+    period = ["--written-between", since, datetime.datetime.now(datetime.timezone.utc).isoformat()]
+    revert = lambda *flags: server.run("feature-group", "revert", name, *period, *flags)
+    assert "differ, but have the same event time" in revert("--apply").stderr
+
+    server.rows("sql", "SELECT 1", "--wait")
+    import_rows(server, directory, name, "correction.parquet", [7])
+    assert revert().returncode == 0
+    delta(directory).update({"trips": "trips + 10"}, predicate="trips < 100")
+    unordered = f"""SELECT 1 FROM "{name}$raw" WHERE granary_operation = 'unordered'"""
+    wait_until(lambda: server.run("sql", unordered).stdout.strip(), 30, "the scan")
+    assert "their order is lost" in revert("--apply").stderr
+    assert "666" in server.run("get", name, "a").stdout
+
+
+def test_a_restore_that_copies_the_log_first_loses_no_imported_file(server, name, tmp_path):
+    control = server.client("sagemaker")
+    create_users(control, name)
+    directory = prefix(server, control, name)
+    import_rows(server, directory, name, "first.parquet", [1])
+    shutil.copytree(directory, tmp_path / "copy")
+    shutil.rmtree(directory)
+    shutil.copytree(tmp_path / "copy", tmp_path / "partial", ignore=shutil.ignore_patterns("first.parquet"))
+    (tmp_path / "partial").rename(directory)
+    # A scan reports this file, and would have removed the missing file before.
+    (directory / "probe.parquet").write_text("no Parquet")
+    report = directory / "_granary" / "imports.json"
+    wait_until(lambda: report.exists() and "probe.parquet" in report.read_text(), 30, "a scan")
+    assert server.run("sql", f'SELECT trips FROM "{name}"').returncode != 0
+    shutil.copy2(tmp_path / "copy" / "first.parquet", directory / ".copying")
+    (directory / ".copying").rename(directory / "first.parquet")
+    assert rows(server, name) == [("a", 1)]
+
+
+def test_accepting_a_loss_warns_of_files_that_are_imported_again(server, name):
+    control = server.client("sagemaker")
+    create_users(control, name)
+    directory = prefix(server, control, name)
+    import_rows(server, directory, name, "first.parquet", [1])
+    has_loss = lambda: server.granary("offline", "accept-data-loss", name)["has_lost_loads"]
+    assert not server.granary("offline", "accept-data-loss", name)["has_waiting_files"]
+    shutil.rmtree(directory / "_delta_log")
+    wait_until(has_loss, 30, "the loss")
+    assert server.granary("offline", "accept-data-loss", name, "--yes")["has_waiting_files"]
+    wait_until(lambda: rows(server, name) == [("a", 1)], 30, "the second import")
 
 
 def test_files_that_were_compacted_do_not_come_back(server, name):

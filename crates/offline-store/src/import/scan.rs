@@ -13,10 +13,14 @@ use super::RejectedFiles;
 use super::fingerprint::CommittedFile;
 use super::removed_files::RemovedFiles;
 use crate::table::layout::{is_granary_file_name, name_of};
+use crate::table::log::list_log;
 use crate::{Error, OfflineTable, Warehouse};
 
 /// The most candidates of one scan, which are committed together.
 const FILES_MAX: usize = 1_000;
+
+/// For this long after a table's log was restored or copied, a missing file may still arrive.
+const COPY_TIME_MAX_MS: i64 = 24 * 3_600_000;
 
 /// The number of files that are looked up in the object store at the same time.
 const LOOKUPS_IN_FLIGHT: usize = 16;
@@ -136,7 +140,7 @@ impl OfflineTable {
         }
         scan.keep_oldest_candidates();
         let unlisted = committed.into_iter().filter(|(_, file)| file.is_imported).take(FILES_MAX).collect();
-        scan.outdated.append(&mut self.confirm_deleted(unlisted).await);
+        scan.outdated.append(&mut self.confirm_deleted(unlisted).await?);
         Ok(scan)
     }
 
@@ -157,18 +161,41 @@ impl OfflineTable {
                 return Err(Error::ImportOverwritten { path: meta.location.into() });
             }
         }
-        Ok(self.confirm_deleted(unlisted).await)
+        self.confirm_deleted(unlisted).await
     }
 
-    /// Looks up files that a listing has left out, and returns those that do not exist. A listing may be incomplete.
-    async fn confirm_deleted(&self, unlisted: BTreeMap<String, CommittedFile>) -> BTreeMap<String, CommittedFile> {
+    /// Looks up files that a listing has left out, and returns those that were deleted. A listing may be incomplete, and so may a
+    /// table that is being restored or copied.
+    async fn confirm_deleted(
+        &self,
+        unlisted: BTreeMap<String, CommittedFile>,
+    ) -> Result<BTreeMap<String, CommittedFile>, Error> {
         let (store, mut deleted) = (self.delta.object_store(), BTreeMap::new());
         for (path, file) in unlisted {
             if let Err(object_store::Error::NotFound { .. }) = store.head(&path.as_str().into()).await {
                 deleted.insert(path, file);
             }
         }
-        deleted
+        if !deleted.is_empty() {
+            let log_ms = self.log_arrived_at_ms().await?;
+            let is_recent = log_ms.saturating_add(COPY_TIME_MAX_MS) > i64::try_from(self.now_ms()).unwrap_or(i64::MAX);
+            // A log that is younger than one of its imports is a copy.
+            let imported_ms = |file: &CommittedFile| {
+                file.tags.imported_at.map_or(0, |stamp| stamp.micros() / 1_000).max(file.modified_ms)
+            };
+            deleted.retain(|_, file| !is_recent || log_ms <= imported_ms(file));
+        }
+        Ok(deleted)
+    }
+
+    /// When the oldest file of the log came to this place, in milliseconds since the Unix epoch. On a local disk a copy may keep the
+    /// modification times, but its directory is new.
+    async fn log_arrived_at_ms(&self) -> Result<i64, Error> {
+        let files = list_log(&*self.delta.object_store(), 0).map_ok(|file| file.meta.last_modified);
+        let oldest = files.try_fold(DateTime::<Utc>::MAX_UTC, async |oldest, time| Ok(oldest.min(time))).await?;
+        let directory = self.warehouse.local_directory(self.url()).map(|table| table.join("_delta_log"));
+        let created = directory.and_then(|directory| directory.metadata().ok()?.created().ok());
+        Ok(created.map_or(oldest, |created| oldest.max(created.into())).timestamp_millis())
     }
 
     /// The files of the loaded version, by path.
