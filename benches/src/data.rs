@@ -6,6 +6,7 @@
 use std::fmt::{self, Write};
 use std::sync::LazyLock;
 
+use granary_client::v1::{self, FeatureType};
 use granary_client::{PutColumn, Texts, Values};
 
 /// The number of features, including the identifier and the event time.
@@ -44,6 +45,29 @@ impl fmt::Display for Value {
             Self::Integer(value) => value.fmt(f),
             Self::Text(text) => text.fmt(f),
         }
+    }
+}
+
+pub(crate) fn feature_group() -> v1::CreateFeatureGroupRequest {
+    let feature = |name: &str, kind: FeatureType| v1::Feature {
+        name: name.to_owned(),
+        r#type: kind.into(),
+        ..Default::default()
+    };
+    let own = [feature(IDENTIFIER, FeatureType::String), feature(EVENT_TIME, FeatureType::Fractional)];
+    let features = NAMES.iter().zip(values(0, 0)).map(|(name, value)| match value {
+        Value::Fraction(_) => feature(name, FeatureType::Fractional),
+        Value::Integer(_) => feature(name, FeatureType::Integral),
+        Value::Text(_) => feature(name, FeatureType::String),
+    });
+    v1::CreateFeatureGroupRequest {
+        name: GROUP.to_owned(),
+        features: own.into_iter().chain(features).collect(),
+        record_identifier_feature: IDENTIFIER.to_owned(),
+        event_time_feature: EVENT_TIME.to_owned(),
+        online: Some(v1::OnlineConfig::default()),
+        offline: Some(v1::OfflineConfig::default()),
+        ..Default::default()
     }
 }
 

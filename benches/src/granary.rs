@@ -24,9 +24,7 @@ use crate::http::{self, RestCall};
 use crate::open_loop;
 use crate::options::{Load, SystemOptions};
 use crate::process::Process;
-use crate::requests::{
-    Client, Puts, batch_get_record, check, feature_group, get_features, get_record, write, write_columns,
-};
+use crate::requests::{Client, Puts, batch_get_record, check, get_features, get_record, write, write_columns};
 
 /// The write load of [`Op::Scheduled`], as a share of the cluster's capacity.
 const CAPACITY_SHARE: f64 = 0.2;
@@ -187,7 +185,7 @@ impl Granary {
             capacity: OnceCell::new(),
             direct: OnceCell::new(),
         };
-        granary.client().create_feature_group(feature_group()).await?;
+        granary.client().create_feature_group(data::feature_group()).await?;
         let parts = if cluster == Cluster::Large { LOAD_PARTS } else { 1 };
         for part in 0..parts {
             let (from, to) = (keys * part / parts, keys * (part + 1) / parts);

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use granary_client::{PutColumn, Texts, Values};
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::v1::value::Kind;
-use granary_proto::v1::{self, ConsistencyLevel, FeatureType};
+use granary_proto::v1::{self, ConsistencyLevel};
 use tonic::transport::Channel;
 
 use crate::data;
@@ -125,29 +125,6 @@ pub(crate) fn batch_get_record(keys: impl Iterator<Item = u64>) -> v1::BatchGetR
         feature_names: Vec::new(),
     };
     v1::BatchGetRecordRequest { keys: vec![keys], consistency: None }
-}
-
-pub(crate) fn feature_group() -> v1::CreateFeatureGroupRequest {
-    let feature = |name: &str, kind: FeatureType| v1::Feature {
-        name: name.to_owned(),
-        r#type: kind.into(),
-        ..Default::default()
-    };
-    let own = [feature(data::IDENTIFIER, FeatureType::String), feature(data::EVENT_TIME, FeatureType::Fractional)];
-    let features = data::NAMES.iter().zip(data::values(0, 0)).map(|(name, value)| match value {
-        data::Value::Fraction(_) => feature(name, FeatureType::Fractional),
-        data::Value::Integer(_) => feature(name, FeatureType::Integral),
-        data::Value::Text(_) => feature(name, FeatureType::String),
-    });
-    v1::CreateFeatureGroupRequest {
-        name: data::GROUP.to_owned(),
-        features: own.into_iter().chain(features).collect(),
-        record_identifier_feature: data::IDENTIFIER.to_owned(),
-        event_time_feature: data::EVENT_TIME.to_owned(),
-        online: Some(v1::OnlineConfig::default()),
-        offline: Some(v1::OfflineConfig::default()),
-        ..Default::default()
-    }
 }
 
 fn put(key: u64, second: u64, version: u64) -> v1::PutRecordRequest {
