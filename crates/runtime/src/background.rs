@@ -12,6 +12,8 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
 
+use crate::deferred_wakes::wake_before_park;
+
 /// What is added to the niceness of the process. When both want to run, such a thread gets a third of the time of one
 /// with the process's priority. That is enough to commit writes while reads take all they can.
 const NICENESS: i32 = 5;
@@ -30,7 +32,8 @@ impl Background {
     /// # Errors
     /// When the operating system cannot start a thread.
     pub fn start() -> io::Result<Self> {
-        let shared = background_runtime(Builder::new_multi_thread().thread_name("background"))?;
+        let shared =
+            background_runtime(Builder::new_multi_thread().thread_name("background").on_thread_park(wake_before_park))?;
         let count = thread::available_parallelism().map_or(1, usize::from);
         let single = (0..count).map(|_| SingleThread::start()).collect::<Result<_, _>>()?;
         Ok(Self { shared, single })
@@ -53,7 +56,9 @@ struct SingleThread {
 
 impl SingleThread {
     fn start() -> io::Result<Self> {
-        let runtime = background_runtime(Builder::new_current_thread().thread_name("background-wait"))?;
+        let runtime = background_runtime(
+            Builder::new_current_thread().thread_name("background-wait").on_thread_park(wake_before_park),
+        )?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {

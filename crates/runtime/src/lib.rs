@@ -8,6 +8,7 @@
 mod background;
 mod backoff;
 mod batcher;
+mod deferred_wakes;
 mod memory;
 
 use std::any::Any;
@@ -29,6 +30,7 @@ use background::BackgroundHandles;
 pub use background::{Background, background_runtime};
 pub use backoff::Backoff;
 pub use batcher::{BatchLimits, Batcher, QueueFull};
+pub use deferred_wakes::{wake_deferred, with_deferred_wakes};
 pub use memory::{MemoryPressure, MemoryUse};
 
 /// Wall-clock time.
