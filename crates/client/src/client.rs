@@ -180,7 +180,7 @@ impl Client {
         self.router.get(command).await
     }
 
-    /// Reads records of any groups, with one request to each shard, or several if it has many of them. Each read
+    /// Reads records of any groups, with one request to each node, or several if it has many of them. Each read
     /// succeeds or fails independently, and the result is not a consistent snapshot.
     ///
     /// # Errors

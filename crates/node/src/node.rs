@@ -329,20 +329,16 @@ async fn routes(
     let change_log = ChangeLogService { replicas: Arc::clone(&shard.replicas) };
     let replica = ReplicaService { replicas: Arc::clone(&shard.replicas) };
     let served = ServedSampleServer::from_arc(Arc::clone(&shard.served)).max_encoding_message_size(MESSAGE_LEN_MAX);
-    let shard =
-        ShardServer::new(shard).max_decoding_message_size(MESSAGE_LEN_MAX).max_encoding_message_size(MESSAGE_LEN_MAX);
     let check = meta.cluster_check.clone();
-    Services::default()
+    shard
+        .add_to(consensus.add_to(Services::default()), &check)
         .with(check.guard(AdminServer::new(meta.clone())))
         .with(check.guard(served))
         .with(check.guard(NodeHealthServer::new(meta.clone()).max_decoding_message_size(MESSAGE_LEN_MAX)))
         .with(check.guard(MetaServer::new(meta).max_decoding_message_size(MESSAGE_LEN_MAX)))
-        .with(check.guard(shard))
         .with(check.guard(ChangeLogServer::new(change_log).max_encoding_message_size(MESSAGE_LEN_MAX)))
         .with(check.guard(ReplicaServer::new(replica)))
         .with(check.guard(ErasureServer::new(erasure)))
-        // Raft's messages name their cluster themselves.
-        .with(consensus.into_server())
         .with(health_service)
         .with(reflection)
         .into_routes(runtime.shutdown_token())

@@ -229,7 +229,8 @@ impl Replica {
         if !writes.iter().any(merge_updates::is_update) {
             return self.queue.submit(writes).await;
         }
-        self.write_with_updates(writes).await
+        // Boxed, because the future is large.
+        Box::pin(self.write_with_updates(writes)).await
     }
 
     /// The index that this replica must have applied before it answers a read, by the read's consistency level.
@@ -274,17 +275,18 @@ impl Replica {
     }
 
     /// Reads keys from the current state; the caller has waited for the index that the read needs. A read of many keys,
-    /// or with many lookups in the engine, runs on a blocking thread.
+    /// or with more than `tree_reads_max` lookups in the engine, runs on a blocking thread.
     ///
     /// # Errors
     /// `Unavailable` once the store has failed (ST-1).
     pub async fn read(
         self: &Arc<Self>,
         request: internal::ShardReadRequest,
+        tree_reads_max: usize,
     ) -> Result<internal::ShardRows, ReplicaError> {
         let mut rows = Vec::with_capacity(request.keys.len());
         if request.keys.len() <= KEYS_INLINE_MAX {
-            self.continue_read(&request, &mut rows, TREE_READS_INLINE_MAX);
+            self.continue_read(&request, &mut rows, tree_reads_max);
         }
         if rows.len() < request.keys.len() {
             let replica = Arc::clone(self);

@@ -37,6 +37,12 @@ impl<T: Encode, U: Decode> tonic::codec::Codec for Codec<T, U> {
     }
 }
 
+/// The codec for a call that is made without generated code.
+pub fn codec<T: Message + 'static, U: Message + Default + 'static>()
+-> impl tonic::codec::Codec<Encode = T, Decode = U> + Send + 'static {
+    Codec::default()
+}
+
 /// A decoder for the messages of a stream that is served without generated code.
 pub fn decoder<M: Message + Default + 'static>() -> impl Decoder<Item = M, Error = Status> + Send + 'static {
     MessageCodec::<M>(PhantomData)

@@ -12,7 +12,7 @@ mod packed_fixed64;
 mod profile;
 mod raw_message;
 
-pub use codec::decoder;
+pub use codec::{codec, decoder};
 pub use encoded_message::{EncodedMessage, MessageWriter};
 pub use packed_fixed64::{Fixed64, PackedFixed64};
 pub use raw_message::{Put, RawMessage};

@@ -1,5 +1,6 @@
-//! Batching: small requests to the same shard are sent together ([`granary_runtime::Batcher`]).
+//! Batching: small requests to the same node or shard are sent together ([`granary_runtime::Batcher`]).
 
+pub(crate) mod merged_reads;
 pub(crate) mod read_batcher;
 pub(crate) mod write_batcher;
 

@@ -8,28 +8,25 @@
 //!
 //! If a read is sent alone, or its votes do not arrive soon, its leader asks the majority itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
-use granary_catalog::{CatalogView, ShardEntry};
-use granary_proto::internal::{LeaderVote, ShardReadRequest};
-use granary_shard_client::LeaderCache;
-use granary_types::ShardId;
+use granary_catalog::CatalogView;
+use granary_proto::internal::{LeaderVote, ReadShardsRequest};
 use granary_types::mutants::{Mutant, is_planted};
+use granary_types::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
-use crate::Context;
+use crate::destination::Destination;
 
 /// Longer than nearly all requested votes take to arrive.
-const VOTES_TIMEOUT: Duration = Duration::from_millis(10);
+pub(crate) const VOTES_TIMEOUT: Duration = Duration::from_millis(10);
 /// After votes did not confirm a leader, leaders ask the majority themselves for this many ticks of [`LogicalTime`].
 /// Otherwise all reads would wait for a node that hangs, and be sent twice if a node is cut off from its leader.
 const PAUSE: u64 = 200;
-/// The most shards whose votes one request asks for.
-const REQUESTED_SHARDS_MAX: usize = 16;
 /// The most replicas of a shard whose votes are kept: more than a shard has at a time.
 const VOTES_PER_SHARD_MAX: usize = 8;
 
@@ -50,14 +47,16 @@ struct State {
     /// Until then, leaders ask the majority themselves.
     paused_until: LogicalTime,
     shards: BTreeMap<ShardId, ShardVotes>,
+    /// The nodes for which reads have begun since the last request to them.
+    will_be_called: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
 struct ShardVotes {
     /// When the newest read of the shard began.
     read_began: LogicalTime,
-    /// When the newest request to the shard was sent.
-    request_sent: LogicalTime,
+    /// The node to which that read is sent.
+    leader: Option<NodeId>,
     /// When the newest request that asks another node for this shard's votes was sent.
     votes_requested: LogicalTime,
     /// The newest vote of each replica, and when the request that asked for it was sent.
@@ -110,57 +109,60 @@ impl State {
 }
 
 impl PiggybackedLeaderCheck {
-    /// Records that a read of the shard begins, and returns when.
-    pub(crate) fn begin_read(&self, shard: ShardId) -> LogicalTime {
+    /// Records that a read of these shards begins, and returns when.
+    pub(crate) fn begin_read(&self, shards: impl Iterator<Item = (Destination, ShardId)>) -> LogicalTime {
         let mut state = self.state.lock();
         let now = state.tick();
-        state.shards.entry(shard).or_default().read_began = now;
+        for (destination, shard) in shards {
+            let Destination::Node(leader) = destination else { continue };
+            let votes = state.shards.entry(shard).or_default();
+            (votes.read_began, votes.leader) = (now, Some(leader));
+            state.will_be_called.insert(leader);
+        }
         now
     }
 
-    /// Makes a request that is about to be sent ask for the votes that other reads need. If votes for its own reads,
-    /// the newest of which `began` at that time, are or soon will be requested, its leader does not have to ask the
-    /// majority. Returns when the request was sent.
+    /// Makes a request that is about to be sent to `node` ask for the votes that other reads need. If the votes for one of its own
+    /// parts are or soon will be requested, the leader of that part does not have to ask the majority. `began` has for each part
+    /// when its newest read began. Returns when the request was sent.
     pub(crate) fn prepare_request(
         &self,
-        context: &Context,
-        request: &mut ShardReadRequest,
-        began: LogicalTime,
+        view: &CatalogView,
+        node: NodeId,
+        request: &mut ReadShardsRequest,
+        began: &[Option<LogicalTime>],
     ) -> LogicalTime {
-        let view = context.view();
-        self.prepare_request_where(request, began, |led, shard| {
-            can_confirm(&view, context.replicas.leaders(), led, shard)
+        self.prepare_request_where(node, request, began, |node, shard| {
+            view.shard(shard).is_some_and(|entry| entry.replicas.iter().any(|replica| replica.node == node))
         })
     }
 
-    /// `can_confirm` returns whether the node that leads the first shard has a vote in the second one.
     fn prepare_request_where(
         &self,
-        request: &mut ShardReadRequest,
-        began: LogicalTime,
-        can_confirm: impl Fn(ShardId, ShardId) -> bool,
+        node: NodeId,
+        request: &mut ReadShardsRequest,
+        began: &[Option<LogicalTime>],
+        has_replica: impl Fn(NodeId, ShardId) -> bool,
     ) -> LogicalTime {
-        let own = ShardId(request.shard);
         let mut state = self.state.lock();
         let now = state.tick();
-        let State { paused_until, shards, .. } = &mut *state;
-        shards.entry(own).or_default().request_sent = now;
+        let State { paused_until, shards, will_be_called, .. } = &mut *state;
+        will_be_called.remove(&node);
         if now < *paused_until {
             return now;
         }
-        for (shard, votes) in shards.iter_mut().filter(|(shard, _)| **shard != own) {
-            if votes.read_began > votes.votes_requested
-                && request.leader_check_shards.len() < REQUESTED_SHARDS_MAX
-                && can_confirm(own, *shard)
-            {
+        for (shard, votes) in shards.iter_mut() {
+            if votes.read_began > votes.votes_requested && votes.leader != Some(node) && has_replica(node, *shard) {
                 votes.votes_requested = now;
                 request.leader_check_shards.push(shard.0);
             }
         }
-        let will_be_sent =
-            |(shard, votes): (&ShardId, &ShardVotes)| votes.read_began > votes.request_sent && can_confirm(*shard, own);
-        let are_expected = shards[&own].votes_requested > began || shards.iter().any(will_be_sent);
-        request.wants_leader_check = are_expected || is_planted(Mutant::CountsNoVotes);
+        for (part, began) in request.parts.iter_mut().zip(began) {
+            let (shard, Some(began)) = (ShardId(part.shard), began) else { continue };
+            part.wants_leader_check = shards.get(&shard).is_some_and(|votes| votes.votes_requested > *began)
+                || will_be_called.iter().any(|other| has_replica(*other, shard))
+                || is_planted(Mutant::CountsNoVotes);
+        }
         now
     }
 
@@ -185,17 +187,16 @@ impl PiggybackedLeaderCheck {
         self.votes_arrived.notify_waiters();
     }
 
-    /// Records that no request will be sent for the reads of the shard that have begun.
-    pub(crate) fn cancel_reads(&self, shard: ShardId) {
-        let mut state = self.state.lock();
-        let now = state.tick();
-        state.shards.entry(shard).or_default().request_sent = now;
+    /// Records that no request will be sent for the reads with this destination that have begun.
+    pub(crate) fn cancel_reads(&self, destination: Destination) {
+        if let Destination::Node(node) = destination {
+            self.state.lock().will_be_called.remove(&node);
+        }
     }
 
-    /// Checks whether a majority still voted for the leader of `read_under` after a read `began`. Waits shortly for
-    /// votes.
-    pub(crate) async fn check(&self, read_under: &LeaderVote, began: LogicalTime) -> LeaderStatus {
-        let status = self.wait_for_status(read_under, began).await;
+    /// Checks whether a majority still voted for the leader of `read_under` after a read `began`. Waits for votes until `deadline`.
+    pub(crate) async fn check(&self, read_under: &LeaderVote, began: LogicalTime, deadline: Instant) -> LeaderStatus {
+        let status = self.wait_for_status(read_under, began, deadline).await;
         if status != LeaderStatus::Confirmed {
             let mut state = self.state.lock();
             state.paused_until = LogicalTime(state.now.0 + PAUSE);
@@ -203,7 +204,7 @@ impl PiggybackedLeaderCheck {
         status
     }
 
-    async fn wait_for_status(&self, read_under: &LeaderVote, began: LogicalTime) -> LeaderStatus {
+    async fn wait_for_status(&self, read_under: &LeaderVote, began: LogicalTime, deadline: Instant) -> LeaderStatus {
         let status = || self.state.lock().status(read_under, began);
         if let Some(status) = status() {
             return status;
@@ -218,16 +219,8 @@ impl PiggybackedLeaderCheck {
                 votes_arrived.await;
             }
         };
-        timeout(VOTES_TIMEOUT, usable_vote).await.unwrap_or(LeaderStatus::TimedOut)
+        timeout_at(deadline, usable_vote).await.unwrap_or(LeaderStatus::TimedOut)
     }
-}
-
-/// Whether the node that leads the shard `led` has a replica of `shard` whose vote adds to that of the leader of
-/// `shard`.
-fn can_confirm(view: &CatalogView, leaders: &LeaderCache, led: ShardId, shard: ShardId) -> bool {
-    let (Some(node), Some(leader)) = (leaders.get(led), leaders.get(shard)) else { return false };
-    let has_replica = |entry: &ShardEntry| entry.replicas.iter().any(|replica| replica.node == node);
-    node != leader && view.shard(shard).is_some_and(has_replica)
 }
 
 #[cfg(test)]
@@ -242,10 +235,20 @@ mod tests {
         LeaderVote { shard: OWN, replica, term, leader: 1, others: Vec::new() }
     }
 
+    /// Each shard is led by the node with its number.
+    fn begin(check: &PiggybackedLeaderCheck, shards: &[u32]) -> LogicalTime {
+        check.begin_read(shards.iter().map(|shard| (Destination::Node(NodeId((*shard).into())), ShardId(*shard))))
+    }
+
     fn prepare(check: &PiggybackedLeaderCheck, shard: u32, began: LogicalTime, can_confirm: bool) -> (bool, Vec<u32>) {
-        let mut request = ShardReadRequest { shard, ..ShardReadRequest::default() };
-        check.prepare_request_where(&mut request, began, |_, _| can_confirm);
-        (request.wants_leader_check, request.leader_check_shards)
+        let part = granary_proto::internal::ShardReadRequest { shard, ..Default::default() };
+        let mut request = ReadShardsRequest { parts: vec![part], ..Default::default() };
+        check.prepare_request_where(NodeId(shard.into()), &mut request, &[Some(began)], |_, _| can_confirm);
+        (request.parts[0].wants_leader_check, request.leader_check_shards)
+    }
+
+    async fn status(check: &PiggybackedLeaderCheck, read_under: &LeaderVote, began: LogicalTime) -> LeaderStatus {
+        check.check(read_under, began, granary_runtime::Runtime::system().instant() + VOTES_TIMEOUT).await
     }
 
     #[tokio::test]
@@ -253,39 +256,42 @@ mod tests {
         let check = PiggybackedLeaderCheck::default();
         let now = || check.state.lock().tick();
         let read_under = LeaderVote { others: vec![2, 3], ..vote(1, 5) };
-        let (before, began, after) = (now(), check.begin_read(ShardId(OWN)), now());
+        let (before, began, after) = (now(), begin(&check, &[OWN]), now());
         check.record_votes(before, &[vote(2, 5), vote(3, 5)]);
-        assert_eq!(check.check(&read_under, began).await, LeaderStatus::TimedOut, "they were requested before");
+        assert_eq!(status(&check, &read_under, began).await, LeaderStatus::TimedOut, "they were requested before");
         check.record_votes(after, &[vote(4, 5)]);
-        assert_eq!(check.check(&read_under, began).await, LeaderStatus::TimedOut, "the replica is not a voter");
+        assert_eq!(status(&check, &read_under, began).await, LeaderStatus::TimedOut, "the replica is not a voter");
         let arrives = async { check.record_votes(after, &[vote(2, 5)]) };
         assert_eq!(
-            tokio::join!(check.check(&read_under, began), arrives).0,
+            tokio::join!(status(&check, &read_under, began), arrives).0,
             LeaderStatus::Confirmed,
             "the check waits for it"
         );
         check.record_votes(before, &[vote(2, 4)]);
-        assert_eq!(check.check(&read_under, began).await, LeaderStatus::Confirmed, "an older vote replaces nothing");
+        assert_eq!(status(&check, &read_under, began).await, LeaderStatus::Confirmed, "an older vote replaces nothing");
         check.record_votes(now(), &[vote(2, 6)]);
-        assert_eq!(check.check(&read_under, began).await, LeaderStatus::Other);
+        assert_eq!(status(&check, &read_under, began).await, LeaderStatus::Other);
         check.record_votes(after, &[vote(3, 5)]);
-        assert_eq!(check.check(&read_under, began).await, LeaderStatus::Confirmed, "one of the two is enough");
+        assert_eq!(status(&check, &read_under, began).await, LeaderStatus::Confirmed, "one of the two is enough");
     }
 
     #[tokio::test]
     async fn requests_ask_for_the_votes_that_other_reads_need() {
         let check = PiggybackedLeaderCheck::default();
-        let alone = check.begin_read(ShardId(OWN));
+        let alone = begin(&check, &[OWN]);
         assert_eq!(prepare(&check, OWN, alone, true), (false, vec![]), "there is no other request");
-        let (own, other) = (check.begin_read(ShardId(OWN)), check.begin_read(ShardId(OTHER)));
+        let (own, other) = (begin(&check, &[OWN]), begin(&check, &[OTHER]));
         assert_eq!(prepare(&check, OWN, own, true), (true, vec![OTHER]), "the other request will be sent soon");
         assert_eq!(prepare(&check, OTHER, other, true), (true, vec![OWN]), "the first request asked for its votes");
-        let (own, other) = (check.begin_read(ShardId(OWN)), check.begin_read(ShardId(OTHER)));
+        let both = begin(&check, &[OWN, OTHER]);
+        assert_eq!(prepare(&check, OTHER, both, true), (true, vec![OWN]), "one read of both nodes");
+        assert_eq!(prepare(&check, OWN, both, true), (true, vec![OTHER]));
+        let (own, other) = (begin(&check, &[OWN]), begin(&check, &[OTHER]));
         assert_eq!(prepare(&check, OWN, own, false), (false, vec![]), "the other shard's node has no vote");
         assert_eq!(prepare(&check, OTHER, other, false), (false, vec![]));
 
-        assert_eq!(check.check(&vote(1, 5), own).await, LeaderStatus::TimedOut);
-        let (own, _other) = (check.begin_read(ShardId(OWN)), check.begin_read(ShardId(OTHER)));
+        assert_eq!(status(&check, &vote(1, 5), own).await, LeaderStatus::TimedOut);
+        let (own, _other) = (begin(&check, &[OWN]), begin(&check, &[OTHER]));
         assert_eq!(prepare(&check, OWN, own, true), (false, vec![]), "after a timeout, leaders ask for a while");
     }
 }

@@ -16,6 +16,7 @@ mod admission;
 mod attempts;
 mod batching;
 mod catalog;
+mod destination;
 mod leader_check;
 mod metrics;
 mod read;
@@ -25,12 +26,12 @@ mod write;
 
 use std::collections::HashMap;
 use std::fmt;
+use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
 use granary_auth::Caller;
 use granary_catalog::CatalogSync;
-use granary_proto::internal::ReadLevel;
 use granary_runtime::Runtime;
 use granary_shard_client::{Deadline, ReplicaClient};
 use granary_types::{Epoch, Error, ErrorKind, ShardId, Slot};
@@ -45,12 +46,13 @@ pub use granary_catalog::{FeatureService, ServiceSelection, ServiceVersion};
 pub use granary_row::ValueRef;
 pub use granary_row::columns::{Column, ColumnBuilder, PutColumn, Texts, Validity, Values};
 pub use granary_shard_client::{Hedging, Settings as ReplicaSettings};
+pub use read::consistency::Consistency;
 pub use read::features::{EntityStatus, FeatureColumns, Features, FeaturesCommand, ResolvedSelection, Selection};
 pub use read::list::{ListCommand, ListCursor, ListResponse, ListedRecord};
 pub use read::record::OnlineRecord;
 pub use read::session::Session;
 pub use read::tensor::{Tensor, TensorType};
-pub use read::{BatchFailure, BatchGetCommand, BatchGetResponse, BatchKeys, BatchRecord, Consistency, GetCommand};
+pub use read::{BatchFailure, BatchGetCommand, BatchGetResponse, BatchKeys, BatchRecord, GetCommand};
 pub use settings::Settings;
 pub use write::put_records::PutRecordsCommand;
 pub use write::revert::{OnlineState, RevertTarget, RevertWrite};
@@ -61,6 +63,7 @@ pub use write::{DeleteCommand, PutCommand, WriteAck};
 use admission::Admission;
 use batching::read_batcher::ReadBatcher;
 use batching::write_batcher::{NodeWriteLimits, WriteBatcher};
+use destination::Destination;
 use leader_check::PiggybackedLeaderCheck;
 use metrics::Metrics;
 
@@ -75,6 +78,9 @@ enum WriteClass {
     Streams,
 }
 
+/// The reads that may share a request: those with one destination and consistency level.
+type ReadQueue = (Destination, Discriminant<Consistency>);
+
 /// Routes commands to shards and to the meta group. Cheap to clone; clones share connections and queues.
 ///
 /// Each operation fails with `Forbidden` if [`Router::caller`] lacks the permission for it.
@@ -84,8 +90,8 @@ pub struct Router {
     caller: Caller,
     /// The write queues of each shard, created when they are first used.
     write_batchers: Arc<Mutex<HashMap<(ShardId, WriteClass), WriteBatcher>>>,
-    /// The read queues of each shard, by consistency level.
-    read_batchers: Arc<Mutex<HashMap<(ShardId, ReadLevel), ReadBatcher>>>,
+    /// The read queues, created when they are first used.
+    read_batchers: Arc<Mutex<HashMap<ReadQueue, ReadBatcher>>>,
 }
 
 impl Router {
@@ -150,9 +156,9 @@ impl Router {
         self.write_batchers.lock().entry((shard, queue)).or_insert_with(create).clone()
     }
 
-    fn read_batcher(&self, shard: ShardId, level: ReadLevel) -> ReadBatcher {
-        let create = || ReadBatcher::new(&self.context, shard);
-        self.read_batchers.lock().entry((shard, level)).or_insert_with(create).clone()
+    fn read_batcher(&self, destination: Destination, consistency: &Consistency) -> ReadBatcher {
+        let create = || ReadBatcher::new(&self.context, destination, consistency.clone());
+        self.read_batchers.lock().entry((destination, discriminant(consistency))).or_insert_with(create).clone()
     }
 }
 

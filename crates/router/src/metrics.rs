@@ -28,7 +28,7 @@ pub(crate) struct Metrics {
     pub(crate) leader_checks: IntCounterVec,
     /// The number of writes in one request to a shard.
     pub(crate) batch_writes: Histogram,
-    /// The number of keys in one request to a shard.
+    /// The number of keys in one request to a node.
     pub(crate) read_keys: Histogram,
     /// Writes that are queued, for all shards.
     pub(crate) queued_writes: IntGauge,
@@ -83,7 +83,7 @@ impl Metrics {
                 &["result"],
             ),
             batch_writes: histogram("granary_router_writes_per_request", "Writes in one request to a shard", &COUNTS),
-            read_keys: histogram("granary_router_keys_per_request", "Keys in one read request to a shard", &COUNTS),
+            read_keys: histogram("granary_router_keys_per_request", "Keys in one read request to a node", &COUNTS),
             queued_writes: gauge("granary_router_queued_writes", "Writes that are queued for their shard"),
             queued_bytes: gauge("granary_router_queued_bytes", "Bytes of the writes that are queued or in flight"),
         }

@@ -1,6 +1,7 @@
-//! Reads records by key: groups the keys by shard and sends one request to each shard, which also projects the
+//! Reads records by key: groups the keys by node and sends one request to each node, which also projects the
 //! features.
 
+pub(crate) mod consistency;
 pub(crate) mod features;
 mod key_names;
 pub(crate) mod list;
@@ -18,36 +19,24 @@ use futures::{StreamExt, stream};
 use granary_auth::{Action, Caller, HiddenFeatures};
 use granary_placement::slot_of;
 use granary_proto::internal::row_result::Status;
-use granary_proto::internal::{Projection, ReadLevel, RecordKey, RowResult, ShardReadRequest, ShardRows};
+use granary_proto::internal::{Projection, RecordKey, RowResult};
 use granary_shard_client::{Deadline, ReplicaCallError, ShardCallError, TIMED_OUT};
 use granary_types::identifier::canonical_key;
 use granary_types::{
-    Epoch, Error, ErrorKind, FeatureGroup, FeatureOrdinal, FeatureType, RecordIdentifier, ShardId, Slot,
+    ClusterId, Epoch, Error, ErrorKind, FeatureGroup, FeatureOrdinal, FeatureType, RecordIdentifier, ShardId, Slot,
 };
 
 use crate::access::refuse_if_all_forbidden;
 use crate::attempts::Attempts;
+use crate::batching::merged_reads::{AppliedRow, KeysToRead, ShardKey};
+use crate::batching::read_batcher::ReadResult;
+use crate::destination::Destination;
+use crate::leader_check::LogicalTime;
 use crate::write::outcome::WRONG_SHARD;
-use crate::{OnlineRecord, Router, Session};
+use crate::{Consistency, OnlineRecord, Router, Session};
 
 /// Longer than nearly all reads take. After this time a read counts as slow.
 const SLOW_AFTER: Duration = Duration::from_millis(10);
-
-/// The consistency level of a read.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Consistency {
-    /// The read sees all writes that were acknowledged before it began (LIN-1). It takes one round trip to the leader,
-    /// which confirms its leadership with a majority once for many reads.
-    #[default]
-    Linearizable,
-    /// The read sees at least the writes of these sessions. Any replica may answer it.
-    Session(Session),
-    /// The read sees at least the writes that were acknowledged this many milliseconds before it began. Any replica may
-    /// answer it.
-    BoundedStaleness(u32),
-    /// The read sees what a replica has applied. Any replica may answer it.
-    Eventual,
-}
 
 /// Reads one record.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -163,7 +152,7 @@ impl Router {
 pub(crate) struct GroupProjection {
     pub(crate) group: Arc<FeatureGroup>,
     /// `None` for all features.
-    pub(crate) projection: Option<Projection>,
+    pub(crate) projection: Option<Arc<Projection>>,
 }
 
 /// A record to read: its identifier as it is stored, and its slot.
@@ -229,30 +218,6 @@ pub(crate) struct BatchRead {
     request_keys_max: usize,
     /// What the shards had applied when they answered.
     pub(crate) session: Session,
-}
-
-impl Consistency {
-    /// Refuses a session of another cluster than the router's.
-    pub(crate) fn check_cluster(&self, router: &Router) -> Result<(), Error> {
-        let Self::Session(session) = self else { return Ok(()) };
-        session.check_cluster(router.context.catalog.borrow().cluster)
-    }
-
-    fn request(&self, shard: ShardId) -> ShardReadRequest {
-        let (level, index, staleness) = match self {
-            Self::Linearizable => (ReadLevel::Linearizable, 0, 0),
-            Self::Session(session) => (ReadLevel::Session, session.index_of(shard), 0),
-            Self::BoundedStaleness(ms) => (ReadLevel::BoundedStaleness, 0, *ms),
-            Self::Eventual => (ReadLevel::Eventual, 0, 0),
-        };
-        ShardReadRequest {
-            shard: shard.0,
-            level: level.into(),
-            min_applied_index: index,
-            max_staleness_ms: staleness,
-            ..ShardReadRequest::default()
-        }
-    }
 }
 
 impl BatchRead {
@@ -346,93 +311,121 @@ impl BatchRead {
         let context = &router.context;
         let deadline = context.deadline(timeout);
         let mut attempts = Attempts::new(&context.settings);
+        let mut is_first = true;
         while !self.pending.is_empty() {
-            let Some(retry) = self.attempt_reads(router, deadline).await else { continue };
+            let Some(retry) = self.attempt_reads(router, std::mem::take(&mut is_first), deadline).await else {
+                continue;
+            };
             let Some(pause) = attempts.next_pause(&context.runtime, deadline) else { break };
             context.metrics.retries.with_label_values(&["read", retry.reason]).inc();
             context.wait_before_retry(pause, retry.stale, retry.reason == TIMED_OUT, deadline).await;
         }
     }
 
-    /// Calls every shard once that has pending keys. `None` if no key is left, or the next attempt may begin at once.
-    async fn attempt_reads(&mut self, router: &Router, deadline: Deadline) -> Option<RetryCause> {
-        let pending = std::mem::take(&mut self.pending);
+    /// Reads every pending key once: from nodes if `by_node`, and else from each shard. `None` if no key is left, or the next attempt
+    /// may begin at once.
+    async fn attempt_reads(&mut self, router: &Router, by_node: bool, deadline: Deadline) -> Option<RetryCause> {
         let mut retry = None;
-        let requests = self.requests(router, pending, &mut retry);
+        let routed = self.route(router, by_node, &mut retry);
+        let by_destination = routed.chunk_by(|one, other| one.destination == other.destination);
+        let requests: Vec<_> = by_destination.flat_map(|keys| keys.chunks(self.request_keys_max)).collect();
         let fan_out = router.context.settings.read_fan_out_max.max(1);
-        let call = async |request: ShardRequest| {
-            let shard = ShardId(request.request.shard);
-            let result = router.read_batched(request.request, deadline).await;
-            (shard, request.keys, result)
-        };
-        let results = match <[ShardRequest; 1]>::try_from(requests) {
+        // A request that waits for its turn would bring its votes too late.
+        let began = (self.consistency == Consistency::Linearizable && requests.len() <= fan_out)
+            .then(|| router.context.leader_check.begin_read(routed.iter().map(|key| (key.destination, key.shard))));
+        let responses = match requests[..] {
             // Nearly every small read. It does not need the cost of concurrent calls.
-            Ok([only]) => vec![call(only).await],
-            Err(requests) => Box::pin(stream::iter(requests).map(call).buffer_unordered(fan_out).collect()).await,
+            [only] => self.read_keys(router, only, began, deadline).await,
+            _ => {
+                let reads: Vec<_> = requests.iter().map(|keys| self.read_keys(router, keys, began, deadline)).collect();
+                Box::pin(stream::iter(reads).buffer_unordered(fan_out).concat()).await
+            }
         };
         let cluster = router.context.catalog.borrow().cluster;
-        for (shard, keys, result) in results {
+        for (keys, result) in responses {
             match result {
-                Ok(rows) => {
-                    self.session.observe(cluster, shard, rows.applied_index);
-                    self.record_rows(&keys, rows, &mut retry);
-                }
-                Err(failed) => self.record_failure(&keys, failed, &mut retry),
+                Ok(rows) => self.record_rows(cluster, keys, rows, &mut retry),
+                Err(failed) => self.record_failure(keys, failed, &mut retry),
             }
         }
         retry
     }
 
-    /// Makes one request for each shard, or several if a shard has many of the keys.
-    fn requests(&mut self, router: &Router, pending: Vec<usize>, retry: &mut Option<RetryCause>) -> Vec<ShardRequest> {
-        let view = router.context.view();
+    /// Takes the pending keys, and returns them sorted by destination and shard.
+    fn route(&mut self, router: &Router, by_node: bool, retry: &mut Option<RetryCause>) -> Vec<RoutedKey> {
+        let (view, pending) = (router.context.view(), std::mem::take(&mut self.pending));
         let mut routed = Vec::with_capacity(pending.len());
         for index in pending {
             if let Some((shard, epoch)) = view.shard_of(self.keys[index].slot) {
-                routed.push((shard, index, epoch));
+                routed.push(RoutedKey { destination: Destination::Shard(shard), shard, index, epoch });
             } else {
                 self.keys[index].error = Some(Error::new(ErrorKind::Unavailable, "the catalog has no shards yet"));
                 self.pending.push(index);
                 *retry = Some(RetryCause { reason: "no_route", stale: None });
             }
         }
-        // Sorted so that the keys of one entry are adjacent, and its projection is sent once.
-        routed.sort_unstable_by_key(|(shard, index, _)| (*shard, *index));
-        let by_shard = routed.chunk_by(|(one, ..), (other, ..)| one == other);
-        by_shard.flat_map(|keys| keys.chunks(self.request_keys_max)).map(|chunk| self.request(chunk)).collect()
-    }
-
-    /// Makes the request for some keys of one shard.
-    fn request(&self, chunk: &[(ShardId, usize, Epoch)]) -> ShardRequest {
-        let mut request = self.consistency.request(chunk[0].0);
-        request.keys.reserve_exact(chunk.len());
-        request.key_projection.reserve_exact(chunk.len());
-        let mut last_entry = None;
-        for (_, index, epoch) in chunk {
-            let key = &self.keys[*index];
-            let entry = self.entries[key.entry].as_ref().expect("keys of an invalid entry are not read");
-            if last_entry.replace(key.entry) != Some(key.entry) {
-                request.projections.push(entry.projection.clone().unwrap_or_default());
+        if by_node {
+            let shards = routed.iter().map(|key| key.shard);
+            let nodes = router.context.replicas.choose_nodes(&view, self.consistency.policy(), shards);
+            for (key, node) in routed.iter_mut().zip(nodes) {
+                key.destination = node.map_or(key.destination, Destination::Node);
             }
-            let projection = u32::try_from(request.projections.len() - 1).expect("no more projections than keys");
-            request.key_projection.push(projection);
-            request.keys.push(RecordKey {
-                slot: u32::from(key.slot.0),
-                epoch: epoch.0,
-                feature_group: entry.group.id.0,
-                record: key.record.clone(),
-                look_back_seconds: self.look_backs_seconds.get(key.entry).copied().flatten().unwrap_or(0),
-            });
         }
-        if request.projections.iter().all(|projection| projection.ordinals.is_empty()) {
-            request.projections.clear();
-            request.key_projection.clear();
-        }
-        ShardRequest { keys: chunk.iter().map(|(_, index, epoch)| (*index, *epoch)).collect(), request }
+        routed.sort_unstable_by_key(|key| (key.destination, key.shard, key.index));
+        routed
     }
 
-    fn record_rows(&mut self, requested: &[(usize, Epoch)], rows: ShardRows, retry: &mut Option<RetryCause>) {
-        for ((index, epoch), row) in requested.iter().zip(rows.rows) {
+    /// Reads keys with the same destination, and then reads from each shard for which a node has not answered.
+    async fn read_keys<'k>(
+        &self,
+        router: &Router,
+        keys: &'k [RoutedKey],
+        began: Option<LogicalTime>,
+        deadline: Deadline,
+    ) -> Vec<(&'k [RoutedKey], ReadResult)> {
+        let read = async |destination, keys: &'k [RoutedKey], began| {
+            let read = KeysToRead { keys: keys.iter().map(|key| self.shard_key(key)).collect(), began };
+            (keys, router.read_batched(destination, &self.consistency, read, deadline).await)
+        };
+        let first = read(keys[0].destination, keys, began).await;
+        let (mut repeated, mut start) = (Vec::new(), 0);
+        for of_shard in keys.chunk_by(|one, other| one.shard == other.shard) {
+            if first.1.as_ref().is_ok_and(|rows| rows[start].is_none()) {
+                repeated.push(Box::pin(read(Destination::Shard(of_shard[0].shard), of_shard, None)));
+            }
+            start += of_shard.len();
+        }
+        let mut responses = vec![first];
+        if !repeated.is_empty() {
+            let fan_out = router.context.settings.read_fan_out_max.max(1);
+            responses.extend(stream::iter(repeated).buffer_unordered(fan_out).collect::<Vec<_>>().await);
+        }
+        responses
+    }
+
+    fn shard_key(&self, routed: &RoutedKey) -> ShardKey {
+        let key = &self.keys[routed.index];
+        let entry = self.entries[key.entry].as_ref().expect("keys of an invalid entry are not read");
+        let key = RecordKey {
+            slot: u32::from(key.slot.0),
+            epoch: routed.epoch.0,
+            feature_group: entry.group.id.0,
+            record: key.record.clone(),
+            look_back_seconds: self.look_backs_seconds.get(key.entry).copied().flatten().unwrap_or(0),
+        };
+        ShardKey { shard: routed.shard, key, projection: entry.projection.clone() }
+    }
+
+    fn record_rows(
+        &mut self,
+        cluster: ClusterId,
+        requested: &[RoutedKey],
+        rows: Vec<Option<AppliedRow>>,
+        retry: &mut Option<RetryCause>,
+    ) {
+        for (RoutedKey { shard, index, epoch, .. }, row) in requested.iter().zip(rows) {
+            let Some(AppliedRow { row, applied_index }) = row else { continue };
+            self.session.observe(cluster, *shard, applied_index);
             let key = &mut self.keys[*index];
             match row.status() {
                 Status::Found | Status::NotFound => {
@@ -452,7 +445,7 @@ impl BatchRead {
         }
     }
 
-    fn record_failure(&mut self, requested: &[(usize, Epoch)], failed: ShardCallError, retry: &mut Option<RetryCause>) {
+    fn record_failure(&mut self, requested: &[RoutedKey], failed: ShardCallError, retry: &mut Option<RetryCause>) {
         let too_large = failed.error == ReplicaCallError::TooLarge && requested.len() > 1;
         let reason = failed.error.reason();
         let is_final = failed.error.is_final() && !too_large;
@@ -461,7 +454,7 @@ impl BatchRead {
             // A read changes nothing, so its outcome is never unknown.
             error.kind = ErrorKind::Unavailable;
         }
-        for (index, _) in requested {
+        for RoutedKey { index, .. } in requested {
             self.keys[*index].error = Some(error.clone());
             if !is_final {
                 self.pending.push(*index);
@@ -506,10 +499,13 @@ impl BatchRead {
     }
 }
 
-/// A request to one shard, and the indexes and epochs of its keys.
-struct ShardRequest {
-    keys: Vec<(usize, Epoch)>,
-    request: ShardReadRequest,
+/// A key of a batch, and where it is read.
+struct RoutedKey {
+    destination: Destination,
+    shard: ShardId,
+    /// Its index in the batch.
+    index: usize,
+    epoch: Epoch,
 }
 
 /// Finds features of a group, or all that are not hidden if none is named.
@@ -527,7 +523,8 @@ pub(crate) fn resolve_projection(
     if features.is_empty() && !hidden.is_empty() {
         // Never empty, which would mean all: the record identifier cannot be hidden.
         let visible = entry.group.schema.features().iter().filter(|feature| !hidden.contains(feature.ordinal));
-        entry.projection = Some(Projection { ordinals: visible.map(|feature| feature.ordinal.0.into()).collect() });
+        entry.projection =
+            Some(Arc::new(Projection { ordinals: visible.map(|feature| feature.ordinal.0.into()).collect() }));
     }
     Ok(entry)
 }
@@ -549,6 +546,6 @@ pub(crate) fn resolve_features(
     let mut ordinals: Vec<u32> = named.iter().map(|ordinal| ordinal.0.into()).collect();
     ordinals.sort_unstable();
     ordinals.dedup();
-    let projection = (!named.is_empty()).then_some(Projection { ordinals });
+    let projection = (!named.is_empty()).then(|| Arc::new(Projection { ordinals }));
     Ok((GroupProjection { group, projection }, named))
 }

@@ -46,12 +46,12 @@ pub struct Settings {
     pub ingest_bytes_max: usize,
     /// The most keys in one batch of reads.
     pub read_keys_max: usize,
-    /// The most keys in one request to a shard.
+    /// The most keys in one request to a node.
     pub read_request_keys_max: usize,
     /// The most keys in one request that several reads share. A node reads rows in memory without a pause, which takes
     /// about 0.2 ms for this many keys.
     pub shared_read_keys_max: usize,
-    /// The most such requests in flight to one shard. Meanwhile, further reads are queued for the next one.
+    /// The most such requests in flight to one node. Meanwhile, further reads are queued for the next one.
     pub shared_reads_in_flight_max: usize,
     /// The most requests that one batch of reads has in flight.
     pub read_fan_out_max: usize,

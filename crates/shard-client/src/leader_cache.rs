@@ -1,6 +1,6 @@
 //! A cache of the leader of each shard, and of the nodes that did not respond lately.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use granary_types::{NodeId, ShardId};
@@ -15,7 +15,7 @@ const UNHEALTHY_FOR: Duration = Duration::from_secs(5);
 /// The last known leader of each shard. An entry may be stale; a wrong one costs a redirect.
 #[derive(Debug, Default)]
 pub struct LeaderCache {
-    leaders: Mutex<HashMap<ShardId, CachedLeader>>,
+    leaders: Mutex<BTreeMap<ShardId, CachedLeader>>,
     /// Counts the calls to each shard, so that its replicas take turns.
     turns: Mutex<HashMap<ShardId, usize>>,
     /// Nodes that refused the connection or did not respond, and when.
@@ -36,6 +36,12 @@ impl LeaderCache {
     /// The node that leads the shard, as far as is known.
     pub fn get(&self, shard: ShardId) -> Option<NodeId> {
         self.leaders.lock().get(&shard).map(|leader| leader.node)
+    }
+
+    /// For each shard, the node that has responded as its leader and has not failed since.
+    pub(crate) fn confirmed(&self, shards: impl Iterator<Item = ShardId>) -> Vec<Option<NodeId>> {
+        let leaders = self.leaders.lock();
+        shards.map(|shard| leaders.get(&shard).filter(|leader| leader.is_confirmed).map(|leader| leader.node)).collect()
     }
 
     /// A number that rises with each call to the shard. Each shard has its own: callers that call every shard once in each

@@ -1,8 +1,10 @@
 //! Calls the replicas of a shard, one after the other, until one responds.
 
 use std::future::Future;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use granary_catalog::CatalogView;
@@ -52,6 +54,8 @@ pub struct ReplicaClient {
     retry_budget: RetryBudget,
     /// The latency of reads that may be hedged.
     read_latency: LatencyEstimator,
+    /// Counts the reads that any node may answer.
+    turns: AtomicU64,
 }
 
 impl ReplicaClient {
@@ -69,6 +73,7 @@ impl ReplicaClient {
             leaders: LeaderCache::default(),
             retry_budget: RetryBudget::new(&settings, runtime.instant()),
             read_latency: LatencyEstimator::new(settings.hedging.as_ref()),
+            turns: AtomicU64::default(),
             runtime: runtime.clone(),
             catalog,
             settings,
@@ -115,15 +120,12 @@ impl ReplicaClient {
     {
         let view = Arc::clone(&self.catalog.borrow());
         let mut replicas = ReplicaSelector::new(&self.leaders, &view, shard, policy, self.runtime.instant());
-        let message = format!("no replica of the shard can be reached: shard={shard}");
-        let unreachable = ReplicaCallError::Refused(Error::new(ErrorKind::Unavailable, message));
-        let mut failed = ShardCallError::nothing_sent(unreachable);
-        let mut is_paid = true;
+        let (mut last_error, mut may_have_run, mut is_paid) = (None, false, true);
         while let Some((node, address)) = replicas.next(&view) {
             let channel = match self.channel(address) {
                 Ok(channel) => channel,
                 Err(error) => {
-                    failed.error = ReplicaCallError::Refused(error);
+                    last_error = Some(ReplicaCallError::Refused(error));
                     continue;
                 }
             };
@@ -141,13 +143,13 @@ impl ReplicaClient {
             let error = match result {
                 Ok(response) => {
                     self.note_response(shard, policy, node);
-                    return Ok(ShardResponse { response, may_have_run_before: failed.may_have_run });
+                    return Ok(ShardResponse { response, may_have_run_before: may_have_run });
                 }
                 Err(error) => error,
             };
             tracing::debug!(%shard, %node, ?error, "attempt failed");
-            failed.may_have_run |= error.may_have_run();
-            self.note_failure(shard, policy, node, &error, time);
+            may_have_run |= error.may_have_run();
+            self.note_failure([shard], policy, node, &error, time);
             is_paid = matches!(error, ReplicaCallError::Unreachable(_));
             if let ReplicaCallError::NotLeader(Some(leader)) = error
                 && replicas.prefer(&view, leader)
@@ -155,12 +157,80 @@ impl ReplicaClient {
                 self.leaders.set_hint(shard, leader);
                 is_paid = true;
             }
-            failed.error = error;
-            if failed.error.is_final() {
+            if last_error.insert(error).is_final() {
                 break;
             }
         }
-        Err(failed)
+        let unreachable = || {
+            let message = format!("no replica of the shard can be reached: shard={shard}");
+            ReplicaCallError::Refused(Error::new(ErrorKind::Unavailable, message))
+        };
+        Err(ShardCallError { error: last_error.unwrap_or_else(unreachable), may_have_run })
+    }
+
+    /// For each shard, the node to which one read of many shards should go: the known leader, or for [`ReplicaPolicy::Any`] a
+    /// replica on one of as few nodes as possible, which take turns. `None` where the shard needs a [`Self::call`] of its own, to
+    /// find its leader or to be hedged.
+    pub fn choose_nodes(
+        &self,
+        view: &CatalogView,
+        policy: ReplicaPolicy,
+        shards: impl Iterator<Item = ShardId>,
+    ) -> Vec<Option<NodeId>> {
+        if policy == ReplicaPolicy::Leader {
+            return self.leaders.confirmed(shards);
+        }
+        let (turn, now) = (self.turns.fetch_add(1, Ordering::Relaxed), self.runtime.instant());
+        let order = BuildHasherDefault::<DefaultHasher>::default();
+        let rank = |node: &NodeId| (self.leaders.is_unhealthy(*node, now), order.hash_one((node.0, turn)));
+        let choose = |shard| view.shard(shard)?.replicas.iter().map(|replica| replica.node).min_by_key(rank);
+        shards.map(|shard| self.settings.hedging.is_none().then(|| choose(shard)).flatten()).collect()
+    }
+
+    /// Makes one read of several shards at a node from [`Self::choose_nodes`]. Returns `None` if it has failed, and each shard should
+    /// get a [`Self::call`] of its own. That retry has been paid for.
+    ///
+    /// # Errors
+    /// If no retry can succeed, or the retry budget is spent.
+    pub async fn call_node<T, Fut>(
+        &self,
+        node: NodeId,
+        shards: impl IntoIterator<Item = ShardId>,
+        policy: ReplicaPolicy,
+        deadline: Deadline,
+        call: impl FnOnce(Channel) -> Fut,
+    ) -> Result<Option<T>, ShardCallError>
+    where
+        Fut: Future<Output = Result<T, ReplicaCallError>>,
+    {
+        let channel = self.catalog.borrow().node_address(node).and_then(|address| self.channel(address).ok());
+        let time = deadline.remaining(&self.runtime, self.settings.attempt_timeout);
+        let Some((channel, time)) = channel.zip(time) else { return Ok(None) };
+        let error = match with_timeout(time, call(channel)).await {
+            Ok(response) => {
+                self.retry_budget.deposit();
+                return Ok(Some(response));
+            }
+            Err(error) => error,
+        };
+        tracing::debug!(%node, ?error, "attempt failed");
+        self.note_failure(shards, policy, node, &error, time);
+        let is_free = matches!(error, ReplicaCallError::Unreachable(_) | ReplicaCallError::TooLarge);
+        if is_free || !error.is_final() && self.retry_budget.withdraw(self.runtime.instant()) {
+            return Ok(None);
+        }
+        Err(ShardCallError { may_have_run: error.may_have_run(), error })
+    }
+
+    /// Records that the response to [`Self::call_node`] lacks a shard whose leader was expected there. Until a leader has responded,
+    /// the shard gets calls of its own, and so delays no other shard. `error` is the node's reason, if it gave one.
+    pub fn note_missing_shard(&self, shard: ShardId, node: NodeId, error: Option<&ReplicaCallError>) {
+        error.iter().for_each(|error| self.metrics.failed_attempts.with_label_values(&[error.reason()]).inc());
+        match error {
+            Some(ReplicaCallError::NotLeader(Some(leader))) => self.leaders.set_hint(shard, *leader),
+            Some(_) => self.leaders.invalidate(shard, node),
+            None => self.leaders.set_hint(shard, node),
+        }
     }
 
     /// Awaits a call to the replica on `node`, and calls a second one if that takes long and hedging is on.
@@ -213,7 +283,7 @@ impl ReplicaClient {
     /// Records the failure of a call that was given `time`.
     fn note_failure(
         &self,
-        shard: ShardId,
+        shards: impl IntoIterator<Item = ShardId>,
         policy: ReplicaPolicy,
         node: NodeId,
         error: &ReplicaCallError,
@@ -228,7 +298,7 @@ impl ReplicaClient {
             self.leaders.mark_unhealthy(node, self.runtime.instant());
         }
         if policy == ReplicaPolicy::Leader && !error.is_final() {
-            self.leaders.invalidate(shard, node);
+            shards.into_iter().for_each(|shard| self.leaders.invalidate(shard, node));
         }
     }
 }

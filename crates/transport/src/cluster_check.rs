@@ -108,6 +108,14 @@ impl ClusterCheck {
         recent.map(|(cluster, _)| *cluster).collect()
     }
 
+    /// Refuses a call whose header names another cluster.
+    pub(crate) fn admit(&self, caller: Option<&HeaderValue>) -> Result<(), Status> {
+        match caller {
+            Some(caller) if self.0.own.get().is_none_or(|(_, own)| own != caller) => Err(self.refuse(caller)),
+            _ => Ok(()),
+        }
+    }
+
     fn refuse(&self, header: &HeaderValue) -> Status {
         let Some(caller) = header.to_str().ok().and_then(|digits| digits.parse::<ClusterId>().ok()) else {
             return Status::invalid_argument(format!("the header {CLUSTER_HEADER} is no cluster id"));
@@ -155,11 +163,9 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Handled {
-        match request.headers().get(CLUSTER_HEADER) {
-            Some(caller) if self.check.0.own.get().is_none_or(|(_, own)| own != caller) => {
-                Box::pin(ready(Ok(self.check.refuse(caller).into_http())))
-            }
-            _ => self.service.call(request),
+        match self.check.admit(request.headers().get(CLUSTER_HEADER)) {
+            Ok(()) => self.service.call(request),
+            Err(refusal) => Box::pin(ready(Ok(refusal.into_http()))),
         }
     }
 }

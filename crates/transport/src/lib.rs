@@ -6,7 +6,7 @@
 //! broke.
 //!
 //! Many small calls are cheaper over [`Channel::multiplexed`], where they share one stream. The server needs
-//! [`Services`] for that.
+//! [`Services`] for that. The most frequent calls are cheaper still with [`Channel::call_method`].
 //!
 //! Every call carries the id of the caller's cluster ([`OwnCluster`]), which servers check ([`ClusterCheck`]).
 //!
@@ -15,6 +15,8 @@
 mod cluster_check;
 mod coalesce;
 mod credentials;
+mod method;
+pub mod methods;
 mod multiplexed_client;
 mod multiplexed_server;
 mod response_body;
@@ -38,6 +40,7 @@ use tower::Service;
 use crate::cluster_check::CLUSTER_HEADER;
 pub use crate::cluster_check::{ClusterCheck, OwnCluster, SameCluster, other_cluster_of, other_cluster_status};
 pub use crate::credentials::{Authorization, Credentials, GrpcChannel, InvalidAddress, tls_from_environment};
+pub use crate::method::Method;
 use crate::multiplexed_client::MultiplexedClient;
 pub use crate::multiplexed_server::Services;
 

@@ -5,29 +5,29 @@
 //! the stream breaks fail, like those of a broken connection. If a node does not support such streams, each call is
 //! sent separately.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::{BoxFuture, ready};
+use futures::future::BoxFuture;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::never_connected;
 use granary_proto::internal::transport_client::TransportClient;
 use granary_proto::internal::{Call, CallBatch, Reply, ReplyBatch, Trailer};
+use granary_runtime::wake_deferred;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, ConnectError, Status};
@@ -39,7 +39,7 @@ use crate::credentials::GrpcChannel;
 use crate::{CallError, CallResult, LONG_BYTES, PREFIX_BYTES};
 
 /// Larger requests are sent separately, because they would delay the small ones behind them.
-const REQUEST_BYTES_MAX: usize = 64 << 10;
+pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// While this many calls wait for replies, further calls are sent separately.
 const PENDING_CALLS_MAX: usize = 1_024;
 /// The size of a reply without its message, which has at most [`MESSAGE_LEN_MAX`].
@@ -62,17 +62,14 @@ pub(crate) struct MultiplexedClient {
 #[derive(Debug)]
 enum State {
     Closed,
-    Open(Stream),
+    Open(Arc<Stream>),
     /// At that time the node did not support such streams.
     Unsupported(Instant),
 }
 
 /// A stream that is open or being opened.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct Stream {
-    /// The ids of the calls to send. Their messages are in `pending`, so that a call which is cancelled before it is
-    /// sent frees its message at once.
-    commands: mpsc::UnboundedSender<Command>,
     pending: Arc<Mutex<PendingCalls>>,
     /// The cluster id that the stream was opened with. It applies to all its calls.
     cluster: Option<HeaderValue>,
@@ -82,6 +79,14 @@ struct Stream {
 struct PendingCalls {
     last_id: u64,
     calls: HashMap<u64, PendingCall>,
+    /// What to send next. The messages are in `calls`, so that a call which is cancelled before it is sent frees its message at
+    /// once.
+    commands: VecDeque<Command>,
+    /// The task that sends the commands. It stays here until that task runs, because a wake-up may be deferred, and the next
+    /// call may be more urgent.
+    sender: Option<Waker>,
+    /// Set when no more calls can come.
+    is_closed: bool,
     /// Set when the stream has ended.
     ended: Option<StreamEnd>,
 }
@@ -103,7 +108,7 @@ struct PendingCall {
 
 /// Why a stream has ended.
 #[derive(Debug, Clone)]
-enum StreamEnd {
+pub(crate) enum StreamEnd {
     /// The stream was never opened, so no call was sent.
     NotConnected(String),
     /// The calls that were sent may have been executed.
@@ -135,8 +140,8 @@ impl MultiplexedClient {
             let (parts, body) = request.into_parts();
             let message = body.collect().await?.to_bytes();
             if message.len() <= REQUEST_BYTES_MAX
-                && let Some(stream) = self.stream(parts.headers.get(CLUSTER_HEADER))
-                && let Some(reply) = stream.send(parts.uri.path(), &message)
+                && let path = Bytes::copy_from_slice(parts.uri.path().as_bytes())
+                && let Some(reply) = self.send(parts.headers.get(CLUSTER_HEADER), path, message.clone())
             {
                 match reply.await {
                     Err(StreamEnd::Unsupported) => {}
@@ -148,14 +153,19 @@ impl MultiplexedClient {
         })
     }
 
+    /// Sends a call over the stream. `None` if the call must be sent separately.
+    pub(crate) fn send(&self, cluster: Option<&HeaderValue>, path: Bytes, message: Bytes) -> Option<PendingReply> {
+        self.stream(cluster)?.send(path, message)
+    }
+
     /// The stream for calls of `cluster`, which is opened if necessary. `None` while the node is known not to support
     /// it.
     #[expect(clippy::disallowed_methods, reason = "the simulation has a transport of its own")]
-    fn stream(&self, cluster: Option<&HeaderValue>) -> Option<Stream> {
+    fn stream(&self, cluster: Option<&HeaderValue>) -> Option<Arc<Stream>> {
         let mut state = self.state.lock();
         let is_unsupported = match &*state {
             State::Open(stream) => match &stream.pending.lock().ended {
-                None if stream.cluster.as_ref() == cluster => return Some(stream.clone()),
+                None if stream.cluster.as_ref() == cluster => return Some(Arc::clone(stream)),
                 None => false,
                 Some(end) => matches!(end, StreamEnd::Unsupported),
             },
@@ -166,44 +176,58 @@ impl MultiplexedClient {
             *state = State::Unsupported(Instant::now());
             return None;
         }
-        let stream = Stream::open(self.channel.clone(), cluster.cloned(), &self.runtime);
-        *state = State::Open(stream.clone());
+        let stream = Arc::new(Stream::open(self.channel.clone(), cluster.cloned(), &self.runtime));
+        *state = State::Open(Arc::clone(&stream));
         Some(stream)
     }
 }
 
 impl Stream {
     fn open(channel: GrpcChannel, cluster: Option<HeaderValue>, runtime: &Handle) -> Self {
-        let (commands, sent) = mpsc::unbounded_channel();
         let pending = Arc::<Mutex<PendingCalls>>::default();
         let reason = StreamEnd::Lost("the runtime of the connection has ended".to_owned());
         let on_end = FailPendingCalls { reason, pending: Arc::clone(&pending) };
         let headers: HeaderMap = cluster.iter().map(|cluster| (CLUSTER_HEADER, cluster.clone())).collect();
         runtime.spawn(async move {
-            let reason = run(channel, headers, sent, &on_end.pending).await;
+            let reason = run(channel, headers, &on_end.pending).await;
             on_end.fail_with(reason);
         });
-        Self { commands, pending, cluster }
+        Self { pending, cluster }
     }
 
     /// `None` if the stream has ended or too many calls are pending.
-    fn send(self, path: &str, message: &Bytes) -> Option<PendingReply> {
+    fn send(self: Arc<Self>, path: Bytes, message: Bytes) -> Option<PendingReply> {
         let (sender, reply) = oneshot::channel();
-        let id = {
-            let mut pending = self.pending.lock();
-            if pending.ended.is_some() || pending.calls.len() >= PENDING_CALLS_MAX {
-                return None;
-            }
-            pending.last_id += 1;
-            let id = pending.last_id;
-            let call = Call { id, path: path.to_owned(), message: message.clone(), cancelled: false };
-            pending.calls.insert(id, PendingCall { call: Some(call), reply: sender });
-            id
-        };
-        // If the stream ends at this moment, the call fails with the other pending ones.
-        let _ = self.commands.send(Command::Call(id));
-        Some(PendingReply { id, reply, stream: self })
+        let mut pending = self.pending.lock();
+        if pending.ended.is_some() || pending.calls.len() >= PENDING_CALLS_MAX {
+            return None;
+        }
+        pending.last_id += 1;
+        let id = pending.last_id;
+        pending
+            .calls
+            .insert(id, PendingCall { call: Some(Call { id, path, message, cancelled: false }), reply: sender });
+        queue(pending, Command::Call(id));
+        Some(PendingReply { id, reply, stream: Some(self) })
     }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        let mut pending = self.pending.lock();
+        pending.is_closed = true;
+        let sender = pending.sender.take();
+        drop(pending);
+        sender.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// Queues a command. The calls of a background thread's ready tasks, such as those of many Raft groups, share a message.
+fn queue(mut pending: MutexGuard<'_, PendingCalls>, command: Command) {
+    pending.commands.push_back(command);
+    let sender = pending.sender.clone();
+    drop(pending);
+    sender.iter().for_each(wake_deferred);
 }
 
 /// Fails all pending calls when it is dropped, which happens when the stream ends for any reason.
@@ -229,12 +253,7 @@ impl Drop for FailPendingCalls {
 }
 
 /// Sends the commands and distributes the replies until the stream ends. Returns why it ended.
-async fn run(
-    channel: GrpcChannel,
-    headers: HeaderMap,
-    commands: mpsc::UnboundedReceiver<Command>,
-    pending: &Arc<Mutex<PendingCalls>>,
-) -> StreamEnd {
+async fn run(channel: GrpcChannel, headers: HeaderMap, pending: &Arc<Mutex<PendingCalls>>) -> StreamEnd {
     let mut client = TransportClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX + ENVELOPE_BYTES_MAX);
     let end_of = |status: &Status| match status.code() {
         Code::Unimplemented => StreamEnd::Unsupported,
@@ -244,7 +263,7 @@ async fn run(
         _ => StreamEnd::Lost(format!("the connection broke: {}", status.message())),
     };
     let calls = Arc::clone(pending);
-    let calls = UnboundedReceiverStream::new(commands).filter_map(move |command| ready(calls.lock().message(command)));
+    let calls = futures::stream::poll_fn(move |context| calls.lock().poll_message(context));
     let batches = coalesce(calls).map(|calls| CallBatch { calls });
     let request = tonic::Request::from_parts(MetadataMap::from_headers(headers), http::Extensions::new(), batches);
     let mut batches = match client.batch_commands(request).await {
@@ -267,20 +286,32 @@ async fn run(
 }
 
 impl PendingCalls {
-    /// The message for a command. `None` for a call that was cancelled before it was sent.
-    fn message(&mut self, command: Command) -> Option<Call> {
-        match command {
-            Command::Call(id) => self.calls.get_mut(&id)?.call.take(),
-            Command::Cancelled(id) => Some(Call { id, cancelled: true, ..Call::default() }),
+    /// The next message to send. Calls that were cancelled before they were sent have none.
+    fn poll_message(&mut self, context: &Context<'_>) -> Poll<Option<Call>> {
+        self.sender = None;
+        while let Some(command) = self.commands.pop_front() {
+            let message = match command {
+                Command::Call(id) => self.calls.get_mut(&id).and_then(|call| call.call.take()),
+                Command::Cancelled(id) => Some(Call { id, cancelled: true, ..Call::default() }),
+            };
+            if message.is_some() {
+                return Poll::Ready(message);
+            }
         }
+        if self.is_closed {
+            return Poll::Ready(None);
+        }
+        self.sender = Some(context.waker().clone());
+        Poll::Pending
     }
 }
 
 /// The reply to a call. If it is dropped before the reply arrives, the call is cancelled at the node.
-struct PendingReply {
+pub(crate) struct PendingReply {
     id: u64,
     reply: oneshot::Receiver<Result<Reply, StreamEnd>>,
-    stream: Stream,
+    /// `None` once the reply has arrived.
+    stream: Option<Arc<Stream>>,
 }
 
 impl Future for PendingReply {
@@ -288,27 +319,45 @@ impl Future for PendingReply {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let ended = || Err(StreamEnd::Lost("the runtime is ending".to_owned()));
-        Pin::new(&mut self.reply).poll(context).map(|reply| reply.unwrap_or_else(|_| ended()))
+        let reply = ready!(Pin::new(&mut self.reply).poll(context));
+        self.stream = None;
+        Poll::Ready(reply.unwrap_or_else(|_| ended()))
     }
 }
 
 impl Drop for PendingReply {
     fn drop(&mut self) {
-        let call = self.stream.pending.lock().calls.remove(&self.id);
-        if call.is_some_and(|call| call.call.is_none()) {
-            let _ = self.stream.commands.send(Command::Cancelled(self.id));
+        let Some(stream) = &self.stream else { return };
+        let mut pending = stream.pending.lock();
+        if pending.calls.remove(&self.id).is_some_and(|call| call.call.is_none()) {
+            queue(pending, Command::Cancelled(self.id));
         }
+    }
+}
+
+fn trailers_of(reply: &Reply) -> Result<HeaderMap, CallError> {
+    let mut trailers = HeaderMap::with_capacity(reply.trailers.len() + 1);
+    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
+    for Trailer { name, value } in &reply.trailers {
+        trailers.insert(HeaderName::try_from(name)?, HeaderValue::from_maybe_shared(value.clone())?);
+    }
+    Ok(trailers)
+}
+
+/// The status of a call that has failed.
+pub(crate) fn status_of_reply(reply: &Reply) -> Option<Status> {
+    if reply.trailers.is_empty() {
+        return None;
+    }
+    match trailers_of(reply) {
+        Ok(trailers) => Status::from_header_map(&trailers).filter(|status| status.code() != Code::Ok),
+        Err(error) => Some(Status::from_error(error)),
     }
 }
 
 /// Converts a reply to the response that the client of a unary call expects.
 fn response(reply: Reply) -> CallResult {
-    let mut trailers = HeaderMap::with_capacity(reply.trailers.len() + 1);
-    trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"));
-    for Trailer { name, value } in reply.trailers {
-        trailers.insert(HeaderName::try_from(name)?, HeaderValue::from_maybe_shared(value)?);
-    }
-    let mut message = reply.message;
+    let (trailers, mut message) = (trailers_of(&reply)?, reply.message);
     // The prefix of a long message gets a frame of its own. The client then allocates a buffer for the whole message
     // before it copies it, and does not have to copy it again.
     let prefix = if message.len() > LONG_BYTES { message.split_to(PREFIX_BYTES) } else { Bytes::new() };

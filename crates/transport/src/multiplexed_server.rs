@@ -5,21 +5,25 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures::FutureExt;
-use futures::future::{BoxFuture, Ready, ready};
-use granary_proto::decoder;
+use futures::future::{AbortHandle, AbortRegistration, Abortable, BoxFuture, Ready, ready};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt, TryFutureExt};
 use granary_proto::internal::{Call, CallBatch, Reply, Trailer, transport_server};
+use granary_proto::{MESSAGE_LEN_MAX, decoder};
+use granary_runtime::with_deferred_wakes;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Method, Request};
+use http::{HeaderMap, HeaderValue, Request, Uri};
 use http_body_util::{BodyExt, Full};
+use prost::Message;
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::JoinMap;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::server::NamedService;
@@ -27,8 +31,9 @@ use tonic::service::Routes;
 use tonic::{Status, Streaming};
 use tower::Service;
 
-use crate::cluster_check::CLUSTER_HEADER;
+use crate::cluster_check::{CLUSTER_HEADER, ClusterCheck};
 use crate::coalesce::coalesce;
+use crate::method::{Method, decode, encode};
 use crate::response_body;
 
 /// The calls in flight of one stream. Its client has at most half as many pending calls, so that none has to wait here.
@@ -41,12 +46,18 @@ type HandlerResult = Result<http::Response<Body>, Infallible>;
 /// Handles one call to a service.
 type Handler = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, HandlerResult> + Send + Sync>;
 
+/// Handles one call to a method, given the caller's cluster and the request. Returns the response.
+type MethodHandler =
+    Arc<dyn Fn(Option<&HeaderValue>, Bytes) -> BoxFuture<'static, Result<Bytes, Status>> + Send + Sync>;
+
 /// Services that accept multiplexed calls in addition to separate ones.
 #[derive(Clone, Default)]
 pub struct Services {
     routes: Routes,
     /// By the name of the service. Multiplexed calls go directly to their handlers, without a router.
     handlers: HashMap<&'static str, Handler>,
+    /// With their paths. There are few.
+    methods: Vec<(&'static str, MethodHandler)>,
 }
 
 impl Services {
@@ -68,11 +79,40 @@ impl Services {
         self
     }
 
+    /// Answers the multiplexed calls of a method with `handler`, behind `check` if there is one. Separate calls still go to the
+    /// method's service, which must be added too.
+    ///
+    /// These calls get no task of their own. So `handler` must only pass the work on and wait: while it computes, all calls of
+    /// its stream wait.
+    #[must_use]
+    pub fn with_method<Q, R, F>(
+        mut self,
+        method: &Method<Q, R>,
+        check: Option<ClusterCheck>,
+        handler: impl Fn(Q) -> F + Clone + Send + Sync + 'static,
+    ) -> Self
+    where
+        Q: Message + Default + 'static,
+        R: Message + 'static,
+        F: Future<Output = Result<R, Status>> + Send + 'static,
+    {
+        let handle: MethodHandler = Arc::new(move |cluster, request| {
+            let (admitted, handler) = (check.as_ref().map_or(Ok(()), |check| check.admit(cluster)), handler.clone());
+            Box::pin(async move {
+                admitted?;
+                let response = handler(decode(request)?).await?;
+                encode(&response, MESSAGE_LEN_MAX).ok_or_else(|| Status::out_of_range("the response is too large"))
+            })
+        });
+        self.methods.push((method.path, handle));
+        self
+    }
+
     /// The routes to all services, and to the one that receives multiplexed calls for them. After `stop` is cancelled,
     /// a stream ends as soon as all calls that it had brought have a reply.
     pub fn into_routes(self, stop: CancellationToken) -> Routes {
-        let Self { routes, handlers } = self;
-        routes.add_service(MultiplexedServer { handlers: Arc::new(handlers), stop })
+        let Self { routes, handlers, methods } = self;
+        routes.add_service(MultiplexedServer { handlers: Arc::new(handlers), methods: methods.into(), stop })
     }
 }
 
@@ -86,6 +126,7 @@ impl fmt::Debug for Services {
 #[derive(Clone)]
 struct MultiplexedServer {
     handlers: Arc<HashMap<&'static str, Handler>>,
+    methods: Arc<[(&'static str, MethodHandler)]>,
     stop: CancellationToken,
 }
 
@@ -110,7 +151,14 @@ impl Service<Request<Body>> for MultiplexedServer {
         }
         let (replies, queued) = mpsc::channel(REPLIES_QUEUED_MAX);
         let cluster = request.headers().get(CLUSTER_HEADER).cloned();
-        let dispatcher = Dispatcher { server: self.clone(), cluster, replies, in_flight: JoinMap::new() };
+        let dispatcher = Dispatcher {
+            server: self.clone(),
+            cluster,
+            replies,
+            tasks: JoinSet::new(),
+            inline: FuturesUnordered::new(),
+            in_flight: HashMap::new(),
+        };
         tokio::spawn(dispatcher.run(Streaming::new_request(decoder(), request.into_body(), None, None)));
         let mut response = http::Response::new(response_body::body(coalesce(ReceiverStream::new(queued))));
         response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
@@ -124,8 +172,11 @@ struct Dispatcher {
     /// The id of the caller's cluster, which each call gets as its own.
     cluster: Option<HeaderValue>,
     replies: mpsc::Sender<Reply>,
-    /// By the id of the call. When the stream breaks, the remaining calls are dropped with this map.
-    in_flight: JoinMap<u64, ()>,
+    /// The calls to services, and those to methods. Each returns its id. When the stream breaks, the remaining calls are dropped.
+    tasks: JoinSet<u64>,
+    inline: FuturesUnordered<BoxFuture<'static, u64>>,
+    /// Cancels a call, by its id.
+    in_flight: HashMap<u64, AbortHandle>,
 }
 
 impl Dispatcher {
@@ -133,42 +184,63 @@ impl Dispatcher {
     /// refused.
     async fn run(mut self, mut batches: Streaming<CallBatch>) {
         let (mut is_stopping, mut is_open) = (false, true);
-        while is_open && !is_stopping || !self.in_flight.is_empty() {
+        let mut stopped = pin!(self.server.stop.clone().cancelled_owned());
+        while is_open && !is_stopping || self.running() > 0 {
             tokio::select! {
-                batch = batches.message(), if is_open && self.in_flight.len() < IN_FLIGHT_MAX => match batch {
+                biased;
+                () = &mut stopped, if !is_stopping => is_stopping = true,
+                Some(id) = self.inline.next() => drop(self.in_flight.remove(&id)),
+                Some(Ok(id)) = self.tasks.join_next() => drop(self.in_flight.remove(&id)),
+                batch = batches.message(), if is_open && self.running() < IN_FLIGHT_MAX => match batch {
                     Ok(Some(CallBatch { calls })) => calls.into_iter().for_each(|call| match call.cancelled {
-                        true => drop(self.in_flight.abort(&call.id)),
+                        true => self.in_flight.get(&call.id).into_iter().for_each(AbortHandle::abort),
                         false => self.dispatch(call, is_stopping),
                     }),
                     Ok(None) => is_open = false,
                     Err(_) => return,
                 },
-                Some(_) = self.in_flight.join_next() => {}
-                () = self.server.stop.cancelled(), if !is_stopping => is_stopping = true,
+                // The runtime has cancelled the tasks.
+                else => return,
             }
         }
     }
 
-    /// Handles the call in a task of its own, because it may wait for a disk, and the other calls of the stream must
-    /// not.
-    fn dispatch(&mut self, call: Call, is_stopping: bool) {
-        let (id, replies, handlers) = (call.id, self.replies.clone(), Arc::clone(&self.server.handlers));
-        let cluster = self.cluster.clone();
-        self.in_flight.spawn(id, async move {
-            // The panic hook reports a panic, which fails only this call.
-            let result = async {
-                match is_stopping {
-                    true => Err(Status::unavailable("the node is stopping")),
-                    false => handle(&handlers, call, cluster).await,
-                }
-            };
-            let result = AssertUnwindSafe(result).catch_unwind().await;
-            let result = result.unwrap_or_else(|_| Err(Status::internal("the call panicked")));
-            let (message, headers) = result.unwrap_or_else(|status| (Bytes::new(), status_headers(&status)));
-            // The client may have closed the stream.
-            drop(replies.send(Reply { id, message, trailers: trailers(&headers) }).await);
-        });
+    fn running(&self) -> usize {
+        self.tasks.len() + self.inline.len()
     }
+
+    /// A call to a service gets a task of its own, because it may wait for a disk, and the other calls of the stream must not.
+    fn dispatch(&mut self, call: Call, is_stopping: bool) {
+        let (id, replies, (cancel, cancelled)) = (call.id, self.replies.clone(), AbortHandle::new_pair());
+        self.in_flight.insert(id, cancel);
+        if is_stopping {
+            let refusal = ready(Err(Status::unavailable("the node is stopping")));
+            self.inline.push(Box::pin(reply(id, refusal, cancelled, replies)));
+        } else if let Some((_, handler)) = self.server.methods.iter().find(|(path, _)| call.path == path) {
+            let response = handler(self.cluster.as_ref(), call.message).map_ok(|message| (message, HeaderMap::new()));
+            // The replies that a background thread completes in one turn share a message.
+            self.inline.push(Box::pin(reply(id, with_deferred_wakes(response), cancelled, replies)));
+        } else {
+            let (handlers, cluster) = (Arc::clone(&self.server.handlers), self.cluster.clone());
+            self.tasks.spawn(reply(id, async move { handle(&handlers, call, cluster).await }, cancelled, replies));
+        }
+    }
+}
+
+/// Sends the reply to a call unless the call is cancelled, and returns its id.
+async fn reply(
+    id: u64,
+    response: impl Future<Output = Result<(Bytes, HeaderMap), Status>>,
+    cancelled: AbortRegistration,
+    replies: mpsc::Sender<Reply>,
+) -> u64 {
+    // The panic hook reports a panic, which fails only this call.
+    let Ok(result) = Abortable::new(AssertUnwindSafe(response).catch_unwind(), cancelled).await else { return id };
+    let result = result.unwrap_or_else(|_| Err(Status::internal("the call panicked")));
+    let (message, headers) = result.unwrap_or_else(|status| (Bytes::new(), status_headers(&status)));
+    // The client may have closed the stream.
+    drop(replies.send(Reply { id, message, trailers: trailers(&headers) }).await);
+    id
 }
 
 /// Returns the message and the trailers of the response, both encoded as for a separate call.
@@ -177,12 +249,13 @@ async fn handle(
     call: Call,
     cluster: Option<HeaderValue>,
 ) -> Result<(Bytes, HeaderMap), Status> {
-    let handler = call.path.split('/').nth(1).and_then(|name| handlers.get(name));
+    let uri =
+        Uri::from_maybe_shared(call.path).map_err(|_| Status::invalid_argument("the path of the call is invalid"))?;
+    let handler = uri.path().split('/').nth(1).and_then(|name| handlers.get(name));
     let handler = handler.ok_or_else(|| Status::unimplemented("the node has no such service"))?;
     let mut request = Request::new(Body::new(Full::new(call.message)));
-    *request.method_mut() = Method::POST;
-    *request.uri_mut() =
-        call.path.try_into().map_err(|_| Status::invalid_argument("the path of the call is invalid"))?;
+    *request.method_mut() = http::Method::POST;
+    *request.uri_mut() = uri;
     request.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
     if let Some(cluster) = cluster {
         request.headers_mut().insert(CLUSTER_HEADER, cluster);

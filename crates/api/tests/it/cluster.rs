@@ -315,6 +315,35 @@ impl Node {
         internal::ShardWriteResponse { result: Some(result) }
     }
 
+    async fn read_shard(&self, request: internal::ShardReadRequest) -> Result<internal::ShardReadResponse, Status> {
+        let fault = *self.shared.read_fault.lock().expect("no panic");
+        match fault {
+            Some(ReadFault::Hang(node)) if node == self.id => std::future::pending().await,
+            Some(ReadFault::HangShard(shard)) if shard == request.shard => std::future::pending().await,
+            Some(ReadFault::Refuse) => return Err(Status::unavailable("as told")),
+            Some(ReadFault::Hang(_) | ReadFault::HangShard(_)) | None => {}
+        }
+        self.shared.keys_read.fetch_add(request.keys.len() as u64, Ordering::SeqCst);
+        if request.keys.iter().any(|key| key.record == HUGE) {
+            return Err(Status::out_of_range("the answer is larger than a message may be"));
+        }
+        if request.level() == internal::ReadLevel::Linearizable
+            && let Some(elsewhere) = self.leader_elsewhere()
+        {
+            let result = shard_read_response::Result::NotLeader(elsewhere);
+            return Ok(internal::ShardReadResponse { result: Some(result) });
+        }
+        let store = self.shared.store.lock().expect("no panic");
+        let ordinals = |place: usize| match request.key_projection.get(place) {
+            Some(projection) => request.projections[*projection as usize].ordinals.as_slice(),
+            None => &[],
+        };
+        let rows = request.keys.iter().enumerate().map(|(place, key)| store.read(key, ordinals(place))).collect();
+        let rows = internal::ShardRows { applied_index: store.index, rows, ..Default::default() };
+        let result = shard_read_response::Result::Rows(rows);
+        Ok(internal::ShardReadResponse { result: Some(result) })
+    }
+
     fn apply(&self, writes: Vec<internal::Write>) -> Vec<internal::WriteOutcome> {
         let mut store = self.shared.store.lock().expect("no panic");
         store.index += 1;
@@ -366,33 +395,21 @@ impl Shard for Node {
         request: Request<internal::ShardReadRequest>,
     ) -> Result<Response<internal::ShardReadResponse>, Status> {
         self.shared.reads.send_modify(|reads| *reads += 1);
-        let fault = *self.shared.read_fault.lock().expect("no panic");
-        match fault {
-            Some(ReadFault::Hang(node)) if node == self.id => std::future::pending().await,
-            Some(ReadFault::HangShard(shard)) if shard == request.get_ref().shard => std::future::pending().await,
-            Some(ReadFault::Refuse) => return Err(Status::unavailable("as told")),
-            Some(ReadFault::Hang(_) | ReadFault::HangShard(_)) | None => {}
+        self.read_shard(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn read_shards(
+        &self,
+        request: Request<internal::ReadShardsRequest>,
+    ) -> Result<Response<internal::ReadShardsResponse>, Status> {
+        let (requested, mut parts) = (request.into_inner().parts, Vec::new());
+        let (fault, is_alone) = (*self.shared.read_fault.lock().expect("no panic"), requested.len() == 1);
+        self.shared.reads.send_modify(|reads| *reads += 1);
+        for part in requested {
+            let is_slow = !is_alone && matches!(fault, Some(ReadFault::HangShard(shard)) if shard == part.shard);
+            parts.push(if is_slow { Default::default() } else { self.read_shard(part).await? });
         }
-        let request = request.into_inner();
-        self.shared.keys_read.fetch_add(request.keys.len() as u64, Ordering::SeqCst);
-        if request.keys.iter().any(|key| key.record == HUGE) {
-            return Err(Status::out_of_range("the answer is larger than a message may be"));
-        }
-        if request.level() == internal::ReadLevel::Linearizable
-            && let Some(elsewhere) = self.leader_elsewhere()
-        {
-            let result = shard_read_response::Result::NotLeader(elsewhere);
-            return Ok(Response::new(internal::ShardReadResponse { result: Some(result) }));
-        }
-        let store = self.shared.store.lock().expect("no panic");
-        let ordinals = |place: usize| match request.key_projection.get(place) {
-            Some(projection) => request.projections[*projection as usize].ordinals.as_slice(),
-            None => &[],
-        };
-        let rows = request.keys.iter().enumerate().map(|(place, key)| store.read(key, ordinals(place))).collect();
-        let rows = internal::ShardRows { applied_index: store.index, rows, ..Default::default() };
-        let result = shard_read_response::Result::Rows(rows);
-        Ok(Response::new(internal::ShardReadResponse { result: Some(result) }))
+        Ok(Response::new(internal::ReadShardsResponse { parts, votes: Vec::new() }))
     }
 
     async fn list(

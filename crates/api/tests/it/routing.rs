@@ -347,3 +347,33 @@ async fn a_router_that_cannot_update_its_catalog_does_not_say_that_a_name_is_unk
         assert_eq!(result.expect_err("the router does not get the new catalog").kind, ErrorKind::Unavailable);
     }
 }
+
+/// Returns the indexes of the keys that a read of 100 records has found, and the number of its requests to nodes.
+async fn read_hundred(cluster: &Cluster, router: &Router, consistency: Consistency) -> (Vec<usize>, u64) {
+    let identifiers = (0..100).map(|id| id.to_string()).collect();
+    let keys = vec![BatchKeys { group: "orders".into(), identifiers, features: Vec::new() }];
+    let before = cluster.reads();
+    let response = router.batch_get(BatchGetCommand { keys, consistency, timeout: None }).await.expect("read");
+    assert_eq!(response.failures, []);
+    (response.records.iter().map(|found| found.identifier).collect(), cluster.reads() - before)
+}
+
+#[tokio::test]
+async fn a_read_of_many_shards_is_one_request_to_their_node_and_follows_their_leaders() {
+    let cluster = Cluster::with_shards(64).await;
+    let router = cluster.router(Settings::default(), &Registry::new());
+    router.create_feature_group(orders()).await.expect("created");
+    let even: Vec<usize> = (0..100).step_by(2).collect();
+    for id in &even {
+        router.put(put(&id.to_string(), "2024-01-01T00:00:00Z")).await.expect("written");
+    }
+    for leader in [1, 3] {
+        cluster.lead(leader);
+        assert_eq!(read_hundred(&cluster, &router, Consistency::Linearizable).await.0, even, "finds the leaders");
+        let session = Consistency::Session(Session::default());
+        for consistency in [Consistency::Linearizable, session, Consistency::BoundedStaleness(5), Consistency::Eventual]
+        {
+            assert_eq!(read_hundred(&cluster, &router, consistency).await, (even.clone(), 1));
+        }
+    }
+}

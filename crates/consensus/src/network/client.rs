@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, TryFutureExt, stream};
 use granary_proto::convert::cluster_to_wire;
 use granary_proto::internal as wire;
 use granary_proto::internal::consensus_client::ConsensusClient;
 use granary_runtime::Runtime;
-use granary_transport::Channel;
+use granary_transport::{Channel, Method, methods};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -22,6 +22,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use prost::Message;
 use tonic::{Code, Response, Status};
 
 use crate::Settings;
@@ -180,11 +181,20 @@ impl PeerClient {
         }
     }
 
+    async fn call<Q, R>(&self, method: &Method<Q, R>, request: &Q, timeout: Duration) -> Result<R, RpcError>
+    where
+        Q: Message + Clone + 'static,
+        R: Message + Default + 'static,
+    {
+        let channel = self.channel()?;
+        let call = channel.call_method(method, request).map_ok(Response::new);
+        self.with_timeout(RPCTypes::AppendEntries, timeout, call).await
+    }
+
     /// Asks the peer whether it still votes for this replica, which leads with `vote`.
     pub(crate) async fn verify_leader(&self, vote: &Vote, timeout: Duration) -> Result<bool, RpcError> {
         let message = wire::VerifyLeaderRequest { header: Some(self.header()), vote: Some(vote_to_wire(vote)) };
-        let mut client = self.client()?;
-        let response = self.with_timeout(RPCTypes::AppendEntries, timeout, client.verify_leader(message)).await?;
+        let response = self.call(&methods::VERIFY_LEADER, &message, timeout).await?;
         self.record_progress(response.progress.as_ref())?;
         Ok(response.confirmed)
     }
@@ -249,8 +259,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             committed: request.leader_commit.as_ref().map(log_id_to_wire),
             entries: request.entries.into_iter().map(entry_to_wire).collect(),
         };
-        let mut client = self.client()?;
-        let response = self.with_timeout(RPCTypes::AppendEntries, timeout, client.append_entries(message)).await?;
+        let response = self.call(&methods::APPEND_ENTRIES, &message, timeout).await?;
         self.record_progress(response.progress.as_ref())?;
         self.capacities.record(self.header.to_replica, response.capacity_bytes);
         append_response_from_wire(response).map_err(malformed)

@@ -2,6 +2,7 @@
 //! and refuses requests for other clusters, groups and replicas.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal as wire;
 use granary_proto::internal::consensus_server::{Consensus, ConsensusServer};
+use granary_transport::{Services, methods};
 use granary_types::ShardId;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
@@ -58,6 +60,44 @@ impl ConsensusService {
         ConsensusServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX).max_encoding_message_size(MESSAGE_LEN_MAX)
     }
 
+    /// Adds this service, whose most frequent calls then need no task each.
+    pub fn add_to(self, services: Services) -> Services {
+        let (appending, verifying) = (self.clone(), self.clone());
+        let append = move |request| {
+            let service = appending.clone();
+            async move { service.append(request).await }
+        };
+        // Raft's messages name their cluster themselves.
+        services.with(self.into_server()).with_method(&methods::APPEND_ENTRIES, None, append).with_method(
+            &methods::VERIFY_LEADER,
+            None,
+            move |request| ready(verifying.verify(request)),
+        )
+    }
+
+    async fn append(&self, request: wire::RaftAppendRequest) -> Result<wire::RaftAppendResponse, Status> {
+        let group = self.route(request.header.as_ref())?;
+        group.last_heartbeat().record(group.runtime().instant());
+        group.peer_progress().record_gossip(&request.peer_progress);
+        let request = AppendEntriesRequest::<TypeConfig> {
+            vote: vote_from_wire(request.vote).map_err(malformed)?,
+            prev_log_id: request.previous.map(log_id_from_wire),
+            leader_commit: request.committed.map(log_id_from_wire),
+            entries: request.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>().map_err(malformed)?,
+        };
+        let response = group.raft().append_entries(request).await.map_err(stopped)?;
+        let progress = Some(group.peer_progress().own_progress());
+        let capacity_bytes = group.capacities().own();
+        Ok(wire::RaftAppendResponse { progress, capacity_bytes, ..append_response_to_wire(&response) })
+    }
+
+    fn verify(&self, request: wire::VerifyLeaderRequest) -> Result<wire::VerifyLeaderResponse, Status> {
+        let group = self.route(request.header.as_ref())?;
+        let vote = vote_from_wire(request.vote).map_err(malformed)?;
+        let confirmed = group.vote().is_some_and(|given| given.leader_id == vote.leader_id);
+        Ok(wire::VerifyLeaderResponse { confirmed, progress: Some(group.peer_progress().own_progress()) })
+    }
+
     /// The group that the request is addressed to, after all checks: the cluster, the group and the replica match, and
     /// the replica takes part in its group.
     fn route(&self, header: Option<&wire::PeerHeader>) -> Result<Group, Status> {
@@ -97,20 +137,7 @@ impl Consensus for ConsensusService {
         &self,
         request: Request<wire::RaftAppendRequest>,
     ) -> Result<Response<wire::RaftAppendResponse>, Status> {
-        let request = request.into_inner();
-        let group = self.route(request.header.as_ref())?;
-        group.last_heartbeat().record(group.runtime().instant());
-        group.peer_progress().record_gossip(&request.peer_progress);
-        let request = AppendEntriesRequest::<TypeConfig> {
-            vote: vote_from_wire(request.vote).map_err(malformed)?,
-            prev_log_id: request.previous.map(log_id_from_wire),
-            leader_commit: request.committed.map(log_id_from_wire),
-            entries: request.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>().map_err(malformed)?,
-        };
-        let response = group.raft().append_entries(request).await.map_err(stopped)?;
-        let progress = Some(group.peer_progress().own_progress());
-        let capacity_bytes = group.capacities().own();
-        Ok(Response::new(wire::RaftAppendResponse { progress, capacity_bytes, ..append_response_to_wire(&response) }))
+        self.append(request.into_inner()).await.map(Response::new)
     }
 
     async fn coalesced_heartbeat(
@@ -164,14 +191,7 @@ impl Consensus for ConsensusService {
         &self,
         request: Request<wire::VerifyLeaderRequest>,
     ) -> Result<Response<wire::VerifyLeaderResponse>, Status> {
-        let request = request.into_inner();
-        let group = self.route(request.header.as_ref())?;
-        let vote = vote_from_wire(request.vote).map_err(malformed)?;
-        let confirmed = group.vote().is_some_and(|given| given.leader_id == vote.leader_id);
-        Ok(Response::new(wire::VerifyLeaderResponse {
-            confirmed,
-            progress: Some(group.peer_progress().own_progress()),
-        }))
+        self.verify(request.into_inner()).map(Response::new)
     }
 
     async fn probe_leader(

@@ -22,19 +22,21 @@ use granary_types::invariants::{self, Invariant};
 use granary_types::mutants::{Mutant, is_planted};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::metrics::RaftServerMetrics;
 use openraft::network::RaftNetworkFactory;
 use openraft::raft::ReadPolicy;
+use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{LinearizerOption, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::log::Log;
+use crate::log::LogStore;
 use crate::network::client::Network;
 use crate::propose::{self, AcknowledgedIndex};
 use crate::reads::read_index::{ReadQueue, read_queue_with_stats};
 use crate::spec::Raft;
 use crate::stats::Stats;
-use crate::type_config::{Peer, Vote};
+use crate::type_config::{TypeConfig, Vote};
 use crate::{ReadError, Settings};
 
 /// After this time without a response, the remaining followers are asked too. It is longer than a response takes on a
@@ -63,10 +65,11 @@ fn covers_acknowledged(index: u64, acknowledged: u64) -> bool {
 }
 
 /// Determines read indexes, and verifies for each that this replica leads.
-#[derive(Debug)]
 pub(crate) struct LeaderVerifier {
     raft: Raft,
-    log: Log,
+    /// Has the members. Unlike openraft's other metrics, these do not change with every entry.
+    server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    log: LogStore,
     network: Network,
     applied: watch::Receiver<u64>,
     acknowledged: AcknowledgedIndex,
@@ -84,7 +87,7 @@ pub(crate) struct LeaderVerifier {
 impl LeaderVerifier {
     pub(crate) fn new(
         raft: &Raft,
-        log: &Log,
+        log: &LogStore,
         network: Network,
         applied: &watch::Receiver<u64>,
         acknowledged: &AcknowledgedIndex,
@@ -93,6 +96,7 @@ impl LeaderVerifier {
     ) -> Self {
         Self {
             raft: raft.clone(),
+            server: raft.server_metrics(),
             log: log.clone(),
             network,
             applied: applied.clone(),
@@ -137,7 +141,7 @@ impl LeaderVerifier {
     pub(crate) fn unconfirmed_read_index(&self) -> Option<(u64, Vote, Vec<u64>)> {
         let acknowledged = self.acknowledged.highest();
         let (vote, index) = self.index_if_leader(self.log.vote())?;
-        let others: Vec<_> = self.other_voters()?.into_iter().map(|(replica, _)| replica).collect();
+        let others = self.other_voters()?;
         let is_one_enough = matches!(others.len(), 1 | 2) && !is_planted(Mutant::StaleReadIndex);
         (is_one_enough && covers_acknowledged(index, acknowledged)).then_some((index, vote, others))
     }
@@ -159,10 +163,10 @@ impl LeaderVerifier {
         let Some(mut others) = self.other_voters() else { return false };
         let mut missing = others.len().div_ceil(2);
         let last_responder = self.last_responder.load(Ordering::Relaxed);
-        others.sort_by_key(|(replica, _)| *replica != last_responder);
+        others.sort_by_key(|replica| *replica != last_responder);
         let mut others = others.into_iter();
         let mut asked: FuturesUnordered<_> =
-            others.by_ref().take(missing).map(|(replica, peer)| self.ask_follower(vote, replica, peer)).collect();
+            others.by_ref().take(missing).map(|replica| self.ask_follower(vote, replica)).collect();
         let mut hedge_timer = std::pin::pin!(self.runtime.sleep(HEDGE_AFTER));
         let mut may_hedge = true;
         while missing > 0 {
@@ -171,7 +175,7 @@ impl LeaderVerifier {
                 response = asked.next() => response,
                 () = &mut hedge_timer, if may_hedge => {
                     may_hedge = false;
-                    asked.extend(others.by_ref().map(|(replica, peer)| self.ask_follower(vote, replica, peer)));
+                    asked.extend(others.by_ref().map(|replica| self.ask_follower(vote, replica)));
                     continue;
                 }
             };
@@ -181,7 +185,7 @@ impl LeaderVerifier {
                     self.last_responder.store(replica, Ordering::Relaxed);
                 }
                 Some(VoteCheck::NoResponse) => {
-                    asked.extend(others.next().map(|(replica, peer)| self.ask_follower(vote, replica, peer)))
+                    asked.extend(others.next().map(|replica| self.ask_follower(vote, replica)))
                 }
                 Some(VoteCheck::OtherVote) | None => return false,
             }
@@ -189,7 +193,9 @@ impl LeaderVerifier {
         true
     }
 
-    async fn ask_follower(&self, vote: &Vote, replica: u64, peer: Peer) -> VoteCheck {
+    async fn ask_follower(&self, vote: &Vote, replica: u64) -> VoteCheck {
+        let peer = self.server.borrow_watched().membership_config.membership().get_node(&replica).cloned();
+        let Some(peer) = peer else { return VoteCheck::NoResponse };
         let client = self.network.clone().new_client(replica, &peer).await;
         match client.verify_leader(vote, VOTES_TIMEOUT).await {
             Ok(true) => VoteCheck::Confirmed(replica),
@@ -200,16 +206,14 @@ impl LeaderVerifier {
 
     /// The other voters. `None` during a membership change, and for a leader that was removed, whose own vote does not
     /// count.
-    fn other_voters(&self) -> Option<Vec<(u64, Peer)>> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+    fn other_voters(&self) -> Option<Vec<u64>> {
+        let metrics = self.server.borrow_watched();
         let membership = metrics.membership_config.membership();
         let [voters] = membership.get_joint_config().as_slice() else { return None };
         if !voters.contains(&metrics.id) {
             return None;
         }
-        let others = voters.iter().filter(|replica| **replica != metrics.id);
-        others.map(|replica| Some((*replica, membership.get_node(replica)?.clone()))).collect()
+        Some(voters.iter().copied().filter(|replica| *replica != metrics.id).collect())
     }
 
     /// Whether a round waits for openraft's heartbeats. They must be repeated then, in case one was lost.

@@ -1,22 +1,30 @@
 //! The service for writes and reads of the shards that have a replica on this node.
 
+use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use granary_consensus::PeerPool;
+use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
+use granary_proto::internal::shard_server::{Shard, ShardServer};
 use granary_proto::internal::{
-    self, read_index_response, shard_list_response, shard_read_response, shard_server::Shard, shard_write_response,
+    self, read_index_response, shard_list_response, shard_read_response, shard_write_response,
 };
+use granary_transport::{ClusterCheck, Services, methods};
 use granary_types::{Error, NodeId, ShardId};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use super::{no_replica, not_leader, read_index_at};
 use crate::Metrics;
-use crate::replica::Replica;
 use crate::replica::error::ReplicaError;
-use crate::replica::merge_updates::check_from_router;
+use crate::replica::merge_updates::{check_from_router, is_update};
 use crate::replica::registry::Replicas;
+use crate::replica::{Replica, TREE_READS_INLINE_MAX};
 use crate::served_sample::ServedRecords;
 
 /// The most keys of one call.
@@ -24,7 +32,9 @@ const KEYS_MAX: usize = 10_000;
 /// The most writes of one call.
 const WRITES_MAX: usize = 10_000;
 /// The most shards for which one response contains leader votes.
-const VOTES_MAX: usize = 64;
+const VOTES_MAX: usize = 1_024;
+/// How long the other shards of a read wait for a shard that is not ready. Longer than a busy node needs to apply what is committed.
+const SLOW_PART_WAIT: Duration = Duration::from_millis(10);
 /// The most records that one call lists.
 const LISTED_MAX: u32 = 10_000;
 
@@ -36,6 +46,13 @@ pub struct ShardService {
     pub(crate) catalog: watch::Receiver<Arc<granary_catalog::CatalogView>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) served: Arc<ServedRecords>,
+}
+
+/// A replica that has applied what a read must see.
+struct PreparedRead {
+    replica: Arc<Replica>,
+    /// The leader's vote, if the caller checks the leader.
+    read_under: Option<internal::LeaderVote>,
 }
 
 impl ShardService {
@@ -73,27 +90,108 @@ impl ShardService {
         })
     }
 
-    async fn read_rows(&self, request: internal::ShardReadRequest) -> Result<internal::ShardRows, ReplicaError> {
+    /// Adds this service. Writes only wait for their Raft groups, so they need no task each.
+    pub(crate) fn add_to(self, services: Services, check: &ClusterCheck) -> Services {
+        let service = Arc::new(self);
+        let server = ShardServer::from_arc(Arc::clone(&service));
+        let server = server.max_decoding_message_size(MESSAGE_LEN_MAX).max_encoding_message_size(MESSAGE_LEN_MAX);
+        let write = move |request| {
+            let service = Arc::clone(&service);
+            async move { service.write_to_replica(request).await }
+        };
+        services.with(check.guard(server)).with_method(&methods::WRITE, Some(check.clone()), write)
+    }
+
+    async fn write_to_replica(
+        &self,
+        request: internal::ShardWriteRequest,
+    ) -> Result<internal::ShardWriteResponse, Status> {
+        if request.writes.is_empty() || request.writes.len() > WRITES_MAX {
+            return Err(Status::invalid_argument(format!("a call takes 1 to {WRITES_MAX} writes")));
+        }
+        for write in &request.writes {
+            // A write that cannot be decoded must never enter the Raft log.
+            granary_proto::convert::write_from_wire(write.clone()).map_err(|error| status_of(&error))?;
+            check_from_router(write).map_err(|error| status_of(&error))?;
+        }
+        let replica = self.replica(request.shard)?;
+        let written = if request.writes.iter().any(is_update) {
+            // A merge reads rows, so it gets a task.
+            Box::pin(replica.runtime().clone().run(async move { replica.write(request.writes).await })).await
+        } else {
+            replica.write(request.writes).await
+        };
+        let result = match written {
+            Ok(applied) => shard_write_response::Result::Written(internal::ShardWritten {
+                raft_index: applied.index,
+                outcomes: applied.outcomes,
+            }),
+            Err(ReplicaError::NotLeader(leader)) => shard_write_response::Result::NotLeader(not_leader(leader)),
+            Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),
+        };
+        Ok(internal::ShardWriteResponse { result: Some(result) })
+    }
+
+    /// Waits until the replica has applied what the read must see.
+    async fn prepare_read(&self, request: &internal::ShardReadRequest) -> Result<PreparedRead, ReplicaError> {
         let replica = self.reading_replica(request.shard)?;
-        let (shard, level) = (replica.shard(), request.level());
-        let wants_leader_check = request.wants_leader_check && level == internal::ReadLevel::Linearizable;
+        let wants_leader_check = request.wants_leader_check && request.level() == internal::ReadLevel::Linearizable;
         let (index, read_under) = match wants_leader_check.then(|| replica.group().unconfirmed_read_index()).flatten() {
             Some((index, vote)) => (index, Some(vote)),
             None => {
-                let ask_leader = async |node| self.leader_read_index(shard, node).await;
-                (replica.index_for_read(&request, ask_leader).await?, None)
+                let ask_leader = async |node| self.leader_read_index(replica.shard(), node).await;
+                // Boxed, because the future is large.
+                (Box::pin(replica.index_for_read(request, ask_leader)).await?, None)
             }
         };
         replica.wait_applied(index).await?;
-        let counted = self.metrics.reads.with_label_values(&[&shard.to_string(), level_label(level)]);
-        counted.inc_by(request.keys.len() as u64);
-        let votes = self.votes(&request.leader_check_shards);
-        let sampled = self.served.choose(&request.keys);
-        let rows = replica.read(request).await?;
-        if !sampled.is_empty() {
-            self.sample(&replica, &sampled);
+        Ok(PreparedRead { replica, read_under })
+    }
+
+    /// Prepares the parts of a read at the same time, so that leaders that ask their followers share one round of messages.
+    /// Gives up the parts that take [`SLOW_PART_WAIT`] longer than the first successful part.
+    async fn prepare_parts(
+        &self,
+        parts: &[internal::ShardReadRequest],
+    ) -> Vec<Option<Result<PreparedRead, ReplicaError>>> {
+        let mut results: Vec<_> = parts.iter().map(|_| None).collect();
+        let prepare = |(index, part)| self.prepare_read(part).map(move |result| (index, result));
+        let mut waiting: FuturesUnordered<_> = parts.iter().enumerate().map(prepare).collect();
+        while let Some((index, result)) = waiting.next().await {
+            if Option::insert(&mut results[index], result).is_ok() {
+                break;
+            }
         }
-        Ok(internal::ShardRows { read_under, votes, ..rows })
+        let rest = waiting.for_each(|(index, result)| {
+            results[index] = Some(result);
+            ready(())
+        });
+        _ = tokio::time::timeout(SLOW_PART_WAIT, rest).await;
+        results
+    }
+
+    async fn read_rows(
+        &self,
+        request: internal::ShardReadRequest,
+        prepared: Result<PreparedRead, ReplicaError>,
+        tree_reads_max: usize,
+    ) -> Result<shard_read_response::Result, Error> {
+        let read = async {
+            let PreparedRead { replica, read_under } = prepared?;
+            let labels: [&str; 2] = [&replica.shard().to_string(), level_label(request.level())];
+            self.metrics.reads.with_label_values(&labels).inc_by(request.keys.len() as u64);
+            let sampled = self.served.choose(&request.keys);
+            let rows = replica.read(request, tree_reads_max).await?;
+            if !sampled.is_empty() {
+                self.sample(&replica, &sampled);
+            }
+            Ok(internal::ShardRows { read_under, ..rows })
+        };
+        match read.await {
+            Ok(rows) => Ok(shard_read_response::Result::Rows(rows)),
+            Err(ReplicaError::NotLeader(leader)) => Ok(shard_read_response::Result::NotLeader(not_leader(leader))),
+            Err(ReplicaError::Failed(error)) => Err(error),
+        }
     }
 
     /// Adds whole records to the sample. They were just read, so they are in a cache.
@@ -106,6 +204,14 @@ impl ShardService {
     fn votes(&self, shards: &[u32]) -> Vec<internal::LeaderVote> {
         let replicas = shards.iter().take(VOTES_MAX).filter_map(|shard| self.replicas.get(ShardId(*shard)));
         replicas.filter_map(|replica| replica.group().leader_vote()).collect()
+    }
+}
+
+fn check_keys(count: usize) -> Result<(), Status> {
+    if count > KEYS_MAX {
+        Err(Status::invalid_argument(format!("a call takes at most {KEYS_MAX} keys")))
+    } else {
+        Ok(())
     }
 }
 
@@ -125,25 +231,7 @@ impl Shard for ShardService {
         &self,
         request: Request<internal::ShardWriteRequest>,
     ) -> Result<Response<internal::ShardWriteResponse>, Status> {
-        let request = request.into_inner();
-        if request.writes.is_empty() || request.writes.len() > WRITES_MAX {
-            return Err(Status::invalid_argument(format!("a call takes 1 to {WRITES_MAX} writes")));
-        }
-        for write in &request.writes {
-            // A write that cannot be decoded must never enter the Raft log.
-            granary_proto::convert::write_from_wire(write.clone()).map_err(|error| status_of(&error))?;
-            check_from_router(write).map_err(|error| status_of(&error))?;
-        }
-        let replica = self.replica(request.shard)?;
-        let result = match replica.write(request.writes).await {
-            Ok(applied) => shard_write_response::Result::Written(internal::ShardWritten {
-                raft_index: applied.index,
-                outcomes: applied.outcomes,
-            }),
-            Err(ReplicaError::NotLeader(leader)) => shard_write_response::Result::NotLeader(not_leader(leader)),
-            Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),
-        };
-        Ok(Response::new(internal::ShardWriteResponse { result: Some(result) }))
+        self.write_to_replica(request.into_inner()).await.map(Response::new)
     }
 
     async fn read(
@@ -151,15 +239,29 @@ impl Shard for ShardService {
         request: Request<internal::ShardReadRequest>,
     ) -> Result<Response<internal::ShardReadResponse>, Status> {
         let request = request.into_inner();
-        if request.keys.len() > KEYS_MAX {
-            return Err(Status::invalid_argument(format!("a call takes at most {KEYS_MAX} keys")));
-        }
-        let result = match self.read_rows(request).await {
-            Ok(rows) => shard_read_response::Result::Rows(rows),
-            Err(ReplicaError::NotLeader(leader)) => shard_read_response::Result::NotLeader(not_leader(leader)),
-            Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),
-        };
+        check_keys(request.keys.len())?;
+        let prepared = self.prepare_read(&request).await;
+        let result =
+            self.read_rows(request, prepared, TREE_READS_INLINE_MAX).await.map_err(|error| status_of(&error))?;
         Ok(Response::new(internal::ShardReadResponse { result: Some(result) }))
+    }
+
+    async fn read_shards(
+        &self,
+        request: Request<internal::ReadShardsRequest>,
+    ) -> Result<Response<internal::ReadShardsResponse>, Status> {
+        let internal::ReadShardsRequest { parts, leader_check_shards } = request.into_inner();
+        check_keys(parts.iter().map(|part| part.keys.len().max(1)).sum())?;
+        let prepared = self.prepare_parts(&parts).await;
+        let tree_reads_max = TREE_READS_INLINE_MAX.div_ceil(parts.len().max(1));
+        let read = async |(part, prepared): (_, Option<_>)| internal::ShardReadResponse {
+            result: match prepared {
+                Some(prepared) => self.read_rows(part, prepared, tree_reads_max).await.ok(),
+                None => None,
+            },
+        };
+        let parts = join_all(parts.into_iter().zip(prepared).map(read)).await;
+        Ok(Response::new(internal::ReadShardsResponse { parts, votes: self.votes(&leader_check_shards) }))
     }
 
     async fn list(

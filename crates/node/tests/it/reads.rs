@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
-use granary_proto::internal::{ReadLevel, ShardReadRequest, row_result};
+use granary_proto::internal::shard_client::ShardClient;
+use granary_proto::internal::shard_read_response::Result as PartResult;
+use granary_proto::internal::{ReadLevel, ReadShardsRequest, ShardReadRequest, row_result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
@@ -214,4 +216,25 @@ async fn session_with_an_index_from_the_future_is_refused_in_bounded_time() {
     }
     // Other reads still work.
     assert_eq!(cluster.linearizable("register").await.event_seconds, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parts_of_a_read_that_fail_or_wait_do_not_hold_up_the_other_parts() {
+    let cluster = Cluster::start(|settings| settings.read_wait = Duration::from_hours(1)).await;
+    let written = cluster.clients().write(&[put(1, "register", 1)]).await;
+    let (follower, index) = ((cluster.leader().await + 1) % 3, cluster.agree().await);
+    let session = |min_applied_index| ShardReadRequest { min_applied_index, ..read("register", ReadLevel::Session) };
+    let (not_hosted, linearizable) =
+        (ShardReadRequest { shard: 99, ..session(0) }, read("register", ReadLevel::Linearizable));
+    let parts = vec![session(u64::MAX), not_hosted, session(index), linearizable];
+    let request = ReadShardsRequest { leader_check_shards: vec![99, parts[0].shard], parts };
+    let mut client = ShardClient::new(cluster.client(follower).channel);
+    let response = tokio::time::timeout(Duration::from_secs(60), client.read_shards(request)).await;
+    let response = response.expect("no wait for the first part").expect("a response").into_inner();
+    let results: Vec<_> = response.parts.into_iter().map(|part| part.result).collect();
+    // On a busy machine the last part may be too late as well.
+    let [None, None, Some(PartResult::Rows(rows)), None | Some(PartResult::NotLeader(_))] = &results[..] else {
+        panic!("{results:?}")
+    };
+    assert_eq!((rows.rows[0].stamp, response.votes.len()), (written[0].1, 1));
 }

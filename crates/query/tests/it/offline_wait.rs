@@ -69,6 +69,13 @@ impl Shard for Service {
         Ok(Response::new(internal::ShardReadResponse { result: Some(result) }))
     }
 
+    async fn read_shards(
+        &self,
+        _: Request<internal::ReadShardsRequest>,
+    ) -> Result<Response<internal::ReadShardsResponse>, Status> {
+        Err(Status::unimplemented("not used by the query service"))
+    }
+
     async fn write(
         &self,
         _: Request<internal::ShardWriteRequest>,

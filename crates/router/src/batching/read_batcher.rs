@@ -1,47 +1,51 @@
-//! Batches small reads of one shard that have the same consistency level, because a request costs a node many times as
-//! much as a record.
+//! Sends reads to nodes, with one request for all shards of a node. Small reads with the same consistency level share a request,
+//! because a request costs a node many times as much as a record.
 //!
-//! A linearizable read joins only a request that is sent after the read arrived, so that what the shard's leader
+//! A linearizable read joins only a request that is sent after the read arrived, so that what a shard's leader
 //! returns dates from after the read began (LIN-1). Whether that replica still leads is known from the [votes of other
 //! replicas](crate::leader_check), or else the leader asks a majority.
 //!
-//! A record that several reads of a batch ask for is requested once. However hot a record is, its shard reads it once
-//! for each request.
+//! A shard that its node has not answered for, or whose leader is unknown, gets requests of its own, which go from replica to replica.
 
-use std::collections::HashMap;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
 use granary_proto::internal::shard_read_response::Result as Response;
-use granary_proto::internal::{Projection, ReadLevel, ShardReadRequest, ShardRows};
+use granary_proto::internal::{
+    LeaderVote, ReadLevel, ReadShardsRequest, ReadShardsResponse, ShardReadRequest, ShardRows,
+};
 use granary_runtime::{BatchLimits, Batcher, QueueFull};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, ShardCallError, not_leader};
-use granary_types::{Error, ErrorKind, ShardId};
+use granary_transport::{Channel, methods};
+use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use tokio::sync::oneshot;
 
-use crate::batching::{YIELDS_BEFORE_SEND, shard_service};
-use crate::leader_check::{LeaderStatus, LogicalTime};
-use crate::{Context, Router};
+use crate::batching::YIELDS_BEFORE_SEND;
+use crate::batching::merged_reads::{AppliedRow, KeysToRead, MergedReads};
+use crate::destination::Destination;
+use crate::leader_check::{LeaderStatus, LogicalTime, VOTES_TIMEOUT};
+use crate::{Consistency, Context, Router};
 
 /// Longer than nearly all reads take. The next request does not wait longer for one whose node does not respond.
 const STALL_TIMEOUT: Duration = Duration::from_millis(5);
 
-type ReadResult = Result<ShardRows, ShardCallError>;
+/// A row for each key. `None` for the keys of a shard that must be read from [`Destination::Shard`].
+pub(crate) type ReadResult = Result<Vec<Option<AppliedRow>>, ShardCallError>;
 
 /// A read that is sent in a batch.
 pub(crate) struct PendingRead {
-    request: ShardReadRequest,
-    began: LogicalTime,
+    read: KeysToRead,
     deadline: Deadline,
     result: oneshot::Sender<ReadResult>,
 }
 
-/// A [`Batcher`] for the reads of one shard that have the same consistency level. Cheap to clone.
+/// A [`Batcher`] for the reads with the same destination and consistency level. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ReadBatcher(Batcher<PendingRead>);
 
 impl ReadBatcher {
-    pub(crate) fn new(context: &Arc<Context>, shard: ShardId) -> Self {
+    pub(crate) fn new(context: &Arc<Context>, destination: Destination, consistency: Consistency) -> Self {
         let settings = &context.settings;
         let limits = BatchLimits {
             max_queued: settings.requests_in_flight_max,
@@ -51,32 +55,34 @@ impl ReadBatcher {
             stall_timeout: Some(STALL_TIMEOUT),
             yields_before_send: YIELDS_BEFORE_SEND,
         };
-        let sender = Arc::clone(context);
+        let sender = Arc::new(Sender { context: Arc::clone(context), destination, consistency });
         Self(Batcher::new(context.runtime.clone(), "router-read", limits, move |batch| {
-            Box::pin(send_reads(Arc::clone(&sender), shard, batch))
+            Box::pin(Arc::clone(&sender).send_batch(batch))
         }))
     }
 }
 
 impl Router {
-    /// Reads the rows for the keys of a request. Calls each replica of the shard at most once, or twice if the votes
-    /// did not confirm its leader.
-    pub(crate) async fn read_batched(&self, request: ShardReadRequest, deadline: Deadline) -> ReadResult {
-        let level = request.level();
+    /// Reads the rows of some keys. Calls a node once, or each replica of a shard at most once.
+    pub(crate) async fn read_batched(
+        &self,
+        destination: Destination,
+        consistency: &Consistency,
+        read: KeysToRead,
+        deadline: Deadline,
+    ) -> ReadResult {
         // Reads that wait for an index or an age of their own would delay the others in a batch.
-        let can_be_batched = matches!(level, ReadLevel::Linearizable | ReadLevel::Eventual);
-        if !can_be_batched || request.keys.len() > self.context.settings.shared_read_keys_max / 2 {
+        let can_be_batched = matches!(consistency, Consistency::Linearizable | Consistency::Eventual);
+        let keys = read.keys.len();
+        if !can_be_batched || keys > self.context.settings.shared_read_keys_max / 2 {
+            let sender = Sender { context: Arc::clone(&self.context), destination, consistency: consistency.clone() };
             // Boxed: the future of a call is large, and most reads do not need one.
-            return Box::pin(read_shard(&self.context, &request, deadline)).await;
+            return Box::pin(sender.send(&[read], deadline)).await;
         }
-        let (shard, leader_check) = (ShardId(request.shard), &self.context.leader_check);
-        let began =
-            if level == ReadLevel::Linearizable { leader_check.begin_read(shard) } else { LogicalTime::default() };
         let (sender, result) = oneshot::channel();
-        let keys = request.keys.len();
-        let pending = PendingRead { request, began, deadline, result: sender };
-        self.read_batcher(shard, level).0.submit(pending, 1, keys).map_err(|QueueFull| {
-            leader_check.cancel_reads(shard);
+        let pending = PendingRead { read, deadline, result: sender };
+        self.read_batcher(destination, consistency).0.submit(pending, 1, keys).map_err(|QueueFull| {
+            self.context.leader_check.cancel_reads(destination);
             let full = Error::new(ErrorKind::Overloaded, "too many reads are queued for the shard");
             ShardCallError::nothing_sent(ReplicaCallError::Refused(full))
         })?;
@@ -85,122 +91,145 @@ impl Router {
     }
 }
 
-/// Sends a batch to the shard in one request, and gives each read its rows.
-async fn send_reads(context: Arc<Context>, shard: ShardId, mut batch: Vec<PendingRead>) {
-    batch.retain(|read| !read.result.is_closed());
-    let Some(deadline) = batch.iter().map(|read| read.deadline).max() else {
-        return context.leader_check.cancel_reads(shard);
-    };
-    let began = batch.iter().map(|read| read.began).max().unwrap_or_default();
-    if batch.len() > 1 {
-        let MergedRequest { request, key_indexes } = merge_requests(&batch);
-        match read_with_leader_check(&context, request, began, deadline).await {
-            Ok(rows) => return split_response(rows, &key_indexes, batch),
-            // A single one of the reads may be too large, and the others must not fail because of it.
-            Err(failed) if failed.error == ReplicaCallError::TooLarge => {}
-            Err(failed) => {
-                return batch.into_iter().for_each(|read| drop(read.result.send(Err(failed.clone()))));
-            }
-        }
-    }
-    for read in batch {
-        let result = read_with_leader_check(&context, read.request, began, read.deadline).await;
-        // The caller may have stopped waiting.
-        drop(read.result.send(result));
-    }
+/// Sends reads with the same destination and consistency level.
+struct Sender {
+    context: Arc<Context>,
+    destination: Destination,
+    consistency: Consistency,
 }
 
-/// One request for the keys of several reads.
-struct MergedRequest {
-    request: ShardReadRequest,
-    /// For each key of each read, in their order, the index of that key in the request.
-    key_indexes: Vec<usize>,
-}
-
-/// Merges reads into one request, which has each record once for each projection of it.
-fn merge_requests(batch: &[PendingRead]) -> MergedRequest {
-    let first = &batch[0].request;
-    let mut request = ShardReadRequest { shard: first.shard, level: first.level, ..ShardReadRequest::default() };
-    let are_whole = batch.iter().all(|read| read.request.projections.is_empty());
-    let count = batch.iter().map(|read| read.request.keys.len()).sum();
-    let mut key_indexes = Vec::with_capacity(count);
-    let mut index_by_key = HashMap::with_capacity_and_hasher(count, ahash::RandomState::default());
-    for ShardReadRequest { keys, projections, key_projection, .. } in batch.iter().map(|read| &read.request) {
-        for (index, key) in keys.iter().enumerate() {
-            let projection = key_projection.get(index).map(|index| projections[*index as usize].ordinals.as_slice());
-            let projection = projection.unwrap_or_default();
-            let merged_key = (key.feature_group, &key.record, key.epoch, key.look_back_seconds, projection);
-            let merged_index = *index_by_key.entry(merged_key).or_insert_with(|| {
-                request.keys.push(key.clone());
-                if !are_whole {
-                    if request.projections.last().is_none_or(|last| last.ordinals != projection) {
-                        request.projections.push(Projection { ordinals: projection.to_vec() });
-                    }
-                    let last = u32::try_from(request.projections.len() - 1).expect("at most one for each key");
-                    request.key_projection.push(last);
+impl Sender {
+    /// Sends a batch in one request, and gives each read its rows. Its caller may have stopped waiting by then.
+    async fn send_batch(self: Arc<Self>, mut batch: Vec<PendingRead>) {
+        batch.retain(|read| !read.result.is_closed());
+        let Some(deadline) = batch.iter().map(|read| read.deadline).max() else {
+            return self.context.leader_check.cancel_reads(self.destination);
+        };
+        let (reads, callers): (Vec<_>, Vec<_>) = batch.into_iter().map(|it| (it.read, it.result)).unzip();
+        match self.send(&reads, deadline).await {
+            Ok(rows) => {
+                let mut rows = rows.into_iter();
+                for (read, caller) in reads.iter().zip(callers) {
+                    drop(caller.send(Ok(rows.by_ref().take(read.keys.len()).collect())));
                 }
-                request.keys.len() - 1
-            });
-            key_indexes.push(merged_index);
+            }
+            // A single one of the reads may be too large, and the others must not fail because of it.
+            Err(failed) if failed.error == ReplicaCallError::TooLarge && reads.len() > 1 => {
+                for (read, caller) in reads.into_iter().zip(callers) {
+                    drop(caller.send(Box::pin(self.send(&[read], deadline)).await));
+                }
+            }
+            Err(failed) => callers.into_iter().for_each(|caller| drop(caller.send(Err(failed.clone())))),
         }
     }
-    MergedRequest { request, key_indexes }
+
+    async fn send(&self, reads: &[KeysToRead], deadline: Deadline) -> ReadResult {
+        let MergedReads { parts, began, places } = MergedReads::of(&self.consistency, reads);
+        self.context.metrics.read_keys.observe(parts.iter().map(|part| part.keys.len()).sum::<usize>() as f64);
+        let responses = match self.destination {
+            Destination::Node(node) => self.read_node(node, parts, &began, deadline).await?,
+            Destination::Shard(_) => vec![Some(Box::pin(read_shard(&self.context, &parts[0], deadline)).await?)],
+        };
+        Ok(places.rows(&responses))
+    }
+
+    /// Returns the response to each part, if there is one that may be used.
+    async fn read_node(
+        &self,
+        node: NodeId,
+        parts: Vec<ShardReadRequest>,
+        began: &[Option<LogicalTime>],
+        deadline: Deadline,
+    ) -> Result<Vec<Option<ShardRows>>, ShardCallError> {
+        let (leader_check, mut request) =
+            (&self.context.leader_check, ReadShardsRequest { parts, ..Default::default() });
+        if self.consistency != Consistency::Linearizable {
+            return Ok(self.call_node(node, &request, deadline).await?.0);
+        }
+        let sent = leader_check.prepare_request(&self.context.view(), node, &mut request, began);
+        let (mut responses, votes) = self.call_node(node, &request, deadline).await?;
+        leader_check.record_votes(sent, &votes);
+        let unconfirmed = self.discard_unconfirmed(&mut responses, began).await;
+        if !unconfirmed.is_empty() {
+            // Their leaders ask the majority themselves now.
+            let part =
+                |index: &usize| ShardReadRequest { wants_leader_check: false, ..take(&mut request.parts[*index]) };
+            let again = ReadShardsRequest { parts: unconfirmed.iter().map(part).collect(), ..Default::default() };
+            let repeated = Box::pin(self.call_node(node, &again, deadline)).await.unwrap_or_default().0;
+            unconfirmed.into_iter().zip(repeated).for_each(|(index, response)| responses[index] = response);
+        }
+        Ok(responses)
+    }
+
+    /// Removes the responses whose leaders the votes of other replicas do not confirm in time, and returns their indexes.
+    async fn discard_unconfirmed(
+        &self,
+        responses: &mut [Option<ShardRows>],
+        began: &[Option<LogicalTime>],
+    ) -> Vec<usize> {
+        let (deadline, mut unconfirmed) = (self.context.runtime.instant() + VOTES_TIMEOUT, Vec::new());
+        for (index, (response, began)) in responses.iter_mut().zip(began).enumerate() {
+            let Some((vote, began)) = response.as_ref().and_then(|rows| rows.read_under.as_ref()).zip(*began) else {
+                continue;
+            };
+            let status = self.context.leader_check.check(vote, began, deadline).await;
+            self.context.metrics.leader_checks.with_label_values(&[status.label()]).inc();
+            unconfirmed.extend(response.take_if(|_| status != LeaderStatus::Confirmed).map(|_| index));
+        }
+        unconfirmed
+    }
+
+    /// Returns the rows of each part that the node has answered, and its votes.
+    async fn call_node(
+        &self,
+        node: NodeId,
+        request: &ReadShardsRequest,
+        deadline: Deadline,
+    ) -> Result<(Vec<Option<ShardRows>>, Vec<LeaderVote>), ShardCallError> {
+        let (replicas, policy) = (&self.context.replicas, self.consistency.policy());
+        let shards = request.parts.iter().map(|part| ShardId(part.shard));
+        let response =
+            replicas.call_node(node, shards, policy, deadline, |channel| read_parts(channel, request)).await?;
+        let Some(ReadShardsResponse { parts, votes }) = response else {
+            return Ok((vec![None; request.parts.len()], Vec::new()));
+        };
+        let rows = request.parts.iter().zip(parts).map(|(part, response)| {
+            let rows = response.result.map(|result| rows_of(part, result)).transpose();
+            if policy == ReplicaPolicy::Leader && !matches!(rows, Ok(Some(_))) {
+                replicas.note_missing_shard(ShardId(part.shard), node, rows.as_ref().err());
+            }
+            rows.ok().flatten()
+        });
+        Ok((rows.collect(), votes))
+    }
 }
 
-/// Gives each read its rows.
-fn split_response(response: ShardRows, key_indexes: &[usize], batch: Vec<PendingRead>) {
-    let ShardRows { applied_index, mut rows, .. } = response;
-    if rows.len() < key_indexes.len() {
-        rows = key_indexes.iter().map(|index| rows[*index].clone()).collect();
-    }
-    let mut rows = rows.into_iter();
-    for PendingRead { request, result, .. } in batch {
-        let own = rows.by_ref().take(request.keys.len()).collect();
-        drop(result.send(Ok(ShardRows { applied_index, rows: own, ..ShardRows::default() })));
-    }
-}
-
-/// As [`read_shard`]. For linearizable reads, the newest of which `began` at that time, the votes of other replicas are
-/// used to confirm the leader if they are requested anyway.
-async fn read_with_leader_check(
-    context: &Context,
-    mut request: ShardReadRequest,
-    began: LogicalTime,
-    deadline: Deadline,
-) -> ReadResult {
-    if request.level() != ReadLevel::Linearizable {
-        return read_shard(context, &request, deadline).await;
-    }
-    let sent = context.leader_check.prepare_request(context, &mut request, began);
-    let rows = read_shard(context, &request, deadline).await?;
-    context.leader_check.record_votes(sent, &rows.votes);
-    let Some(vote) = &rows.read_under else { return Ok(rows) };
-    let status = context.leader_check.check(vote, began).await;
-    context.metrics.leader_checks.with_label_values(&[status.label()]).inc();
-    if status == LeaderStatus::Confirmed {
-        return Ok(rows);
-    }
-    (request.wants_leader_check, request.leader_check_shards) = (false, Vec::new());
-    read_shard(context, &request, deadline).await
+async fn read_parts(channel: Channel, request: &ReadShardsRequest) -> Result<ReadShardsResponse, ReplicaCallError> {
+    let response = channel.call_method(&methods::READ_SHARDS, request).await?;
+    if response.parts.len() == request.parts.len() { Ok(response) } else { Err(mismatch()) }
 }
 
 /// Calls the replicas that may answer a read. The response has a row for each key.
-pub(crate) async fn read_shard(context: &Context, request: &ShardReadRequest, deadline: Deadline) -> ReadResult {
-    let expected = request.keys.len();
-    context.metrics.read_keys.observe(expected as f64);
+pub(crate) async fn read_shard(
+    context: &Context,
+    request: &ShardReadRequest,
+    deadline: Deadline,
+) -> Result<ShardRows, ShardCallError> {
     let policy = if request.level() == ReadLevel::Linearizable { ReplicaPolicy::Leader } else { ReplicaPolicy::Any };
-    let response = context.replicas.call(ShardId(request.shard), policy, deadline, |channel| {
-        let request = request.clone();
-        async move {
-            match shard_service(&channel).read(request).await?.into_inner().result {
-                Some(Response::Rows(rows)) if rows.rows.len() == expected => Ok(rows),
-                Some(Response::NotLeader(response)) => Err(not_leader(response.leader_node)),
-                Some(Response::Rows(_)) | None => {
-                    let message = "the node's response does not match the requested keys";
-                    Err(ReplicaCallError::Lost(Error::new(ErrorKind::Internal, message)))
-                }
-            }
-        }
+    let response = context.replicas.call(ShardId(request.shard), policy, deadline, |channel| async move {
+        rows_of(request, channel.call_method(&methods::READ, request).await?.result.ok_or_else(mismatch)?)
     });
     response.await.map(|response| response.response)
+}
+
+fn rows_of(request: &ShardReadRequest, response: Response) -> Result<ShardRows, ReplicaCallError> {
+    match response {
+        Response::Rows(rows) if rows.rows.len() == request.keys.len() => Ok(rows),
+        Response::Rows(_) => Err(mismatch()),
+        Response::NotLeader(response) => Err(not_leader(response.leader_node)),
+    }
+}
+
+fn mismatch() -> ReplicaCallError {
+    ReplicaCallError::Lost(Error::new(ErrorKind::Internal, "the node's response does not match the requested keys"))
 }

@@ -7,12 +7,13 @@ use granary_proto::internal::shard_write_response::Result as Response;
 use granary_proto::internal::{ShardWriteRequest, ShardWritten, Write, WriteOutcome};
 use granary_runtime::{BatchLimits, Batcher, QueueFull};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, ShardCallError, ShardResponse, not_leader};
+use granary_transport::methods;
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::batching::{YIELDS_BEFORE_SEND, shard_service};
+use crate::batching::YIELDS_BEFORE_SEND;
 use crate::{Context, WriteClass};
 
 /// The outcomes of writes that the shard has applied, or refused when it applied their log entry.
@@ -177,11 +178,10 @@ async fn write_to_shard(
     deadline: Deadline,
 ) -> Result<ShardResponse<ShardWritten>, ShardCallError> {
     let response = context.replicas.call(ShardId(request.shard), ReplicaPolicy::Leader, deadline, |channel| {
-        // Cheap: record and row are shared bytes.
-        let (request, sent) = (request.clone(), request.writes.len());
+        let (request, sent) = (&request, request.writes.len());
         let invalid = |message| Err(ReplicaCallError::Lost(Error::new(ErrorKind::Internal, message)));
         async move {
-            match shard_service(&channel).write(request).await?.into_inner().result {
+            match channel.call_method(&methods::WRITE, request).await?.result {
                 Some(Response::Written(written)) if written.outcomes.len() == sent => Ok(written),
                 Some(Response::Written(_)) => invalid("the node's response does not match the writes"),
                 Some(Response::NotLeader(response)) => Err(not_leader(response.leader_node)),

@@ -85,7 +85,7 @@ pub struct FeatureColumns {
 }
 
 impl Router {
-    /// Reads features of many entities, with one request to each shard. Each entity succeeds or fails independently,
+    /// Reads features of many entities, with one request to each node. Each entity succeeds or fails independently,
     /// and the result is not a consistent snapshot.
     ///
     /// # Errors

@@ -147,7 +147,7 @@ impl Router {
         if command.after.as_ref().is_some_and(|after| after.group != group.id) {
             return Err(Error::invalid("the token belongs to the listing of another feature group"));
         }
-        let rows = command.features.is_some().then(|| projection.unwrap_or_default());
+        let rows = command.features.is_some().then(|| Arc::unwrap_or_clone(projection.unwrap_or_default()));
         let listing = Listing { group, soft_deleted: command.soft_deleted, rows, deadline };
         let mut response = ListResponse { records: Vec::new(), next: command.after };
         for _ in 0..SCANS_MAX {

@@ -105,7 +105,7 @@ impl Router {
         self.caller.authorize(Action::ReadHistory, Resource::Group(group))?;
         let _permit = self.context.admit_keys(identifiers.len())?;
         let mut batch = BatchRead::new(self, Consistency::Linearizable);
-        let projection = Some(Projection { ordinals: vec![group.record_identifier.0.into()] });
+        let projection = Some(Arc::new(Projection { ordinals: vec![group.record_identifier.0.into()] }));
         batch.add_entry(Some(GroupProjection { group: Arc::clone(group), projection }));
         for (index, key) in RequestedKey::all(identifiers, group.record_identifier_feature().kind).enumerate() {
             batch.add(0, index, key);

@@ -12,7 +12,7 @@ use axum::routing::post;
 use futures::future::BoxFuture;
 use granary_proto::convert::never_connected;
 use granary_transport::{
-    CallError, Channel, ChannelPool, ClusterCheck, Connector, OwnCluster, Services, Settings, TcpConnector,
+    CallError, Channel, ChannelPool, ClusterCheck, Connector, Method, OwnCluster, Services, Settings, TcpConnector,
     other_cluster_of,
 };
 use granary_types::ClusterId;
@@ -68,7 +68,7 @@ impl Server {
         let (address, stop) = (listener.local_addr().expect("it is bound").to_string(), CancellationToken::new());
         let service = Test(router(&signals));
         let routes = match supports_multiplexing {
-            true => Services::default().with(service).into_routes(stop.clone()),
+            true => with_methods(Services::default().with(service), None, &signals).into_routes(stop.clone()),
             false => Routes::new(service),
         };
         let served = tonic::transport::Server::builder().add_routes(routes);
@@ -129,11 +129,45 @@ fn router(signals: &Signals) -> Router {
         }
     };
     let echo = |body: Bytes| async { body };
+    let echo_with_status = |body: Bytes| async {
+        let success = http::HeaderMap::from_iter([(Status::GRPC_STATUS, http::HeaderValue::from_static("0"))]);
+        axum::body::Body::new(Full::new(body).with_trailers(std::future::ready(Some(Ok(success)))))
+    };
     Router::new()
+        .route("/test/echo-with-status", post(echo_with_status))
         .route("/test/echo", post(echo).layer(axum::extract::DefaultBodyLimit::disable()))
         .route("/test/wait", post(wait))
         .route("/test/refuse", post(refuse))
         .route("/test/panic", post(panic))
+}
+
+/// A method that only its service answers.
+const ECHO: Method<Bytes, Bytes> = Method::new("/test/echo-with-status");
+/// A method whose calls get no task. Its request is a command.
+const COMMAND: Method<String, Bytes> = Method::new("/methods/command");
+
+fn with_methods(services: Services, check: Option<ClusterCheck>, signals: &Signals) -> Services {
+    let signals = signals.clone();
+    services.with_method(&COMMAND, check, move |command| {
+        let signals = signals.clone();
+        async move {
+            match command.as_str() {
+                "refuse" => return Err(Status::invalid_argument("requested")),
+                "panic" => panic!("requested"),
+                "overflow" => return Ok(vec![0; granary_proto::MESSAGE_LEN_MAX].into()),
+                "wait" => {
+                    let _ = signals.events.send("started");
+                    ReportEnd(signals).0.release.notified().await;
+                }
+                _ => {}
+            }
+            Ok(command.into())
+        }
+    })
+}
+
+async fn command(channel: Channel, command: &str) -> Result<Bytes, Status> {
+    channel.call_method(&COMMAND, &command.to_owned()).await
 }
 
 /// Makes a call and returns the body of the response and the status in its trailers.
@@ -194,6 +228,39 @@ async fn a_call_whose_caller_stops_waiting_is_cancelled_at_the_node() {
 }
 
 #[tokio::test]
+async fn calls_of_a_method_wait_fail_and_are_cancelled_independently() {
+    let mut server = Server::start(true).await;
+    let channel = server.channel();
+    let cancelled = tokio::spawn(command(channel.clone(), "wait"));
+    server.expect_event("started").await;
+    cancelled.abort();
+    server.expect_event("ended").await;
+    let slow = tokio::spawn(command(channel.clone(), "wait"));
+    server.expect_event("started").await;
+    for (failing, code) in
+        [("refuse", Code::InvalidArgument), ("panic", Code::Internal), ("overflow", Code::OutOfRange)]
+    {
+        assert_eq!(command(channel.clone(), failing).await.expect_err(failing).code(), code);
+    }
+    assert_eq!(command(channel.clone(), "quick").await.expect("a response"), "quick");
+    server.stop.cancel();
+    // The server may still receive a call before it notices the stop.
+    while command(channel.clone(), "late").await.is_ok() {}
+    server.signals.release.notify_one();
+    assert_eq!(slow.await.expect("no panic").expect("a response"), "wait");
+}
+
+#[tokio::test]
+async fn a_method_is_called_at_its_service_if_the_request_is_large_or_the_node_has_no_streams() {
+    for supports_multiplexing in [true, false] {
+        let server = Server::start(supports_multiplexing).await;
+        for request in [10, 300_000].map(|len| Bytes::from(vec![7; len])) {
+            assert_eq!(server.channel().call_method(&ECHO, &request).await.expect("a response"), request);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_node_that_does_not_support_multiplexing_receives_separate_calls() {
     let server = Server::start(false).await;
     let channel = server.channel();
@@ -234,6 +301,7 @@ async fn an_unsent_call_is_distinguished_from_a_lost_one_and_the_channel_reconne
     let unsent = call(&channel, "/test/echo", b"x").await.expect_err("no server listens");
     let unsent = Status::from_error(unsent);
     assert!(never_connected(&unsent), "{unsent:?}");
+    assert!(never_connected(&command(channel.clone(), "x").await.expect_err("no server listens")));
 
     // A separate runtime, whose end looks like the end of a process to the connection.
     let process = Runtime::new().expect("threads");
@@ -256,7 +324,8 @@ async fn a_call_of_another_cluster_is_refused_alone_and_on_a_stream() {
     let (runtime, member_of) = (granary_runtime::Runtime::system(), |id| OwnCluster::new(move || Some(ClusterId(id))));
     let check = ClusterCheck::new(&runtime, member_of(1));
     let signals = Signals { release: Arc::default(), events: mpsc::unbounded_channel().0 };
-    let routes = Services::default().with(check.guard(Test(router(&signals)))).into_routes(CancellationToken::new());
+    let routes = Services::default().with(check.guard(Test(router(&signals))));
+    let routes = with_methods(routes, Some(check.clone()), &signals).into_routes(CancellationToken::new());
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("it is bound").to_string();
     let server = tonic::transport::Server::builder().add_routes(routes);
@@ -264,6 +333,8 @@ async fn a_call_of_another_cluster_is_refused_alone_and_on_a_stream() {
 
     for (caller, is_refused) in [(member_of(1), false), (OwnCluster::none(), false), (member_of(2), true)] {
         let channel = ChannelPool::new(&runtime, Settings::default(), caller).get(&address).expect("an address");
+        let refusal = command(channel.clone(), "hello").await.err();
+        assert_eq!(refusal.as_ref().and_then(other_cluster_of), is_refused.then_some(ClusterId(1)), "{refusal:?}");
         for channel in [channel.multiplexed(), channel] {
             let request = http::Request::post("/test/echo").body(Body::new(Full::new(Bytes::from("hello"))));
             let response = channel.oneshot(request.expect("a request")).await.expect("a response");

@@ -1,0 +1,99 @@
+//! Merges the keys of several reads into one part for each shard, and gives each read its rows.
+//!
+//! A record that several reads ask for is requested once. However hot a record is, its shard reads it once for each request.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use granary_proto::internal::{Projection, RecordKey, RowResult, ShardReadRequest, ShardRows};
+use granary_types::ShardId;
+
+use crate::Consistency;
+use crate::leader_check::LogicalTime;
+
+/// A record to read from a shard.
+#[derive(Debug)]
+pub(crate) struct ShardKey {
+    pub(crate) shard: ShardId,
+    pub(crate) key: RecordKey,
+    /// `None` for all features.
+    pub(crate) projection: Option<Arc<Projection>>,
+}
+
+/// The keys that one caller reads from one node or one shard.
+#[derive(Debug)]
+pub(crate) struct KeysToRead {
+    pub(crate) keys: Vec<ShardKey>,
+    /// When the read began, if the votes in other responses may confirm its leaders.
+    pub(crate) began: Option<LogicalTime>,
+}
+
+/// The row of a key, and the index that its shard had applied.
+#[derive(Debug)]
+pub(crate) struct AppliedRow {
+    pub(crate) row: RowResult,
+    pub(crate) applied_index: u64,
+}
+
+/// The requests for the keys of several reads.
+#[derive(Debug, Default)]
+pub(super) struct MergedReads {
+    /// One for each shard.
+    pub(super) parts: Vec<ShardReadRequest>,
+    /// For each part, when the newest of its reads began; `None` if its leader must ask the majority itself.
+    pub(super) began: Vec<Option<LogicalTime>>,
+    pub(super) places: Places,
+}
+
+/// For each key of each read, in their order: the index of its part, and its index in that part.
+#[derive(Debug, Default)]
+pub(super) struct Places(Vec<(usize, usize)>);
+
+impl MergedReads {
+    pub(super) fn of(consistency: &Consistency, reads: &[KeysToRead]) -> Self {
+        let (mut merged, count) = (Self::default(), reads.iter().map(|read| read.keys.len()).sum());
+        merged.places.0.reserve_exact(count);
+        let mut part_by_shard = HashMap::with_hasher(ahash::RandomState::default());
+        let mut index_by_key = HashMap::with_capacity_and_hasher(count, ahash::RandomState::default());
+        let are_whole = reads.iter().flat_map(|read| &read.keys).all(|key| key.projection.is_none());
+        for KeysToRead { keys, began } in reads {
+            for ShardKey { shard, key, projection } in keys {
+                let part = *part_by_shard.entry(*shard).or_insert_with(|| {
+                    merged.parts.push(consistency.request(*shard));
+                    merged.began.push(*began);
+                    merged.parts.len() - 1
+                });
+                merged.began[part] = merged.began[part].zip(*began).map(|(one, other)| one.max(other));
+                let ordinals = projection.as_ref().map_or(&[][..], |projection| &projection.ordinals);
+                let same_key = (part, key.feature_group, &key.record, key.epoch, key.look_back_seconds, ordinals);
+                let add = || add_key(&mut merged.parts[part], key, (!are_whole).then_some(ordinals));
+                merged.places.0.push((part, *index_by_key.entry(same_key).or_insert_with(add)));
+            }
+        }
+        merged
+    }
+}
+
+/// Returns the index of the key. `ordinals` is `None` in a request for whole rows.
+fn add_key(part: &mut ShardReadRequest, key: &RecordKey, ordinals: Option<&[u32]>) -> usize {
+    if let Some(ordinals) = ordinals {
+        let known = part.projections.iter().rposition(|known| known.ordinals == ordinals).unwrap_or_else(|| {
+            part.projections.push(Projection { ordinals: ordinals.to_vec() });
+            part.projections.len() - 1
+        });
+        part.key_projection.push(u32::try_from(known).expect("at most one projection for each key"));
+    }
+    part.keys.push(key.clone());
+    part.keys.len() - 1
+}
+
+impl Places {
+    /// The row of each key of each read, in their order; `None` where the part has no response.
+    pub(super) fn rows(&self, responses: &[Option<ShardRows>]) -> Vec<Option<AppliedRow>> {
+        let row = |(part, index): &(usize, usize)| {
+            let ShardRows { applied_index, rows, .. } = responses[*part].as_ref()?;
+            Some(AppliedRow { row: rows[*index].clone(), applied_index: *applied_index })
+        };
+        self.0.iter().map(row).collect()
+    }
+}
