@@ -29,7 +29,7 @@ use crate::capacity::Capacities;
 use crate::election::failure_detector::{LastHeartbeat, LeaderFailureDetector};
 use crate::election::leadership::{Leadership, LeadershipWatcher};
 use crate::log::gc::LogPurger;
-use crate::log::{Log, LogBackend};
+use crate::log::{LogStore, SharedLog};
 use crate::network::client::Network;
 use crate::network::peers::PeerPool;
 use crate::propose::{self, AcknowledgedIndex, AppliedProposal, PendingProposal, ProposalBudget};
@@ -120,7 +120,7 @@ struct Inner {
     runtime: Runtime,
     background: Runtime,
     raft: Raft,
-    log: Log,
+    log: LogStore,
     peers: Arc<PeerPool>,
     snapshots: Arc<SnapshotStore>,
     stats: Arc<Stats>,
@@ -165,15 +165,15 @@ impl Group {
         peers: Arc<PeerPool>,
         runtime: Runtime,
     ) -> BoxFuture<'static, Result<Self, Error>> {
-        Self::start_with_log(LogBackend::Files, spec, settings, state_machine, peers, runtime)
+        Self::start_with_log(None, spec, settings, state_machine, peers, runtime)
     }
 
-    /// Like [`Self::start`], with the Raft log kept in `log_backend`.
+    /// Like [`Self::start`], with the Raft log in `shared_log` if there is one, and not in the replica's directory.
     ///
     /// # Errors
     /// Those of [`Self::start`].
     pub fn start_with_log(
-        log_backend: LogBackend,
+        shared_log: Option<SharedLog>,
         spec: GroupSpec,
         settings: Settings,
         state_machine: Arc<dyn StateMachine>,
@@ -185,7 +185,7 @@ impl Group {
             let runtime = runtime.child();
             let (spec, stats) = (Arc::new(spec), Arc::<Stats>::default());
             let background = runtime.background_thread();
-            let storage = open_storage(log_backend, &spec, &settings, state_machine, &stats, &background);
+            let storage = open_storage(shared_log, &spec, &settings, state_machine, &stats, &background);
             let (log, snapshots, adapter) = storage.await?;
             let (applied, snapshot_requested) = (adapter.applied(), adapter.snapshot_requested());
             let log_grown = adapter.log_grown();
@@ -663,13 +663,13 @@ impl Group {
 
 /// Opens the replica's files and restores the state machine, on a blocking thread.
 async fn open_storage(
-    log_backend: LogBackend,
+    shared_log: Option<SharedLog>,
     spec: &Arc<GroupSpec>,
     settings: &Settings,
     state_machine: Arc<dyn StateMachine>,
     stats: &Arc<Stats>,
     runtime: &Runtime,
-) -> Result<(Log, Arc<SnapshotStore>, StateMachineAdapter), Error> {
+) -> Result<(LogStore, Arc<SnapshotStore>, StateMachineAdapter), Error> {
     let (spec, settings, stats, runtime) = (Arc::clone(spec), settings.clone(), Arc::clone(stats), runtime.clone());
     let blocking = runtime.clone();
     let opened = blocking.blocking(move || {
@@ -679,7 +679,11 @@ async fn open_storage(
             other => Error::Io { action: "open snapshots", path: dir.clone(), source: other.into() },
         })?;
         let log_dir = spec.dir.join("log");
-        let log = log_backend.open(&spec, &settings)?;
+        let log = match shared_log {
+            Some(log) => LogStore::new(&log, spec.group, spec.replica, &settings)
+                .map_err(Error::io("open raft log", &log_dir))?,
+            None => LogStore::open(&log_dir, &settings)?,
+        };
         let snapshot = snapshots.newest().and_then(|newest| newest.meta().last_log_id);
         let purged = log.purged().map_err(Error::io("read raft log", log_dir))?;
         if let Some(purged) = purged

@@ -31,7 +31,7 @@ pub use election::leadership::Leadership;
 pub use error::{Error, ProposeError, ReadError, WaitError};
 pub use fsync::create_synced;
 pub use group::{Group, GroupMembership, GroupStatus, MembershipChange, Role};
-pub use log::{LogBackend, MemoryDisk, SharedLog, SyncTimes};
+pub use log::{MemoryDisk, SharedLog, SyncTimes};
 pub use network::peers::PeerPool;
 pub use network::server::ConsensusService;
 pub use propose::{AppliedProposal, PendingProposal};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use granary_auth::AccessControl;
 use granary_catalog::CatalogView;
-use granary_consensus::{ConsensusService, Group, LogBackend, PeerPool, Role};
+use granary_consensus::{ConsensusService, Group, PeerPool, Role, SharedLog};
 use granary_online_store::CheckpointerThread;
 use granary_proto::internal::{
     admin_server::AdminServer, change_log_server::ChangeLogServer, meta_server::MetaServer,
@@ -132,7 +132,7 @@ pub struct Node {
 /// What the node opens before it contacts other nodes.
 struct Opened {
     identity: Arc<Mutex<Identity>>,
-    logs: LogBackend,
+    logs: SharedLog,
     checkpointers: Vec<CheckpointerThread>,
     engine: engine::Opened,
 }

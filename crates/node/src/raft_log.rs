@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use granary_catalog::FOUNDING_NODE_MAX;
-use granary_consensus::{LogBackend, SharedLog};
+use granary_consensus::SharedLog;
 use granary_types::{ReplicaId, ShardId, with_causes};
 
 use crate::Settings;
@@ -27,11 +27,11 @@ pub enum Error {
 ///
 /// A damaged log is moved aside, and an empty one takes its place. The node's replicas then find their logs missing, stay
 /// stopped, and are replaced.
-pub(crate) fn open(settings: &Settings) -> Result<LogBackend, Error> {
-    if let Some(simulated) = &settings.simulated {
-        return Ok(simulated.logs.clone());
-    }
+pub(crate) fn open(settings: &Settings) -> Result<SharedLog, Error> {
     let (dir, consensus) = (settings.data_dir.join(DIR), log_settings(settings));
+    if let Some(simulated) = &settings.simulated {
+        return Ok(SharedLog::simulate(&simulated.logs, &consensus)?);
+    }
     let log = match SharedLog::open(&dir.join("log"), &consensus) {
         // A log in another format is not damaged.
         Err(error) if error.is_final() && !matches!(error, granary_consensus::Error::LogOwnerMismatch { .. }) => {
@@ -43,7 +43,7 @@ pub(crate) fn open(settings: &Settings) -> Result<LogBackend, Error> {
         }
         opened => opened?,
     };
-    Ok(LogBackend::Shared(log))
+    Ok(log)
 }
 
 /// The newest file is always in memory. A third of the memory is left for the index.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use granary_catalog::CatalogView;
-use granary_consensus::LogBackend;
+use granary_consensus::SharedLog;
 use granary_runtime::Runtime;
 use granary_store::Engine;
 use granary_types::{Error, ErrorKind, NodeId, ShardId, with_causes};
@@ -42,7 +42,7 @@ pub(crate) struct Reclaimer {
     pub(crate) runtime: Runtime,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) logs: LogBackend,
+    pub(crate) logs: SharedLog,
     pub(crate) data_dir: PathBuf,
     pub(crate) served: Arc<ServedRecords>,
     /// Held while files are rewritten, also if the caller has gone.
@@ -81,9 +81,7 @@ impl Reclaimer {
         let background = self.runtime.background();
         let rewritten = background.blocking(move || {
             let _rewriting = rewriting;
-            if let LogBackend::Shared(log) = logs {
-                log.rewrite()?;
-            }
+            logs.rewrite()?;
             remove_dir(&damaged)?;
             engine.rewrite().map_err(io::Error::other)
         });

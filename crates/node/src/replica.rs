@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use granary_consensus::{
-    Group, GroupSpec, Leadership, LogBackend, Member, PeerPool, ProposeError, ReadError, SnapshotSource, StateMachine,
+    Group, GroupSpec, Leadership, Member, PeerPool, ProposeError, ReadError, SharedLog, SnapshotSource, StateMachine,
     WaitError,
 };
 use granary_online_store::{PinnedSnapshot, ShardStore};
@@ -92,7 +92,7 @@ impl SnapshotSource for ShardSnapshot {
 #[derive(Clone)]
 pub(crate) struct ReplicaContext {
     pub(crate) spec: GroupSpec,
-    pub(crate) logs: LogBackend,
+    pub(crate) logs: SharedLog,
     pub(crate) stream: StreamId,
     /// The members with which to initialize the group; `None` for a group that is known to exist.
     pub(crate) first_members: Option<Vec<Member>>,
@@ -141,7 +141,7 @@ impl Replica {
         let (shard, dir) = (context.spec.group, context.spec.dir.clone());
         let machine = Arc::new(ShardMachine(Arc::clone(&context.store)));
         let group =
-            Group::start_with_log(context.logs, context.spec, context.consensus, machine, peers, runtime.clone())
+            Group::start_with_log(Some(context.logs), context.spec, context.consensus, machine, peers, runtime.clone())
                 .await?;
         let store = Arc::clone(&context.store);
         let queue = WriteQueue::new(group.background(), group.clone(), store, settings, context.queued_bytes, metrics);

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_consensus::LogBackend;
+use granary_consensus::MemoryDisk;
 use granary_online_store::Recovery;
 use granary_runtime::MemoryUse;
 use granary_store::Engine;
@@ -28,8 +28,8 @@ pub struct Simulated {
     pub engine: Arc<dyn Engine>,
     /// How its trees may be opened.
     pub recovery: Recovery,
-    /// The storage of the Raft logs.
-    pub logs: LogBackend,
+    /// The disk of the Raft log.
+    pub logs: MemoryDisk,
 }
 
 /// A node's settings.

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use granary_catalog::{CatalogView, RaftGroup};
-use granary_consensus::{ConsensusService, GroupSpec, LogBackend, Member, PeerPool};
+use granary_consensus::{ConsensusService, GroupSpec, Member, PeerPool, SharedLog};
 use granary_online_store::{CheckpointerThread, Progress, Recovery, ShardStore};
 use granary_runtime::{Runtime, TaskKind};
 use granary_store::{Engine, Tree};
@@ -108,7 +108,7 @@ pub(crate) struct Supervisor {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) identity: Arc<Mutex<Identity>>,
-    pub(crate) logs: LogBackend,
+    pub(crate) logs: SharedLog,
     /// Empty in a simulation.
     pub(crate) checkpointers: Vec<CheckpointerThread>,
     pub(crate) engine: Arc<dyn Engine>,
@@ -143,9 +143,7 @@ impl Supervisor {
     pub(crate) async fn run(self, meta: Option<ReplicaId>) {
         // Separate loops, because a large replica takes minutes to start.
         tokio::join!(Box::pin(self.supervise_shards()), Box::pin(self.supervise_meta(meta)), self.account());
-        if let LogBackend::Shared(log) = self.logs {
-            drop(self.runtime.blocking(move || log.close()).await);
-        }
+        drop(self.runtime.blocking(move || self.logs.close()).await);
     }
 
     async fn supervise_shards(&self) {
@@ -159,9 +157,7 @@ impl Supervisor {
             self.rebuild_failed(&view, &mut history.rebuilds).await;
             self.start_missing(&view, &mut history).await;
             // Replicas at rest would not notice this.
-            if let LogBackend::Shared(log) = &self.logs
-                && let Some(failure) = log.failure()
-            {
+            if let Some(failure) = self.logs.failure() {
                 self.runtime.fail(format!("the raft log failed under all replicas: {failure}"));
             }
             self.pause(&view).await;
@@ -226,9 +222,7 @@ impl Supervisor {
                 (self.replica_dir(shard, replica), view.version, self.runtime.background());
             // The identity comes last, so that a crash leaves the rest of the work to the next start.
             let deleted = background.blocking(move || {
-                if let LogBackend::Shared(log) = logs {
-                    log.remove(shard, replica)?;
-                }
+                logs.remove(shard, replica)?;
                 // An erasure takes a replica without a directory for gone.
                 engine.drop_tree(&tree_name(shard, replica)).map_err(io::Error::other)?;
                 raft_log::remove_dir(&dir)?;
@@ -315,7 +309,7 @@ impl Supervisor {
     /// Records a replica in the node's identity, before it starts.
     async fn register(&self, shard: ShardId, replica: ReplicaId) -> Result<GroupSpec, Error> {
         let spec = GroupSpec { cluster: self.cluster, group: shard, replica, dir: self.replica_dir(shard, replica) };
-        let has_log = self.logs.contains(&spec).map_err(identity::Error::Io)?;
+        let has_log = self.logs.contains(shard, replica);
         self.write_identity(move |identity| identity.register_replica(shard, replica, has_log)).await?;
         Ok(spec)
     }

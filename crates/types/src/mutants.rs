@@ -41,11 +41,13 @@ pub enum Mutant {
     CancelsPromotedMove,
     /// A second move of a group replaces the one in progress.
     StartsSecondMove,
+    /// The shared Raft log copies the old state of a replica when it collects garbage, and not the present one.
+    RewritesOldLogState,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::AcknowledgesBeforeSync,
         Self::ApplyReadsClock,
         Self::ForgetsEventTime,
@@ -63,6 +65,7 @@ impl Mutant {
         Self::FinishesMoveEarly,
         Self::CancelsPromotedMove,
         Self::StartsSecondMove,
+        Self::RewritesOldLogState,
     ];
 }
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
 use granary_catalog::CatalogView;
-use granary_consensus::{LogBackend, MemoryDisk};
+use granary_consensus::MemoryDisk;
 use granary_node::{EngineKind, Node, Port, Simulated};
 use granary_online_store::Recovery;
 use granary_runtime::{Clock, Rng as PlatformRng, Runtime};
@@ -342,7 +342,7 @@ fn index(number: u64) -> usize {
     usize::try_from(number).expect("a count of writes")
 }
 
-/// Small limits, so that checkpoints, snapshots, purged logs and sealed segments occur many times within a minute.
+/// Small limits, so that checkpoints, snapshots, purged and rewritten logs and sealed segments occur many times within a minute.
 fn node_settings(name: &str, machine: &NodeMachine) -> granary_node::Settings {
     let seeds = (1..=SEEDS).map(node_name).collect();
     let mut settings = granary_node::Settings::new(machine.dir.clone(), name.to_owned(), seeds);
@@ -351,13 +351,14 @@ fn node_settings(name: &str, machine: &NodeMachine) -> granary_node::Settings {
     settings.simulated = Some(Simulated {
         engine: Arc::new(machine.engine.clone()),
         recovery: machine.recovery,
-        logs: LogBackend::Memory(machine.logs.clone()),
+        logs: machine.logs.clone(),
     });
     settings.shard.checkpoint_bytes = 2 << 10;
     settings.shard.memtable_bytes = 64 << 10;
     settings.shard.row_cache_bytes = 64 << 10;
     settings.consensus.snapshot_after_entries = 60;
     settings.consensus.log_entries_kept = 40;
+    settings.consensus.log_chunk_bytes = 4 << 10;
     settings.node_lost_after = Duration::from_secs(4);
     settings.seal_bytes = 4 << 10;
     settings.expiry_interval = Duration::from_secs(1);

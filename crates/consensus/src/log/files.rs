@@ -52,21 +52,6 @@ fn sync_open_file(log: &RaftLog<LogTypes>) -> Result<(), Error> {
     File::open(&path).and_then(|file| file.sync_all()).map_err(Error::io("sync raft log", &path))
 }
 
-/// Whether the directory contains any file of a log.
-pub(crate) fn exists(dir: &Path) -> io::Result<bool> {
-    let files = match std::fs::read_dir(dir) {
-        Ok(files) => files,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-        Err(error) => return Err(error),
-    };
-    for file in files {
-        if chunked_wal::Config::parse_chunk_file_name(&file?.file_name().to_string_lossy()).is_ok() {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// The position at which the next record will be written.
 pub(crate) fn end_position(log: &RaftLog<LogTypes>) -> u64 {
     log.stat().open_chunk.global_end

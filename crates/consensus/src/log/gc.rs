@@ -12,14 +12,14 @@ use openraft::errors::Fatal;
 use tokio::sync::Notify;
 
 use crate::Settings;
-use crate::log::Log;
+use crate::log::LogStore;
 use crate::spec::Raft;
 use crate::type_config::{LogId, TypeConfig};
 
 /// Purges one log.
 pub(crate) struct LogPurger {
     raft: Raft,
-    log: Log,
+    log: LogStore,
     bytes_max: u64,
     /// Notified each time the log has grown by `bytes_max` since the last snapshot.
     log_grown: Arc<Notify>,
@@ -27,7 +27,13 @@ pub(crate) struct LogPurger {
 }
 
 impl LogPurger {
-    pub(crate) fn new(raft: &Raft, log: &Log, log_grown: Arc<Notify>, settings: &Settings, runtime: &Runtime) -> Self {
+    pub(crate) fn new(
+        raft: &Raft,
+        log: &LogStore,
+        log_grown: Arc<Notify>,
+        settings: &Settings,
+        runtime: &Runtime,
+    ) -> Self {
         let (raft, log, runtime) = (raft.clone(), log.clone(), runtime.clone());
         Self { raft, log, bytes_max: settings.log_bytes_max, log_grown, runtime }
     }

@@ -11,16 +11,23 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
+use std::task::{Wake, Waker};
 use std::thread::{self, JoinHandle};
 
 use granary_proto::internal::log_record::Kind;
+use granary_runtime::wake_deferred;
+use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{ReplicaId, ShardId};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use raft_log::api::raft_log_writer::RaftLogWriter;
+use raft_log::{Callback, RaftLog};
+use tokio::sync::Notify;
 
 use crate::log::index::{Counters, ReplicaIndex, ReplicaKey};
-use crate::log::recovery_point::RecoveryPoint;
-use crate::log::sync::{SyncCallback, SyncState, SyncWaiter};
+use crate::log::medium::Medium;
+use crate::log::memory::MemoryDisk;
+use crate::log::recovery_point::{RecoveryPoint, RecoveryPointFile};
+use crate::log::sync::{LogTypes, SyncCallback, SyncState, SyncWaiter};
 use crate::log::wal::{PADDING_KEY, Wal};
 use crate::{Error, Settings};
 
@@ -31,6 +38,8 @@ pub struct SharedLog(Arc<Owner>);
 #[derive(Debug)]
 struct Owner {
     inner: Arc<Inner>,
+    /// Wakes the thread.
+    sync_waker: Waker,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -38,6 +47,8 @@ struct Owner {
 struct Inner {
     state: Mutex<State>,
     has_work: Condvar,
+    /// The same for the task that syncs a simulated disk.
+    has_simulated_work: Notify,
     sync: Arc<SyncState>,
 }
 
@@ -63,18 +74,38 @@ impl SharedLog {
     /// # Errors
     /// A variant of [`Error`] for which [`Error::is_final`] holds if the log is damaged or incomplete; [`Error::Io`] if
     /// the disk fails.
-    #[expect(clippy::disallowed_methods, reason = "the simulation has its logs in memory")]
+    #[expect(clippy::disallowed_methods, reason = "the simulation has a task in place of the thread")]
     pub fn open(dir: &Path, settings: &Settings) -> Result<Self, Error> {
         let (wal, recovery_point) = Wal::open(dir, settings)?;
+        let log = Self::of(wal, Some(recovery_point));
+        let syncing = Arc::clone(&log.0.inner);
+        let thread = thread::Builder::new().name("raft-log".to_owned()).spawn(move || syncing.run());
+        *log.0.thread.lock() = Some(thread.map_err(Error::io("start the thread of the raft log", dir))?);
+        Ok(log)
+    }
+
+    /// Opens the log on a simulated disk. Must be called on a runtime, which runs its syncs. Unless it is closed, dropping it syncs
+    /// nothing.
+    ///
+    /// # Errors
+    /// If the log is incomplete.
+    #[expect(clippy::disallowed_methods, reason = "the simulated disk runs on the runtime of its host")]
+    pub fn simulate(disk: &MemoryDisk, settings: &Settings) -> Result<Self, Error> {
+        let wal = Wal::replay(Medium::Memory(disk.clone()), Path::new("simulated disk"), settings)?;
+        disk.sync_at_once(wal.end);
+        let log = Self::of(wal, None);
+        tokio::spawn(Arc::clone(&log.0.inner).run_simulated(disk.clone()));
+        Ok(log)
+    }
+
+    fn of(wal: Wal, recovery_point: Option<RecoveryPointFile>) -> Self {
         for replica in wal.index.replicas.values() {
             replica.counters.synced_position.store(replica.position, Ordering::Release);
         }
-        let state = Mutex::new(State { wal: Some(wal), waiting: Vec::new() });
-        let inner = Arc::new(Inner { state, has_work: Condvar::new(), sync: Arc::new(SyncState::new(recovery_point)) });
-        let syncing = Arc::clone(&inner);
-        let thread = thread::Builder::new().name("raft-log".to_owned()).spawn(move || syncing.run());
-        let thread = Mutex::new(Some(thread.map_err(Error::io("start the thread of the raft log", dir))?));
-        Ok(Self(Arc::new(Owner { inner, thread })))
+        let (state, sync) = (State { wal: Some(wal), waiting: Vec::new() }, Arc::new(SyncState::new(recovery_point)));
+        let inner =
+            Arc::new(Inner { state: state.into(), has_work: Condvar::new(), has_simulated_work: Notify::new(), sync });
+        Self(Arc::new(Owner { sync_waker: Arc::clone(&inner).into(), inner, thread: Mutex::default() }))
     }
 
     /// Whether the replica has written anything.
@@ -99,7 +130,7 @@ impl SharedLog {
     /// # Errors
     /// If the log has failed or is closed.
     pub fn rewrite(&self) -> io::Result<()> {
-        let files = || self.read(|wal| Ok(wal.file_range()));
+        let files = || self.read(|wal| Ok(wal.medium.file_range()));
         let (_, last) = files()?;
         // `raft-log` only closes a file that is full.
         while files()?.1 == last {
@@ -124,6 +155,7 @@ impl SharedLog {
 
     /// Syncs everything that is pending, stops the threads and releases the directory. Blocks.
     pub fn close(&self) {
+        drop(self.sync_if_simulated());
         self.0.close();
     }
 
@@ -135,7 +167,7 @@ impl SharedLog {
     pub(crate) fn write(
         &self,
         key: ReplicaKey,
-        waiter: SyncWaiter,
+        mut waiter: SyncWaiter,
         write: impl FnOnce(&mut Wal) -> io::Result<()>,
     ) -> io::Result<()> {
         let inner = &self.0.inner;
@@ -145,8 +177,18 @@ impl SharedLog {
         let written = wal.index.replicas.get(&key).map(|replica| (Arc::clone(&replica.counters), replica.position));
         let (counters, position) = written.unwrap_or_default();
         counters.requested_position.store(position, Ordering::Relaxed);
+        if is_planted(Mutant::AcknowledgesBeforeSync) {
+            std::mem::replace(&mut waiter, SyncWaiter::None).complete(Ok(()));
+        }
+        let is_append = matches!(waiter, SyncWaiter::Raft(_));
         state.waiting.push(Waiting { waiter, counters, position });
-        inner.has_work.notify_one();
+        drop(state);
+        // The appends of all groups that are ready on this thread share a sync.
+        if is_append {
+            wake_deferred(&self.0.sync_waker)
+        } else {
+            self.0.sync_waker.wake_by_ref()
+        }
         Ok(())
     }
 
@@ -157,24 +199,36 @@ impl SharedLog {
     ) -> io::Result<()> {
         let (sender, synced) = mpsc::channel();
         self.write(key, SyncWaiter::Thread(sender), write)?;
-        synced.recv().map_err(|_| closed())?
+        if self.sync_if_simulated()? { Ok(()) } else { synced.recv().map_err(|_| closed())? }
+    }
+
+    /// Does the work of a sync at once if the disk is simulated, because a caller that blocks would keep the task from doing it.
+    fn sync_if_simulated(&self) -> io::Result<bool> {
+        self.read(|wal| {
+            let Medium::Memory(disk) = &wal.medium else { return Ok(false) };
+            let disk = disk.clone();
+            self.0.inner.sync.unless_failed(|| wal.collect_garbage())?;
+            disk.sync_at_once(wal.end);
+            Ok(true)
+        })
     }
 }
 
 impl Owner {
     fn close(&self) {
         let mut state = self.inner.state.lock();
-        let Some(mut wal) = state.wal.take() else { return };
+        let Some(Wal { medium, end, .. }) = state.wal.take() else { return };
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
-        self.inner.has_work.notify_one();
+        self.sync_waker.wake_by_ref();
         drop(self.thread.lock().take().map(JoinHandle::join));
-        let _ = self.inner.start_sync(&mut wal, waiting).recv();
-        let (sync, end) = (&self.inner.sync, wal.end);
-        let idle = sync.unless_failed(|| wal.files.wait_worker_idle());
-        drop(wal);
+        let sync = &self.inner.sync;
+        let (Medium::Files(mut files), Some(recovery_point)) = (medium, &sync.recovery_point) else { return };
+        let _ = self.inner.start_sync(&mut files, end, waiting).recv();
+        let idle = sync.unless_failed(|| files.wait_worker_idle());
+        drop(files);
         let saved =
-            idle.and_then(|()| sync.recovery_point.save(RecoveryPoint { end, clean: true }).map_err(io::Error::other));
+            idle.and_then(|()| recovery_point.save(RecoveryPoint { end, clean: true }).map_err(io::Error::other));
         if let Err(error) = saved {
             tracing::warn!(%error, "raft log was not closed cleanly and will be recovered at the next start");
         }
@@ -187,26 +241,65 @@ impl Drop for Owner {
     }
 }
 
+impl Wake for Inner {
+    fn wake(self: Arc<Self>) {
+        self.has_work.notify_one();
+        self.has_simulated_work.notify_one();
+    }
+}
+
 impl Inner {
     /// Collects garbage and syncs, until the log is closed.
     fn run(&self) {
         let mut state = self.state.lock();
-        while let State { wal: Some(wal), waiting } = &mut *state {
-            if waiting.is_empty() && (!wal.needs_rewrite() || self.sync.check_usable().is_err()) {
-                self.has_work.wait(&mut state);
-                continue;
+        loop {
+            let waiting = self.prepare_sync(&mut state);
+            let Some(Wal { medium: Medium::Files(files), end, .. }) = &mut state.wal else { return };
+            match waiting.map(|waiting| self.start_sync(files, *end, waiting)) {
+                Some(ended) => _ = MutexGuard::unlocked(&mut state, || ended.recv()),
+                None => self.has_work.wait(&mut state),
             }
-            // A failure is kept, and reported to those who wait.
-            drop(self.sync.unless_failed(|| wal.collect_garbage()));
-            let ended = self.start_sync(wal, std::mem::take(waiting));
-            let _ = MutexGuard::unlocked(&mut state, || ended.recv());
         }
     }
 
+    /// As [`Self::run`], on a simulated disk.
+    async fn run_simulated(self: Arc<Self>, disk: MemoryDisk) {
+        loop {
+            let (waiting, end) = {
+                let mut state = self.state.lock();
+                (self.prepare_sync(&mut state), state.wal.as_ref().map(|wal| wal.end))
+            };
+            let Some(end) = end else { return };
+            match waiting.map(|waiting| self.callback(end, waiting, ())) {
+                Some(callback) if self.sync.check_usable().is_ok() => callback.send(disk.sync(end).await),
+                Some(failed) => drop(failed),
+                None => self.has_simulated_work.notified().await,
+            }
+        }
+    }
+
+    /// If a sync is needed, makes one step of garbage collection, and returns those who wait for that sync.
+    fn prepare_sync(&self, state: &mut State) -> Option<Vec<Waiting>> {
+        let wal = state.wal.as_mut()?;
+        if state.waiting.is_empty() && (!wal.needs_rewrite() || self.sync.check_usable().is_err()) {
+            return None;
+        }
+        // A failure is kept, and reported to those who wait.
+        drop(self.sync.unless_failed(|| wal.collect_garbage()));
+        Some(std::mem::take(&mut state.waiting))
+    }
+
     /// The returned channel closes when the sync has ended and its waiters were notified.
-    fn start_sync(&self, wal: &mut Wal, waiting: Vec<Waiting>) -> mpsc::Receiver<()> {
+    fn start_sync(&self, files: &mut RaftLog<LogTypes>, end: u64, waiting: Vec<Waiting>) -> mpsc::Receiver<()> {
         let (running, ended) = mpsc::channel();
-        let callback = SyncCallback::new(&self.sync, wal.end, move |result| {
+        let callback = self.callback(end, waiting, running);
+        drop(self.sync.unless_failed(|| files.flush(true, Some(callback))));
+        ended
+    }
+
+    /// Notifies all who wait for the sync up to `end`, and then drops `guard`. A callback that is dropped reports a failure.
+    fn callback(&self, end: u64, waiting: Vec<Waiting>, guard: impl Send + Sync + 'static) -> SyncCallback {
+        SyncCallback::new(&self.sync, end, move |result| {
             for Waiting { waiter, counters, position } in waiting {
                 if result.is_ok() {
                     counters.synced_position.fetch_max(position, Ordering::Release);
@@ -215,11 +308,8 @@ impl Inner {
                     result.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string())),
                 );
             }
-            drop(running);
-        });
-        // A callback that is dropped reports a failure.
-        drop(self.sync.unless_failed(|| wal.files.flush(true, Some(callback))));
-        ended
+            drop(guard);
+        })
     }
 }
 

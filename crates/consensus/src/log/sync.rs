@@ -36,13 +36,14 @@ impl raft_log::Types for LogTypes {
 /// The recovery point of a log, and whether the log has failed. Shared with the sync thread.
 #[derive(Debug)]
 pub(crate) struct SyncState {
-    pub(crate) recovery_point: RecoveryPointFile,
+    /// A simulated disk needs none.
+    pub(crate) recovery_point: Option<RecoveryPointFile>,
     /// The first write or sync that has failed. The log must not be used any more then.
     failure: OnceLock<String>,
 }
 
 impl SyncState {
-    pub(crate) fn new(recovery_point: RecoveryPointFile) -> Self {
+    pub(crate) fn new(recovery_point: Option<RecoveryPointFile>) -> Self {
         Self { recovery_point, failure: OnceLock::new() }
     }
 
@@ -104,7 +105,8 @@ impl SyncCallback {
     ) -> Self {
         let state = Arc::clone(state);
         Self(Some(Box::new(move |synced| {
-            notify(state.unless_failed(|| synced.and_then(|()| state.recovery_point.advance(end))))
+            let advance = |()| state.recovery_point.iter().try_for_each(|point| point.advance(end));
+            notify(state.unless_failed(|| synced.and_then(advance)))
         })))
     }
 

@@ -1,7 +1,5 @@
 //! The write-ahead log of a node: numbered records of all its replicas in one series of files, with their index.
 //!
-//! The `raft-log` crate stores each record as one of its entries, so it provides files, checksums and a cache.
-//!
 //! A replica at rest would keep old files forever. So when most of the log is obsolete, the oldest needed records are
 //! written again at its end. Each copy is made under the log's lock and says what is true at that moment, and the
 //! original is dropped by a later record. Whatever part of this a crash leaves, the replicas have the same logs.
@@ -9,20 +7,17 @@
 use std::io;
 use std::path::Path;
 
-use codeq::OffsetSize;
 use granary_proto::internal::{LogRecord, log_record::Kind};
-use openraft::EntryPayload;
-use openraft::impls::leader_id_adv::LeaderId;
+use granary_types::mutants::{Mutant, is_planted};
 use prost::Message;
-use raft_log::RaftLog;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 
-use crate::codec::{Malformed, StoredLogId, StoredPayload, entry_from_wire, log_id_to_wire};
+use crate::codec::{Malformed, entry_from_wire, log_id_to_wire};
 use crate::log::files;
-use crate::log::index::{Index, ReplicaIndex, ReplicaKey, next_index};
+use crate::log::index::{Index, ReplicaIndex, ReplicaKey};
+use crate::log::medium::Medium;
 use crate::log::recovery_point::RecoveryPointFile;
-use crate::log::sync::LogTypes;
-use crate::type_config::{Command, Entry, LogId};
+use crate::type_config::Entry;
 use crate::{Error, Settings};
 
 /// Stands at the beginning of each file, where the log of a single replica had its incarnation history.
@@ -37,7 +32,7 @@ pub(crate) const PADDING_KEY: ReplicaKey = (u32::MAX, 0);
 
 #[derive(Debug)]
 pub(crate) struct Wal {
-    pub(crate) files: RaftLog<LogTypes>,
+    pub(crate) medium: Medium,
     pub(crate) index: Index,
     /// The position in the files after the last record.
     pub(crate) end: u64,
@@ -57,24 +52,23 @@ impl Wal {
             }
             None => _ = files.save_user_data(Some(FORMAT.to_owned())).map_err(Error::io("write raft log", dir))?,
         }
-        let (end, slack_bytes) = (files::end_position(&files), SLACK_FILES * settings.log_chunk_bytes as u64);
-        let mut wal = Self { files, index: Index::default(), end, slack_bytes, rewrite_before: 0 };
-        wal.replay().map_err(|error| files::unreadable(dir, error))?;
+        Ok((Self::replay(Medium::Files(Box::new(files)), dir, settings)?, recovery_point))
+    }
+
+    /// Reads all records. `dir` is for errors.
+    pub(crate) fn replay(medium: Medium, dir: &Path, settings: &Settings) -> Result<Self, Error> {
+        let ((mut numbers, end), slack_bytes) = (medium.extent(), SLACK_FILES * settings.log_chunk_bytes as u64);
+        let mut wal = Self { medium, index: Index::default(), end, slack_bytes, rewrite_before: 0 };
+        wal.index.records.first = numbers.start;
+        let replayed = numbers.try_for_each(|number| {
+            let (record, len) = wal.read(number)?;
+            Ok(wal.index.apply(&record, len)?)
+        });
+        replayed.map_err(|error| files::unreadable(dir, error))?;
         if !wal.index.replicas.values().all(ReplicaIndex::is_complete) {
             return Err(Error::LogFileMisplaced { path: dir.to_owned() });
         }
-        Ok((wal, recovery_point))
-    }
-
-    fn replay(&mut self) -> io::Result<()> {
-        let state = self.files.log_state();
-        let [first, end] = [state.purged(), state.last()].map(|id| next_index(id.map(|id| id.0)));
-        self.index.records.first = first;
-        for number in first..end {
-            let (record, len) = self.read(number)?;
-            self.index.apply(&record, len)?;
-        }
-        Ok(())
+        Ok(wal)
     }
 
     pub(crate) fn replica(&mut self, key: ReplicaKey) -> &mut ReplicaIndex {
@@ -114,26 +108,16 @@ impl Wal {
         })
     }
 
-    /// The positions at which the first and the last file begin.
-    pub(crate) fn file_range(&self) -> (u64, u64) {
-        let stat = self.files.stat();
-        (stat.closed_chunks.first().unwrap_or(&stat.open_chunk).chunk_id.offset(), stat.open_chunk.chunk_id.offset())
-    }
-
     fn append_record(&mut self, record: &LogRecord) -> io::Result<()> {
         let bytes = record.encode_to_vec();
-        let (len, payload) = (bytes.len(), StoredPayload(EntryPayload::Normal(Command(bytes.into()))));
-        self.end = self.files.append([(record_id(self.index.records.next()), payload)])?.end().0;
+        let len = bytes.len();
+        self.end = self.medium.append(self.index.records.next(), bytes.into())?;
         Ok(self.index.apply(record, len)?)
     }
 
     /// The record with this number, and its length in bytes.
     fn read(&self, number: u64) -> io::Result<(LogRecord, usize)> {
-        let Some((_, StoredPayload(EntryPayload::Normal(Command(bytes))))) =
-            self.files.read(number, number + 1).next().transpose()?
-        else {
-            return Err(Malformed("record").into());
-        };
+        let bytes = self.medium.read(number)?;
         let len = bytes.len();
         Ok((LogRecord::decode(bytes).map_err(|_| Malformed("record"))?, len))
     }
@@ -176,6 +160,7 @@ impl Wal {
             let key = (record.group, record.replica);
             let kind = match record.kind {
                 Some(entry @ Kind::Entry(_)) => entry,
+                Some(state) if is_planted(Mutant::RewritesOldLogState) => state,
                 // The old state would remove the entries that came after it.
                 _ => Kind::State(self.replica(key).state()),
             };
@@ -183,12 +168,8 @@ impl Wal {
             bytes += len;
         }
         if self.index.records.first > first {
-            self.end = self.files.purge(record_id(self.index.records.first - 1))?.end().0;
+            self.end = self.medium.purge(self.index.records.first)?;
         }
         Ok(())
     }
-}
-
-fn record_id(number: u64) -> StoredLogId {
-    StoredLogId(LogId::new(LeaderId { term: 1, node_id: 1 }, number))
 }

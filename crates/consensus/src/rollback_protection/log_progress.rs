@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
-use crate::log::Log;
+use crate::log::LogStore;
 use crate::rollback_protection::incarnation::{IncarnationHistory, LogProgress, RollbackDetected};
 
 /// The last progress of this many incarnations of a replica is kept.
@@ -34,14 +34,14 @@ pub(crate) enum Participation {
 pub(crate) struct PeerProgress {
     replica: u64,
     incarnations: IncarnationHistory,
-    log: Log,
+    log: LogStore,
     /// By replica, then by the number of its incarnation.
     recorded: Mutex<BTreeMap<u64, BTreeMap<u64, LogProgress>>>,
     participation: watch::Sender<Participation>,
 }
 
 impl PeerProgress {
-    pub(crate) fn new(replica: u64, incarnations: IncarnationHistory, log: Log) -> Arc<Self> {
+    pub(crate) fn new(replica: u64, incarnations: IncarnationHistory, log: LogStore) -> Arc<Self> {
         let participation = watch::channel(Participation::Pending).0;
         Arc::new(Self { replica, incarnations, log, recorded: Mutex::default(), participation })
     }

@@ -13,7 +13,7 @@ use granary_runtime::{Runtime, TaskKind};
 use tonic::Status;
 
 use crate::Error;
-use crate::log::Log;
+use crate::log::LogStore;
 use crate::network::peers::{PeerPool, consensus_client};
 use crate::rollback_protection::incarnation::{IncarnationHistory, log_owner};
 use crate::rollback_protection::log_progress::PeerProgress;
@@ -28,7 +28,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Records this start of the replica in its log. Returns once the record is durable; until then no other member may
 /// receive anything from the new incarnation.
-pub(crate) async fn record_start(spec: &GroupSpec, log: &Log, runtime: &Runtime) -> Result<Arc<PeerProgress>, Error> {
+pub(crate) async fn record_start(
+    spec: &GroupSpec,
+    log: &LogStore,
+    runtime: &Runtime,
+) -> Result<Arc<PeerProgress>, Error> {
     let dir = spec.dir.join("log");
     let text = log.user_data().map_err(Error::io("read raft log", &dir))?;
     let nonce = u64::try_from(runtime.random_id() & u128::from(u64::MAX)).expect("64 bits");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, poll_fn};
-use granary_consensus::{Group, GroupSpec, LogBackend, PeerPool, Settings, SharedLog};
+use granary_consensus::{Group, GroupSpec, PeerPool, Settings, SharedLog};
 use granary_runtime::Runtime;
 use granary_transport::{CallResult, Channel, Connector, InvalidAddress, TcpConnector, Transport};
 use granary_types::ShardId;
@@ -65,7 +65,7 @@ async fn start(groups: u32, connector: Arc<dyn Connector>) -> (Cluster, Vec<Grou
         let mut node = listen().await;
         node.peers = Arc::new(PeerPool::with_connector(Arc::clone(&connector)));
         node.service.start_heartbeats(CLUSTER, Arc::clone(&node.peers), &settings, &Runtime::system());
-        logs.push(LogBackend::Shared(SharedLog::open(&node.dir.path().join("raft"), &settings).unwrap()));
+        logs.push(SharedLog::open(&node.dir.path().join("raft"), &settings).unwrap());
         cluster.nodes.push(node);
     }
     let mut leaders = Vec::new();
@@ -81,11 +81,11 @@ async fn start(groups: u32, connector: Arc<dyn Connector>) -> (Cluster, Vec<Grou
     (cluster, leaders)
 }
 
-async fn start_replica(cluster: &Cluster, n: usize, group: ShardId, log: LogBackend) -> Group {
+async fn start_replica(cluster: &Cluster, n: usize, group: ShardId, log: SharedLog) -> Group {
     let node = &cluster.nodes[n];
     let spec = GroupSpec { group, dir: node.dir.path().join(group.to_string()), ..cluster.spec(n) };
     let (machine, peers) = (Arc::<ListMachine>::default(), Arc::clone(&node.peers));
-    let started = Group::start_with_log(log, spec, cluster.settings.clone(), machine, peers, Runtime::system());
+    let started = Group::start_with_log(Some(log), spec, cluster.settings.clone(), machine, peers, Runtime::system());
     let replica = started.await.unwrap();
     node.service.register(replica.clone());
     replica

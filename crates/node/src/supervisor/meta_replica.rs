@@ -71,7 +71,7 @@ impl Supervisor {
         let (spec, settings) = (self.register(META, replica).await?, self.settings.consensus.clone());
         let machine = Arc::new(MetaMachine::new(self.cluster, Arc::clone(&self.catalog)));
         let (peers, runtime) = (Arc::clone(&self.peers), self.runtime.clone());
-        let group = Group::start_with_log(self.logs.clone(), spec, settings, machine, peers, runtime).await?;
+        let group = Group::start_with_log(Some(self.logs.clone()), spec, settings, machine, peers, runtime).await?;
         self.replicas.replace_meta(Some(group.clone()));
         if let Err(error) = self.join_meta_group(&group).await {
             self.stop_meta().await;

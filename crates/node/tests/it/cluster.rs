@@ -4,7 +4,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
-use granary_consensus::{LogBackend, MemoryDisk};
+use granary_consensus::MemoryDisk;
 use granary_node::replica::Replica;
 use granary_node::{EngineKind, Node, Settings, Simulated};
 use granary_online_store::Recovery;
@@ -72,7 +72,7 @@ fn settings(host: &Host, seeds: Vec<String>) -> Settings {
     settings.simulated = host.logs.clone().map(|logs| Simulated {
         engine: Arc::new(MemoryEngine::new()),
         recovery: Recovery::Rebuild,
-        logs: LogBackend::Memory(logs),
+        logs,
     });
     settings.seal_interval = Duration::from_millis(50);
     settings.read_wait = Duration::from_millis(500);
