@@ -60,13 +60,8 @@ impl Rewrite {
         };
         let mut all: Vec<Origin> = self.removed.into_iter().flat_map(of).collect();
         all.iter_mut().for_each(|origin| origin.is_updated |= ["UPDATE", "MERGE"].contains(&self.operation.as_str()));
-        all.sort_by(|one, other| {
-            (one.imported_at, &one.file.path, other.is_updated).cmp(&(
-                other.imported_at,
-                &other.file.path,
-                one.is_updated,
-            ))
-        });
+        // Of equal origins, an updated one comes first and stays.
+        all.sort_by_cached_key(|origin| (origin.imported_at, origin.file.path.clone(), !origin.is_updated));
         all.dedup_by(|one, other| one.file.path == other.file.path);
         let Some(latest) = all.last().map(|origin| origin.imported_at) else { return };
         let all: Arc<[Origin]> = all.into();

@@ -20,7 +20,7 @@ use granary_types::FeatureGroup;
 use super::rewritten_files::Origin;
 use crate::table::file_tags::import_ttl;
 use crate::table_file::{TableFile, complete};
-use crate::{EVENT_TIME, Error, OPERATION, OfflineTable, UNORDERED, WRITE_TIME};
+use crate::{EVENT_TIME, Error, IS_DELETED, OPERATION, OfflineTable, UNORDERED, WRITE_TIME};
 
 /// Stands for the origin of a row whose order among the rows of its record and event time is lost.
 const NO_ORDER: u32 = u32::MAX;
@@ -30,7 +30,7 @@ const NO_ORDER: u32 = u32::MAX;
 struct Hashes {
     /// Of the record identifier and the event time.
     event: u64,
-    /// Of all features but the event time.
+    /// Of all features but the event time, and of `is_deleted` and `write_time`.
     values: u64,
 }
 
@@ -219,8 +219,10 @@ impl Rows {
         };
         let mut features = batch.columns()[..group.schema.features().len()].to_vec();
         let event = [group.record_identifier, group.event_time].map(|it| Arc::clone(&features[usize::from(it.0)]));
+        let column = |name| Arc::clone(batch.column_by_name(name).expect("the rows have all columns"));
         features.remove(usize::from(group.event_time.0));
-        let own = batch.column_by_name(EVENT_TIME).expect("the rows have all columns");
+        features.extend([IS_DELETED, WRITE_TIME].map(column));
+        let own = column(EVENT_TIME);
         let hashes = hash_rows(&event)?.into_iter().zip(hash_rows(&features)?).enumerate();
         Ok(hashes.map(|(row, (event, values))| own.is_null(row).then_some(Hashes { event, values })).collect())
     }

@@ -337,3 +337,19 @@ async fn a_row_whose_event_time_an_update_changes_must_keep_its_moment_or_be_ref
     fixture.scan().await;
     assert!(refusal_of_join(&mut fixture).await.contains("their order is lost"));
 }
+
+#[tokio::test]
+async fn a_put_and_a_delete_with_equal_features_must_keep_their_order_in_a_compaction() {
+    for (deleted_last, expected) in [(true, "-"), (false, "1")] {
+        let mut fixture = Fixture::new().await;
+        let row = |deleted| Imported { deleted: Some(deleted), ..imported("a", 1, MARCH) };
+        fixture.import("customers", "first.parquet", &[row(!deleted_last)]).await;
+        fixture.import("customers", "second.parquet", &[row(deleted_last)]).await;
+        // Sorts the rows of both files, so that the later row comes first in one of the cases.
+        let table = fixture.table("customers").await.delta().clone();
+        let by_flag = deltalake_core::operations::optimize::OptimizeType::ZOrder(vec!["is_deleted".to_owned()]);
+        table.optimize().with_type(by_flag).await.expect("a commit");
+        fixture.scan().await;
+        assert_eq!(as_of(&mut fixture, "a", &["2024-04-01T00:00:00"], false).await, [expected]);
+    }
+}
