@@ -230,6 +230,9 @@ def test_a_restore_that_copies_the_log_first_loses_no_imported_file(server, name
     shutil.copy2(tmp_path / "copy" / "first.parquet", directory / ".copying")
     (directory / ".copying").rename(directory / "first.parquet")
     assert rows(server, name) == [("a", 1)]
+    pyarrow.parquet.write_table(pyarrow.parquet.read_table(directory / "first.parquet", partitioning=None)[:0], directory / ".empty")
+    (directory / ".empty").rename(directory / "first.parquet")
+    wait_until(lambda: '"rows":0' in server.run("sql", f'SELECT count(*) AS rows FROM "{name}"').stdout, 30, "no rows")
 
 
 def test_accepting_a_loss_warns_of_files_that_are_imported_again(server, name):

@@ -144,7 +144,7 @@ def test_a_restored_table_neither_gives_a_saved_set_another_version_nor_hides_a_
 
     create_group(server, name)
     load(server, name, tmp_path, 1)
-    file = import_file(server, name, "rows.parquet", id=["a"], at=["2024-01-01T00:00:00Z"], n=[2])
+    import_file(server, name, "rows.parquet", id=["a"], at=["2024-01-01T00:00:00Z"], n=[2])
     wait_until(lambda: status(server, name)["imported_files"] == 1, 60, "the import")
     directory = Books(server, name).directory
     shutil.copytree(directory, tmp_path / "backup")
@@ -159,9 +159,12 @@ def test_a_restored_table_neither_gives_a_saved_set_another_version_nor_hides_a_
     assert "has lost the version" in server.run("training-set", "rebuild", name).stderr
     assert not listed(f"{name}-kept")["pinned"], "the backup lacks the pin"
 
+    # A missing file of the restored copy would stay in the table for a day.
+    file = import_file(server, name, "later.parquet", id=["b"], at=["2024-01-01T00:00:00Z"], n=[3])
+    wait_until(lambda: status(server, name)["imported_files"] == 2, 60, "the import")
     shutil.copytree(directory, tmp_path / "backup", dirs_exist_ok=True)
     file.unlink()
-    wait_until(lambda: status(server, name)["imported_files"] == 0, 60, "the removal")
+    wait_until(lambda: status(server, name)["imported_files"] == 1, 60, "the removal")
     restore()
     assert "has lost acknowledged" in server.run("sql", f'SELECT * FROM "{name}"').stderr
     wait_until(lambda: f"{name}: " in server.run("status").stdout, 60, "the problem in the status")
