@@ -407,8 +407,9 @@ def test_a_removed_key_of_the_cluster_ends_its_internal_streams(cluster, tmp_pat
         admin, requests = own.start(own.authentication).router.client(own.admin), queue.SimpleQueue()
         own.callback(requests.put, None)
         create_people(admin, "users")
+        path = base64.b64encode(b"/granary.internal.v1.Shard/ReadIndex").decode()
         replies = own.nodes[0].client(own.peer_key).stream("BatchCommands", iter(requests.get, None))
-        requests.put({"calls": [{"id": 1, "path": "/granary.internal.v1.Shard/ReadIndex"}]})
+        requests.put({"calls": [{"id": 1, "path": path}]})
         assert next(replies)["replies"]
         own.add_key("cluster")
         replace(own.keys, "".join(reversed(own.keys.read_text().splitlines(keepends=True))))
@@ -416,7 +417,7 @@ def test_a_removed_key_of_the_cluster_ends_its_internal_streams(cluster, tmp_pat
         own.remove_key(own.peer_key)
         # The router goes on with the second key.
         create_people(admin, "others")
-        requests.put({"calls": [{"id": 2, "path": "/granary.internal.v1.Shard/ReadIndex"}]})
+        requests.put({"calls": [{"id": 2, "path": path}]})
         with pytest.raises((grpc.RpcError, StopIteration)):
             next(replies)
 
