@@ -4,7 +4,7 @@
 //! has the values that stand at its event time without the reverted events, and is written again when these change. The
 //! online store gets the newest version that stays. A plan that is carried out leaves nothing to do for the next.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use granary_offline_store::{Operation, RemovedHistory};
 use granary_router::OnlineState;
@@ -132,15 +132,18 @@ impl History {
 
     /// The event time of imported rows that differ and have no order, if a marker or the online record would get their values.
     pub(super) fn tied_source(&self) -> Option<EventTime> {
-        let taken_back = self.events.iter().filter(|event| self.is_taken_back(event));
-        let until = |event: &Event| self.events.partition_point(|it| it.version.event_time <= event.version.event_time);
-        let sources = taken_back.filter_map(|event| self.events[..until(event)].iter().rposition(|it| self.stays(it)));
+        let (mut sources, mut newest, mut first) = (BTreeSet::from_iter(self.online_version()), None, 0);
+        for same_time in self.events.chunk_by(|one, other| one.version.event_time == other.version.event_time) {
+            newest = same_time.iter().rposition(|event| self.stays(event)).map(|index| first + index).or(newest);
+            sources.extend(newest.filter(|_| same_time.iter().any(|event| self.is_taken_back(event))));
+            first += same_time.len();
+        }
         let is_tied = |index: &usize| {
             let source = &self.events[*index];
             let mut equal = self.events[..*index].iter().rev().take_while(|event| event.version == source.version);
             equal.any(|event| !event.is_logged && source.differs_from(event))
         };
-        sources.chain(self.online_version()).find(is_tied).map(|index| self.events[index].version.event_time)
+        sources.into_iter().find(is_tied).map(|index| self.events[index].version.event_time)
     }
 
     /// The markers that the history lacks.
