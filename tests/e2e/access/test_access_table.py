@@ -104,8 +104,8 @@ GRPC = {
     **dict.fromkeys(["DescribeCluster", "WatchCatalog", "Hello", "Status"], ("DescribeCluster", {})),
     **dict.fromkeys(
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
-        VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read List
-        ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
+        VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
+        List ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
         ReadServedSample ForgetServedSample ReportWarehouse""".split(), (PEER, {})),
 }
 
