@@ -160,6 +160,9 @@ impl Context {
         let mut selected_imports = HashSet::new();
         if let Some(table) = &table {
             table.check_imports().await?;
+            if let Some(updates) = table.unaccepted_updates().await? {
+                updates.check_none_between(&group.name, request.written_from_us, request.written_until_us)?;
+            }
         }
         let mut batches = history.of_selected_records(request).await?;
         let mut round = Round::new(job, group, &router, request, removed, writes);

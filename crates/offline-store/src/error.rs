@@ -1,7 +1,11 @@
 //! The errors of the offline store.
 
+use chrono::{DateTime, SecondsFormat};
 use granary_types::{ErrorKind, FeatureGroupId};
 use thiserror::Error as ThisError;
+
+/// The table property with which users accept the updates of other programs up to a time, in milliseconds since the Unix epoch.
+pub(crate) const UPDATES_ACCEPTED_PROPERTY: &str = "granary.updatesAcceptedUntil";
 
 /// An error of the offline store.
 #[derive(Debug, ThisError)]
@@ -249,6 +253,19 @@ pub enum Error {
         /// The path of the file below the table.
         path: String,
     },
+    /// Another Delta writer has changed rows in place, and the request needs their earlier values.
+    #[error(
+        "another program has changed rows of {group} with UPDATE or MERGE, last at {}, so their earlier values are gone: what was \
+         known before is not known, and a revert cannot take the change back. Read a version from before the change. Or accept \
+         the table as it is, by setting its Delta property {UPDATES_ACCEPTED_PROPERTY} to {last_ms}",
+        DateTime::from_timestamp_millis(*last_ms).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true)
+    )]
+    ValuesReplaced {
+        /// The name of the feature group.
+        group: String,
+        /// The time of the last such commit, in milliseconds since the Unix epoch.
+        last_ms: i64,
+    },
     /// A row has the operation [`UNORDERED`](crate::UNORDERED).
     #[error(
         "another program has updated imported rows that correct each other, so their order is lost: find the rows with \
@@ -324,7 +341,10 @@ impl Error {
             | Self::VersionLostFile { .. }
             | Self::VersionReplaced { .. }
             | Self::VersionErased { .. } => ErrorKind::NotFound,
-            Self::IcebergProposal { .. } | Self::TimeInFuture { .. } | Self::GraceTooLong { .. } => ErrorKind::Invalid,
+            Self::IcebergProposal { .. }
+            | Self::TimeInFuture { .. }
+            | Self::GraceTooLong { .. }
+            | Self::ValuesReplaced { .. } => ErrorKind::Invalid,
             Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
                 ErrorKind::Conflict
             }

@@ -50,6 +50,7 @@ mod sorted_file;
 mod table;
 mod table_file;
 mod time_travel;
+mod updates;
 mod vacuum;
 mod warehouse;
 mod witness;
@@ -81,6 +82,7 @@ pub use table::schema::{
 };
 pub use table_file::{expiry_micros, ttl_of};
 pub use time_travel::{AsOf, TableVersion};
+pub use updates::Updates;
 pub use vacuum::VacuumPlan;
 pub use warehouse::Warehouse;
 pub use warehouse::bucket::open_bucket;

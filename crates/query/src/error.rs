@@ -77,7 +77,7 @@ impl From<Error> for granary_types::Error {
             Error::Join(error) => {
                 let kind = match &error {
                     joins::Error::Damaged { .. } => ErrorKind::Corrupt,
-                    joins::Error::TiedRows(error) => error.kind(),
+                    joins::Error::Undecidable(error) => error.kind(),
                     joins::Error::Arrow(_) => ErrorKind::Internal,
                     _ => ErrorKind::Invalid,
                 };

@@ -32,7 +32,7 @@
 use std::sync::Arc;
 
 use arrow::error::ArrowError;
-use granary_offline_store::{AsOf, RemovedHistory};
+use granary_offline_store::{AsOf, RemovedHistory, Updates};
 use granary_types::{EventTime, FeatureGroup};
 use thiserror::Error as ThisError;
 
@@ -176,9 +176,9 @@ pub enum Error {
         /// The row's cut-off.
         cut_off: EventTime,
     },
-    /// The features of a row depend on which of several imported rows is taken.
+    /// The features of a row depend on which of several imported rows is taken, or on values that another program has replaced.
     #[error(transparent)]
-    TiedRows(granary_offline_store::Error),
+    Undecidable(granary_offline_store::Error),
     /// The history has rows that an offline table cannot have.
     #[error("history is damaged: {reason}")]
     Damaged {
@@ -215,6 +215,8 @@ pub(crate) struct JoinSpec {
     ignores_ttl: bool,
     /// The name of the feature group and what retention has removed from its table, if anything.
     removed: Option<(String, RemovedHistory)>,
+    /// Only with `only_written_by_cut_off`: the name of the feature group and when other programs have changed its rows, if ever.
+    updates: Option<(String, Updates)>,
 }
 
 /// A feature and the name of its output column.

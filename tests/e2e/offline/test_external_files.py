@@ -211,6 +211,8 @@ def test_a_revert_does_not_restore_imported_rows_that_have_no_order(server, name
     wait_until(lambda: server.run("sql", unordered).stdout.strip(), 30, "the scan")
     assert "their order is lost" in revert("--apply").stderr
     assert "666" in server.run("get", name, "a").stdout
+    period[-1] = datetime.datetime.now(datetime.timezone.utc).isoformat()
+    assert "a revert cannot take the change back" in revert("--apply").stderr
 
 
 def test_a_restore_that_copies_the_log_first_loses_no_imported_file(server, name, tmp_path):

@@ -52,7 +52,12 @@ pub(super) fn link_actions(transactions: &Transactions, version: u64, random: i6
 impl OfflineTable {
     /// Whether Granary has committed the loaded version. The creation of a table counts as such a commit.
     pub(crate) async fn is_own_commit(&self) -> Result<bool, Error> {
-        Ok(last_link(&*self.transactions().await?).map_or(0, Link::version) == self.version())
+        Ok(self.last_own_version().await? == self.version())
+    }
+
+    /// The last version up to the loaded version that Granary has committed.
+    pub(crate) async fn last_own_version(&self) -> Result<u64, Error> {
+        Ok(last_link(&*self.transactions().await?).map_or(0, Link::version))
     }
 
     /// Follows the links from the loaded version to the version of `earlier`.

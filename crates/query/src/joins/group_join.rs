@@ -79,7 +79,7 @@ impl<'a> GroupJoin<'a> {
     /// The features of the events that are the newest for some lookup, including deletes, each once.
     ///
     /// # Errors
-    /// `TiedRows`, also if another share of the history has a newer event. The coordinator then scans the history itself.
+    /// `Undecidable`, also if another share of the history has a newer event. The coordinator then scans the history itself.
     pub(super) fn into_winners(self) -> Result<Vec<RecordBatch>, Error> {
         let newest = self.candidates.finish(self.lookups.by_key())?;
         check_ties(self.spec, &self.lookups, &newest)?;
@@ -89,11 +89,12 @@ impl<'a> GroupJoin<'a> {
     /// The features for all rows of the spine, after all batches were added.
     ///
     /// # Errors
-    /// `BeyondRetention`, `TiedRows`.
+    /// `BeyondRetention`, `Undecidable`.
     pub(super) fn finish(self) -> Result<JoinedFeatures, Error> {
         let newest = self.candidates.finish(self.lookups.by_key())?;
         check_invariants(self.spec, &self.hidden, &newest);
         check_retention(self.spec, &self.lookups, &newest)?;
+        check_updates(self.spec, &self.lookups)?;
         check_ties(self.spec, &self.lookups, &newest)?;
         let record = |lookup: usize| {
             let candidate =
@@ -133,10 +134,17 @@ fn check_ties(spec: &JoinSpec, lookups: &Lookups, newest: &Newest) -> Result<(),
         let tied = newest.of(lookup).filter(|it| it.is_tied && is_served(spec, &it.event, lookups.cut_off(lookup)));
         if let Some(tied) = tied {
             let (identifier, event_time) = (lookups.identifier(lookup), tied.event.version.event_time);
-            return Err(Error::TiedRows(granary_offline_store::Error::RowsTied { identifier, event_time }));
+            return Err(Error::Undecidable(granary_offline_store::Error::RowsTied { identifier, event_time }));
         }
     }
     Ok(())
+}
+
+/// Refuses the join if another program may have replaced a value that was known at a cut-off.
+fn check_updates(spec: &JoinSpec, lookups: &Lookups) -> Result<(), Error> {
+    let Some((group, updates)) = &spec.updates else { return Ok(()) };
+    let check = |lookup| updates.check_known_at(group, lookups.cut_off(lookup));
+    (0..lookups.count()).try_for_each(check).map_err(Error::Undecidable)
 }
 
 /// Refuses the join if an event that retention has removed could change the features of a lookup.

@@ -155,6 +155,7 @@ fn spec(rules: Rules) -> JoinSpec {
         only_written_by_cut_off: rules.only_written_by_cut_off,
         ignores_ttl: rules.ignores_ttl,
         removed: None,
+        updates: None,
     }
 }
 
@@ -326,7 +327,7 @@ fn equal_versions_that_differ_must_be_refused_in_any_order_unless_no_row_is_serv
             let together = [concat_batches(&history_schema(), &apart).expect("batches with one schema")];
             for history in [&apart[..], &together] {
                 let found = match join_batches(history, &spine, NO_RULES) {
-                    Err(Error::TiedRows(_)) => None,
+                    Err(Error::Undecidable(_)) => None,
                     joined => Some(joined.expect("a join").0[0]),
                 };
                 assert_eq!(found, expected, "{rows:?} in the order {order:?}");

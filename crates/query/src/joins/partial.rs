@@ -73,6 +73,7 @@ pub(crate) async fn run_partial(
         // The coordinator decides whether the newest event has expired.
         ignores_ttl: true,
         removed: None,
+        updates: None,
     };
     let history =
         History::open(session, JoinedGroup { group, as_of: Some(AsOf::Version(join.table_version)), spec }).await?;

@@ -89,6 +89,7 @@ fn joined_group(
         only_written_by_cut_off,
         ignores_ttl: join.ignore_ttl,
         removed: None,
+        updates: None,
     };
     let as_of = join.as_of.map(|as_of| match as_of {
         joined_feature_group::AsOf::Version(version) => AsOf::Version(version),

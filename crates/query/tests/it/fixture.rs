@@ -234,6 +234,12 @@ impl Fixture {
         self.table("customers").await.delta().clone().update().with_update(column, value).await.expect("a commit");
     }
 
+    /// Sets a property of `customers`, as another Delta writer would.
+    pub(crate) async fn set_property_by_delta(&mut self, name: &str, value: &str) {
+        let change = self.table("customers").await.delta().clone().set_tbl_properties().with_raise_if_not_exists(false);
+        change.with_properties([(name.to_owned(), value.to_owned())].into()).await.expect("a commit");
+    }
+
     /// Scans `customers` for external files.
     pub(crate) async fn scan(&mut self) {
         self.table("customers").await.import_external_files(&mut RejectedFiles::default()).await.expect("a scan");

@@ -225,13 +225,38 @@ async fn write_times_of_imports_that_another_program_has_mixed_must_be_refused_u
 
 /// The message with which a join of the record `a` is refused.
 async fn refusal_of_join(fixture: &mut Fixture) -> String {
+    refusal_of(fixture, false).await
+}
+
+async fn refusal_of(fixture: &mut Fixture, only_written_by_cut_off: bool) -> String {
     let request = PointInTimeJoinRequest {
         spine_sql: "SELECT 'a' AS id, timestamp '2024-04-01T00:00:00' AS at".to_owned(),
         cut_off_column: "at".to_owned(),
         joins: vec![joined("customers", "")],
+        only_written_by_cut_off,
         ..Default::default()
     };
     fixture.join(request).await.expect_err("a refusal").message().to_owned()
+}
+
+#[tokio::test]
+async fn what_was_known_before_an_update_must_be_refused_until_the_update_is_accepted() {
+    let (mut fixture, before, after) = (Fixture::new().await, ["2024-04-01T00:00:00"], ["2100-01-01T00:00:00"]);
+    fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
+    for age in ["21", "22"] {
+        fixture.update_by_delta("age", "age + 1").await;
+        let refusal = refusal_of(&mut fixture, true).await;
+        assert!(refusal.contains("their earlier values are gone"), "{refusal}");
+        fixture.append("customers", vec![customer("b", "30", MARCH)]).await;
+        fixture.scan().await;
+        assert_eq!(refusal_of(&mut fixture, true).await, refusal);
+        assert_eq!(as_of(&mut fixture, "a", &before, false).await, [age]);
+        assert_eq!(as_of(&mut fixture, "a", &after, true).await, [age]);
+
+        let last_ms = refusal.rsplit(' ').next().expect("a word");
+        fixture.set_property_by_delta("granary.updatesAcceptedUntil", last_ms).await;
+        assert_eq!(as_of(&mut fixture, "a", &before, true).await, [age]);
+    }
 }
 
 #[tokio::test]
