@@ -340,3 +340,11 @@ def test_accepting_replaced_commits_says_that_puts_are_lost_and_which_sets(serve
     assert server.granary("offline", "accept-data-loss", name, "--yes")["has_replaced_commits"]
     (listed,) = [it for it in server.granary("training-set", "list")["training_sets"] if it["name"] == name]
     assert "has lost the version" in listed["lost_because"]
+
+    # A log that cannot be read says nothing about the set, although the loaded version of the table still answers.
+    first = commit.with_name(f"{0:020}.json")
+    content = first.read_bytes()
+    first.write_text("{")
+    failed, counted = server.run("training-set", "list"), server.run("sql", f'SELECT count(*) FROM "{name}"')
+    first.write_bytes(content)
+    assert failed.returncode != 0 and counted.returncode == 0, (failed, counted)
