@@ -41,3 +41,28 @@ impl<T> fmt::Debug for TypeErased<T> {
         f.write_str(type_name::<T>())
     }
 }
+
+/// Implements `TableProvider::scan` by a method `plan_scan` with the same parameters, which returns a boxed future.
+///
+/// `async_trait` gives a function bounds on its lifetimes, and under bounds the compiler repeats the proof for the filters, which
+/// takes five seconds. For functions without bounds it makes the proof once.
+macro_rules! scan_by_plan_scan {
+    () => {
+        fn scan<'table, 'state, 'projection, 'filters, 'future>(
+            &'table self,
+            state: &'state dyn Session,
+            projection: Option<&'projection Vec<usize>>,
+            filters: &'filters [Expr],
+            limit: Option<usize>,
+        ) -> BoxFuture<'future, Result<Arc<dyn ExecutionPlan>>>
+        where
+            'table: 'future,
+            'state: 'future,
+            'projection: 'future,
+            'filters: 'future,
+        {
+            self.plan_scan(state, projection, filters, limit)
+        }
+    };
+}
+pub(crate) use scan_by_plan_scan;

@@ -32,6 +32,7 @@ use object_store::path::Path;
 
 use super::computed_column::FILE;
 use crate::Error;
+use crate::sql::type_erased::scan_by_plan_scan;
 
 /// The imported files of a table's version, by their paths in the object store.
 #[derive(Debug, Clone, Default)]
@@ -74,9 +75,30 @@ impl CheckedImports {
         let config = FileScanConfigBuilder::from(config.clone()).with_source(source).build();
         Some(Arc::new(scan.clone().with_data_source(Arc::new(config))))
     }
+
+    fn plan_scan<'a>(
+        &'a self,
+        state: &'a dyn Session,
+        projection: Option<&'a Vec<usize>>,
+        filters: &'a [Expr],
+        limit: Option<usize>,
+    ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            let plan = self.provider.scan(state, projection, filters, limit).await?;
+            // Write times and expiries are looked up by this column.
+            let is_file = |column: &&Column| column.name == FILE;
+            if plan.schema().index_of(FILE).is_ok() || filters.iter().any(|it| it.column_refs().iter().any(is_file)) {
+                self.table.check_import_stamps().await.map_err(Error::from)?;
+            }
+            let rewrite = |node: Arc<dyn ExecutionPlan>| {
+                let checked = node.downcast_ref().and_then(|scan| self.with_checked_readers(scan));
+                Ok(checked.map_or(Transformed::no(node), Transformed::yes))
+            };
+            Ok(plan.transform_up(rewrite)?.data)
+        })
+    }
 }
 
-#[tonic::async_trait]
 impl TableProvider for CheckedImports {
     fn schema(&self) -> SchemaRef {
         self.provider.schema()
@@ -94,25 +116,7 @@ impl TableProvider for CheckedImports {
         self.provider.supports_filters_pushdown(filters)
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let plan = self.provider.scan(state, projection, filters, limit).await?;
-        // Write times and expiries are looked up by this column.
-        let is_file = |column: &&Column| column.name == FILE;
-        if plan.schema().index_of(FILE).is_ok() || filters.iter().any(|it| it.column_refs().iter().any(is_file)) {
-            self.table.check_import_stamps().await.map_err(Error::from)?;
-        }
-        let rewrite = |node: Arc<dyn ExecutionPlan>| {
-            let checked = node.downcast_ref().and_then(|scan| self.with_checked_readers(scan));
-            Ok(checked.map_or(Transformed::no(node), Transformed::yes))
-        };
-        Ok(plan.transform_up(rewrite)?.data)
-    }
+    scan_by_plan_scan!();
 }
 
 #[derive(Debug)]

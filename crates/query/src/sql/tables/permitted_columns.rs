@@ -11,11 +11,13 @@ use datafusion::catalog::{Session, TableProvider};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
+use futures::future::BoxFuture;
 use granary_auth::HiddenFeatures;
 use granary_offline_store::arrow_schema;
 use granary_types::FeatureGroup;
 
 use super::file_columns;
+use crate::sql::type_erased::scan_by_plan_scan;
 
 /// Some columns of a table.
 #[derive(Debug)]
@@ -44,9 +46,24 @@ impl PermittedColumns {
         }
         Ok(Some(Self { table: Arc::clone(table), schema: Arc::new(all.project(&columns)?), columns }))
     }
+
+    fn plan_scan<'a>(
+        &'a self,
+        state: &'a dyn Session,
+        projection: Option<&'a Vec<usize>>,
+        filters: &'a [Expr],
+        limit: Option<usize>,
+    ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            let columns = match projection {
+                Some(projection) => projection.iter().map(|at| self.columns[*at]).collect(),
+                None => self.columns.clone(),
+            };
+            self.table.scan(state, Some(&columns), filters, limit).await
+        })
+    }
 }
 
-#[tonic::async_trait]
 impl TableProvider for PermittedColumns {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -60,19 +77,7 @@ impl TableProvider for PermittedColumns {
         self.table.supports_filters_pushdown(filters)
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let columns = match projection {
-            Some(projection) => projection.iter().map(|at| self.columns[*at]).collect(),
-            None => self.columns.clone(),
-        };
-        self.table.scan(state, Some(&columns), filters, limit).await
-    }
+    scan_by_plan_scan!();
 }
 
 #[cfg(test)]

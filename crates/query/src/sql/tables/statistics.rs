@@ -14,9 +14,12 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::streaming::PartitionStream;
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use granary_auth::HiddenFeatures;
 use granary_statistics::{StatisticsStore, hourly_rows, hourly_schema};
 use granary_types::{FeatureGroup, FeatureOrdinal};
+
+use crate::sql::type_erased::scan_by_plan_scan;
 
 /// The statistics of the features that a caller may read.
 #[derive(Debug, Clone)]
@@ -59,9 +62,24 @@ impl StatisticsTable {
         }
         self.hours_us = first..=last;
     }
+
+    fn plan_scan<'a>(
+        &'a self,
+        state: &'a dyn Session,
+        projection: Option<&'a Vec<usize>>,
+        filters: &'a [Expr],
+        limit: Option<usize>,
+    ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            let mut pruned = self.clone();
+            filters.iter().for_each(|filter| pruned.prune(filter));
+            StreamingTable::try_new(Arc::clone(&self.schema), vec![Arc::new(pruned)])?
+                .scan(state, projection, &[], limit)
+                .await
+        })
+    }
 }
 
-#[tonic::async_trait]
 impl TableProvider for StatisticsTable {
     fn schema(&self) -> SchemaRef {
         Arc::clone(&self.schema)
@@ -75,19 +93,7 @@ impl TableProvider for StatisticsTable {
         Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
     }
 
-    async fn scan(
-        &self,
-        state: &dyn Session,
-        projection: Option<&Vec<usize>>,
-        filters: &[Expr],
-        limit: Option<usize>,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let mut pruned = self.clone();
-        filters.iter().for_each(|filter| pruned.prune(filter));
-        StreamingTable::try_new(Arc::clone(&self.schema), vec![Arc::new(pruned)])?
-            .scan(state, projection, &[], limit)
-            .await
-    }
+    scan_by_plan_scan!();
 }
 
 impl PartitionStream for StatisticsTable {
