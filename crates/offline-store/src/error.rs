@@ -253,17 +253,29 @@ pub enum Error {
         /// The path of the file below the table.
         path: String,
     },
-    /// Another Delta writer has changed rows in place, and the request needs their earlier values.
+    /// Another Delta writer has changed or removed rows, and the request needs the earlier rows.
     #[error(
-        "another program has changed rows of {group} with UPDATE or MERGE, last at {}, so their earlier values are gone: what was \
-         known before is not known, and a revert cannot take the change back. Read a version from before the change. Or accept \
-         the table as it is, by setting its Delta property {UPDATES_ACCEPTED_PROPERTY} to {last_ms}",
+        "another program has changed or removed rows of {group}, last at {}, so their earlier values are gone: what was known \
+         before is not known, and a revert cannot take the change back. Read a version from before the change. Or accept the \
+         table as it is, by setting its Delta property {UPDATES_ACCEPTED_PROPERTY} to {last_ms}",
         DateTime::from_timestamp_millis(*last_ms).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true)
     )]
     ValuesReplaced {
         /// The name of the feature group.
         group: String,
         /// The time of the last such commit, in milliseconds since the Unix epoch.
+        last_ms: i64,
+    },
+    /// Another Delta writer has restored an earlier version, which lacks files that Granary has written since.
+    #[error(
+        "another program has restored an earlier version of the table of {group}, so the table may lack acknowledged puts, loads \
+         and reverts. Restore the version from before that RESTORE if you did not mean to remove them. Then accept the table as \
+         it is, by setting its Delta property {UPDATES_ACCEPTED_PROPERTY} to {last_ms}"
+    )]
+    EventsRestoredAway {
+        /// The name of the feature group.
+        group: String,
+        /// The time of the last commit with which another program has changed rows, in milliseconds since the Unix epoch.
         last_ms: i64,
     },
     /// A row has the operation [`UNORDERED`](crate::UNORDERED).
@@ -344,7 +356,8 @@ impl Error {
             Self::IcebergProposal { .. }
             | Self::TimeInFuture { .. }
             | Self::GraceTooLong { .. }
-            | Self::ValuesReplaced { .. } => ErrorKind::Invalid,
+            | Self::ValuesReplaced { .. }
+            | Self::EventsRestoredAway { .. } => ErrorKind::Invalid,
             Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
                 ErrorKind::Conflict
             }

@@ -1,9 +1,10 @@
-//! Remembers when other Delta writers have changed rows in place, with `UPDATE` or `MERGE`.
+//! Remembers when other Delta writers have changed or removed rows: `UPDATE`, `MERGE`, `DELETE`, an overwrite, `RESTORE`.
 //!
-//! The earlier values of such rows are gone, and the new values may have the write times of the earlier values. So nothing can tell what
-//! was known before the update, and a revert cannot take the update back. Both are refused until a user accepts the update.
+//! The earlier rows are gone, and new values may have the write times of the earlier values. So nothing can tell what was known
+//! before the update, and a revert cannot take the update back. Both are refused until a user accepts the update. A `RESTORE` also
+//! removes the events that have arrived since its target, which its user may not have meant, so it makes all joins and reverts fail.
 //!
-//! The log is cleaned up, so the next commit of Granary copies the times of these commits into two application transactions.
+//! The log is cleaned up, so the next commit of Granary copies the times of these commits into application transactions.
 
 use deltalake_core::kernel::{Action, Transaction};
 use deltalake_core::logstore::get_actions;
@@ -13,22 +14,37 @@ use granary_types::EventTime;
 use serde_json::Value;
 
 use crate::error::UPDATES_ACCEPTED_PROPERTY;
+use crate::table::layout::{is_granary_file_name, name_of};
 use crate::{Error, OfflineTable};
 
 /// The application transactions with the times of [`Updates`].
 const FIRST: &str = "granary.log.firstUpdateAt";
 const LAST: &str = "granary.log.lastUpdateAt";
+const LAST_RESTORE: &str = "granary.log.lastRestoreAt";
 
 const COMMITS_IN_FLIGHT: usize = 8;
 
-/// The period in which other Delta writers have changed rows in place, in milliseconds since the Unix epoch by their clocks.
+/// The period in which other Delta writers have changed or removed rows, in milliseconds since the Unix epoch by their clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Updates {
     first_ms: i64,
     last_ms: i64,
+    /// The time of the last `RESTORE` that has removed a file of Granary; 0 for none.
+    last_restore_ms: i64,
 }
 
 impl Updates {
+    /// Checks that no `RESTORE` has removed events from the table of `group`.
+    ///
+    /// # Errors
+    /// [`Error::EventsRestoredAway`].
+    pub fn check_not_restored(self, group: &str) -> Result<(), Error> {
+        if self.last_restore_ms == 0 {
+            return Ok(());
+        }
+        Err(Error::EventsRestoredAway { group: group.to_owned(), last_ms: self.last_ms })
+    }
+
     /// Checks that the table of `group` has the values that were known at a cut-off.
     ///
     /// # Errors
@@ -47,6 +63,23 @@ impl Updates {
         }
         Err(Error::ValuesReplaced { group: group.to_owned(), last_ms: self.last_ms })
     }
+
+    fn merge(self, other: Self) -> Self {
+        Self {
+            first_ms: self.first_ms.min(other.first_ms),
+            last_ms: self.last_ms.max(other.last_ms),
+            last_restore_ms: self.last_restore_ms.max(other.last_restore_ms),
+        }
+    }
+
+    /// The part of the period that is later than a time.
+    fn after(self, time_ms: i64) -> Option<Self> {
+        (self.last_ms > time_ms).then(|| Self {
+            first_ms: self.first_ms.max(time_ms + 1),
+            last_restore_ms: if self.last_restore_ms > time_ms { self.last_restore_ms } else { 0 },
+            ..self
+        })
+    }
 }
 
 impl OfflineTable {
@@ -57,53 +90,67 @@ impl OfflineTable {
     pub fn unaccepted_updates(&self) -> BoxFuture<'_, Result<Option<Updates>, Error>> {
         Box::pin(async move {
             let accepted = self.delta.snapshot()?.metadata().configuration().get(UPDATES_ACCEPTED_PROPERTY);
-            let accepted_ms = accepted.and_then(|text| text.parse().ok()).unwrap_or(i64::MIN);
-            let recorded = self.transaction_version(FIRST).await?.zip(self.transaction_version(LAST).await?);
-            // The first update after the accepted time is not known if both lie in the recorded period.
-            let recorded = recorded.map(|(first, last)| [first.max(accepted_ms.saturating_add(1)).min(last), last]);
-            let mut times = self.unrecorded_updates().await?;
-            times.extend(recorded.into_iter().flatten());
-            times.retain(|time| *time > accepted_ms);
-            Ok(times.iter().min().zip(times.iter().max()).map(|(&first_ms, &last_ms)| Updates { first_ms, last_ms }))
+            let accepted_ms = accepted.and_then(|text| text.parse().ok()).unwrap_or(0);
+            let transactions = self.transactions().await?;
+            let [first_ms, last_ms, last_restore_ms] =
+                [FIRST, LAST, LAST_RESTORE].map(|it| transactions.get(it).unwrap_or(0));
+            let mut all = self.unrecorded_updates().await?;
+            all.push(Updates { first_ms, last_ms, last_restore_ms });
+            Ok(all.into_iter().filter_map(|updates| updates.after(accepted_ms)).reduce(Updates::merge))
         })
     }
 
     /// What the next commit must record about updates.
     pub(crate) async fn update_actions(&self) -> Result<Vec<Action>, Error> {
         let updates = if self.is_own_commit().await? { None } else { self.unaccepted_updates().await? };
-        let transactions = updates.into_iter().flat_map(|it| [(FIRST, it.first_ms), (LAST, it.last_ms)]);
-        Ok(transactions.map(|(application, time)| Action::Txn(Transaction::new(application, time))).collect())
+        let times = |it: Updates| [(FIRST, it.first_ms), (LAST, it.last_ms), (LAST_RESTORE, it.last_restore_ms)];
+        Ok(updates.into_iter().flat_map(times).map(|(name, time)| Action::Txn(Transaction::new(name, time))).collect())
     }
 
-    /// The times of the updates since the last commit of Granary, as far back as the log goes.
-    async fn unrecorded_updates(&self) -> Result<Vec<i64>, Error> {
+    /// The updates since the last commit of Granary. Any commit that has left the log may have been an update.
+    async fn unrecorded_updates(&self) -> Result<Vec<Updates>, Error> {
         let log = self.delta.log_store();
         let reads = (self.last_own_version().await? + 1..=self.version()).rev().map(|version| {
             let log = log.clone();
             async move { Ok::<_, Error>((version, log.read_commit_entry(version).await?)) }
         });
-        let (mut commits, mut times) = (stream::iter(reads).buffered(COMMITS_IN_FLIGHT), Vec::new());
-        while let Some((version, Some(commit))) = commits.try_next().await? {
-            times.extend(update_time(&get_actions(version, &commit)?, self.warehouse.runtime().now_micros() / 1_000));
+        let (mut commits, mut updates) = (stream::iter(reads).buffered(COMMITS_IN_FLIGHT), Vec::new());
+        let mut time_ms = self.warehouse.runtime().now_micros() / 1_000;
+        while let Some((version, commit)) = commits.try_next().await? {
+            let Some(commit) = commit else {
+                updates.push(Updates { first_ms: 0, last_ms: time_ms, last_restore_ms: 0 });
+                break;
+            };
+            updates.extend(update_of(&get_actions(version, &commit)?, &mut time_ms));
         }
-        Ok(times)
+        Ok(updates)
     }
 }
 
-/// The time of a commit if it may have changed rows in place.
-fn update_time(actions: &[Action], now_ms: i64) -> Option<i64> {
-    let info =
-        actions.iter().find_map(|action| if let Action::CommitInfo(info) = action { Some(info) } else { None })?;
-    // Spark writes `numUpdatedRows` as a text, and delta-rs writes `num_updated_rows` as a number.
-    let counts_no_update = |(name, count): (&String, &Value)| {
-        ["numupdatedrows", "numtargetrowsupdated"].contains(&name.replace('_', "").to_lowercase().as_str())
-            && (count == 0 || count == "0")
+/// The update that a commit is, if it may have changed or removed rows. Sets `time_ms` to the commit's time, if the commit has a time.
+fn update_of(actions: &[Action], time_ms: &mut i64) -> Option<Updates> {
+    let (mut operation, mut metrics, mut removed) = (None, None, Vec::new());
+    for action in actions {
+        match action {
+            Action::CommitInfo(info) => {
+                *time_ms = info.in_commit_timestamp.or(info.timestamp).unwrap_or(*time_ms);
+                (operation, metrics) = (info.operation.as_deref(), info.info.get("operationMetrics"));
+            }
+            Action::Remove(remove) if remove.data_change => removed.push(name_of(&remove.path)),
+            _ => {}
+        }
+    }
+    // Spark writes `numTargetRowsUpdated` as a text, and delta-rs writes `num_target_rows_updated` as a number.
+    let is_zero = |metric: &str| {
+        let mut metrics = metrics.and_then(Value::as_object).into_iter().flatten();
+        metrics.any(|(name, count)| name.replace('_', "").eq_ignore_ascii_case(metric) && (count == 0 || count == "0"))
     };
-    let metrics = info.info.get("operationMetrics").and_then(Value::as_object);
-    let is_update = matches!(info.operation.as_deref(), Some("UPDATE" | "MERGE"))
-        && actions.iter().any(|action| matches!(action, Action::Remove(_)))
-        && !metrics.into_iter().flatten().any(counts_no_update);
-    is_update.then(|| info.in_commit_timestamp.or(info.timestamp).unwrap_or(now_ms))
+    let only_inserts = is_zero("numTargetRowsUpdated") && is_zero("numTargetRowsDeleted");
+    let is_restore = operation == Some("RESTORE");
+    let removes_events = is_restore && removed.iter().any(|name| is_granary_file_name(name));
+    let last_restore_ms = if removes_events { *time_ms } else { 0 };
+    let updates = Updates { first_ms: *time_ms, last_ms: *time_ms, last_restore_ms };
+    (is_restore || !removed.is_empty() && !only_inserts).then_some(updates)
 }
 
 #[cfg(test)]
@@ -111,21 +158,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_commits_that_may_change_rows_are_updates() {
-        let remove = r#"{"remove":{"path":"a.parquet","dataChange":true}}"#;
-        for (operation, metrics, rest, expected) in [
-            ("UPDATE", r#"{"numUpdatedRows":"2"}"#, remove, Some(7)),
-            ("MERGE", r#"{"num_target_rows_updated":1,"num_target_rows_deleted":0}"#, remove, Some(7)),
-            ("MERGE", "{}", remove, Some(7)),
-            ("MERGE", "{}", "", None),
-            ("MERGE", r#"{"numTargetRowsUpdated":"0"}"#, remove, None),
-            ("MERGE", r#"{"num_target_rows_updated":0}"#, remove, None),
-            ("DELETE", "{}", remove, None),
+    fn only_commits_that_may_change_or_remove_rows_are_updates() {
+        let remove = r#"{"remove":{"path":"day=1/20240131T083000Z_0123456789abcdef.parquet","dataChange":true}}"#;
+        let (rearrange, remove_other) = (remove.replace("true", "false"), remove.replace("Z_", "-"));
+        for (operation, metrics, rest, last_restore_ms) in [
+            ("UPDATE", "{}", remove, Some(0)),
+            ("WRITE", "{}", remove, Some(0)),
+            ("WRITE", "{}", "", None),
+            ("OPTIMIZE", "{}", rearrange.as_str(), None),
+            ("MERGE", r#"{"num_target_rows_updated":1,"num_target_rows_deleted":0}"#, remove, Some(0)),
+            ("MERGE", r#"{"num_target_rows_updated":0,"num_target_rows_deleted":1}"#, remove, Some(0)),
+            ("MERGE", r#"{"num_target_rows_updated":0,"num_target_rows_deleted":0}"#, remove, None),
+            ("MERGE", r#"{"numTargetRowsUpdated":"0","numTargetRowsDeleted":"0"}"#, remove, None),
+            ("RESTORE", "{}", remove_other.as_str(), Some(0)),
+            ("RESTORE", "{}", remove, Some(7)),
         ] {
             let info = format!(r#"{{"timestamp":7,"operation":"{operation}","operationMetrics":{metrics}}}"#);
             let commit = format!("{{\"commitInfo\":{info}}}\n{rest}");
             let actions = get_actions(1, &commit.into()).expect("a commit");
-            assert_eq!(update_time(&actions, 9), expected, "{operation} {metrics}");
+            let expected = last_restore_ms.map(|last_restore_ms| Updates { first_ms: 7, last_ms: 7, last_restore_ms });
+            assert_eq!(update_of(&actions, &mut 9), expected, "{operation} {metrics} {rest}");
         }
     }
 }

@@ -141,7 +141,7 @@ impl History {
         let is_tied = |index: &usize| {
             let source = &self.events[*index];
             let mut equal = self.events[..*index].iter().rev().take_while(|event| event.version == source.version);
-            equal.any(|event| !event.is_logged && source.differs_from(event))
+            equal.any(|event| source.differs_from(event))
         };
         sources.into_iter().find(is_tied).map(|index| self.events[index].version.event_time)
     }

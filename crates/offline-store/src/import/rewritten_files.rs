@@ -21,8 +21,9 @@ use crate::table::file_tags::{FileTags, import_stamp, import_ttl, modified_at, s
 use crate::table_file::TableFile;
 use crate::{Error, OfflineTable};
 
-/// The most commits that are read, the newest first. The compactor has already tagged the files of older rewrites.
-const COMMITS_MAX: usize = 1_000;
+/// The most commits that are read, the newest first. The compactor has already tagged the files of older rewrites, unless a
+/// `RESTORE` has brought them back.
+const COMMITS_MAX: u64 = 1_000;
 const COMMITS_IN_FLIGHT: usize = 8;
 /// The most rewrites that are examined. Each requires loading another version of the table.
 const REWRITES_MAX: usize = 100;
@@ -66,7 +67,7 @@ impl Rewrite {
         let Some(latest) = all.last().map(|origin| origin.imported_at) else { return };
         let all: Arc<[Origin]> = all.into();
         for add in self.added {
-            let may_insert = add.data_change && !["UPDATE", "DELETE", "RESTORE"].contains(&self.operation.as_str());
+            let may_insert = add.data_change && !["UPDATE", "DELETE"].contains(&self.operation.as_str());
             let with_own = || all.iter().cloned().chain([Origin::of_rewrite(&add, latest)]).collect();
             origins.insert(add.path.clone(), if may_insert { with_own() } else { Arc::clone(&all) });
         }
@@ -125,14 +126,17 @@ impl OfflineTable {
     /// [`Error::Table`], [`Error::ObjectStore`].
     pub(crate) async fn rewritten_imports(&self, mut paths: HashSet<String>) -> Result<Origins, Error> {
         let log_store = self.delta.log_store();
-        let reads = (1..=self.version()).rev().take(COMMITS_MAX).map(|version| {
+        let reads = (1..=self.version()).rev().map(|version| {
             let log_store = log_store.clone();
             async move { Ok::<_, Error>((version, log_store.read_commit_entry(version).await?)) }
         });
         let mut commits = stream::iter(reads).buffered(COMMITS_IN_FLIGHT);
-        let mut rewrites = Vec::new();
+        let (mut rewrites, mut oldest) = (Vec::new(), self.version().saturating_sub(COMMITS_MAX));
         while !paths.is_empty() && rewrites.len() < REWRITES_MAX {
-            let Some((version, Some(commit))) = commits.try_next().await? else { break };
+            let Some((version, Some(commit))) = commits.try_next().await?.filter(|(version, _)| *version > oldest)
+            else {
+                break;
+            };
             let (mut added, mut removed, mut operation) = (Vec::new(), HashSet::new(), String::new());
             for action in get_actions(version, &commit)? {
                 match action {
@@ -141,6 +145,11 @@ impl OfflineTable {
                     Action::Remove(remove) => drop(removed.insert(remove.path)),
                     _ => {}
                 }
+            }
+            // A restored file has the rows that it had when an older commit added it.
+            if operation == "RESTORE" {
+                oldest = if added.is_empty() { oldest } else { 0 };
+                continue;
             }
             // A commit without removals that changes no data names a file again, which an older commit added.
             added.retain(|add| add.data_change || !removed.is_empty());

@@ -159,7 +159,7 @@ impl Candidates {
         if version == other_version { self.wins_tie(one, other) } else { Ok(supersedes(version, other_version)) }
     }
 
-    /// Only an imported row can have the version of another event. Events that differ are tied then. The put that is served longest
+    /// Only a row of another program can have the version of another event. Events that differ are tied then. The put that is served longest
     /// stands for them, whatever the order of the input, but an imported copy of Granary's own event has no time to live of its own.
     #[cold]
     fn wins_tie(&mut self, one: usize, other: usize) -> Result<bool, Error> {
@@ -168,7 +168,9 @@ impl Candidates {
             (event.operation == Operation::Put, !event.is_imported(), event.expires_at().unwrap_or(EventTime::MAX))
         });
         let differ = match pair.map(|candidate| candidate.event.source) {
-            [Source::File, Source::File] => ranks[0] != ranks[1] || self.features_differ(pair)?,
+            [Source::File, Source::File] | [Source::ChangeLog, Source::ChangeLog] => {
+                ranks[0] != ranks[1] || self.features_differ(pair)?
+            }
             [Source::File, Source::ChangeLog] | [Source::ChangeLog, Source::File] => {
                 ranks[0].0 != ranks[1].0 || self.features_differ(pair)?
             }

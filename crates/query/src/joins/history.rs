@@ -51,8 +51,11 @@ impl History {
         };
         let removed = version.as_ref().map(removed).transpose()?.flatten();
         spec.removed = removed.map(|removed| (group.name.clone(), removed));
-        if let Some(version) = version.as_ref().filter(|_| spec.only_written_by_cut_off) {
-            spec.updates = version.unaccepted_updates().await?.map(|updates| (group.name.clone(), updates));
+        if let Some(version) = &version
+            && let Some(updates) = version.unaccepted_updates().await?
+        {
+            updates.check_not_restored(&group.name)?;
+            spec.updates = spec.only_written_by_cut_off.then(|| (group.name.clone(), updates));
         }
         Ok(Self { group, table, version, spec, identifier })
     }

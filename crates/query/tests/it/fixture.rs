@@ -234,6 +234,18 @@ impl Fixture {
         self.table("customers").await.delta().clone().update().with_update(column, value).await.expect("a commit");
     }
 
+    /// Runs `RESTORE customers`, as another Delta writer would.
+    pub(crate) async fn restore_by_delta(&mut self, version: u64) {
+        self.table("customers")
+            .await
+            .delta()
+            .clone()
+            .restore()
+            .with_version_to_restore(version)
+            .await
+            .expect("a commit");
+    }
+
     /// Sets a property of `customers`, as another Delta writer would.
     pub(crate) async fn set_property_by_delta(&mut self, name: &str, value: &str) {
         let change = self.table("customers").await.delta().clone().set_tbl_properties().with_raise_if_not_exists(false);

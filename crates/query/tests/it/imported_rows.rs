@@ -259,6 +259,35 @@ async fn what_was_known_before_an_update_must_be_refused_until_the_update_is_acc
     }
 }
 
+async fn accept_updates(fixture: &mut Fixture) {
+    fixture.set_property_by_delta("granary.updatesAcceptedUntil", &i64::MAX.to_string()).await;
+}
+
+#[tokio::test]
+async fn a_restore_must_keep_the_moments_of_imports_and_be_accepted_if_it_removes_events() {
+    let (mut fixture, april) = (Fixture::new().await, ["2024-04-01T00:00:00"]);
+    fixture.import("customers", "first.parquet", &[imported("a", 1, MARCH)]).await;
+    fixture.import("customers", "second.parquet", &[imported("b", 2, MARCH)]).await;
+    let before = write_times(&mut fixture).await;
+    fixture.compact_by_delta("customers").await;
+    let compacted = fixture.table("customers").await.version();
+    fixture.append("customers", vec![Event { stamp: now(), ..customer("a", "3", MARCH) }]).await;
+    fixture.restore_by_delta(compacted).await;
+    fixture.scan().await;
+    assert!(refusal_of_join(&mut fixture).await.contains("may lack acknowledged puts"));
+    accept_updates(&mut fixture).await;
+    assert_eq!(as_of(&mut fixture, "a", &april, false).await, ["1"]);
+    assert_eq!(write_times(&mut fixture).await, before);
+}
+
+#[tokio::test]
+async fn a_changed_copy_of_a_put_must_be_refused() {
+    let mut fixture = Fixture::new().await;
+    fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
+    fixture.append("customers", vec![customer("a", "21", MARCH)]).await;
+    assert!(refusal_of_join(&mut fixture).await.contains("differ, but have the same event time"));
+}
+
 #[tokio::test]
 async fn a_correction_whose_order_an_update_has_lost_must_be_refused() {
     for (column, value) in
