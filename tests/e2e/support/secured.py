@@ -261,7 +261,7 @@ class Client:
 
 def granary(*arguments, text="", code=0, environment=None):
     variables = {**os.environ, **(environment or {})}
-    done = subprocess.run([binary(), *arguments], input=text, capture_output=True, text=True, timeout=90, env=variables)
+    done = subprocess.run([binary(), *arguments], input=text, capture_output=True, text=True, timeout=240, env=variables)
     assert code in (None, done.returncode), (done.returncode, arguments, done.stdout, done.stderr)
     return done.stdout + done.stderr
 

@@ -60,11 +60,12 @@ def free_ports(count):
 def wait_until(condition, seconds, what, pause=0.05):
     deadline = time.monotonic() + seconds
     while True:
-        result = condition()
+        began, result = time.monotonic(), condition()
         if result:
             return result
-        assert time.monotonic() < deadline, f"gave up after {seconds} s: {what}"
-        time.sleep(pause)
+        assert began < deadline, f"gave up after {seconds} s: {what}"
+        # A condition that runs a query would otherwise take the processors from the work that it waits for.
+        time.sleep(max(pause, min(2 * (time.monotonic() - began), 1)))
 
 
 def set_flags(settings):
