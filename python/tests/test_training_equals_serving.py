@@ -174,3 +174,20 @@ def test_what_is_written_as_a_string_identifier_is_found_by_the_same_value_or_re
     ]:
         with pytest.raises(granary.InvalidRequest, match=reason):
             group.put(wrong)  # type: ignore[call-overload]
+
+
+@pytest.mark.parametrize("way", ["put", "load"])
+def test_a_fractional_event_time_that_was_read_reaches_its_record(store: granary.DevStore, way: str) -> None:
+    # The nearest doubles of these times are earlier for about half of the records.
+    keys = [f"r{number}" for number in range(8)]
+    rows = pa.table({"id": keys, "t": [f"1700000000.{123456000 + 31 * number}" for number in range(8)], "v": [1] * 8})
+    example = pa.table({"id": ["r"], "t": [1700000000.5], "v": [1]})
+    group = store.create_feature_group(f"nanos_{way}", example, record_identifier="id", event_time="t")
+    group.put(rows) if way == "put" else group.load(rows, online=True)
+    times = group.get(keys).arrow()["t"].to_pylist()
+    trained = store.training_set(pd.DataFrame({"id": keys, "at": times}), cut_off="at", features=[f"{group.name}:v"])
+    assert trained["v"].tolist() == [1] * 8
+    assert store.sql(f"SELECT t FROM {group.name} ORDER BY id").arrow()["t"].to_pylist() == times
+    for key, time in zip(keys, times):
+        group.delete(key, time)
+        assert group.get(key) is None

@@ -36,7 +36,7 @@ pub fn encode_delete(
     event_time_text: &str,
 ) -> Result<Bytes, granary_types::Error> {
     let identifier = FeatureValue::parse(group.record_identifier_feature(), id.text())?;
-    let event_time = FeatureValue::parse(group.event_time_feature(), event_time_text)?;
+    let event_time = FeatureValue::in_group(group, group.event_time_feature(), event_time_text.into())?;
     let mut values = vec![(group.record_identifier, identifier)];
     if group.event_time != group.record_identifier {
         values.push((group.event_time, event_time));

@@ -120,7 +120,25 @@ impl From<Vec<String>> for RawValue {
 }
 
 impl FeatureValue {
-    /// Checks a value that was put against the feature's type.
+    /// Checks a value that was put against a feature of the group.
+    ///
+    /// A Fractional event time such as `1700000000.123456789` has more digits than a double. Its double is rounded up, so that a
+    /// delete, a correction or a cut-off with the time that was read is not earlier than the record. Its text stays exact.
+    ///
+    /// # Errors
+    /// `Invalid`, with the feature's name and the expected format.
+    pub fn in_group(group: &FeatureGroup, feature: &Feature, raw: RawValue) -> Result<Self, Error> {
+        let mut checked = Self::of(feature, raw)?;
+        if let Self { value: Value::Fractional(seconds), original: Some(text) } = &mut checked
+            && feature.ordinal == group.event_time
+            && EventTime::from_seconds(*seconds).is_some_and(|read| Some(read) < EventTime::parse_seconds(text).ok())
+        {
+            *seconds = seconds.next_up();
+        }
+        Ok(checked)
+    }
+
+    /// Checks a value against the feature's type. Values that are stored come from [`Self::in_group`].
     ///
     /// # Errors
     /// `Invalid`, with the feature's name and the expected format.
@@ -274,7 +292,7 @@ fn parse_values(
             RawValue::Integral(_) | RawValue::Fractional(_) => NumberText::LEN_MAX,
             RawValue::Text(_) | RawValue::List(_) => raw.text_len(),
         };
-        FeatureValue::of(feature, raw)
+        FeatureValue::in_group(group, feature, raw)
     })?;
     // The exact length is only computed if the upper bound exceeds the limit, because that formats all numbers.
     if length_max > RECORD_LEN_MAX {

@@ -117,7 +117,10 @@ impl RowChecker {
             };
             (0..column.num_rows()).map(alone).collect()
         });
-        raw.into_iter().enumerate().map(|(row, raw)| note(invalid, row, FeatureValue::of(feature, raw?))).collect()
+        raw.into_iter()
+            .enumerate()
+            .map(|(row, raw)| note(invalid, row, FeatureValue::in_group(&self.group, feature, raw?)))
+            .collect()
     }
 
     /// Checks what concerns a record as a whole.

@@ -29,9 +29,9 @@ impl<'a> TypedValue<'a> {
     /// Validates a value for the feature.
     ///
     /// # Errors
-    /// As [`FeatureValue::of`].
+    /// As [`FeatureValue::in_group`].
     #[inline]
-    pub(crate) fn of(feature: &Feature, raw: RawValue<&'a str>) -> Result<Self, Error> {
+    pub(crate) fn of(group: &FeatureGroup, feature: &Feature, raw: RawValue<&'a str>) -> Result<Self, Error> {
         let scalar = feature.collection.is_none().then_some(feature.kind);
         Ok(match (scalar, raw) {
             (Some(FeatureType::String), RawValue::Text(text)) => Self::Text(text),
@@ -39,7 +39,7 @@ impl<'a> TypedValue<'a> {
             (Some(FeatureType::Fractional), RawValue::Fractional(number)) if number.is_finite() => {
                 Self::Fractional(number)
             }
-            (_, raw) => Self::Converted(Box::new(FeatureValue::of(feature, raw.map_text(str::to_owned))?)),
+            (_, raw) => Self::Converted(Box::new(FeatureValue::in_group(group, feature, raw.map_text(str::to_owned))?)),
         })
     }
 
@@ -76,7 +76,8 @@ impl EncodedRecord {
         ttl: Option<Ttl>,
     ) -> Result<Self, Error> {
         let named = named.iter_mut().map(|(name, raw)| (&*name, raw.borrow_or_take()));
-        Self::from_typed(group, &record::check_values(group, named, TypedValue::of)?, ttl)
+        let values = record::check_values(group, named, |feature, raw| TypedValue::of(group, feature, raw))?;
+        Self::from_typed(group, &values, ttl)
     }
 
     /// Encodes a put, given values in order of their ordinals.

@@ -116,8 +116,9 @@ impl<'a> Table<'a> {
     /// Encodes the record at `index`.
     fn record(&self, index: usize, ttl: Option<Ttl>) -> Result<EncodedRecord, Error> {
         let present = self.columns.iter().filter(|(_, column)| column.present.get(index));
-        let values =
-            present.map(|(ordinal, column)| Ok((*ordinal, TypedValue::of(column.feature, column.cells.raw(index))?)));
+        let values = present.map(|(ordinal, column)| {
+            Ok((*ordinal, TypedValue::of(self.group, column.feature, column.cells.raw(index))?))
+        });
         EncodedRecord::from_typed(self.group, &values.collect::<Result<Vec<_>, Error>>()?, ttl)
     }
 }
