@@ -161,7 +161,7 @@ impl Context {
         if let Some(table) = &table {
             table.check_imports().await?;
             if let Some(updates) = table.unaccepted_updates().await? {
-                updates.check_not_restored(&group.name)?;
+                updates.check_nothing_undone(&group.name)?;
                 updates.check_none_between(&group.name, request.written_from_us, request.written_until_us)?;
             }
         }

@@ -266,13 +266,14 @@ pub enum Error {
         /// The time of the last such commit, in milliseconds since the Unix epoch.
         last_ms: i64,
     },
-    /// Another Delta writer has restored an earlier version, which lacks files that Granary has written since.
+    /// Another Delta writer has restored an earlier version, or has replaced imported rows.
     #[error(
-        "another program has restored an earlier version of the table of {group}, so the table may lack acknowledged puts, loads \
-         and reverts. Restore the version from before that RESTORE if you did not mean to remove them. Then accept the table as \
-         it is, by setting its Delta property {UPDATES_ACCEPTED_PROPERTY} to {last_ms}"
+        "another program may have undone acknowledged writes in the table of {group}. A RESTORE takes back all later puts, loads, \
+         reverts and changes of the retention. Imported rows that a MERGE or an overwrite has changed win over puts and deletes \
+         with the same event time. Check the table, and restore the version from before that commit if necessary. Then accept \
+         the table as it is, by setting its Delta property {UPDATES_ACCEPTED_PROPERTY} to {last_ms}"
     )]
-    EventsRestoredAway {
+    WritesUndone {
         /// The name of the feature group.
         group: String,
         /// The time of the last commit with which another program has changed rows, in milliseconds since the Unix epoch.
@@ -357,7 +358,7 @@ impl Error {
             | Self::TimeInFuture { .. }
             | Self::GraceTooLong { .. }
             | Self::ValuesReplaced { .. }
-            | Self::EventsRestoredAway { .. } => ErrorKind::Invalid,
+            | Self::WritesUndone { .. } => ErrorKind::Invalid,
             Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
                 ErrorKind::Conflict
             }

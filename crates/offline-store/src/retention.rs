@@ -157,13 +157,18 @@ impl OfflineTable {
     /// their files. External files are rewritten first, because they may span any period.
     ///
     /// # Errors
-    /// Those of [`Self::optimize`]; [`Error::TableMismatch`] if a file cannot be assigned to a directory.
+    /// Those of [`Self::optimize`]; [`Error::TableMismatch`] if a file cannot be assigned to a directory;
+    /// [`Error::WritesUndone`].
     pub fn apply_retention(&mut self) -> BoxFuture<'_, Result<usize, Error>> {
         Box::pin(async move {
             if self.retention()?.is_none() {
                 return Ok(0);
             }
             self.warehouse.check_witness(&self.group, Some(self)).await?;
+            // A `RESTORE` may have brought back a retention that was lifted.
+            if let Some(updates) = self.unaccepted_updates().await? {
+                updates.check_nothing_undone(&self.group.name)?;
+            }
             let imported = self.plan_optimize(OptimizeScope::ImportedFiles)?;
             self.optimize(&imported, &|_| true).await?;
             let old = self.expired_files()?;

@@ -1,8 +1,11 @@
 //! Remembers when other Delta writers have changed or removed rows: `UPDATE`, `MERGE`, `DELETE`, an overwrite, `RESTORE`.
 //!
 //! The earlier rows are gone, and new values may have the write times of the earlier values. So nothing can tell what was known
-//! before the update, and a revert cannot take the update back. Both are refused until a user accepts the update. A `RESTORE` also
-//! removes the events that have arrived since its target, which its user may not have meant, so it makes all joins and reverts fail.
+//! before the update, and a revert cannot take the update back. Both are refused until a user accepts the update.
+//!
+//! Two kinds of update may also undo acknowledged writes that their user did not mean to touch, so all joins, reverts and the
+//! retention wait until they are accepted. A `RESTORE` removes the events and the settings since its target. And an imported row that
+//! a `MERGE` or an overwrite changes counts as written then, so it wins over the puts and deletes that had corrected it.
 //!
 //! The log is cleaned up, so the next commit of Granary copies the times of these commits into application transactions.
 
@@ -20,7 +23,7 @@ use crate::{Error, OfflineTable};
 /// The application transactions with the times of [`Updates`].
 const FIRST: &str = "granary.log.firstUpdateAt";
 const LAST: &str = "granary.log.lastUpdateAt";
-const LAST_RESTORE: &str = "granary.log.lastRestoreAt";
+const LAST_UNDO: &str = "granary.log.lastUndoAt";
 
 const COMMITS_IN_FLIGHT: usize = 8;
 
@@ -29,20 +32,20 @@ const COMMITS_IN_FLIGHT: usize = 8;
 pub struct Updates {
     first_ms: i64,
     last_ms: i64,
-    /// The time of the last `RESTORE` that has removed a file of Granary; 0 for none.
-    last_restore_ms: i64,
+    /// The time of the last update that may have undone acknowledged writes; 0 for none.
+    last_undo_ms: i64,
 }
 
 impl Updates {
-    /// Checks that no `RESTORE` has removed events from the table of `group`.
+    /// Checks that no update may have undone acknowledged writes in the table of `group`.
     ///
     /// # Errors
-    /// [`Error::EventsRestoredAway`].
-    pub fn check_not_restored(self, group: &str) -> Result<(), Error> {
-        if self.last_restore_ms == 0 {
+    /// [`Error::WritesUndone`].
+    pub fn check_nothing_undone(self, group: &str) -> Result<(), Error> {
+        if self.last_undo_ms == 0 {
             return Ok(());
         }
-        Err(Error::EventsRestoredAway { group: group.to_owned(), last_ms: self.last_ms })
+        Err(Error::WritesUndone { group: group.to_owned(), last_ms: self.last_ms })
     }
 
     /// Checks that the table of `group` has the values that were known at a cut-off.
@@ -68,7 +71,7 @@ impl Updates {
         Self {
             first_ms: self.first_ms.min(other.first_ms),
             last_ms: self.last_ms.max(other.last_ms),
-            last_restore_ms: self.last_restore_ms.max(other.last_restore_ms),
+            last_undo_ms: self.last_undo_ms.max(other.last_undo_ms),
         }
     }
 
@@ -76,7 +79,7 @@ impl Updates {
     fn after(self, time_ms: i64) -> Option<Self> {
         (self.last_ms > time_ms).then(|| Self {
             first_ms: self.first_ms.max(time_ms + 1),
-            last_restore_ms: if self.last_restore_ms > time_ms { self.last_restore_ms } else { 0 },
+            last_undo_ms: if self.last_undo_ms > time_ms { self.last_undo_ms } else { 0 },
             ..self
         })
     }
@@ -92,10 +95,10 @@ impl OfflineTable {
             let accepted = self.delta.snapshot()?.metadata().configuration().get(UPDATES_ACCEPTED_PROPERTY);
             let accepted_ms = accepted.and_then(|text| text.parse().ok()).unwrap_or(0);
             let transactions = self.transactions().await?;
-            let [first_ms, last_ms, last_restore_ms] =
-                [FIRST, LAST, LAST_RESTORE].map(|it| transactions.get(it).unwrap_or(0));
+            let [first_ms, last_ms, last_undo_ms] =
+                [FIRST, LAST, LAST_UNDO].map(|it| transactions.get(it).unwrap_or(0));
             let mut all = self.unrecorded_updates().await?;
-            all.push(Updates { first_ms, last_ms, last_restore_ms });
+            all.push(Updates { first_ms, last_ms, last_undo_ms });
             Ok(all.into_iter().filter_map(|updates| updates.after(accepted_ms)).reduce(Updates::merge))
         })
     }
@@ -103,7 +106,7 @@ impl OfflineTable {
     /// What the next commit must record about updates.
     pub(crate) async fn update_actions(&self) -> Result<Vec<Action>, Error> {
         let updates = if self.is_own_commit().await? { None } else { self.unaccepted_updates().await? };
-        let times = |it: Updates| [(FIRST, it.first_ms), (LAST, it.last_ms), (LAST_RESTORE, it.last_restore_ms)];
+        let times = |it: Updates| [(FIRST, it.first_ms), (LAST, it.last_ms), (LAST_UNDO, it.last_undo_ms)];
         Ok(updates.into_iter().flat_map(times).map(|(name, time)| Action::Txn(Transaction::new(name, time))).collect())
     }
 
@@ -118,7 +121,7 @@ impl OfflineTable {
         let mut time_ms = self.warehouse.runtime().now_micros() / 1_000;
         while let Some((version, commit)) = commits.try_next().await? {
             let Some(commit) = commit else {
-                updates.push(Updates { first_ms: 0, last_ms: time_ms, last_restore_ms: 0 });
+                updates.push(Updates { first_ms: 0, last_ms: time_ms, last_undo_ms: time_ms });
                 break;
             };
             updates.extend(update_of(&get_actions(version, &commit)?, &mut time_ms));
@@ -147,9 +150,10 @@ fn update_of(actions: &[Action], time_ms: &mut i64) -> Option<Updates> {
     };
     let only_inserts = is_zero("numTargetRowsUpdated") && is_zero("numTargetRowsDeleted");
     let is_restore = operation == Some("RESTORE");
-    let removes_events = is_restore && removed.iter().any(|name| is_granary_file_name(name));
-    let last_restore_ms = if removes_events { *time_ms } else { 0 };
-    let updates = Updates { first_ms: *time_ms, last_ms: *time_ms, last_restore_ms };
+    let may_renew_imports =
+        !matches!(operation, Some("UPDATE" | "DELETE")) && !removed.iter().all(|name| is_granary_file_name(name));
+    let last_undo_ms = if is_restore || may_renew_imports { *time_ms } else { 0 };
+    let updates = Updates { first_ms: *time_ms, last_ms: *time_ms, last_undo_ms };
     (is_restore || !removed.is_empty() && !only_inserts).then_some(updates)
 }
 
@@ -161,7 +165,7 @@ mod tests {
     fn only_commits_that_may_change_or_remove_rows_are_updates() {
         let remove = r#"{"remove":{"path":"day=1/20240131T083000Z_0123456789abcdef.parquet","dataChange":true}}"#;
         let (rearrange, remove_other) = (remove.replace("true", "false"), remove.replace("Z_", "-"));
-        for (operation, metrics, rest, last_restore_ms) in [
+        for (operation, metrics, rest, last_undo_ms) in [
             ("UPDATE", "{}", remove, Some(0)),
             ("WRITE", "{}", remove, Some(0)),
             ("WRITE", "{}", "", None),
@@ -170,13 +174,15 @@ mod tests {
             ("MERGE", r#"{"num_target_rows_updated":0,"num_target_rows_deleted":1}"#, remove, Some(0)),
             ("MERGE", r#"{"num_target_rows_updated":0,"num_target_rows_deleted":0}"#, remove, None),
             ("MERGE", r#"{"numTargetRowsUpdated":"0","numTargetRowsDeleted":"0"}"#, remove, None),
-            ("RESTORE", "{}", remove_other.as_str(), Some(0)),
+            ("UPDATE", "{}", remove_other.as_str(), Some(0)),
+            ("MERGE", "{}", remove_other.as_str(), Some(7)),
+            ("RESTORE", "{}", "", Some(7)),
             ("RESTORE", "{}", remove, Some(7)),
         ] {
             let info = format!(r#"{{"timestamp":7,"operation":"{operation}","operationMetrics":{metrics}}}"#);
             let commit = format!("{{\"commitInfo\":{info}}}\n{rest}");
             let actions = get_actions(1, &commit.into()).expect("a commit");
-            let expected = last_restore_ms.map(|last_restore_ms| Updates { first_ms: 7, last_ms: 7, last_restore_ms });
+            let expected = last_undo_ms.map(|last_undo_ms| Updates { first_ms: 7, last_ms: 7, last_undo_ms });
             assert_eq!(update_of(&actions, &mut 9), expected, "{operation} {metrics} {rest}");
         }
     }

@@ -54,7 +54,7 @@ impl History {
         if let Some(version) = &version
             && let Some(updates) = version.unaccepted_updates().await?
         {
-            updates.check_not_restored(&group.name)?;
+            updates.check_nothing_undone(&group.name)?;
             spec.updates = spec.only_written_by_cut_off.then(|| (group.name.clone(), updates));
         }
         Ok(Self { group, table, version, spec, identifier })

@@ -272,12 +272,29 @@ async fn a_restore_must_keep_the_moments_of_imports_and_be_accepted_if_it_remove
     fixture.compact_by_delta("customers").await;
     let compacted = fixture.table("customers").await.version();
     fixture.append("customers", vec![Event { stamp: now(), ..customer("a", "3", MARCH) }]).await;
+    // The put is then in a file that Granary did not write.
+    fixture.update_by_delta("age", "age").await;
     fixture.restore_by_delta(compacted).await;
     fixture.scan().await;
-    assert!(refusal_of_join(&mut fixture).await.contains("may lack acknowledged puts"));
+    assert!(refusal_of_join(&mut fixture).await.contains("may have undone acknowledged writes"));
     accept_updates(&mut fixture).await;
     assert_eq!(as_of(&mut fixture, "a", &april, false).await, ["1"]);
     assert_eq!(write_times(&mut fixture).await, before);
+}
+
+#[tokio::test]
+async fn a_retention_that_a_restore_brings_back_must_remove_nothing_until_it_is_accepted() {
+    let mut fixture = Fixture::new().await;
+    fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
+    fixture.set_property_by_delta("granary.retentionSeconds", "86400").await;
+    let with_retention = fixture.table("customers").await.version();
+    fixture.set_property_by_delta("granary.retentionSeconds", "0").await;
+    fixture.update_by_delta("age", "age + 1").await;
+    fixture.restore_by_delta(with_retention).await;
+    let refusal = fixture.table("customers").await.apply_retention().await.expect_err("a lifted retention");
+    assert!(refusal.to_string().contains("may have undone acknowledged writes"), "{refusal}");
+    accept_updates(&mut fixture).await;
+    assert_eq!(fixture.table("customers").await.apply_retention().await.expect("an accepted retention"), 1);
 }
 
 #[tokio::test]
@@ -368,6 +385,8 @@ async fn rows_that_another_writer_inserts_during_a_rewrite_must_not_count_as_imp
     fixture.import("customers", "second.parquet", &[imported("b", 3, MARCH)]).await;
     let before = write_times(&mut fixture).await;
     fixture.replace_by_delta("id < 'c'", &[imported("a", 9, MARCH), imported("b", 4, MARCH)]).await;
+    assert!(refusal_of_join(&mut fixture).await.contains("may have undone acknowledged writes"));
+    accept_updates(&mut fixture).await;
     assert!(refusal_of_join(&mut fixture).await.contains("wait for the next scan"));
     fixture.scan().await;
     assert_eq!(latest(&mut fixture).await, [["a", "9"], ["b", "4"], ["c", "2"]]);
