@@ -8,9 +8,6 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::internal::shard_client::ShardClient;
 use granary_transport::Channel;
 
-/// Enough for the requests that are ready on the same thread to join a batch.
-const YIELDS_BEFORE_SEND: u32 = 3;
-
 /// The node's service for reads and writes, over the stream that small calls share.
 pub(crate) fn shard_service(channel: &Channel) -> ShardClient<Channel> {
     let client = ShardClient::new(channel.multiplexed());

@@ -62,7 +62,7 @@ pub use write::{DeleteCommand, PutCommand, WriteAck};
 
 use admission::Admission;
 use batching::read_batcher::ReadBatcher;
-use batching::write_batcher::{NodeWriteLimits, WriteBatcher};
+use batching::write_batcher::{WriteBatcher, WriteRounds};
 use destination::Destination;
 use leader_check::PiggybackedLeaderCheck;
 use metrics::Metrics;
@@ -114,7 +114,7 @@ impl Router {
             leader_check: PiggybackedLeaderCheck::default(),
             metrics,
             admission: Admission::new(settings.requests_in_flight_max),
-            node_write_limits: NodeWriteLimits::default(),
+            write_rounds: WriteRounds::default(),
             catalog_sync: CatalogSync::new(&runtime, catalog.clone()),
             runtime,
             catalog,
@@ -178,7 +178,7 @@ pub(crate) struct Context {
     pub(crate) leader_check: PiggybackedLeaderCheck,
     pub(crate) metrics: Metrics,
     admission: Admission,
-    node_write_limits: NodeWriteLimits,
+    write_rounds: WriteRounds,
 }
 
 impl Context {

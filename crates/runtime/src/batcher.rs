@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use crate::{Runtime, TaskKind};
+use crate::rounds::RoundPermit;
+use crate::{Rounds, Runtime, TaskKind};
 
 /// The bounds of a batcher.
 #[derive(Debug, Clone, Copy)]
@@ -48,8 +48,8 @@ pub struct QueueFull;
 /// Sends a batch, and gives each item its response.
 type SendBatch<T> = Box<dyn Fn(Vec<T>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Returns the semaphore of which the next request needs a permit, if any.
-type SharedLimit = Box<dyn Fn() -> Option<Arc<Semaphore>> + Send + Sync>;
+/// Returns the rounds that the next request takes part in, if any.
+type FindRounds = Box<dyn Fn() -> Option<Arc<Rounds>> + Send + Sync>;
 
 /// Sends items in batches. Cheap to clone.
 pub struct Batcher<T>(Arc<Shared<T>>);
@@ -60,7 +60,7 @@ struct Shared<T> {
     /// The name of these tasks.
     task: &'static str,
     limits: BatchLimits,
-    shared_limit: SharedLimit,
+    rounds: FindRounds,
     send: SendBatch<T>,
     queue: Mutex<Queue<T>>,
 }
@@ -72,6 +72,8 @@ struct Queue<T> {
     requests_in_flight: usize,
     /// The sum of the counts of the items in those requests.
     count_in_flight: usize,
+    /// How long the newest completed request of a round took.
+    request_time: Duration,
 }
 
 struct Queued<T> {
@@ -107,27 +109,26 @@ impl<T: Send + 'static> Batcher<T> {
         limits: BatchLimits,
         send: impl Fn(Vec<T>) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> Self {
-        Self::with_shared_limit(runtime, task, limits, || None, send)
+        Self::in_rounds(runtime, task, limits, || None, send)
     }
 
-    /// Like [`Self::new`], for batchers that limit their requests together: each request holds a permit of the
-    /// semaphore that `shared_limit` returns. Items that arrive while it waits for the permit join its batch.
-    pub fn with_shared_limit(
+    /// Like [`Self::new`], for batchers that send together: each request takes part in the [`Rounds`] that `rounds`
+    /// returns. Items that arrive while the request waits for its round join its batch.
+    pub fn in_rounds(
         runtime: Runtime,
         task: &'static str,
         limits: BatchLimits,
-        shared_limit: impl Fn() -> Option<Arc<Semaphore>> + Send + Sync + 'static,
+        rounds: impl Fn() -> Option<Arc<Rounds>> + Send + Sync + 'static,
         send: impl Fn(Vec<T>) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> Self {
-        let queue = Mutex::new(Queue { items: VecDeque::new(), count: 0, requests_in_flight: 0, count_in_flight: 0 });
-        Self(Arc::new(Shared {
-            runtime,
-            task,
-            limits,
-            shared_limit: Box::new(shared_limit),
-            send: Box::new(send),
-            queue,
-        }))
+        let queue = Mutex::new(Queue {
+            items: VecDeque::new(),
+            count: 0,
+            requests_in_flight: 0,
+            count_in_flight: 0,
+            request_time: Duration::ZERO,
+        });
+        Self(Arc::new(Shared { runtime, task, limits, rounds: Box::new(rounds), send: Box::new(send), queue }))
     }
 
     /// Queues an item for the next request, which is sent at once unless enough requests are in flight.
@@ -156,12 +157,10 @@ impl<T: Send + 'static> Batcher<T> {
             }
             queue.requests_in_flight += 1;
         }
-        let mut slot = InFlightSlot { batcher: self.clone(), count: 0 };
+        let mut slot = InFlightSlot { batcher: self.clone(), count: 0, permit: None };
         self.0.runtime.spawn(TaskKind::Request, self.0.task, async move {
             let shared = Arc::clone(&slot.batcher.0);
-            loop {
-                let _permit = slot.shared_permit().await;
-                let Some(batch) = slot.take_batch().await else { break };
+            while let Some(batch) = slot.next_batch().await {
                 let mut sending = (shared.send)(batch);
                 let Some(stall_timeout) = shared.limits.stall_timeout else {
                     sending.await;
@@ -182,19 +181,32 @@ struct InFlightSlot<T: Send + 'static> {
     batcher: Batcher<T>,
     /// The sum of the counts of the items in the current request.
     count: usize,
+    permit: Option<RoundPermit>,
 }
 
 impl<T: Send + 'static> InFlightSlot<T> {
-    async fn shared_permit(&self) -> Option<OwnedSemaphorePermit> {
-        (self.batcher.0.shared_limit)()?.acquire_owned().await.ok()
-    }
-
-    /// Takes the next batch from the queue. The previous one has its responses.
-    async fn take_batch(&mut self) -> Option<Vec<T>> {
-        let limits = &self.batcher.0.limits;
-        for _ in 0..limits.yields_before_send {
+    /// Waits until the next request may be sent, and returns its batch. The previous request has its responses.
+    async fn next_batch(&mut self) -> Option<Vec<T>> {
+        let shared = &self.batcher.0;
+        if let Some(permit) = self.permit.take() {
+            shared.queue.lock().request_time = permit.elapsed();
+        }
+        if let Some(rounds) = (shared.rounds)() {
+            let previous = shared.queue.lock().request_time;
+            self.permit = Some(rounds.join(previous).await);
+        }
+        for _ in 0..shared.limits.yields_before_send {
             yield_now().await;
         }
+        let batch = self.take_batch()?;
+        if let Some(permit) = &mut self.permit {
+            permit.record_writes(self.count);
+        }
+        Some(batch)
+    }
+
+    fn take_batch(&mut self) -> Option<Vec<T>> {
+        let limits = &self.batcher.0.limits;
         let mut queue = self.batcher.0.queue.lock();
         queue.count_in_flight -= std::mem::take(&mut self.count);
         if !queue.may_send() {
@@ -296,11 +308,11 @@ mod tests {
     #[tokio::test]
     async fn a_batch_grows_while_another_batcher_has_the_shared_permit() {
         let (sender, mut batches) = mpsc::unbounded_channel();
-        let (limit, responses) = (Arc::new(Semaphore::new(1)), Arc::new(Semaphore::new(0)));
+        let (limit, responses) = (Arc::new(Rounds::new(1)), Arc::new(Semaphore::new(0)));
         let [first, second] = [(); 2].map(|()| {
             let (sender, limit, responses) = (sender.clone(), Arc::clone(&limit), Arc::clone(&responses));
             let limit = move || Some(Arc::clone(&limit));
-            Batcher::with_shared_limit(Runtime::system(), "test-batcher", LIMITS, limit, move |batch| {
+            Batcher::in_rounds(Runtime::system(), "test-batcher", LIMITS, limit, move |batch| {
                 sender.send(batch).expect("the test is running");
                 let responses = Arc::clone(&responses);
                 Box::pin(async move { responses.acquire().await.expect("open").forget() })

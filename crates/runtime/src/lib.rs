@@ -10,6 +10,7 @@ mod backoff;
 mod batcher;
 mod deferred_wakes;
 mod memory;
+mod rounds;
 
 use std::any::Any;
 use std::fmt;
@@ -32,6 +33,7 @@ pub use backoff::Backoff;
 pub use batcher::{BatchLimits, Batcher, QueueFull};
 pub use deferred_wakes::{wake_deferred, with_deferred_wakes};
 pub use memory::{MemoryPressure, MemoryUse};
+pub use rounds::Rounds;
 
 /// Wall-clock time.
 pub trait Clock: Send + Sync + fmt::Debug {

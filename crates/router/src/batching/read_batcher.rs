@@ -21,7 +21,6 @@ use granary_transport::{Channel, methods};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use tokio::sync::oneshot;
 
-use crate::batching::YIELDS_BEFORE_SEND;
 use crate::batching::merged_reads::{AppliedRow, KeysToRead, MergedReads};
 use crate::destination::Destination;
 use crate::leader_check::{LeaderStatus, LogicalTime, VOTES_TIMEOUT};
@@ -29,6 +28,8 @@ use crate::{Consistency, Context, Router};
 
 /// Longer than nearly all reads take. The next request does not wait longer for one whose node does not respond.
 const STALL_TIMEOUT: Duration = Duration::from_millis(5);
+/// Enough for the reads that are ready on the same thread to join a batch.
+const YIELDS_BEFORE_SEND: u32 = 3;
 
 /// A row for each key. `None` for the keys of a shard that must be read from [`Destination::Shard`].
 pub(crate) type ReadResult = Result<Vec<Option<AppliedRow>>, ShardCallError>;

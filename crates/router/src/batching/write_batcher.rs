@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use granary_proto::internal::shard_write_response::Result as Response;
 use granary_proto::internal::{ShardWriteRequest, ShardWritten, Write, WriteOutcome};
-use granary_runtime::{BatchLimits, Batcher, QueueFull};
+use granary_runtime::{BatchLimits, Batcher, QueueFull, Rounds};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, ShardCallError, ShardResponse, not_leader};
 use granary_transport::methods;
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
@@ -13,7 +13,6 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::batching::YIELDS_BEFORE_SEND;
 use crate::{Context, WriteClass};
 
 /// The outcomes of writes that the shard has applied, or refused when it applied their log entry.
@@ -29,7 +28,7 @@ pub(crate) struct AppliedWrites {
 
 /// With this many shards, the nodes have enough to do while one request is in flight. A second one to the same shard
 /// would only halve the size of its Raft entries.
-const MANY_SHARDS: usize = 16;
+const MANY_SHARDS: usize = 6;
 /// More shards than this share the bytes of as many queues, but each keeps a part that the second number gives.
 const FULL_QUEUES: usize = 4;
 const QUEUE_DIVISOR_MAX: usize = 32;
@@ -92,14 +91,14 @@ impl WriteBatcher {
             max_items: settings.batch_writes_max,
             max_weight: settings.batch_bytes_max,
             stall_timeout: None,
-            yields_before_send: YIELDS_BEFORE_SEND,
+            yields_before_send: 0,
         };
         let bytes_max = settings.queued_bytes_max / shards.div_ceil(FULL_QUEUES).min(QUEUE_DIVISOR_MAX);
         let bytes = Arc::new(Semaphore::new(bytes_max));
-        let (sender, limiter) = (Arc::clone(context), Arc::clone(context));
-        let node_limit = move || node_limit(&limiter, shard, class);
+        let (sender, finder) = (Arc::clone(context), Arc::clone(context));
+        let rounds = move || rounds_of_leader(&finder, shard, class);
         let runtime = context.runtime.background();
-        let batcher = Batcher::with_shared_limit(runtime, "router-write", limits, node_limit, move |batch| {
+        let batcher = Batcher::in_rounds(runtime, "router-write", limits, rounds, move |batch| {
             Box::pin(send_writes(Arc::clone(&sender), shard, batch))
         });
         Self { context: Arc::clone(context), batcher, bytes, bytes_max }
@@ -134,16 +133,16 @@ impl WriteBatcher {
     }
 }
 
-/// The permits for write requests to each node.
+/// The rounds of write requests to each node. Each class has its own, so that a single put does not wait for a stream.
 #[derive(Default)]
-pub(crate) struct NodeWriteLimits(Mutex<HashMap<(NodeId, WriteClass), Arc<Semaphore>>>);
+pub(crate) struct WriteRounds(Mutex<HashMap<(NodeId, WriteClass), Arc<Rounds>>>);
 
-/// The permits of the node that probably leads the shard.
-fn node_limit(context: &Context, shard: ShardId, class: WriteClass) -> Option<Arc<Semaphore>> {
+/// The rounds of the node that probably leads the shard.
+fn rounds_of_leader(context: &Context, shard: ShardId, class: WriteClass) -> Option<Arc<Rounds>> {
     let preferred = || Some(context.view().shard(shard)?.replicas.first()?.node);
     let node = context.replicas.leaders().get(shard).or_else(preferred)?;
-    let new = || Arc::new(Semaphore::new(REQUESTS_PER_NODE_MAX));
-    Some(Arc::clone(context.node_write_limits.0.lock().entry((node, class)).or_insert_with(new)))
+    let new = || Arc::new(Rounds::new(REQUESTS_PER_NODE_MAX));
+    Some(Arc::clone(context.write_rounds.0.lock().entry((node, class)).or_insert_with(new)))
 }
 
 /// Sends a batch to the shard in one request, and gives each caller the outcomes of its writes.
