@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use granary_proto::internal::LeaderVote;
 use granary_runtime::Runtime;
-use granary_types::{NodeId, ReplicaId};
+use granary_types::{NodeId, ReplicaId, ShardId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::type_config::alias::WatchReceiverOf;
@@ -31,6 +31,7 @@ use crate::election::leadership::{Leadership, LeadershipWatcher};
 use crate::log::gc::LogPurger;
 use crate::log::{LogStore, SharedLog};
 use crate::network::client::Network;
+use crate::network::commit_updates::FollowerReads;
 use crate::network::peers::PeerPool;
 use crate::propose::{self, AcknowledgedIndex, AppliedProposal, PendingProposal, ProposalBudget};
 use crate::reads::ReadQueue;
@@ -127,6 +128,7 @@ struct Inner {
     applied: watch::Receiver<u64>,
     leadership: watch::Receiver<Leadership>,
     reads: ReadQueue,
+    follower_reads: FollowerReads,
     leader_verifier: Arc<LeaderVerifier>,
     proposal_budget: ProposalBudget,
     acknowledged: AcknowledgedIndex,
@@ -208,6 +210,7 @@ impl Group {
                 proposal_budget: ProposalBudget::new(settings.proposals_bytes_max),
                 metrics: raft.metrics(),
                 contacts: Mutex::default(),
+                follower_reads: FollowerReads::default(),
                 last_wake: tokio::sync::Mutex::default(),
                 sync_waiting_since: Mutex::default(),
                 snapshot_receive_slot: Semaphore::new(1),
@@ -367,6 +370,17 @@ impl Group {
             Ok(Err(_)) => Err(WaitError::Stopped),
             Err(_) => Err(WaitError::Timeout),
         }
+    }
+
+    /// Records a read that any replica may serve. For the next minute, the leader tells this replica of each commit within a
+    /// millisecond. Otherwise a busy leader waits up to 50 ms for an entry to send the committed index with.
+    pub fn record_follower_read(&self) {
+        self.inner.follower_reads.record(self.inner.runtime.instant());
+    }
+
+    /// Every node watches its replica of the meta group all the time.
+    pub(crate) fn serves_reads(&self) -> bool {
+        self.inner.spec.group == ShardId::META || self.inner.follower_reads.are_recent(self.inner.runtime.instant())
     }
 
     /// The index of the last entry applied here; 0 before the first.

@@ -242,6 +242,9 @@ impl Replica {
         request: &internal::ShardReadRequest,
         ask_leader: impl AsyncFnOnce(NodeId) -> Result<u64, ReplicaError>,
     ) -> Result<u64, ReplicaError> {
+        if request.level() != internal::ReadLevel::Linearizable {
+            self.group.record_follower_read();
+        }
         match request.level() {
             internal::ReadLevel::Linearizable => self.group.read_index().await.map_err(read_error),
             internal::ReadLevel::Session => Ok(request.min_applied_index),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::{Stream, StreamExt, TryFutureExt, stream};
+use futures::{Stream, TryFutureExt};
 use granary_proto::convert::cluster_to_wire;
 use granary_proto::internal as wire;
 use granary_proto::internal::consensus_client::ConsensusClient;
@@ -22,12 +22,14 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use prost::Message;
 use tonic::{Code, Response, Status};
 
 use crate::Settings;
 use crate::capacity::Capacities;
 use crate::codec::{Malformed, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire};
+use crate::network::commit_updates::{CommitDelay, coalesce_commit_updates};
 use crate::network::peers::{PeerPool, consensus_client};
 use crate::rollback_protection::log_progress::PeerProgress;
 use crate::snapshot::SnapshotFile;
@@ -35,9 +37,6 @@ use crate::snapshot::transfer;
 use crate::spec::GroupSpec;
 use crate::stats::Stats;
 use crate::type_config::{Peer, TypeConfig, Vote};
-
-/// How long an update of the committed index waits for further entries to be sent with.
-const COMMIT_UPDATE_DELAY: Duration = Duration::from_millis(1);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 type RpcError = RPCError<TypeConfig>;
@@ -114,6 +113,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             stats: Arc::clone(&self.stats),
             append_timeout: self.append_timeout,
             committed_sent: Arc::clone(&self.committed_sent),
+            commit_delay: Arc::default(),
         }
     }
 }
@@ -131,6 +131,7 @@ pub(crate) struct PeerClient {
     stats: Arc<Stats>,
     append_timeout: Duration,
     committed_sent: Arc<AtomicU64>,
+    commit_delay: Arc<Mutex<CommitDelay>>,
 }
 
 impl PeerClient {
@@ -259,7 +260,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             committed: request.leader_commit.as_ref().map(log_id_to_wire),
             entries: request.entries.into_iter().map(entry_to_wire).collect(),
         };
+        let sent = self.runtime.instant();
         let response = self.call(&methods::APPEND_ENTRIES, &message, timeout).await?;
+        if !heartbeat {
+            self.commit_delay.lock().record_append(sent, self.runtime.instant(), response.serves_reads);
+        }
         self.record_progress(response.progress.as_ref())?;
         self.capacities.record(self.header.to_replica, response.capacity_bytes);
         append_response_from_wire(response).map_err(malformed)
@@ -273,7 +278,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
-        stream_append_sequential(self, coalesce_commit_updates(self.runtime.clone(), input), option)
+        let requests = coalesce_commit_updates(self.runtime.clone(), Arc::clone(&self.commit_delay), input);
+        stream_append_sequential(self, requests, option)
     }
 
     async fn vote(
@@ -336,25 +342,6 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             self.with_timeout(RPCTypes::TransferLeader, option.soft_ttl(), client.transfer_leader(message)).await?;
         transfer_response_from_wire(response).map_err(malformed)
     }
-}
-
-/// Drops requests that only update the committed index if another request, which updates it too, follows soon. Under
-/// load that saves half of the requests.
-fn coalesce_commit_updates(
-    runtime: Runtime,
-    input: impl Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
-) -> BoxStream<'static, AppendRequest> {
-    Box::pin(stream::unfold((runtime, input.fuse()), async |(runtime, mut input)| {
-        let mut request = input.next().await?;
-        let sent_at = runtime.instant() + COMMIT_UPDATE_DELAY;
-        while request.entries.is_empty() && runtime.instant() < sent_at {
-            match tokio::time::timeout_at(sent_at, input.next()).await {
-                Ok(Some(next)) => request = next,
-                Ok(None) | Err(_) => break,
-            }
-        }
-        Some((request, (runtime, input)))
-    }))
 }
 
 fn malformed(error: Malformed) -> RpcError {

@@ -87,8 +87,8 @@ impl ConsensusService {
         };
         let response = group.raft().append_entries(request).await.map_err(stopped)?;
         let progress = Some(group.peer_progress().own_progress());
-        let capacity_bytes = group.capacities().own();
-        Ok(wire::RaftAppendResponse { progress, capacity_bytes, ..append_response_to_wire(&response) })
+        let (capacity_bytes, serves_reads) = (group.capacities().own(), group.serves_reads());
+        Ok(wire::RaftAppendResponse { progress, capacity_bytes, serves_reads, ..append_response_to_wire(&response) })
     }
 
     fn verify(&self, request: wire::VerifyLeaderRequest) -> Result<wire::VerifyLeaderResponse, Status> {
