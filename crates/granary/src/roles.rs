@@ -12,6 +12,7 @@
 mod advertise;
 mod console;
 mod controller;
+mod corked;
 pub(crate) mod dev;
 mod http;
 mod offline;

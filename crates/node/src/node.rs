@@ -359,6 +359,7 @@ fn serve(runtime: &Runtime, port: Port, routes: Routes) -> JoinHandle<()> {
             |mut listener: Listener| async move { Some((Ok::<_, Infallible>(listener.accept().await), listener)) };
         let incoming = futures::stream::unfold(listener, accept);
         let served = tonic::transport::Server::builder()
+            .max_frame_size(granary_transport::FRAME_BYTES_MAX)
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
             .serve_with_incoming_shutdown(Authorized { access, service: routes.prepare() }, incoming, async move {
                 shutdown.shutdown_begun().await;

@@ -49,6 +49,8 @@ const CHANNELS_MAX: usize = 1_024;
 /// A request with megabytes of entries should not wait for window updates; a snapshot should.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// The largest frame of HTTP/2 that a port or channel accepts. Each frame takes a system call, and the default is 16 KiB.
+pub const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// The prefix of a gRPC message: the compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 /// Messages above this length are not copied into a batch. The initial buffer of a tonic client has room for twice as
@@ -114,6 +116,7 @@ impl Connector for Credentials {
                 .keep_alive_while_idle(true)
                 .initial_stream_window_size(STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+                .max_frame_size(FRAME_BYTES_MAX)
         };
         let single = self.channel(address, configure)?;
         let multiplexed = Arc::new(MultiplexedClient::new(self.channel(address, configure)?, single.clone()));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{Extensions, StatusCode};
+use axum::http::{Extensions, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures::future::BoxFuture;
@@ -21,7 +21,7 @@ use granary_node::Node;
 use granary_proto::DESCRIPTORS;
 use granary_runtime::{Runtime, TaskKind};
 use granary_tls::{PeerIdentity, Stream};
-use granary_transport::Credentials;
+use granary_transport::{Credentials, FRAME_BYTES_MAX};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
@@ -32,6 +32,7 @@ use tonic::service::Routes;
 use tonic::transport::server::Connected;
 use tonic_health::server::HealthReporter;
 
+use super::corked::Corked;
 use super::security::Port;
 use crate::client::Options;
 use crate::cluster::ClusterState;
@@ -44,6 +45,10 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection may stay open without any request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The requests in flight on one connection. Beyond hyper's default of 200, a client's puts would wait for a whole commit
+/// before they are even sent. The router has its own limit for all connections together.
+const STREAMS_MAX: u32 = 1_024;
 
 /// Serves until shutdown, and completes the requests in progress.
 pub(crate) fn serve<S>(runtime: &Runtime, port: Port, service: S) -> JoinHandle<()>
@@ -81,14 +86,18 @@ async fn serve_connection(runtime: Runtime, stream: Stream, handler: Handler) {
         }
         _ => Duration::MAX,
     };
-    let is_used = Arc::new(AtomicBool::new(false));
-    let used = Arc::clone(&is_used);
+    let (is_used, socket) = (Arc::new(AtomicBool::new(false)), Corked::new(ExplainOversized::new(stream)));
+    let (used, corked) = (Arc::clone(&is_used), socket.clone());
     let service = hyper::service::service_fn(move |request: Request<Incoming>| {
         used.store(true, Ordering::Relaxed);
+        if request.version() == Version::HTTP_2 {
+            corked.cork();
+        }
         handler(request.map(Body::new))
     });
-    let builder = auto::Builder::new(TokioExecutor::new());
-    let mut connection = Box::pin(builder.serve_connection(TokioIo::new(ExplainOversized::new(stream)), service));
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http2().max_concurrent_streams(STREAMS_MAX).max_frame_size(FRAME_BYTES_MAX);
+    let mut connection = Box::pin(builder.serve_connection(TokioIo::new(socket.clone()), service));
     let end = async {
         let first = lifetime.min(FIRST_REQUEST_TIMEOUT);
         if !runtime.sleep_or_shutdown(first).await && is_used.load(Ordering::Relaxed) {
@@ -96,10 +105,10 @@ async fn serve_connection(runtime: Runtime, stream: Stream, handler: Handler) {
         }
     };
     tokio::select! {
-        _ = connection.as_mut() => return,
+        () = socket.drive(connection.as_mut()) => return,
         () = end => connection.as_mut().graceful_shutdown(),
     }
-    if tokio::time::timeout(FINISH_TIMEOUT, connection).await.is_err() && runtime.is_shutting_down() {
+    if tokio::time::timeout(FINISH_TIMEOUT, socket.drive(connection)).await.is_err() && runtime.is_shutting_down() {
         tracing::warn!("closing connections that clients still keep busy");
     }
 }
