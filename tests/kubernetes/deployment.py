@@ -21,7 +21,7 @@ HERE = pathlib.Path(__file__).parent
 NODES = "statefulset/granary-node"
 BY_TIME = "--sort-by=.lastTimestamp"
 COMPONENT = "app.kubernetes.io/component"
-SHARDS = int(os.environ.get("GRANARY_SHARDS", 64))
+SHARDS = int(os.environ.get("GRANARY_SHARDS", 12))
 # The feature group that `Load` writes to.
 GROUP = "counters"
 FEATURES = {"id": "String", "value": "Integral", "event_time": "Fractional"}

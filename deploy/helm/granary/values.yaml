@@ -14,8 +14,8 @@ image:
 
 # Neither can be changed after the installation.
 cluster:
-  # 64 suit 3 to about 20 nodes.
-  shards: 64
+  # 12 suit 3 to 12 nodes. For a cluster that will be larger, see docs/operations/cluster.md.
+  shards: 12
   # Replicas of each shard: 3, 5 or 7.
   replicas: 3
 

@@ -76,8 +76,8 @@ keys! {
             "Addresses (host:port) of the nodes that form a new cluster. All processes need the same list in the \
              same order, and use it to find the cluster.",
         shards: Option<u32> = None =>
-            "Number of shards of a new cluster, 1 to 1024. It cannot be changed later. Defaults to 64, which suits 3 \
-             to about 20 nodes, and to 3 under `granary dev`.",
+            "Number of shards of a new cluster, 1 to 1024. It cannot be changed later. Defaults to 12, which suits 3 \
+             to 12 nodes, and to 3 under `granary dev`.",
         replicas: u32 = 3 =>
             "Replicas of each shard: 1, 3, 5 or 7. If there are fewer seeds, each shard has one replica for each \
              seed.",

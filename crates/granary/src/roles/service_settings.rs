@@ -187,8 +187,8 @@ impl<'a> ServiceSettings<'a> {
 
 /// More would only make the files of an optimization larger than they should be.
 const OPTIMIZE_BYTES_MAX: usize = 1 << 30;
-/// Enough for 3 to about 20 nodes.
-const DEFAULT_SHARDS: u32 = 64;
+/// Leaders are spread evenly over 3, 4, 6 or 12 nodes. More shards make a small cluster write more slowly (ADR 39).
+const DEFAULT_SHARDS: u32 = 12;
 
 /// On a machine without a memory limit, a node keeps about 2.5 million ids of recent writes, also under `granary dev`.
 const WRITE_IDS_WITHOUT_LIMIT: u64 = 96 << 20;
