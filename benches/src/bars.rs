@@ -35,8 +35,14 @@ const RECORDS_PER_SYNC: f64 = 100_000.0 / 4_546.0;
 /// The ratio that counts as unchanged performance when a cluster grows.
 const FLAT: f64 = 0.9;
 
-/// All bars.
+/// All bars. The first six are the least that the default cluster should do; the others are goals.
 pub(crate) const BARS: &[Bar] = &[
+    bar("default cluster: put / etcd put", rows::PUT, rows::ETCD_PUT, 1.3),
+    bar("default cluster: get / etcd get", rows::GET, rows::ETCD_GET, 1.8),
+    bar("default cluster: get 100 x 50 / Redis HGETALL by 100", rows::GET_100, rows::REDIS_ALL, 2.5),
+    bar("separate processes: put / etcd put", rows::PROCESSES_PUT, rows::ETCD_PUT, 1.3),
+    bar("separate processes: get / etcd get", rows::PROCESSES_GET, rows::ETCD_GET, 1.8),
+    bar("separate processes: get 100 x 50 / Redis HGETALL by 100", rows::PROCESSES_GET_100, rows::REDIS_ALL, 2.5),
     bar("get 1 x 50 through the router / gRPC echo", rows::GET, rows::ECHO, 0.6),
     bar("get 1 x 50 through the router / gRPC echo through a relay", rows::GET, rows::RELAY, 1.0),
     bar("get 1 x 50 by column through the router / gRPC echo", rows::GET_COLUMNS, rows::ECHO, 0.6),
@@ -93,9 +99,15 @@ pub(crate) const BARS: &[Bar] = &[
     ),
     bar("get from --large: all records / a thousand", rows::GET_UNIFORM, rows::GET_CACHED, 0.5),
     latency("p50 of gets: few records / --large", rows::LARGE_READS, rows::SMALL_READS, Metric::P50, FLAT),
-    bar("get 100 x 50: twelve shards / three", rows::GET_12_SHARDS, rows::GET_3_SHARDS, FLAT),
-    bar("put 100: twelve shards / three", rows::PUT_12_SHARDS, rows::PUT_3_SHARDS, FLAT),
-    bar("put 100: twelve shards with four times the calls / three", rows::PUT_MORE_12_SHARDS, rows::PUT_3_SHARDS, FLAT),
+    bar("get 100 x 50: default shards / three", rows::GET_DEFAULT_SHARDS, rows::GET_3_SHARDS, FLAT),
+    bar("put 100: default shards / three", rows::PUT_DEFAULT_SHARDS, rows::PUT_3_SHARDS, FLAT),
+    bar(
+        "put 100: default shards with four times the calls / three",
+        rows::PUT_MORE_DEFAULT_SHARDS,
+        rows::PUT_3_SHARDS,
+        FLAT,
+    ),
+    bar("put 100: 64 shards / three", rows::PUT_64_SHARDS, rows::PUT_3_SHARDS, 0.6),
 ];
 
 #[cfg(test)]

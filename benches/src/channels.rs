@@ -3,7 +3,7 @@
 use futures::future::try_join_all;
 use tonic::transport::{Channel, Endpoint};
 
-/// Connections to one address.
+/// Connections to one server, or to several that serve the same.
 #[derive(Debug, Clone)]
 pub(crate) struct Channels(Vec<Channel>);
 
@@ -12,6 +12,13 @@ impl Channels {
     pub(crate) async fn connect(url: String, count: u16) -> anyhow::Result<Self> {
         let endpoint = Endpoint::from_shared(url)?.tcp_nodelay(true);
         Ok(Self(try_join_all((0..count).map(|_| endpoint.connect())).await?))
+    }
+
+    /// Opens `count` connections to each of the addresses, which are `host:port`.
+    pub(crate) async fn connect_all(addresses: &[String], count: u16) -> anyhow::Result<Self> {
+        let each =
+            try_join_all(addresses.iter().map(|address| Self::connect(format!("http://{address}"), count))).await?;
+        Ok(Self(each.into_iter().flat_map(|channels| channels.0).collect()))
     }
 
     /// The first connection.

@@ -12,13 +12,13 @@ use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::v1::query_client::QueryClient;
 use granary_proto::v1::{self, ConsistencyLevel};
 use prost::Message;
-use tokio::process::Command;
 use tokio::sync::OnceCell;
 use tonic::transport::Channel;
 
 use crate::channels::Channels;
 use crate::closed_loop::{Measurement, ResponseGaps, measure_calls};
 use crate::data;
+use crate::deployment::{Deployment, Launcher, default_shards};
 use crate::direct_client;
 use crate::http::{self, RestCall};
 use crate::open_loop;
@@ -26,8 +26,10 @@ use crate::options::{Load, SystemOptions};
 use crate::process::Process;
 use crate::requests::{Client, Puts, batch_get_record, check, get_features, get_record, write, write_columns};
 
-/// The write load of [`Op::Scheduled`], as a share of the cluster's capacity.
+/// The write load of [`Writes::Batches`], as a share of the cluster's capacity.
 const CAPACITY_SHARE: f64 = 0.2;
+/// The write load of [`Writes::Puts`].
+const PUTS_PER_SECOND: f64 = 2_000.0;
 const LOADERS: u64 = 4;
 const LOAD_BATCH: u64 = 500;
 /// The time in which the offline store must make some progress.
@@ -45,12 +47,14 @@ pub(crate) struct Sizes {
 /// The clusters that rows use, some of which are compared with each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cluster {
-    /// The cluster that is compared with limits and peers.
+    /// The cluster that is compared with limits and peers: the chart's number of shards, in one process.
     Main,
-    /// The same configuration again, for comparison with the following clusters.
+    /// The same with a process for each role, and two routers.
+    Processes,
+    /// Like `Main`, for comparison with the following clusters.
     Second,
-    /// A cluster with twelve shards instead of three.
-    TwelveShards,
+    /// A cluster with another number of shards.
+    Shards(u32),
     /// A cluster that takes a snapshot about every second while it is written to.
     FrequentSnapshots,
     /// A cluster with as many records as `--large` specifies.
@@ -58,26 +62,40 @@ pub(crate) enum Cluster {
 }
 
 impl Cluster {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Main, Self::Second, Self::TwelveShards, Self::FrequentSnapshots, Self::Large];
-
-    fn name(self) -> &'static str {
+    fn name(self) -> String {
         match self {
-            Self::Main => "granary",
-            Self::Second => "granary-second",
-            Self::TwelveShards => "granary-crowded",
-            Self::FrequentSnapshots => "granary-restless",
-            Self::Large => "granary-large",
+            Self::Main => "granary".to_owned(),
+            Self::Processes => "granary-processes".to_owned(),
+            Self::Second => "granary-second".to_owned(),
+            Self::Shards(count) => format!("granary-{count}-shards"),
+            Self::FrequentSnapshots => "granary-restless".to_owned(),
+            Self::Large => "granary-large".to_owned(),
         }
     }
 
-    fn settings(self) -> &'static [&'static str] {
-        match self {
-            Self::Main | Self::Second | Self::Large => &[],
-            Self::TwelveShards => &["cluster.shards=12"],
-            Self::FrequentSnapshots => &["node.snapshot_after_entries=50"],
-        }
+    /// The defaults, then the settings of the run, then the setting that distinguishes this cluster.
+    fn settings(self, options: &SystemOptions) -> Vec<String> {
+        let own = match self {
+            Self::Main | Self::Processes | Self::Second | Self::Large => None,
+            Self::Shards(count) => Some(format!("cluster.shards={count}")),
+            Self::FrequentSnapshots => Some("node.snapshot_after_entries=50".to_owned()),
+        };
+        [format!("cluster.shards={}", default_shards())]
+            .into_iter()
+            .chain(options.settings.clone())
+            .chain(own)
+            .collect()
     }
+}
+
+/// What is written while reads follow a schedule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Writes {
+    Nothing,
+    /// Single puts at a fixed rate, which is the same for every build.
+    Puts,
+    /// Batches at a fifth of the cluster's capacity. At least one snapshot must be taken meanwhile.
+    Batches,
 }
 
 /// The operation to measure.
@@ -91,11 +109,12 @@ pub(crate) enum Op {
     HotRecords {
         records: u64,
     },
-    /// `GetRecord` at a fixed rate of 500 per second, optionally while batches are written at a fifth of the cluster's
-    /// capacity.
-    Scheduled {
-        writing: bool,
-    },
+    /// `GetRecord` at a fixed rate of 1,000 per second.
+    Scheduled(Writes),
+    /// `GetRecord` by a single caller.
+    LoneGet,
+    /// `PutRecord` by a single caller.
+    LonePut,
     /// `GetFeatures`, which returns typed columns, with all features or [`data::FIVE_FEATURES`].
     Columns {
         records: u64,
@@ -140,12 +159,12 @@ pub(crate) enum Op {
     },
 }
 
-/// A running cluster: three nodes, a router, a compactor and the query service in one process.
+/// A running cluster with its clients.
 #[derive(Debug)]
 pub(crate) struct Granary {
-    process: Process,
-    address: String,
+    deployment: Deployment,
     channels: Channels,
+    query: Channel,
     keys: u64,
     puts: Puts,
     directory: PathBuf,
@@ -159,26 +178,21 @@ impl Granary {
     /// Starts `program` as `cluster` and stores all records.
     pub(crate) async fn start(options: &SystemOptions, program: &Path, cluster: Cluster) -> anyhow::Result<Self> {
         let name = cluster.name();
-        let mut command = Command::new(program);
-        command.args(["dev", "--listen", "127.0.0.1:0", "--data-dir", name]);
-        let settings = cluster.settings().iter().copied().chain(options.settings.iter().map(String::as_str));
-        command.args(settings.flat_map(|setting| ["--set", setting]));
-        let mut process = Process::start(name, &options.directory, &mut command)?;
-        if options.stop_gracefully {
-            process.stop_gracefully();
-        }
-        // The process prints its address once every shard has a leader.
-        let address = |line: &str| Some(line.split_once("http://")?.1.split_whitespace().next()?.to_owned());
-        let address = process.wait_for_line(address).await?;
-        let channels = Channels::connect(format!("http://{address}"), options.connections).await?;
+        let launcher = Launcher { options, program, name: &name, settings: cluster.settings(options) };
+        let deployment = match cluster {
+            Cluster::Processes => launcher.separate_processes().await?,
+            _ => launcher.one_process().await?,
+        };
+        let channels = Channels::connect_all(&deployment.routers, options.connections).await?;
+        let query = Channels::connect(format!("http://{}", deployment.query), 1).await?.first();
         let keys = if cluster == Cluster::Large { options.large } else { options.keys };
         let second = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
         let puts = Puts::new(keys, second);
-        let directory = options.directory.join(name);
+        let directory = options.directory.join(&name);
         let granary = Self {
-            process,
-            address,
+            deployment,
             channels,
+            query,
             keys,
             puts,
             directory,
@@ -212,7 +226,7 @@ impl Granary {
     }
 
     pub(crate) fn process_ids(&self) -> Vec<u32> {
-        vec![self.process.id()]
+        self.deployment.processes.iter().map(Process::id).collect()
     }
 
     fn client(&self) -> Client {
@@ -240,7 +254,7 @@ impl Granary {
 
     async fn wait_for_offline(&self, timeout_ms: u32) -> anyhow::Result<v1::WaitForOfflineResponse> {
         let request = v1::WaitForOfflineRequest { feature_group: String::new(), timeout_ms };
-        Ok(QueryClient::new(self.channels.first()).wait_for_offline(request).await?.into_inner())
+        Ok(QueryClient::new(self.query.clone()).wait_for_offline(request).await?.into_inner())
     }
 
     /// Returns the encoded sizes of a read or a batch write.
@@ -278,11 +292,11 @@ impl Granary {
         let Load { in_flight, duration } = load;
         let clients = self.clients(in_flight);
         match op {
-            Op::Record { .. } | Op::HotRecords { .. } => {
+            Op::Record { .. } | Op::HotRecords { .. } | Op::LoneGet => {
                 let (keys, level) = match op {
                     Op::Record { level } => (keys, level),
                     Op::HotRecords { records } => (keys.min(records), ConsistencyLevel::Linearizable),
-                    _ => unreachable!("matched above"),
+                    _ => (keys, ConsistencyLevel::Linearizable),
                 };
                 measure_calls(clients, duration, move |mut client, number| async move {
                     let response =
@@ -292,7 +306,7 @@ impl Granary {
                 })
                 .await
             }
-            Op::Scheduled { writing } => self.measure_scheduled(writing, load).await,
+            Op::Scheduled(writes) => self.measure_scheduled(writes, load).await,
             Op::Columns { records, few } => {
                 measure_calls(clients, duration, move |mut client, number| async move {
                     let request = get_features(data::scattered_keys(number, records, keys), few);
@@ -313,7 +327,7 @@ impl Granary {
                 })
                 .await
             }
-            Op::Put => self.measure_puts(None, load).await,
+            Op::Put | Op::LonePut => self.measure_puts(None, load).await,
             Op::PutColumns { records } => {
                 let puts = self.puts.clone();
                 measure_calls(clients, duration, move |mut client, _| {
@@ -334,7 +348,7 @@ impl Granary {
             Op::DirectPutColumns { records } => {
                 direct_client::measure_put_columns(self.direct().await?, self.puts.clone(), records, load).await
             }
-            Op::Json { shape, records } => http::measure(&self.address, shape, records, keys, load).await,
+            Op::Json { shape, records } => http::measure(&self.deployment.routers[0], shape, records, keys, load).await,
         }
     }
 
@@ -355,15 +369,21 @@ impl Granary {
         .await
     }
 
-    async fn measure_scheduled(&self, writing: bool, load: Load) -> anyhow::Result<Measurement> {
+    async fn measure_scheduled(&self, writes: Writes, load: Load) -> anyhow::Result<Measurement> {
         let started = SystemTime::now();
-        let records = match writing {
-            true => CAPACITY_SHARE * self.capacity.get_or_try_init(|| self.measure_capacity()).await?,
-            false => 0.0,
+        let (records, batch) = match writes {
+            Writes::Nothing => (0.0, 1),
+            Writes::Puts => (PUTS_PER_SECOND, 1),
+            Writes::Batches => {
+                (CAPACITY_SHARE * self.capacity.get_or_try_init(|| self.measure_capacity()).await?, open_loop::BATCH)
+            }
         };
-        let measurement = open_loop::measure(self.client(), self.puts.clone(), records, load).await?;
+        let measurement = open_loop::measure(self.client(), self.puts.clone(), records, batch, load).await?;
         let snapshots = open_loop::count_snapshots_since(&self.directory, started);
-        ensure!(!writing || snapshots > 0, "no snapshot was taken during the measurement: --seconds is too short");
+        ensure!(
+            writes != Writes::Batches || snapshots > 0,
+            "no snapshot was taken during the measurement: --seconds is too short"
+        );
         Ok(measurement)
     }
 

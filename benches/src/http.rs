@@ -115,6 +115,12 @@ impl RestCall {
     }
 }
 
+/// Succeeds if the readiness probe at `address` does.
+pub(crate) async fn check_ready(address: &str) -> anyhow::Result<()> {
+    let probe = JsonRequest { method: Method::GET, path: "/readyz".to_owned(), body: Bytes::new() };
+    Http::connect(address).await?.call(&probe).await.map(drop)
+}
+
 /// Measures requests to `address` for `records` of `keys` each.
 pub(crate) async fn measure(
     address: &str,

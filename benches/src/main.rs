@@ -10,6 +10,7 @@ mod bars;
 mod channels;
 mod closed_loop;
 mod data;
+mod deployment;
 mod direct_client;
 mod disk;
 mod echo;
@@ -66,6 +67,7 @@ struct Arguments {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     /// Measure only rows whose name contains one of these texts, separated by commas, such as redis or "get 1 x 50".
+    /// A $ stands for the end of the name.
     #[arg(long, default_value = "", hide_default_value = true)]
     only: String,
     /// The number of records in each system.
@@ -83,6 +85,9 @@ struct Arguments {
     /// A setting of Granary, such as node.storage_engine=fjall; can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
+    /// A setting only for the binary of --beside, such as cluster.shards=64; can be repeated.
+    #[arg(long = "beside-set", value_name = "KEY=VALUE", requires = "beside")]
+    beside_settings: Vec<String>,
     /// The number of connections of each gRPC client, which share its calls.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     connections: u16,
@@ -128,8 +133,8 @@ async fn measure_until_interrupted() -> anyhow::Result<()> {
 
 fn select_rows(only: &str, large: bool) -> Vec<&'static Row> {
     // A comma followed by a space is part of a name.
-    let named =
-        |row: &&Row| only.replace(", ", "\0").split(',').any(|text| row.name.contains(&text.replace('\0', ", ")));
+    let texts: Vec<_> = only.replace(", ", "\0").split(',').map(|text| text.replace('\0', ", ")).collect();
+    let named = |row: &&Row| texts.iter().any(|text| format!("{}$", row.name).contains(text));
     ROWS.iter().filter(named).filter(|row| large || !row.is_large()).collect()
 }
 
@@ -231,8 +236,9 @@ impl<'a> Run<'a> {
         let rows: Vec<_> = rows.iter().copied().filter(|row| row.is_of_granary()).collect();
         let directory = directory.join("beside");
         std::fs::create_dir(&directory)?;
-        let systems = Systems::start(self.system_options(&directory), &std::path::absolute(program)?, &rows).await?;
-        Ok(Some(systems))
+        let mut options = self.system_options(&directory);
+        options.settings.extend_from_slice(&self.arguments.beside_settings);
+        Ok(Some(Systems::start(options, &std::path::absolute(program)?, &rows).await?))
     }
 }
 
@@ -282,6 +288,7 @@ mod tests {
             ["granary: get 1 x 50, eventual", "redis: HGETALL", "redis: 100 HGETALL pipelined"]
         );
         assert_eq!(names("").len(), ROWS.iter().filter(|row| !row.is_large()).count());
+        assert_eq!(names("granary: put$"), ["granary: put"]);
         assert!(names("nobody").is_empty());
     }
 }

@@ -16,18 +16,20 @@ use crate::options::Load;
 use crate::requests::{Client, Puts, get_record, write};
 
 /// Reads per second: few enough for any machine that can run a cluster.
-const GETS_PER_SECOND: f64 = 500.0;
+const GETS_PER_SECOND: f64 = 1_000.0;
 /// The time before the measurement. By then checkpoints have started, because rows are moved to the tree after two
 /// seconds.
 const WARMUP: Duration = Duration::from_secs(2);
 const DEADLINE: Duration = Duration::from_secs(10);
-/// The number of records in a write.
+/// The number of records in a batch.
 pub(crate) const BATCH: u64 = 100;
 
 /// Reads are operations of class 0, writes of class 1.
 struct ScheduledCalls {
     client: Client,
     puts: Puts,
+    /// The number of records in a write.
+    batch: u64,
 }
 
 impl Target for ScheduledCalls {
@@ -40,12 +42,22 @@ impl Target for ScheduledCalls {
                 .map_err(|_| Failure("get"))
                 .and_then(|response| if response.get_ref().found { Ok(()) } else { Err(Failure("missing")) });
         }
-        write(&mut client, self.puts.next_puts(BATCH)).await.map_err(|_| Failure("write"))
+        match self.batch {
+            1 => client.put_record(self.puts.next_put()).await.map(drop).map_err(|_| Failure("put")),
+            records => write(&mut client, self.puts.next_puts(records)).await.map_err(|_| Failure("write")),
+        }
     }
 }
 
-/// Measures the latency of reads, counted from when each was due, while `records` per second are written.
-pub(crate) async fn measure(client: Client, puts: Puts, records: f64, load: Load) -> anyhow::Result<Measurement> {
+/// Measures the latency of reads, counted from when each was due, while `records` per second are written,
+/// `batch` in each call.
+pub(crate) async fn measure(
+    client: Client,
+    puts: Puts,
+    records: f64,
+    batch: u64,
+    load: Load,
+) -> anyhow::Result<Measurement> {
     let (from, until) = (WARMUP, WARMUP + load.duration);
     let class = |name: &str, per_second| Class {
         name: name.to_owned(),
@@ -55,7 +67,7 @@ pub(crate) async fn measure(client: Client, puts: Puts, records: f64, load: Load
         share: 0.0,
     };
     let plan = Plan {
-        classes: vec![class("get", GETS_PER_SECOND), class("write", records / BATCH as f64)],
+        classes: vec![class("get", GETS_PER_SECOND), class("write", records / batch as f64)],
         windows: vec![Window { name: String::new(), from, until }],
         gaps: Gaps::Poisson,
         seed: 1,
@@ -63,7 +75,7 @@ pub(crate) async fn measure(client: Client, puts: Puts, records: f64, load: Load
         backlog_max: load.in_flight,
     };
     let (clock, live) = (SystemClock::starting_at(tokio::time::Instant::now()), Arc::new(LiveCounts::default()));
-    let outcome = run_open_loop(clock, plan, Arc::new(ScheduledCalls { client, puts }), Arc::clone(&live)).await;
+    let outcome = run_open_loop(clock, plan, Arc::new(ScheduledCalls { client, puts, batch }), Arc::clone(&live)).await;
     ensure!(live.failed() == 0, "{} of {} operations failed: {:?}", live.failed(), live.ended(), outcome.classes);
     let gets = outcome.classes.into_iter().next().context("a window has a result for each class")?;
     Ok(Measurement {

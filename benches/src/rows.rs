@@ -3,7 +3,8 @@
 
 use granary_proto::v1::ConsistencyLevel::{Eventual, Linearizable};
 
-use crate::granary::Cluster::{self, FrequentSnapshots, Large, Main, Second, TwelveShards};
+use crate::granary::Cluster::{self, FrequentSnapshots, Large, Main, Processes, Second, Shards};
+use crate::granary::Writes;
 use crate::http::RestCall;
 use crate::{disk, echo, etcd, feast, granary, redis};
 
@@ -78,15 +79,21 @@ pub(crate) const FEAST_SERVER: Op = Op::Feast(feast::Op::Server { records: 1 });
 pub(crate) const FEAST_SERVER_100: Op = Op::Feast(feast::Op::Server { records: 100 });
 
 const PUTS: granary::Op = granary::Op::PutMany { records: 100 };
-pub(crate) const GET_3_SHARDS: Op = Op::Granary(Second, COLUMNS);
-pub(crate) const GET_12_SHARDS: Op = Op::Granary(TwelveShards, COLUMNS);
-pub(crate) const PUT_3_SHARDS: Op = Op::Granary(Second, PUTS);
-pub(crate) const PUT_12_SHARDS: Op = Op::Granary(TwelveShards, PUTS);
-pub(crate) const PUT_MORE_12_SHARDS: Op = Op::Granary(TwelveShards, granary::Op::PutMore { records: 100 });
-pub(crate) const QUIET_READS: Op = Op::Granary(FrequentSnapshots, granary::Op::Scheduled { writing: false });
-pub(crate) const STORM_READS: Op = Op::Granary(FrequentSnapshots, granary::Op::Scheduled { writing: true });
-pub(crate) const SMALL_READS: Op = Op::Granary(Second, granary::Op::Scheduled { writing: false });
-pub(crate) const LARGE_READS: Op = Op::Granary(Large, granary::Op::Scheduled { writing: false });
+pub(crate) const PROCESSES_GET: Op = Op::Granary(Processes, RECORD);
+pub(crate) const PROCESSES_GET_100: Op = Op::Granary(Processes, COLUMNS);
+pub(crate) const PROCESSES_PUT: Op = Op::Granary(Processes, granary::Op::Put);
+const BESIDE_PUTS: granary::Op = granary::Op::Scheduled(Writes::Puts);
+
+pub(crate) const GET_3_SHARDS: Op = Op::Granary(Shards(3), COLUMNS);
+pub(crate) const GET_DEFAULT_SHARDS: Op = Op::Granary(Second, COLUMNS);
+pub(crate) const PUT_3_SHARDS: Op = Op::Granary(Shards(3), PUTS);
+pub(crate) const PUT_DEFAULT_SHARDS: Op = Op::Granary(Second, PUTS);
+pub(crate) const PUT_64_SHARDS: Op = Op::Granary(Shards(64), PUTS);
+pub(crate) const PUT_MORE_DEFAULT_SHARDS: Op = Op::Granary(Second, granary::Op::PutMore { records: 100 });
+pub(crate) const QUIET_READS: Op = Op::Granary(FrequentSnapshots, granary::Op::Scheduled(Writes::Nothing));
+pub(crate) const STORM_READS: Op = Op::Granary(FrequentSnapshots, granary::Op::Scheduled(Writes::Batches));
+pub(crate) const SMALL_READS: Op = Op::Granary(Second, granary::Op::Scheduled(Writes::Nothing));
+pub(crate) const LARGE_READS: Op = Op::Granary(Large, granary::Op::Scheduled(Writes::Nothing));
 pub(crate) const GET_CACHED: Op = Op::Granary(Large, granary::Op::HotRecords { records: 1_000 });
 pub(crate) const GET_UNIFORM: Op = Op::Granary(Large, RECORD);
 
@@ -98,6 +105,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("echo: gRPC call as large as a get", ECHO, 64, 1),
     row("echo: the same through a bare relay", RELAY, 64, 1),
     row("granary: get 1 x 50, linearizable", GET, 64, 1),
+    row("separate processes: get 1 x 50", PROCESSES_GET, 64, 1),
     row("granary: get 1 x 50, eventual", Op::Granary(Main, granary::Op::Record { level: Eventual }), 64, 1),
     row("granary: get 1 x 50, always the same record", GET_HOT, 64, 1),
     row("granary: get 1 x 50 by column", GET_COLUMNS, 64, 1),
@@ -111,6 +119,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("echo: gRPC call as large as 100 x 50 by column", ECHO_100, 16, 100),
     row("echo: the same 100 x 50 through a bare relay", RELAY_100, 16, 100),
     row("granary: get 100 x 50 by column", GET_100, 16, 100),
+    row("separate processes: get 100 x 50 by column", PROCESSES_GET_100, 16, 100),
     row("granary: get 100 x 50 by record", Op::Granary(Main, granary::Op::Records { records: 100 }), 16, 100),
     row("direct client: get 100 x 50 by column", DIRECT_100, 16, 100),
     row(
@@ -138,16 +147,24 @@ pub(crate) const ROWS: &[Row] = &[
     row("granary: REST in Feast's shape, 100 x 50", FEAST_REST_100, 16, 100),
     row("feast: server, 100 x 50", FEAST_SERVER_100, 4, 100),
     //
+    row("granary: lone get", Op::Granary(Main, granary::Op::LoneGet), 1, 1),
+    row("separate processes: lone get", Op::Granary(Processes, granary::Op::LoneGet), 1, 1),
+    row("granary: lone put", Op::Granary(Main, granary::Op::LonePut), 1, 1),
+    row("separate processes: lone put", Op::Granary(Processes, granary::Op::LonePut), 1, 1),
+    row("granary: 1000 gets a second beside 2000 puts", Op::Granary(Main, BESIDE_PUTS), SCHEDULED_IN_FLIGHT, 1),
+    //
     row("disk: append 4 KiB and fdatasync", SYNC, 1, 1),
     row("etcd: put", ETCD_PUT, 256, 1),
     row("redis: SET packed, always synced, WAIT 1", REDIS_PUT_PACKED, 256, 1),
     row("redis: HSET, always synced, WAIT 1", REDIS_PUT, 256, 1),
     row("granary: put", PUT, 256, 1),
+    row("separate processes: put", PROCESSES_PUT, 256, 1),
     row("direct client: put", DIRECT_PUT, 256, 1),
     row("disk: Raft log, 100 records an entry", Op::Disk(disk::Op::RaftLog { logs: 1, records: 100 }), 8, 100),
     row("disk: three Raft logs, 100 records an entry", RAFT_LOGS, 8, 100),
     row("echo: gRPC call as large as a put of 100 through a bare relay", RELAY_PUT_100, 8, 100),
     row("granary: put 100", PUT_100, 8, 100),
+    row("separate processes: put 100", Op::Granary(Processes, PUTS), 8, 100),
     row("granary: put 100 by column", PUT_COLUMNS, 8, 100),
     row("direct client: put 100", DIRECT_PUT_100, 8, 100),
     row("direct client: put 100 by column", DIRECT_PUT_COLUMNS, 8, 100),
@@ -155,17 +172,19 @@ pub(crate) const ROWS: &[Row] = &[
     row("disk: bare Parquet writer", Op::Disk(disk::Op::Parquet), 1, disk::PARQUET_ROWS),
     //
     // Comparisons between clusters of Granary, which run after the other systems have stopped.
-    row("three shards: get 100 x 50 by column", GET_3_SHARDS, 16, 100),
-    row("twelve shards: get 100 x 50 by column", GET_12_SHARDS, 16, 100),
-    // Enough calls that one of twelve shards also gets many writes per entry.
-    row("three shards: put 100", PUT_3_SHARDS, 32, 100),
-    row("twelve shards: put 100", PUT_12_SHARDS, 32, 100),
-    // A larger cluster has a higher load: each of the twelve shards gets as much as one of three.
-    row("twelve shards: put 100, four times as many calls", PUT_MORE_12_SHARDS, 128, 100),
-    row("500 gets a second, nothing is written", QUIET_READS, SCHEDULED_IN_FLIGHT, 1),
-    row("500 gets a second, a fifth of what can be written is", STORM_READS, SCHEDULED_IN_FLIGHT, 1),
-    row("500 gets a second, few records", SMALL_READS, SCHEDULED_IN_FLIGHT, 1),
-    row("500 gets a second, all the records of --large", LARGE_READS, SCHEDULED_IN_FLIGHT, 1),
+    row("3 shards: get 100 x 50 by column", GET_3_SHARDS, 16, 100),
+    row("default shards: get 100 x 50 by column", GET_DEFAULT_SHARDS, 16, 100),
+    row("64 shards: get 100 x 50 by column", Op::Granary(Shards(64), COLUMNS), 16, 100),
+    // Enough calls that one of many shards also gets several writes per entry.
+    row("3 shards: put 100", PUT_3_SHARDS, 32, 100),
+    row("default shards: put 100", PUT_DEFAULT_SHARDS, 32, 100),
+    row("64 shards: put 100", PUT_64_SHARDS, 32, 100),
+    // A larger cluster has a higher load: each of twelve shards gets as much as one of three.
+    row("default shards: put 100, four times as many calls", PUT_MORE_DEFAULT_SHARDS, 128, 100),
+    row("1000 gets a second, nothing is written", QUIET_READS, SCHEDULED_IN_FLIGHT, 1),
+    row("1000 gets a second, a fifth of what can be written is", STORM_READS, SCHEDULED_IN_FLIGHT, 1),
+    row("1000 gets a second, few records", SMALL_READS, SCHEDULED_IN_FLIGHT, 1),
+    row("1000 gets a second, all the records of --large", LARGE_READS, SCHEDULED_IN_FLIGHT, 1),
     row("get 1 x 50, always the same thousand of --large", GET_CACHED, 64, 1),
     row("get 1 x 50, all the records of --large", GET_UNIFORM, 64, 1),
     row("put 100, all the records of --large", Op::Granary(Large, PUTS), 8, 100),
@@ -178,7 +197,7 @@ impl Row {
 
     /// Whether the row compares Granary clusters with each other rather than Granary with another system.
     pub(crate) fn is_of_clusters(&self) -> bool {
-        matches!(self.op, Op::Granary(cluster, _) if cluster != Main)
+        matches!(self.op, Op::Granary(cluster, _) if !matches!(cluster, Main | Processes))
     }
 
     /// Whether the row needs the large cluster, which takes long to load.

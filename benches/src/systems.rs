@@ -70,9 +70,13 @@ impl Systems {
         let started = |name: &str, since: Instant| eprintln!("started {name} in {:.1?}", since.elapsed());
         let since = Instant::now();
         let mut clusters = Vec::new();
-        for cluster in Cluster::ALL {
-            let asked = |row: &&Row| matches!(row.op, Op::Granary(of, _) if of == cluster);
-            if rows.iter().any(asked) || (cluster == Cluster::Main && needs(|op| matches!(op, Op::Echo(_)))) {
+        for row in rows {
+            let cluster = match row.op {
+                Op::Granary(cluster, _) => cluster,
+                Op::Echo(_) => Cluster::Main,
+                _ => continue,
+            };
+            if clusters.iter().all(|(running, _)| *running != cluster) {
                 clusters.push((cluster, Granary::start(&options, program, cluster).await?));
             }
         }
