@@ -1,24 +1,46 @@
 //! Admission control: bounds the requests in flight, and refuses more as overloaded before anything has happened.
+//!
+//! Requests that wait for a shard without a leader must leave room for other requests. So the writes to one shard, and all
+//! slow reads together, each have a share that grows only while it is no larger than the free capacity. One such share
+//! stops at half of the capacity, and three stop at a quarter each. Network switches divide their buffers in this way
+//! (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use granary_runtime::MemoryPressure;
 use granary_shard_client::Deadline;
-use granary_types::{Error, ErrorKind};
+use granary_types::{Error, ErrorKind, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::Context;
 
 /// A read counts as one request in flight per this many keys.
 const KEYS_PER_PERMIT: usize = 100;
+/// In a cluster with more shards than this, several shards have a share together.
+const WRITE_SHARES: usize = 1_024;
 
 /// The permits of a router.
 pub(crate) struct Admission {
     requests: Arc<Semaphore>,
     /// Bounds the writes that all streams have in flight, so that they leave room for other requests.
     stream_writes: Semaphore,
-    /// Bounds the reads that take long, so that shards which hang or have no leader leave room for the others.
-    slow_reads: Semaphore,
+    /// How many permits of `requests` the slow reads hold.
+    slow_reads: AtomicUsize,
+    /// How many permits of `requests` the writes to each shard hold.
+    shard_writes: Box<[AtomicUsize]>,
+}
+
+/// Counts permits towards a share until it is dropped.
+pub(crate) struct ShareGuard<'a> {
+    share: &'a AtomicUsize,
+    permits: usize,
+}
+
+impl Drop for ShareGuard<'_> {
+    fn drop(&mut self) {
+        self.share.fetch_sub(self.permits, Ordering::Relaxed);
+    }
 }
 
 impl Admission {
@@ -26,8 +48,15 @@ impl Admission {
         Self {
             requests: Arc::new(Semaphore::new(requests_in_flight_max)),
             stream_writes: Semaphore::new(requests_in_flight_max.div_ceil(2)),
-            slow_reads: Semaphore::new(requests_in_flight_max.div_ceil(2)),
+            slow_reads: AtomicUsize::new(0),
+            shard_writes: (0..WRITE_SHARES).map(|_| AtomicUsize::new(0)).collect(),
         }
+    }
+
+    /// Adds the permits of an admitted request to a share. `None` if the share is larger than the free capacity.
+    fn add_to_share<'a>(&self, share: &'a AtomicUsize, permits: usize) -> Option<ShareGuard<'a>> {
+        let grow = |held| (held <= self.requests.available_permits()).then_some(held + permits);
+        share.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).ok().map(|_| ShareGuard { share, permits })
     }
 }
 
@@ -73,8 +102,19 @@ impl Context {
         self.admit(count.div_ceil(KEYS_PER_PERMIT))
     }
 
-    /// Lets a read go on that has become slow. `None` if too many reads are slow.
-    pub(crate) fn admit_slow_read(&self) -> Option<SemaphorePermit<'_>> {
-        self.admission.slow_reads.try_acquire().ok()
+    /// Lets an admitted read of so many keys go on after it has become slow. `None` if too many reads are slow.
+    pub(crate) fn admit_slow_read(&self, keys: usize) -> Option<ShareGuard<'_>> {
+        self.admission.add_to_share(&self.admission.slow_reads, keys.div_ceil(KEYS_PER_PERMIT))
+    }
+
+    /// Lets admitted writes go to their shard, which is `None` before there are shards.
+    ///
+    /// # Errors
+    /// `Overloaded` if too many writes wait for that shard.
+    pub(crate) fn admit_to_shard(&self, shard: Option<ShardId>, writes: usize) -> Result<ShareGuard<'_>, Error> {
+        let shard = shard.map_or(0, |shard| shard.0);
+        let full = || Error::new(ErrorKind::Overloaded, format!("too many writes wait for their shard: shard={shard}"));
+        let share = &self.admission.shard_writes[shard as usize % WRITE_SHARES];
+        self.admission.add_to_share(share, writes).ok_or_else(full)
     }
 }

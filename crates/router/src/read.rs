@@ -283,19 +283,20 @@ impl BatchRead {
         self.keys.push(KeyState { entry, identifier, record: Bytes::new(), slot: Slot(0), found: None, error: None });
     }
 
-    /// Calls the shards until every key has a result or the deadline passes. After [`SLOW_AFTER`] that needs a permit
-    /// for slow reads, without which the other keys are refused.
+    /// Calls the shards until every key has a result or the deadline passes. After [`SLOW_AFTER`] that needs room in
+    /// the share of slow reads, without which the other keys are refused.
     pub(crate) async fn run(&mut self, router: &Router, timeout: Option<Duration>) {
         if let Err(error) = self.consistency.check_cluster(router) {
             self.pending.drain(..).for_each(|key| self.keys[key].error = Some(error.clone()));
             return;
         }
         {
+            let keys = self.keys.len();
             let mut reads = pin!(self.run_with_retries(router, timeout));
             if tokio::time::timeout(SLOW_AFTER, &mut reads).await.is_ok() {
                 return;
             }
-            if let Some(_permit) = router.context.admit_slow_read() {
+            if let Some(_share) = router.context.admit_slow_read(keys) {
                 return reads.await;
             }
         }

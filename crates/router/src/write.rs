@@ -142,8 +142,10 @@ impl Router {
         mut message: internal::Write,
         deadline: Deadline,
     ) -> Result<WriteAck, Error> {
-        let first = self.attempt_write(queue, slot, &mut message, deadline).await;
-        match first {
+        let shard = self.route(slot, &mut message);
+        // Streams have permits of their own.
+        let _share = (queue != WriteClass::Streams).then(|| self.context.admit_to_shard(shard, 1)).transpose()?;
+        match self.attempt_write(queue, shard, &message, deadline).await {
             Ok(written) => Ok(written),
             Err(failed) => self.retry(queue, slot, message, deadline, failed).await,
         }
@@ -169,7 +171,8 @@ impl Router {
             // Retries need not be paid for after a leader was found: they are batched, in no more concurrent requests
             // than before.
             self.context.wait_before_retry(pause, stale, false, deadline).await;
-            failed = match self.attempt_write(queue, slot, &mut message, deadline).await {
+            let shard = self.route(slot, &mut message);
+            failed = match self.attempt_write(queue, shard, &message, deadline).await {
                 Ok(written) => return Ok(written),
                 Err(failed) => failed,
             };
@@ -179,11 +182,10 @@ impl Router {
     async fn attempt_write(
         &self,
         queue: WriteClass,
-        slot: Slot,
-        message: &mut internal::Write,
+        shard: Option<ShardId>,
+        message: &internal::Write,
         deadline: Deadline,
     ) -> Result<WriteAck, AttemptError> {
-        let shard = self.route(slot, message);
         let mut results = self.send_to_shard(shard, queue, vec![message.clone()], deadline).await;
         results.pop().expect("a result for each write")
     }

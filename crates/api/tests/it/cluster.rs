@@ -66,6 +66,8 @@ struct Shared {
     keys_read: AtomicU64,
     proposals_lost: AtomicU64,
     read_fault: Mutex<Option<ReadFault>>,
+    /// The shard that responds to no write.
+    hung_shard: Mutex<Option<u32>>,
 }
 
 /// A fault of all reads until it is removed.
@@ -114,6 +116,7 @@ impl Cluster {
             keys_read: AtomicU64::default(),
             proposals_lost: AtomicU64::new(0),
             read_fault: Mutex::default(),
+            hung_shard: Mutex::default(),
         });
         for id in 1..=3 {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -215,6 +218,10 @@ impl Cluster {
 
     pub(crate) fn hung_reads(&self) -> u64 {
         *self.shared.hung_reads.borrow()
+    }
+
+    pub(crate) fn hang_writes(&self, shard: u32) {
+        *self.shared.hung_shard.lock().expect("no panic") = Some(shard);
     }
 
     pub(crate) fn fault_reads(&self, fault: Option<ReadFault>) {
@@ -384,7 +391,8 @@ impl Shard for Node {
             Ok(Response::new(internal::ShardWriteResponse { result: Some(result) }))
         };
         let step = self.shared.script.lock().expect("no panic").pop_front();
-        match step {
+        let hangs = *self.shared.hung_shard.lock().expect("no panic") == Some(request.shard);
+        match step.or(hangs.then_some(WriteFault::Hang)) {
             Some(WriteFault::NotLeader(leader_node)) => not_leader(internal::NotLeader { leader_node }),
             Some(WriteFault::WrongShard) => {
                 self.shared.raise_epochs();

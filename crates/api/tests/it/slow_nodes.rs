@@ -7,11 +7,12 @@ use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
 use granary_router::{BatchGetCommand, BatchKeys, Consistency, GetCommand, Hedging, ReplicaSettings, Router, Settings};
 use granary_types::ErrorKind;
+use prometheus::Registry;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::cluster::{ReadFault, WriteFault};
+use crate::cluster::{Cluster, ReadFault, WriteFault, orders};
 use crate::routing::{SHORT, get, put, with_orders};
 
 /// A timeout for requests that must not wait for a hanging node.
@@ -178,6 +179,51 @@ async fn a_shard_with_a_hanging_leader_uses_at_most_half_of_the_permits() {
     cluster.fault_reads(Some(ReadFault::Hang(1)));
     let _waiting = half_are_refused(&router, (0..8).map(|_| get("1"))).await;
     assert!(some_reads_find_a_place(&router).await);
+}
+
+#[tokio::test]
+async fn large_reads_that_hang_leave_room_for_others() {
+    let (cluster, router) = with_orders(Settings { requests_in_flight_max: 8, ..hedging() }).await;
+    router.put(put("1", "2024-01-01T00:00:00Z")).await.expect("written");
+    cluster.fault_reads(Some(ReadFault::Hang(1)));
+    let identifiers = (0..400).map(|id| id.to_string()).collect();
+    let keys = vec![BatchKeys { group: "orders".into(), identifiers, features: vec![] }];
+    let read = |_| router.batch_get(BatchGetCommand { keys: keys.clone(), ..BatchGetCommand::default() });
+    let mut reads: FuturesUnordered<_> = (0..2).map(read).collect();
+    drop(timeout(TIMEOUT, reads.next()).await.expect("one of the two reads does not wait"));
+    assert!(some_reads_find_a_place(&router).await);
+}
+
+#[tokio::test]
+async fn writes_that_wait_for_one_shard_leave_room_for_other_shards() {
+    let cluster = Cluster::with_shards(2).await;
+    let router = cluster.router(Settings { requests_in_flight_max: 64, ..hedging() }, &Registry::new());
+    router.create_feature_group(orders()).await.expect("created");
+    let puts: Vec<_> = (0..32).map(|id| put(&id.to_string(), "2024-01-01T00:00:00Z")).collect();
+    let shards: Vec<_> = router.put_each(puts.clone()).await.into_iter().map(|it| it.expect("written").shard).collect();
+    let (stuck, healthy) = (&puts[0], &puts[shards.iter().position(|it| *it != shards[0]).expect("another shard")]);
+    cluster.hang_writes(shards[0].0);
+
+    // These batches have twice as many records as the router has permits, and each batch waits for one record.
+    let mut batches = FuturesUnordered::new();
+    for _ in 0..16 {
+        batches.push(router.put_each([vec![stuck.clone()], vec![healthy.clone(); 7]].concat()));
+        let accepted = cluster.accepted() + 7;
+        let written = async {
+            while cluster.accepted() < accepted {
+                assert!(futures::poll!(batches.next()).is_pending());
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(TIMEOUT, written).await.expect("the healthy shard gets its records");
+    }
+
+    let mut singles: FuturesUnordered<_> = (0..64).map(|_| router.put(stuck.clone())).collect();
+    let refused = timeout(TIMEOUT, singles.by_ref().take(48).collect::<Vec<_>>()).await.expect("at most 32 wait");
+    assert!(refused.into_iter().all(|it| it.is_err_and(|error| error.kind == ErrorKind::Overloaded)));
+    let mixed = timeout(TIMEOUT, router.put_each(vec![stuck.clone(), healthy.clone()])).await.expect("nothing waits");
+    let kinds: Vec<_> = mixed.into_iter().map(|it| it.err().map(|error| error.kind)).collect();
+    assert_eq!(kinds, [Some(ErrorKind::Overloaded), None]);
 }
 
 /// A read that takes more than 10 ms is refused like the waiting ones: on a busy machine, or if it begins with a node that

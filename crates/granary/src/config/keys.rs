@@ -157,7 +157,8 @@ keys! {
             "Timeout of requests whose caller sets none. After a timeout the outcome of a write is unknown.",
         max_in_flight: u32 = router().requests_in_flight_max as u32 =>
             "Limit of concurrent requests. Each entry of a batch of writes counts as one, and so do each hundred \
-             records of a read. Further requests are refused as overloaded. Slow reads may use half of the limit.",
+             records of a read. Further requests are refused as overloaded. Slow reads may use half of the limit, and so \
+             may the writes to one shard.",
         retry_budget_percent: u32 = router().replicas.retry_budget_percent =>
             "Retries that are allowed, in percent of the requests that nodes answer. Further retries wait, so that \
              an outage does not multiply the load. 100 retries a second are always allowed.",

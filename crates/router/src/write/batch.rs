@@ -3,7 +3,6 @@
 //! Only the first attempt is common. Each put that it leaves without an outcome is retried alone, with its own pauses.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::future::join_all;
 use granary_auth::Action;
@@ -12,7 +11,6 @@ use granary_proto::internal;
 use granary_shard_client::Deadline;
 use granary_types::{Error, ShardId, Slot, Write};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
 
 use crate::access::refuse_if_all_forbidden;
 use crate::{PutCommand, Router, Settings, WriteAck, WriteClass};
@@ -20,16 +18,10 @@ use crate::{PutCommand, Router, Settings, WriteAck, WriteClass};
 /// Puts of a batch that are validated before other tasks get a turn on the thread: about 0.1 ms of work.
 const PUTS_PER_YIELD: usize = 8;
 
-/// A put that was validated, or refused.
-pub(crate) struct PreparedPut {
-    began: Instant,
-    validated: Result<(OwnedSemaphorePermit, Deadline, Write), Error>,
-}
-
 impl Router {
     /// Puts records independently of each other: some may fail while others are acknowledged. Results are in order of
-    /// the commands. Several puts of one record are applied in any order. Of the puts that are sent together, the
-    /// longest timeout holds for all.
+    /// the commands. Several puts of one record are applied in any order. The longest timeout of the puts holds for
+    /// all.
     ///
     /// # Errors
     /// `Invalid` for no entries or too many.
@@ -68,51 +60,15 @@ impl Router {
         action: Action,
         commands: Vec<PutCommand<T>>,
     ) -> Vec<Result<WriteAck, Error>> {
+        let Some(deadline) = commands.iter().map(|command| self.context.deadline(command.timeout)).max() else {
+            return Vec::new();
+        };
         let learned = self.learn_names(&commands).await;
-        self.execute_batch(commands.into_iter().map(|command| self.prepare_put(action, command, &learned))).await
-    }
-
-    /// Does the part of a put that needs no other node, after [`Self::learn_names`].
-    fn prepare_put<T: AsRef<str>>(
-        &self,
-        action: Action,
-        command: PutCommand<T>,
-        learned: &Result<(), Error>,
-    ) -> PreparedPut {
-        self.prepare(command.timeout, || match learned {
+        let validate = |command| match &learned {
             Err(error) if !self.knows_names(&command) => Err(error.clone()),
             _ => self.validate_put(action, command),
-        })
-    }
-
-    /// As [`Self::prepare_put`], for the write that `validate` returns.
-    pub(crate) fn prepare(
-        &self,
-        timeout: Option<Duration>,
-        validate: impl FnOnce() -> Result<Write, Error>,
-    ) -> PreparedPut {
-        let began = self.context.runtime.instant();
-        let validated = self.context.admit(1).and_then(|permit| {
-            let deadline = self.context.deadline(timeout);
-            Ok((permit, deadline, validate()?))
-        });
-        PreparedPut { began, validated }
-    }
-
-    /// Prepares puts as they are taken from the iterator, executes them, and returns their results.
-    pub(crate) async fn execute_batch(
-        &self,
-        prepared: impl ExactSizeIterator<Item = PreparedPut>,
-    ) -> Vec<Result<WriteAck, Error>> {
-        let mut puts = Vec::with_capacity(prepared.len());
-        for put in prepared {
-            puts.push(put);
-            if puts.len().is_multiple_of(PUTS_PER_YIELD) {
-                // Reads of single records must not wait until a whole batch is validated.
-                tokio::task::yield_now().await;
-            }
-        }
-        self.execute_prepared(puts).await
+        };
+        self.execute_batch(commands.into_iter(), validate, deadline).await
     }
 
     /// As [`Self::batch_write`], on the threads for background work, so that reads do not wait while puts are
@@ -128,41 +84,59 @@ impl Router {
         self.context.runtime.background().run(async move { router.batch_write(commands).await }).await
     }
 
-    async fn execute_prepared(&self, puts: Vec<PreparedPut>) -> Vec<Result<WriteAck, Error>> {
-        let mut by_shard = BatchByShard::default();
-        for (index, put) in puts.iter().enumerate() {
-            if let Ok((_, deadline, write)) = &put.validated {
-                let mut message = write_to_wire(write);
-                let shard = self.route(write.slot, &mut message);
-                let put = BatchedPut { index, slot: write.slot, message };
-                by_shard.add(&self.context.settings, shard, *deadline, put);
+    /// Admits, validates and executes puts, and returns their results. While a batch waits for one shard, it holds
+    /// neither the permits nor the rows of the puts to other shards.
+    pub(crate) async fn execute_batch<P>(
+        &self,
+        puts: impl ExactSizeIterator<Item = P>,
+        validate: impl Fn(P) -> Result<Write, Error>,
+        deadline: Deadline,
+    ) -> Vec<Result<WriteAck, Error>> {
+        let began = self.context.runtime.instant();
+        let (mut by_shard, mut results) = (BatchByShard::default(), vec![None; puts.len()]);
+        for (index, put) in puts.enumerate() {
+            match self.context.admit(1).and_then(|permit| Ok((permit, validate(put)?))) {
+                Ok((permit, write)) => {
+                    let mut message = write_to_wire(&write);
+                    let shard = self.route(write.slot, &mut message);
+                    let put = BatchedPut { index, slot: write.slot, message, permit };
+                    by_shard.add(&self.context.settings, shard, put);
+                }
+                Err(error) => results[index] = Some(Err(error)),
+            }
+            if (index + 1).is_multiple_of(PUTS_PER_YIELD) {
+                // Reads of single records must not wait until a whole batch is validated.
+                tokio::task::yield_now().await;
             }
         }
-        let mut results: Vec<_> = puts.iter().map(|_| None).collect();
-        let sent = join_all(by_shard.into_batches().map(|batch| self.send_batch(batch))).await;
+        drop(validate);
+        let sent = join_all(by_shard.into_batches().map(|batch| self.send_batch(batch, deadline))).await;
         for (index, result) in sent.into_iter().flatten() {
             results[index] = Some(result);
         }
-        let ended = puts.into_iter().zip(results).map(|(put, result)| {
-            let result = put.validated.and_then(|_| result.expect("each put that was validated has a result"));
-            self.context.metrics.observe_request("put_record", put.began.elapsed().as_secs_f64(), &result);
-            result
-        });
-        ended.collect()
+        let seconds = began.elapsed().as_secs_f64();
+        let results = results.into_iter().map(|result| result.expect("each put was refused or sent"));
+        results.inspect(|result| self.context.metrics.observe_request("put_record", seconds, result)).collect()
     }
 
     /// Sends a batch to its shard, and retries each put that was not acknowledged. Returns results with the indexes of
     /// their puts.
-    async fn send_batch(&self, batch: ShardBatch) -> Vec<(usize, Result<WriteAck, Error>)> {
-        let ShardBatch { shard, deadline, puts, .. } = batch;
+    async fn send_batch(&self, batch: ShardBatch, deadline: Deadline) -> Vec<(usize, Result<WriteAck, Error>)> {
+        let ShardBatch { shard, puts, .. } = batch;
+        let _share = match self.context.admit_to_shard(shard, puts.len()) {
+            Ok(share) => share,
+            Err(full) => return puts.iter().map(|put| (put.index, Err(full.clone()))).collect(),
+        };
         let messages = puts.iter().map(|put| put.message.clone()).collect();
         let results = self.send_to_shard(shard, WriteClass::Plain, messages, deadline).await;
         let (mut ended, mut retries) = (Vec::with_capacity(puts.len()), Vec::new());
-        for (BatchedPut { index, slot, message }, result) in puts.into_iter().zip(results) {
+        for (BatchedPut { index, slot, message, permit }, result) in puts.into_iter().zip(results) {
             match result {
                 Ok(written) => ended.push((index, Ok(written))),
-                Err(failed) => retries
-                    .push(async move { (index, self.retry(WriteClass::Plain, slot, message, deadline, failed).await) }),
+                Err(failed) => retries.push(async move {
+                    let _permit = permit;
+                    (index, self.retry(WriteClass::Plain, slot, message, deadline, failed).await)
+                }),
             }
         }
         ended.extend(join_all(retries).await);
@@ -176,13 +150,12 @@ struct BatchedPut {
     index: usize,
     slot: Slot,
     message: internal::Write,
+    permit: OwnedSemaphorePermit,
 }
 
 /// Puts for one shard that fit into one request.
 struct ShardBatch {
     shard: Option<ShardId>,
-    /// The latest deadline of the puts.
-    deadline: Deadline,
     puts: Vec<BatchedPut>,
     row_bytes: usize,
 }
@@ -196,8 +169,8 @@ struct BatchByShard {
 }
 
 impl BatchByShard {
-    fn add(&mut self, settings: &Settings, shard: Option<ShardId>, deadline: Deadline, put: BatchedPut) {
-        let empty = || ShardBatch { shard, deadline, puts: Vec::new(), row_bytes: 0 };
+    fn add(&mut self, settings: &Settings, shard: Option<ShardId>, put: BatchedPut) {
+        let empty = || ShardBatch { shard, puts: Vec::new(), row_bytes: 0 };
         let batch = self.filling.entry(shard).or_insert_with(empty);
         let row_bytes = put.message.row.len();
         let most = settings.batch_writes_max.min(settings.queued_writes_max);
@@ -206,7 +179,6 @@ impl BatchByShard {
         if is_full {
             self.full.push(std::mem::replace(batch, empty()));
         }
-        batch.deadline = batch.deadline.max(deadline);
         batch.row_bytes += row_bytes;
         batch.puts.push(put);
     }

@@ -44,6 +44,7 @@ impl Router {
     /// twice, and columns of different lengths.
     pub async fn put_records(&self, command: PutRecordsCommand) -> Result<Vec<Result<WriteAck, Error>>, Error> {
         let PutRecordsCommand { group, group_id, columns, targets, ttl, write_id, timeout } = command;
+        let deadline = self.context.deadline(timeout);
         let names = columns.iter().map(|column| column.feature.as_str()).collect();
         let group = self.group_to_put(&group, names).await?;
         if group_id.is_some_and(|id| id != group.id) {
@@ -53,13 +54,11 @@ impl Router {
         let records = columns.first().map_or(0, |column| column.values.len());
         self.check_batch(records)?;
         let table = Table::of(&group, columns)?;
-        let prepared = (0..records).map(|index| {
-            self.prepare(timeout, || {
-                let id = write_id.map(|first| WriteId(first.0.wrapping_add(index as u128)));
-                self.complete(&group, table.record(index, ttl)?, targets, id)
-            })
-        });
-        Ok(self.execute_batch(prepared).await)
+        let validate = move |index: usize| {
+            let id = write_id.map(|first| WriteId(first.0.wrapping_add(index as u128)));
+            self.complete(table.group, table.record(index, ttl)?, targets, id)
+        };
+        Ok(self.execute_batch(0..records, validate, deadline).await)
     }
 }
 
