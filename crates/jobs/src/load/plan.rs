@@ -55,7 +55,7 @@ impl ListedFile {
         };
         let named = |error| in_file(path, error);
         let (partition, sql_partition) = (partition.map_err(named)?, sql_partition.map_err(named)?);
-        let (recipe, values) = (recipe_of(options), json!(sql_partition.iter().collect::<Vec<_>>()).to_string());
+        let (recipe, values) = (recipe_of(options, group), json!(sql_partition.iter().collect::<Vec<_>>()).to_string());
         let with_recipe =
             || content_of(digest(&SHA256, &[&sha256[..], recipe.as_bytes(), values.as_bytes()].concat()).as_ref());
         let entry = LoadedFile {
@@ -81,12 +81,17 @@ impl ListedFile {
     }
 }
 
-/// A text of the options that make other rows of the same bytes; empty if a load has none of them.
-pub(super) fn recipe_of(LoadOptions { select, filter, merged_features, .. }: &LoadOptions) -> String {
+/// A text of the options that make other rows of the same bytes; empty if a load has none of them. Merged
+/// features count by their ordinals, because a dropped feature's name can be used again.
+pub(super) fn recipe_of(
+    LoadOptions { select, filter, merged_features, .. }: &LoadOptions,
+    group: &FeatureGroup,
+) -> String {
     if select.is_empty() && filter.is_empty() && merged_features.is_empty() {
         return String::new();
     }
-    json!([select, filter, merged_features.iter().collect::<BTreeSet<_>>()]).to_string()
+    let merged = merged_features.iter().filter_map(|name| Some(group.schema.by_name(name)?.ordinal.0));
+    json!([select, filter, merged.collect::<BTreeSet<_>>()]).to_string()
 }
 
 /// [`LoadedFile::content`] for a SHA-256.

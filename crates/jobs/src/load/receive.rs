@@ -97,7 +97,7 @@ impl<'a, 'b> Receiver<'a, 'b> {
             v1::CsvEscape::Backslash => Some(CsvEscape::Backslash),
         };
         let mut hash = Context::new(&SHA256);
-        hash.update(recipe_of(options).as_bytes());
+        hash.update(recipe_of(options, &checker.group).as_bytes());
         Self {
             job,
             checker,
