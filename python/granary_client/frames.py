@@ -126,6 +126,14 @@ def check_dicts(rows: Sequence[object]) -> None:
             raise FrameError(f"row {number} is no dict, but a {type(row).__name__}")
 
 
+def check_same_keys(rows: Sequence[Any]) -> None:
+    """Raises FrameError unless all rows are dicts with the same keys. A merge would set an absent key to null."""
+    check_dicts(rows)
+    for number, row in enumerate(rows):
+        if row.keys() != rows[0].keys():
+            raise FrameError(f"row {number} has other keys than row 0, and all rows of a merge need the same features")
+
+
 def _check_names(names: Iterable[object]) -> None:
     seen = set()
     for name in names:

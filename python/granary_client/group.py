@@ -11,7 +11,7 @@ from . import control, records
 from .consistency import Consistency, Session, to_wire
 from .errors import InvalidRequest
 from .features import get_many, join_tables
-from .frames import check_dicts, check_keys, frame_columns, is_frame, prepare_put, to_arrow
+from .frames import check_dicts, check_keys, check_same_keys, frame_columns, is_frame, prepare_put, to_arrow
 from .group_table import TableCalls
 from .ingest import PutResult, put_many, put_one
 from .records import Target
@@ -116,8 +116,11 @@ class FeatureGroup(TableCalls):
             PutInterrupted: If the server was away or overloaded for too long, or access ended after some rows.
         """
         if merge is not False:
+            if isinstance(data, list):
+                check_same_keys(data)
+                data = to_arrow(data, self._schema_with(set().union(*data)).types)
             if not is_frame(data) or ttl or target or write_id:
-                raise InvalidRequest("merge takes a frame, and no ttl, target or write_id; `update` changes a record")
+                raise InvalidRequest("merge takes many rows, and no ttl, target or write_id; `update` changes a record")
             return PutResult(written=self.load(data, merge=merge, online=True, again=True).rows)
         options = records.put_options(self._time_zone, ttl, target)
         if isinstance(data, Mapping):

@@ -363,5 +363,6 @@ def _warn(schema: Schema, data: pyarrow.Table | Sequence[Mapping[str, Any]], res
         first = result.refused[0]
         message = f"{len(result.refused)} of {len(data)} rows were refused, the first: row {first.row}: {first.reason}"
         errors.warn(message, RefusedRowsWarning)
-    if result.written and not isinstance(data, Sequence):
-        warn_of_missing([name for name in schema.value_features if name not in data.column_names])
+    if result.written:
+        columns = set().union(*data) if isinstance(data, Sequence) else set(data.column_names)
+        warn_of_missing([name for name in schema.value_features if name not in columns])

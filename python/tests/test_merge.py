@@ -91,6 +91,25 @@ def test_missing_columns_get_a_warning_unless_they_are_merged(store: granary.Dev
     assert [served(group, "a")] == joined(store, group, ("a", 1)) == [{"n": 5, "v": None, "score": 6, "rank": 2}]
 
 
+def test_a_list_of_dicts_is_merged_or_gets_a_warning(group: granary.FeatureGroup) -> None:
+    with pytest.warns(granary.MissingFeaturesWarning, match="for v, rank, so"):
+        group.put([{"id": "a", "at": START, "n": 5}, {"id": "b", "at": START, "score": 1}])
+    with pytest.raises(granary.InvalidRequest, match="row 1 has other keys"):
+        group.put([{"id": "a", "at": START, "score": 6}, {"id": "b", "at": START, "n": 1}], merge=True)
+    group.put([{"id": "a", "at": START, "score": 6}], merge=True)
+    assert served(group, "a") == {"n": 5, "v": None, "score": 6, "rank": None}
+
+
+def test_a_frame_is_merged_again_into_a_new_feature_of_the_same_name(group: granary.FeatureGroup) -> None:
+    group.load(frame(("a", 1, 6)), merge=True, online=True)
+    group.drop_features("score")
+    group.optimize()
+    group.add_features({"score": "Integral"})
+    assert group.load(frame(("a", 1, 6)), merge=True, online=True).rows == 1 and served(group, "a")["score"] == 6
+    with pytest.warns(granary.RepeatedLoadWarning):
+        group.load(frame(("a", 1, 6)), merge=True, online=True)
+
+
 def test_the_command_line_merges_a_file_that_was_loaded_without_merging(
     store: granary.DevStore, group: granary.FeatureGroup, tmp_path: Path
 ) -> None:
