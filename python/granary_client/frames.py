@@ -5,7 +5,8 @@
   and a row with nanoseconds is refused. A String keeps them.
 - Integers that pandas made floats are integers again if the feature is Integral. Other fractions are refused by row.
 - A Float32 or a `Vector[N]` refuses a float of 64 bits that it would round: convert those with `.astype("float32")`.
-- Booleans are 1 and 0 in a feature of numbers, and `true` and `false` in a String. Decimals are taken digit by digit.
+- Booleans are 1 and 0 in a feature of numbers, and `true` and `false` in a String.
+- A decimal keeps all its digits in an Integral or a String. A Fractional takes the nearest float of 64 bits.
 - Dicts, structs, maps and lists become the text of a Json feature. A text for such a feature is JSON already.
 - Categories are their values. Dates are midnight in UTC; as event times, in the connection's `time_zone` if it has one.
 - A named index of pandas becomes columns. One without a name is left out.
@@ -150,6 +151,10 @@ def _to_array(column: str, values: Any, type_name: str | None) -> pyarrow.Array 
     if is_object and type_name == "Json":
         # PyArrow would give each dict the keys of all others.
         return arrow.array([_json_cell(column, row, value) for row, value in enumerate(values)], arrow.large_string())
+    if is_object and (type_name or "").startswith("Vector"):
+        for row, value in enumerate(values):
+            if isinstance(value, (set, frozenset)):
+                raise FrameError("a Vector needs its elements in order, and a set has no order", column, row)
     return _from_objects(column, values) if is_object else _convert(column, values)
 
 
@@ -286,6 +291,9 @@ def prepare_put(
         if kind == "Fractional":
             _check_exact(field.name, table.column(index))
         column = _prepare_column(field.name, table.column(index), time_zone)
+        if column.null_count == len(column):
+            # pandas gives a column without values the type of floats.
+            column = require("pyarrow").chunked_array([require("pyarrow").nulls(len(column))])
         if field.name == event_time and require("pyarrow").types.is_date(column.type):
             column = with_zone(event_time, column.cast("timestamp[ms]"), time_zone or "UTC")
         if field.name == event_time and kind in ("String", "Timestamp"):

@@ -183,6 +183,8 @@ def _to_value(name: str, value: Any, type_name: str, time_zone: str | None) -> w
         return None if value.is_nan() else wire.Value(text=format(value, "f"))
     if isinstance(value, dt.date):
         return wire.Value(text=_time_text(name, value, type_name, time_zone))
+    if isinstance(value, (set, frozenset)) and type_name.startswith("Vector"):
+        raise errors.InvalidRequest(f"feature {name!r}: a Vector needs its elements in order, and a set has no order")
     if isinstance(value, COLLECTIONS):
         return _collection(name, value, element_type(type_name), time_zone)
     raise errors.InvalidRequest(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import decimal
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -183,6 +184,8 @@ def infer_types(
         kind = _infer_type(field.name, field.type)
         if field.name == event_time:
             kind = _EVENT_TIME_TYPES.get(kind, kind)
+        elif element_type(kind) == "Fractional":
+            _check_decimals(field.name, table[field.name])
         if field.name in keys:
             kind = _IDENTIFIER_TYPES.get(kind, kind)
         if field.name in keys and kind in ("Fractional", "Float32"):
@@ -191,6 +194,17 @@ def infer_types(
             )
         types[field.name] = kind
     return types
+
+
+def _check_decimals(name: str, column: pyarrow.ChunkedArray) -> None:
+    """Refuses to choose Fractional for decimals that a float would round. A float keeps any 15 digits."""
+    if getattr(getattr(column.type, "value_type", column.type), "precision", 0) <= 15:
+        return
+    for row, cell in enumerate(column.to_pylist()):
+        for value in cell if isinstance(cell, list) else [cell]:
+            if value is not None and decimal.Decimal(repr(float(value))) != value:
+                hint = "name its type in `types`: String keeps all digits, and Fractional takes the nearest float"
+                raise FrameError(f"a float would round {value}, so {hint}", name, row)
 
 
 def _infer_type(column: str, kind: pyarrow.DataType) -> str:

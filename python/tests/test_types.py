@@ -2,6 +2,7 @@
 
 import base64
 import datetime as dt
+import decimal
 import json
 import os
 import random
@@ -190,3 +191,22 @@ def test_the_history_of_embeddings_is_smaller_than_their_floats(store: granary.D
     store.create_feature_group("embeddings", frame, record_identifier="id", event_time="at").load(frame)
     files = [it for it in Path(store.server.data_dir).rglob("*.parquet") if "/embeddings-" in str(it)]
     assert 0 < sum(file.stat().st_size for file in files) < vectors.nbytes
+
+
+def test_no_type_is_chosen_that_rounds_decimals(store: granary.DevStore, new_name: Callable[[str], str]) -> None:
+    amounts = pa.array([decimal.Decimal("0.1"), decimal.Decimal("1234567890.1234567891")], pa.decimal128(38, 10))
+    table = pa.table({"id": ["a", "b"], "amount": amounts})
+    with pytest.raises(granary.FrameError, match="row 1.*would round 1234567890.1234567891"):
+        store.create_feature_group(new_name("decimals"), table, record_identifier="id", event_time=None)
+    group = store.create_feature_group(new_name("decimals"), table[:1], record_identifier="id", event_time=None)
+    assert group.schema.types["amount"] == "Fractional"
+
+
+def test_columns_of_nans_fit_any_type_and_sets_no_vector(store: granary.DevStore, new_name: Callable[[str], str]) -> None:
+    group = store.create_feature_group(new_name("nans"), TYPES, record_identifier="id", event_time="at")
+    row = {**dict.fromkeys(TYPES, np.nan), "id": "a", "at": DAY}
+    assert group.put(pd.DataFrame([row])).written == group.load(pd.DataFrame([row])).rows == 1
+    assert group.get("a") == {**dict.fromkeys(TYPES), "id": "a", "at": DAY}
+    for data in (with_set := {**row, "embedding": {3.0, 1.0, 2.0}}, pd.DataFrame([with_set])):
+        with pytest.raises(granary.InvalidRequest, match="a set has no order"):
+            group.put(data)
