@@ -191,3 +191,11 @@ def test_a_fractional_event_time_that_was_read_reaches_its_record(store: granary
     for key, time in zip(keys, times):
         group.delete(key, time)
         assert group.get(key) is None
+
+
+def test_a_feature_that_is_named_twice_is_neither_trained_nor_served(store: granary.DevStore) -> None:
+    twice, labels = ["buyers:age as a", "buyers:age as b"], pa.table({"user_id": [1], "cut": [ago(HOUR)]})
+    with pytest.raises(granary.InvalidRequest, match="named twice"):
+        store.training_set(labels, twice, cut_off="cut")
+    with pytest.raises(granary.InvalidRequest, match="named twice"):
+        store.features(twice, {"user_id": [1]}).arrow()

@@ -90,12 +90,13 @@ pub fn outputs_for_each(
 /// Returns the output of each feature of each selection.
 ///
 /// # Errors
-/// `Invalid` for a malformed role or alias, a role that is used twice, a name that another feature has too, and a default that
+/// `Invalid` for a malformed role or alias, a role or feature that is used twice, a name that another feature has too, and a default that
 /// is no value of its feature.
 pub fn resolve(selections: &[Selected<'_>]) -> Result<Vec<Vec<Output>>, Error> {
     check_roles(selections)?;
     let (none, mut resolved, mut order) = (FeatureOutput::default(), Vec::new(), Vec::new());
     for (selection, selected) in selections.iter().enumerate() {
+        selected.check_distinct()?;
         let mut outputs = Vec::with_capacity(selected.features.len());
         for (column, feature) in selected.each_feature().enumerate() {
             let given = selected.outputs.get(column).unwrap_or(&none);
@@ -119,6 +120,12 @@ pub fn resolve(selections: &[Selected<'_>]) -> Result<Vec<Vec<Output>>, Error> {
 impl Selected<'_> {
     fn each_feature(&self) -> impl Iterator<Item = &Feature> {
         self.features.iter().filter_map(|ordinal| self.group.schema.by_ordinal(*ordinal))
+    }
+
+    fn check_distinct(&self) -> Result<(), Error> {
+        let mut seen = HashSet::new();
+        let twice = self.each_feature().find(|feature| !seen.insert(feature.ordinal));
+        twice.map_or(Ok(()), |feature| Err(Error::invalid(format!("feature {:?} is named twice", feature.name))))
     }
 }
 

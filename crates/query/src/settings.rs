@@ -65,7 +65,7 @@ impl Default for Settings {
             message_bytes_max: 2 << 20,
             messages_waiting_max: 2,
             tables_open_max: 256,
-            joins_max: 64,
+            joins_max: granary_catalog::SERVICE_SELECTION_COUNT_MAX,
             workers: Vec::new(),
             wait_default: Duration::from_secs(60),
             wait_poll_interval: Duration::from_millis(75),

@@ -119,7 +119,7 @@ async fn plan_must_show_the_operator_above_the_conditions_on_its_spine() {
 async fn wrong_arguments_must_be_refused() {
     let mut fixture = fixture().await;
     let with = |options: &str| format!("labels, 'at', feature_group('customers', {options})");
-    let many = vec!["feature_group('customers')"; 65].join(", ");
+    let many = vec!["feature_group('customers')"; 101].join(", ");
     for (arguments, says) in [
         ("labels".to_owned(), "arguments are missing"),
         ("labels, 'at'".to_owned(), "no feature group"),
@@ -133,7 +133,7 @@ async fn wrong_arguments_must_be_refused() {
         ("labels, 'at', feature_group('live')".to_owned(), "no offline store"),
         ("labels, 'at', feature_group('customers'), feature_service('s')".to_owned(), "the only source"),
         ("labels, 'at', feature_group('customers'), only_written_by_cut_off => 1".to_owned(), "true or false"),
-        (format!("labels, 'at', {many}"), "at most 64"),
+        (format!("labels, 'at', {many}"), "at most 100"),
         ("labels, 'at', feature_group(DISTINCT 'customers')".to_owned(), "must be feature_group(...)"),
         (with("'age'"), "name => value"),
         (with("look_back => 5"), "no argument look_back, only features, key"),
