@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 
 Frame = TypeVar("Frame")
 
+#: The key in the metadata of a cut-off column that has got a time zone. Its value is the earlier type.
+_GIVEN_TYPE = b"granary.given_type"
+
 _SERVICE = "/granary.v1.Query/"
 _TRAINING_SET = Method(_SERVICE + "TrainingSet", wire.ArrowBatch, streams=(True, True))
 _JOIN_TO_QUERY = Method(_SERVICE + "PointInTimeJoin", wire.ArrowBatch, streams=(False, True))
@@ -135,13 +138,26 @@ def prepare_labels(labels: Any, cut_off: str, time_zone: str | None) -> pyarrow.
     table = to_arrow(labels)
     if cut_off not in table.column_names:
         raise errors.FrameError(f"there is no such column; those that exist: {', '.join(table.column_names)}", cut_off)
-    column = table.column(cut_off)
-    types = require("pyarrow").types
-    if types.is_date(column.type):
-        column = with_zone(cut_off, column.cast("timestamp[ms]"), time_zone or "UTC")
-    elif types.is_timestamp(column.type):
-        column = with_zone(cut_off, column, time_zone)
-    return table.set_column(table.column_names.index(cut_off), cut_off, column)
+    given, arrow = table.column(cut_off), require("pyarrow")
+    if arrow.types.is_date(given.type):
+        column = with_zone(cut_off, given.cast("timestamp[ms]"), time_zone or "UTC")
+    else:
+        column = with_zone(cut_off, given, time_zone) if arrow.types.is_timestamp(given.type) else given
+    if column.type == given.type:
+        return table
+    field = arrow.field(cut_off, column.type, metadata={_GIVEN_TYPE: str(given.type)})
+    return table.set_column(table.column_names.index(cut_off), field, column)
+
+
+def restore_cut_off(table: pyarrow.Table) -> pyarrow.Table:
+    """Gives the cut-off of a rebuilt training set the type that it had before `prepare_labels`."""
+    for index, field in enumerate(table.schema):
+        if given := (field.metadata or {}).get(_GIVEN_TYPE):
+            local = require("pyarrow.compute").local_timestamp(table.column(index))
+            # PyArrow knows no summer time from 2038 on. Such times keep their zone.
+            if with_zone(field.name, local, field.type.tz).equals(table.column(index)):
+                return table.set_column(index, field.name, local.cast(given.decode()))
+    return table
 
 
 def warn_of_renamed(

@@ -260,7 +260,9 @@ class QueryCalls:
         """
         result_files.check_options(to, rows_per_file)
         call = saved_sets.rebuild(name, timeout)
-        return Table(self._connection.run(call)) if to is None else self._write(call, False, to, rows_per_file)
+        if to is not None:
+            return self._write(call, False, to, rows_per_file)
+        return Table(joins.restore_cut_off(self._connection.run(call)))
 
     def pin_training_set(self, name: str, *, timeout: float = BULK_TIMEOUT) -> SavedTrainingSet:
         """Keeps the table versions of a saved training set from a vacuum. Raises as `rebuild_training_set` does."""

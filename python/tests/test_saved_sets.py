@@ -125,3 +125,10 @@ def test_files_of_labels_are_joined_completely_or_not_at_all(
         store.training_set(labels, [pairs.name], cut_off="cut", to=kept, name=pairs.name)
     assert kept.read_text() == "older" and saved(store, pairs.name) == []
     assert set(tmp_path.iterdir()) == {*files, parts, kept}
+
+
+@pytest.mark.parametrize("cut", [dt.datetime(2024, 7, 2, 0, 30), dt.date(2024, 7, 2)])
+def test_a_rebuilt_set_has_the_cut_offs_as_given(store: granary.Store, pairs: granary.FeatureGroup, cut: Any) -> None:
+    in_berlin = granary.connect(store.endpoint, time_zone="Europe/Berlin")
+    first = in_berlin.training_set(LABELS.assign(cut=cut), [f"{pairs.name}:visits"], cut_off="cut", name=pairs.name)
+    pd.testing.assert_frame_equal(store.rebuild_training_set(pairs.name).pandas(), first)
