@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import datetime as dt
-from collections.abc import Sequence
+import json
+import os
+import subprocess
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from .connection import Call, Connection, Method
-from .errors import NotFound, warn
+from .credentials import Credentials
+from .dev_server import find_binary
+from .errors import InvalidRequest, NotFound, warn
 from .notebook import Card, Listing
 from .times import from_millis
 from .wire import access as wire
@@ -21,7 +27,10 @@ _EXPLAIN = Method(_SERVICE + "Explain", wire.ExplainResponse)
 
 
 class Access:
-    """The calls of `store.access`, which are those of the command `granary access`."""
+    """The calls of `store.access`, which are those of the command `granary access`.
+
+    `create_key`, `translate_iam` and `schema` call no server. They run the program of the wheel `granary-server`.
+    """
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -96,6 +105,53 @@ class Access:
         found = self._connection.run(Call(_EXPLAIN, request, lambda response: response))
         hidden = {feature.name: feature.statement_id for feature in found.hidden_features}
         return Decision(found.allowed, found.reason, found.statement_id, found.statement, list(found.roles), hidden)
+
+    def create_key(
+        self, principal: str, file: str | os.PathLike[str], *, roles: str | Sequence[str] = ()
+    ) -> Credentials:
+        """Adds an access key to the file of `auth.access_keys` on this machine, and returns the key for `connect`."""
+        flags = (f"--role={role}" for role in ([roles] if isinstance(roles, str) else roles))
+        key = _run_command("create-key", f"--file={os.fspath(file)}", *flags, "--", principal)
+        return Credentials(access_key_id=key["id"], secret_access_key=key["secret"])
+
+    def translate_iam(
+        self,
+        document: str | Mapping[str, Any],
+        *,
+        role: str | None = None,
+        principal: str | None = None,
+        everyone: bool = False,
+        skip_unknown_actions: bool = False,
+    ) -> str:
+        """Translates a policy document of AWS IAM to Cedar, for `put_policy`. Warns of what it leaves out.
+
+        Args:
+            role: Whom the document applies to. Give exactly one of `role`, `principal` and `everyone`.
+            skip_unknown_actions: Leaves out actions that Granary does not have, instead of refusing the document.
+
+        Raises:
+            InvalidRequest: For a document that cannot be translated.
+        """
+        flags = [f"--{name}={value}" for name, value in (("role", role), ("principal", principal)) if value is not None]
+        flags += ["--everyone"] * everyone + ["--skip-unknown-actions"] * skip_unknown_actions
+        result = _run_command("import", "-", *flags, text=document if isinstance(document, str) else json.dumps(document))
+        for note in result["notes"]:
+            warn(note)
+        return str(result["cedar"])
+
+    def schema(self) -> str:
+        """Returns the Cedar schema that policies must fit."""
+        return str(_run_command("schema")["schema"])
+
+
+def _run_command(command: str, *arguments: str, text: str = "") -> Any:
+    program = [find_binary(), "access", command, "--output=json", *arguments]
+    done = subprocess.run(program, input=text, capture_output=True, encoding="utf-8", check=False)
+    if done.returncode != 0:
+        # Errors in the arguments are not written as JSON.
+        error = done.stderr.partition("\n")[0]
+        raise InvalidRequest(json.loads(error)["error"]["message"] if error.startswith("{") else error)
+    return json.loads(done.stdout)
 
 
 @dataclass(frozen=True)

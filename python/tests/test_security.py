@@ -334,3 +334,17 @@ def test_a_warning_of_nulls_needs_no_permission_to_describe(endpoint: str, files
         guest.training_set(labels, ["staff:trips"], cut_off="at")
     assert guest.training_set(labels, service=service, cut_off="at")["trips"].to_pylist() == [None]
     admin.access.delete_policy("history")
+
+
+def test_a_new_key_gets_what_a_translated_policy_allows(store: granary.Store, tmp_path: Path) -> None:
+    admin = store.access.create_key("admin", tmp_path / "keys")
+    ana = store.access.create_key("ana", tmp_path / "keys", roles="analysts")
+    statement = {"Effect": "Allow", "Action": "sagemaker:ListFeatureGroups", "Resource": "*"}
+    document = {"Version": "2012-10-17", "Statement": [statement]}
+    with pytest.raises(granary.InvalidRequest, match="^say whom"):
+        store.access.translate_iam(document)
+    assert "ListFeatureGroups" in store.access.schema()
+    with granary.dev(settings={"auth.access_keys": f"file:{tmp_path / 'keys'}"}) as secured:
+        as_admin, as_ana = (granary.connect(secured.endpoint, credentials=key) for key in (admin, ana))
+        as_admin.access.put_policy("lists", store.access.translate_iam(document, role="analysts"))
+        assert as_ana.access.whoami().roles == ["analysts"] and not as_ana.feature_groups()
