@@ -5,12 +5,14 @@
 //! stops at half of the capacity, and three stop at a quarter each. Network switches divide their buffers in this way
 //! (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
 
-use std::sync::Arc;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use granary_runtime::MemoryPressure;
 use granary_shard_client::Deadline;
-use granary_types::{Error, ErrorKind, ShardId};
+use granary_types::{Error, ErrorKind, ShardId, Slot};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::Context;
@@ -19,14 +21,21 @@ use crate::Context;
 const KEYS_PER_PERMIT: usize = 100;
 /// In a cluster with more shards than this, several shards have a share together.
 const WRITE_SHARES: usize = 1_024;
+/// However many shards there are, streams may have this many writes in flight to each shard.
+const STREAM_WRITES_PER_SHARD_MIN: usize = 128;
+/// A read is slow after the first time, and stuck after the second time more.
+const SLOW_AFTER: Duration = Duration::from_millis(10);
+const STUCK_AFTER: Duration = Duration::from_millis(500);
 
 /// The permits of a router.
 pub(crate) struct Admission {
     requests: Arc<Semaphore>,
-    /// Bounds the writes that all streams have in flight, so that they leave room for other requests.
-    stream_writes: Semaphore,
+    /// Bounds the writes that all streams have in flight to each shard, so that they leave room for other requests.
+    stream_writes: Box<[OnceLock<Semaphore>]>,
     /// How many permits of `requests` the slow reads hold.
     slow_reads: AtomicUsize,
+    /// The same for stuck reads, which must leave room for the reads that are only slow.
+    stuck_reads: AtomicUsize,
     /// How many permits of `requests` the writes to each shard hold.
     shard_writes: Box<[AtomicUsize]>,
 }
@@ -47,8 +56,9 @@ impl Admission {
     pub(crate) fn new(requests_in_flight_max: usize) -> Self {
         Self {
             requests: Arc::new(Semaphore::new(requests_in_flight_max)),
-            stream_writes: Semaphore::new(requests_in_flight_max.div_ceil(2)),
+            stream_writes: (0..WRITE_SHARES).map(|_| OnceLock::new()).collect(),
             slow_reads: AtomicUsize::new(0),
+            stuck_reads: AtomicUsize::new(0),
             shard_writes: (0..WRITE_SHARES).map(|_| AtomicUsize::new(0)).collect(),
         }
     }
@@ -61,16 +71,22 @@ impl Admission {
 }
 
 impl Context {
-    /// Waits for a permit for a write of a stream, which bounds the writes of all streams together.
+    /// Waits for a permit for a write of a stream. The shards have equal parts of half of the capacity for those.
     ///
     /// # Errors
     /// `Overloaded` if there is none by the deadline.
-    pub(crate) async fn admit_stream_write(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, Error> {
-        let full = || Error::new(ErrorKind::Overloaded, "too many writes of streams are in flight in the router");
-        tokio::time::timeout_at(deadline.0, self.admission.stream_writes.acquire())
-            .await
-            .map_err(|_| full())?
-            .map_err(|_| full())
+    pub(crate) async fn admit_stream_write(
+        &self,
+        slot: Slot,
+        deadline: Deadline,
+    ) -> Result<SemaphorePermit<'_>, Error> {
+        let full = || Error::new(ErrorKind::Overloaded, "too many writes of streams wait for their shard");
+        let shard = self.view().shard_of(slot).map_or(0, |(shard, _)| shard.0);
+        let permits = self.admission.stream_writes[shard as usize % WRITE_SHARES].get_or_init(|| {
+            let all = self.settings.requests_in_flight_max.div_ceil(2);
+            Semaphore::new((all / self.view().shards().len().max(1)).max(STREAM_WRITES_PER_SHARD_MIN).min(all))
+        });
+        tokio::time::timeout_at(deadline.0, permits.acquire()).await.map_err(|_| full())?.map_err(|_| full())
     }
 
     /// Admission control: admits a request that counts as `permits` requests in flight, or as all of them if that is
@@ -102,9 +118,21 @@ impl Context {
         self.admit(count.div_ceil(KEYS_PER_PERMIT))
     }
 
-    /// Lets an admitted read of so many keys go on after it has become slow. `None` if too many reads are slow.
-    pub(crate) fn admit_slow_read(&self, keys: usize) -> Option<ShareGuard<'_>> {
-        self.admission.add_to_share(&self.admission.slow_reads, keys.div_ceil(KEYS_PER_PERMIT))
+    /// Runs an admitted read of so many keys. `None` if it was stopped, because too many reads are slow or stuck.
+    pub(crate) async fn limit_slow_read(
+        &self,
+        keys: usize,
+        mut read: Pin<&mut impl Future<Output = ()>>,
+    ) -> Option<()> {
+        let (admission, mut held) = (&self.admission, None);
+        for (wait, share) in [(SLOW_AFTER, &admission.slow_reads), (STUCK_AFTER, &admission.stuck_reads)] {
+            if tokio::time::timeout(wait, &mut read).await.is_ok() {
+                return Some(());
+            }
+            held.replace(admission.add_to_share(share, keys.div_ceil(KEYS_PER_PERMIT))?);
+        }
+        read.await;
+        Some(())
     }
 
     /// Lets admitted writes go to their shard, which is `None` before there are shards.

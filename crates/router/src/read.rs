@@ -35,9 +35,6 @@ use crate::leader_check::LogicalTime;
 use crate::write::outcome::WRONG_SHARD;
 use crate::{Consistency, OnlineRecord, Router, Session};
 
-/// Longer than nearly all reads take. After this time a read counts as slow.
-const SLOW_AFTER: Duration = Duration::from_millis(10);
-
 /// Reads one record.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GetCommand {
@@ -283,22 +280,16 @@ impl BatchRead {
         self.keys.push(KeyState { entry, identifier, record: Bytes::new(), slot: Slot(0), found: None, error: None });
     }
 
-    /// Calls the shards until every key has a result or the deadline passes. After [`SLOW_AFTER`] that needs room in
-    /// the share of slow reads, without which the other keys are refused.
+    /// Calls the shards until every key has a result or the deadline passes. If too many reads are slow, the
+    /// keys without a result are refused earlier.
     pub(crate) async fn run(&mut self, router: &Router, timeout: Option<Duration>) {
         if let Err(error) = self.consistency.check_cluster(router) {
             self.pending.drain(..).for_each(|key| self.keys[key].error = Some(error.clone()));
             return;
         }
+        if router.context.limit_slow_read(self.keys.len(), pin!(self.run_with_retries(router, timeout))).await.is_some()
         {
-            let keys = self.keys.len();
-            let mut reads = pin!(self.run_with_retries(router, timeout));
-            if tokio::time::timeout(SLOW_AFTER, &mut reads).await.is_ok() {
-                return;
-            }
-            if let Some(_share) = router.context.admit_slow_read(keys) {
-                return reads.await;
-            }
+            return;
         }
         let full = Error::new(ErrorKind::Overloaded, "too many slow reads are in flight in the router");
         // An invalid key keeps its own error.

@@ -1,15 +1,19 @@
 //! What a router does about slow nodes and outages without making them worse: hedged reads and the retry budget.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use futures::{StreamExt, TryStreamExt};
-use granary_router::{BatchGetCommand, BatchKeys, Consistency, GetCommand, Hedging, ReplicaSettings, Router, Settings};
+use futures::{StreamExt, TryStreamExt, stream};
+use granary_router::{
+    BatchGetCommand, BatchKeys, Consistency, GetCommand, Hedging, IngestItem, IngestWrite, PutCommand, ReplicaSettings,
+    Router, Settings,
+};
 use granary_types::ErrorKind;
 use prometheus::Registry;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, unconstrained};
 use tokio::time::timeout;
 
 use crate::cluster::{Cluster, ReadFault, WriteFault, orders};
@@ -224,6 +228,16 @@ async fn writes_that_wait_for_one_shard_leave_room_for_other_shards() {
     let mixed = timeout(TIMEOUT, router.put_each(vec![stuck.clone(), healthy.clone()])).await.expect("nothing waits");
     let kinds: Vec<_> = mixed.into_iter().map(|it| it.err().map(|error| error.kind)).collect();
     assert_eq!(kinds, [Some(ErrorKind::Overloaded), None]);
+
+    // A stream with more writes than all streams may have in flight.
+    let item = |number, put: &PutCommand| Ok(IngestItem { number, write: Ok(IngestWrite::Put(put.clone())) });
+    let later = |number| item(number, &put("0", &format!("2024-01-02T00:00:{number:02}Z")));
+    let mut stalled = pin!(unconstrained(router.ingest(stream::iter((0..40).map(later))).collect::<Vec<_>>()));
+    for _ in 0..40 {
+        assert!(futures::poll!(&mut stalled).is_pending());
+    }
+    let other = router.ingest(stream::iter([item(0, healthy)])).try_concat();
+    assert!(timeout(TIMEOUT, other).await.expect("it does not wait").expect("an outcome")[0].result.is_ok());
 }
 
 /// A read that takes more than 10 ms is refused like the waiting ones: on a busy machine, or if it begins with a node that

@@ -255,7 +255,7 @@ impl Router {
         let message = write_to_wire(&write);
         let mut attempts = Attempts::new(&context.settings);
         let result = loop {
-            let result = match context.admit_stream_write(deadline).await {
+            let result = match context.admit_stream_write(write.slot, deadline).await {
                 Ok(_permit) => self.write(WriteClass::Streams, write.slot, message.clone(), deadline).await,
                 Err(full) => Err(full),
             };
