@@ -87,7 +87,7 @@ sys.modules.update(pandas=None, polars=None, pyarrow=None, torch=None)
 import granary_client
 store = granary_client.connect({store.endpoint!r})
 users = store.feature_group({users.name!r})
-users.put([{RECORD}])
+users.put([dict.fromkeys(users.schema.types) | {RECORD}])
 assert users.get("42", list({RECORD})) == {RECORD}
 assert store.features([users.name + ":trips"], {{"user_id": "42"}}).numpy().tolist() == [[7]]
 try:

@@ -187,7 +187,7 @@ async fn invalid_joins_must_be_refused() {
         ..joined("customers", "")
     };
     for (request, code, says) in [
-        (request(spine, vec![]), Code::InvalidArgument, "1 to 64"),
+        (request(spine, vec![]), Code::InvalidArgument, "1 to 100"),
         (request("SELECT", vec![joined("customers", "")]), Code::InvalidArgument, ""),
         (request(spine, vec![joined("nobody", "")]), Code::NotFound, "nobody"),
         (request(spine, vec![joined("live", "")]), Code::InvalidArgument, "no offline store"),
