@@ -107,6 +107,28 @@ def _from_dicts(rows: Sequence[Mapping[str, Any]], types: Mapping[str, str]) -> 
     return require("pyarrow").table(columns)
 
 
+def irregular_dicts(frame: Any) -> Iterator[str]:
+    """The columns of a pandas frame whose dicts would get other keys or types as an Arrow struct."""
+    for name, column in frame.items() if hasattr(frame, "index") else ():
+        cells = [cell for cell in column if not is_missing(cell)] if column.dtype == object else []
+        if any(isinstance(value, Mapping) for _, value in _scalars(cells)):
+            try:
+                is_regular = _shape(require("pyarrow").array(cells).to_pylist()) == _shape(cells)
+            except (TypeError, ValueError, OverflowError):
+                is_regular = False
+            if not is_regular:
+                yield name
+
+
+def _shape(value: Any) -> Any:
+    """The keys of a value at any depth, and which of its scalars are floats or booleans."""
+    if isinstance(value, Mapping):
+        return {key: _shape(it) for key, it in value.items()}
+    if isinstance(value, COLLECTIONS):
+        return [_shape(it) for it in value]
+    return isinstance(value, (float, np.floating)), isinstance(value, (bool, np.bool_))
+
+
 def frame_columns(frame: Any) -> list[Any]:
     """The names of the columns of a frame, without a conversion."""
     names = frame.columns if hasattr(frame, "index") else getattr(getattr(frame, "schema", None), "names", ())

@@ -13,7 +13,7 @@ from . import errors, jobs
 from .connection import Call, Connection, Method
 from .delta import DeltaSource
 from .files import InputFile, find_delta_table, find_files
-from .frames import check_keys, is_frame, prepare_put, to_arrow
+from .frames import check_keys, irregular_dicts, is_frame, prepare_put, to_arrow
 from .ingest import warn_of_missing
 from .notebook import Card
 from .schema import Schema
@@ -235,7 +235,7 @@ def _merged_features(schema: Schema, merge: bool | Sequence[str], table: pyarrow
 def _to_table(schema: Schema, frame: Any, options: wire.LoadOptions) -> pyarrow.Table:
     if options.select:
         # A column need not have the type of the feature with its name.
-        return to_arrow(frame)
+        return to_arrow(frame, dict.fromkeys(irregular_dicts(frame) if "Json" in schema.types.values() else (), "Json"))
     table = to_arrow(frame, schema.types)
     check_keys(table, *schema.required_features)
     return prepare_put(table, schema.types, schema.event_time, options.time_zone or None)

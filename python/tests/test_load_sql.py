@@ -93,12 +93,66 @@ def test_a_frame_is_converted_by_sql(store: granary.DevStore, cards: granary.Fea
 
 def test_a_time_zone_shifts_no_time_that_sql_computes(store: granary.DevStore, cards: granary.FeatureGroup) -> None:
     table = pyarrow.table({"card": ["a"], "unix": [int(AT.timestamp())], "local": [dt.datetime(2024, 1, 1, 1)]})
+    # The computed time must not pass for this column, which has the same values.
+    table = table.append_column("alike", table["unix"].cast("timestamp[s]"))
     in_berlin = granary.connect(store.endpoint, time_zone="Europe/Berlin").feature_group(cards.name)
     with pytest.raises(granary.InvalidRequest, match="have no zone: add AT TIME ZONE"):
         in_berlin.load(table, select="card, from_unixtime(unix) AS at")
     for time in ("from_unixtime(unix) AT TIME ZONE 'UTC'", '"local"', 'CAST("local" AS varchar)'):
         in_berlin.load(table, select=f"card, {time} AS at")
     assert rows(store, cards, "at") == [(AT,)] * 3
+
+
+@pytest.mark.parametrize("zone", [None, "Europe/Berlin"])
+def test_a_local_time_is_never_taken_as_utc(store: granary.DevStore, cards: granary.FeatureGroup, zone: Any) -> None:
+    local = dt.datetime(2024, 1, 1, 1)
+    row = {"card": "a", "l": local, "u": AT, "lt": str(local), "ut": AT.isoformat(), "s": int(AT.timestamp())}
+    table = pyarrow.Table.from_pylist([{**row, "nested": {"l": local}, "ls": [local]}])
+    group = granary.connect(store.endpoint, time_zone=zone).feature_group(cards.name)
+    for time in (
+        *("coalesce(l, u)", "greatest(l, u)", "CASE WHEN s > 0 THEN l ELSE u END", "coalesce(nested['l'], u)"),
+        *("coalesce(ls[1], u)", "coalesce(CAST(lt AS timestamp), u)", "from_iso8601_timestamp(replace(lt, ' ', 'T'))"),
+        *("coalesce(l, from_unixtime(s)) AT TIME ZONE 'UTC'", "to_timestamp(to_unixtime(l)) AT TIME ZONE 'UTC'"),
+    ):
+        with pytest.raises(granary.InvalidRequest, match="would be taken as UTC"):
+            group.load(table, select=f"card, {time} AS at")
+    for where in (
+        *("l <= u", "l IN (u)", "l + INTERVAL '1' HOUR BETWEEN u AND u", "l < TIMESTAMP '2024-01-01 00:30:00Z'"),
+        *("l < '2024-01-01T00:30:00Z'", "l < now()", "extract(epoch FROM l) = s", "l = CAST(ut AS timestamp)"),
+    ):
+        with pytest.raises(granary.InvalidRequest, match="would be taken as UTC"):
+            group.load(table, select="card, u AS at", where=where)
+    all_true = """l = CAST(u AT TIME ZONE 'Europe/Berlin' AS timestamp) AND l = TIMESTAMP '2024-01-01 01:00:00'
+        AND u = TIMESTAMP '2024-01-01 00:00:00Z' AND u = from_unixtime(s) AND u = CAST(ut AS timestamp) AND u < now()
+        AND date_trunc('hour', l) = CAST(lt AS timestamp) AND l > DATE '2024-01-01' AND coalesce(NULL, l) = l"""
+    time = "nested['l']" if zone else "coalesce(CAST(l AS varchar) AT TIME ZONE 'Europe/Berlin', u)"
+    assert group.load(table, select=f"card, {time} AS at", where=all_true).rows == 1
+    assert rows(store, cards, "at") == [(AT,)]
+
+
+@pytest.mark.parametrize("zone", [None, "UTC"])
+def test_a_time_in_utc_is_never_taken_as_local(store: granary.DevStore, cards: granary.FeatureGroup, zone: Any) -> None:
+    times = pd.date_range(AT, periods=24, freq="h")
+    frame = pd.DataFrame({"card": "a", "at": times.tz_convert("America/New_York"), "plain": times.tz_localize(None)})
+    group = granary.connect(store.endpoint, time_zone=zone).feature_group(cards.name)
+    for time in ("TIMESTAMP '2024-01-01 12:00:00Z'", "to_timestamp(1704110400)", "plain + INTERVAL '0' HOUR"):
+        with pytest.raises(granary.InvalidRequest, match="AT TIME ZONE"):
+            group.load(frame, select="card, at", where=f"at >= {time}")
+        loaded = group.load(frame, select="card, at", where=f"at >= ({time}) AT TIME ZONE 'UTC'")
+        assert loaded.rows == (24 if "plain" in time else 12)
+
+
+def test_dicts_pass_through_sql_unchanged(store: granary.DevStore, cards: granary.FeatureGroup) -> None:
+    cards.add_features({"j": "Json"})
+    frame = pd.DataFrame({"card": ["a", "b"], "at": AT, "d": [{"a": True}, {"a": 2.5, "b": 1}], "s": [{"x": 1.5}, None]})
+    cards.load(frame, select="card, at, d AS j, s['x'] AS amount")
+    assert rows(store, cards, "j, amount") == [('{"a":true}', 1.5), ('{"a":2.5,"b":1}', None)]
+
+
+def test_nan_is_null_inside_lists_and_structs(store: granary.DevStore, cards: granary.FeatureGroup) -> None:
+    table = pyarrow.table({"card": ["a"], "at": [AT], "l": [[math.nan, 2.0]], "s": [{"xs": [math.nan], "x": math.nan}]})
+    cards.load(table.append_column("t", [["NaN"]]), select="card, at, coalesce(t::double, l[1], s['x'], s['xs'][1], l[2]) AS amount")
+    assert rows(store, cards, "amount") == [(2.0,)]
 
 
 def test_nan_is_null_and_a_column_of_empty_lists_is_accepted(

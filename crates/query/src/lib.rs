@@ -34,5 +34,6 @@ pub use error::Error;
 pub use service::{Permit, QueryHandle, QueryService, SELECTED, TableHistory, describe_deleted, restrict_profile};
 pub use settings::Settings;
 pub use sql::functions::intervals::{interval_texts, is_interval};
+pub use sql::local_times::InputZone;
 pub use sql::tables::information_schema::ListedTable;
 pub use sql::type_names::type_name;

@@ -9,6 +9,7 @@
 //! * `workarounds` repairs wrong answers of DataFusion and delta-rs, until a later version is right.
 //! * `functions` has the arithmetic operators and the comparison of floats.
 //! * `limits` refuses statements that are too large to plan.
+//! * `local_times` refuses the expressions of a load that would take a local time as UTC.
 //! * `scan_conditions` removes the repeated conditions of a scan.
 //! * `footer_cache` keeps the footers of Parquet files between queries.
 //! * `spill_directory` holds the temporary files, and removes those of processes that were killed.
@@ -21,6 +22,7 @@ pub(crate) mod error_messages;
 mod footer_cache;
 pub(crate) mod functions;
 pub(crate) mod limits;
+pub(crate) mod local_times;
 mod memory_pool;
 pub(crate) mod parser_dialect;
 pub(crate) mod rewrite;

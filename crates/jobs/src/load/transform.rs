@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray, BooleanArray, RecordBatch, RecordBatchOptions, new_null_array};
-use arrow::compute::{cast, filter_record_batch, nullif, prep_null_mask_filter};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, RecordBatch, RecordBatchOptions, make_array, new_null_array,
+};
+use arrow::compute::{cast, filter_record_batch, is_null, nullif, prep_null_mask_filter};
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Schema};
 use granary_auth::Caller;
 use granary_ingest::PartitionValues;
 use granary_proto::v1::LoadOptions;
-use granary_query::QueryHandle;
+use granary_query::{InputZone, QueryHandle};
 use granary_types::{ApiError, FeatureGroup};
 
 use super::plan::{ListedFile, in_file};
@@ -61,7 +63,6 @@ impl<'a> Transform<'a> {
         }
         if !select.is_empty() {
             let selected = self.run("select", select, &rows).await?;
-            check_zones(&rows, &selected)?;
             rows = self.with_feature_names(&selected)?;
         }
         Ok(Transformed { rows, origins })
@@ -90,7 +91,12 @@ impl<'a> Transform<'a> {
     }
 
     async fn run(&self, clause: &str, list: &str, rows: &RecordBatch) -> Result<RecordBatch, ApiError> {
-        self.query.select(self.caller, list, rows).await.map_err(|error| in_file(clause, error.into()))
+        let zone = match self.options.time_zone.as_str() {
+            "" => InputZone::Unknown,
+            "UTC" | "Etc/UTC" | "+00:00" => InputZone::Utc,
+            _ => InputZone::Other,
+        };
+        self.query.select(self.caller, list, rows, zone).await.map_err(|error| in_file(clause, error.into()))
     }
 
     /// SQL ignores the case of names, and so do the features of a group among each other.
@@ -107,32 +113,42 @@ impl<'a> Transform<'a> {
 
 /// NaN is a missing value, also for `coalesce` and `IS NULL`.
 fn without_nans(rows: &RecordBatch) -> Result<RecordBatch, Error> {
-    let (mut fields, mut columns) = (rows.schema_ref().fields().to_vec(), rows.columns().to_vec());
-    for (field, column) in fields.iter_mut().zip(&mut columns).filter(|(field, _)| field.data_type().is_floating()) {
-        let numbers = cast(column, &DataType::Float64)?;
-        *column = nullif(column, &BooleanArray::from_unary(numbers.as_primitive::<Float64Type>(), f64::is_nan))?;
-        *field = Arc::new(Field::clone(field).with_nullable(true));
-    }
+    let columns = rows.columns().iter().map(nans_to_nulls).collect::<Result<Vec<_>, _>>()?;
+    let fields: Vec<_> = rows.schema_ref().fields().iter().zip(&columns).map(|(it, new)| field_for(it, new)).collect();
     let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
     Ok(RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)?)
 }
 
-/// Refuses times without a zone that SQL has computed. `from_unixtime` means UTC by them, and a cast of a text means the
-/// zone of that text, so the zone of the load might shift them. Columns that are only chosen or renamed are local times.
-fn check_zones(input: &RecordBatch, selected: &RecordBatch) -> Result<(), ApiError> {
-    let lacks_zone = |kind: &DataType| match kind {
-        DataType::List(element) | DataType::LargeList(element) | DataType::FixedSizeList(element, _) => {
-            matches!(element.data_type(), DataType::Timestamp(_, None))
-        }
-        kind => matches!(kind, DataType::Timestamp(_, None)),
-    };
-    let mut columns = selected.schema_ref().fields().iter().zip(selected.columns());
-    match columns.find(|(field, column)| lacks_zone(field.data_type()) && !input.columns().contains(column)) {
-        None => Ok(()),
-        Some((field, _)) => Err(ApiError::invalid(format!(
-            "select: the times that are computed for {:?} have no zone: add AT TIME ZONE 'UTC' if they come from Unix \
-             time or from times with an offset, and cast local times to varchar, to which the load's time zone applies",
-            field.name()
-        ))),
+/// Replaces NaN by null, also inside lists, structs and maps. The fields of a null struct become null too.
+fn nans_to_nulls(column: &ArrayRef) -> Result<ArrayRef, Error> {
+    if column.data_type().is_floating() {
+        let numbers = cast(column, &DataType::Float64)?;
+        return Ok(nullif(column, &BooleanArray::from_unary(numbers.as_primitive::<Float64Type>(), f64::is_nan))?);
     }
+    let data = column.to_data();
+    let children = match column.as_struct_opt() {
+        // DataFusion 55 takes a field of a null struct from whatever lies below the null, which is 0 from PyArrow.
+        Some(structs) => structs.columns().iter().map(|it| nullif(it, &is_null(column)?)).collect::<Result<_, _>>()?,
+        None => data.child_data().iter().cloned().map(make_array).collect::<Vec<_>>(),
+    };
+    let children = children.iter().map(nans_to_nulls).collect::<Result<Vec<_>, _>>()?;
+    let kind = match column.data_type() {
+        DataType::List(item) => DataType::List(field_for(item, &children[0])),
+        DataType::LargeList(item) => DataType::LargeList(field_for(item, &children[0])),
+        DataType::FixedSizeList(item, len) => DataType::FixedSizeList(field_for(item, &children[0]), *len),
+        DataType::Map(entries, is_sorted) => DataType::Map(field_for(entries, &children[0]), *is_sorted),
+        DataType::Struct(fields) => {
+            DataType::Struct(fields.iter().zip(&children).map(|(field, child)| field_for(field, child)).collect())
+        }
+        DataType::Dictionary(_, values) if values.is_floating() => return nans_to_nulls(&cast(column, values)?),
+        _ => return Ok(Arc::clone(column)),
+    };
+    let children = children.iter().map(Array::to_data).collect();
+    Ok(make_array(data.into_builder().data_type(kind).child_data(children).build()?))
+}
+
+/// The field with the type of its new values, and nullable if they need that.
+fn field_for(field: &Field, values: &ArrayRef) -> FieldRef {
+    let is_nullable = field.is_nullable() || values.null_count() > 0;
+    Arc::new(field.clone().with_data_type(values.data_type().clone()).with_nullable(is_nullable))
 }

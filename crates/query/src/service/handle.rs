@@ -21,11 +21,11 @@ use object_store::path::Path;
 use super::Inner;
 use super::table_history::TableHistory;
 use super::training_sets::saved::reads_group;
-use crate::Error;
 use crate::joins::{JoinPlan, JoinedGroup, PointInTimeJoinExec};
 use crate::spool::{Spool, SpooledRows};
 use crate::sql::Cancellation;
 use crate::sql::tables::open_tables::Scannable;
+use crate::{Error, InputZone};
 
 /// A handle of a query service for jobs. Its calls take no permit, have no deadline, and check no permission unless they
 /// take a caller. All of them return the errors of the object store and of the nodes. Cheap to clone.
@@ -107,8 +107,9 @@ impl QueryHandle {
         caller: &'a Caller,
         list: &'a str,
         rows: &'a RecordBatch,
+        zone: InputZone,
     ) -> BoxFuture<'a, Result<RecordBatch, Error>> {
-        Box::pin(async move { self.0.session(caller, Cancellation::default())?.select(list, rows).await })
+        Box::pin(async move { self.0.session(caller, Cancellation::default())?.select(list, rows, zone).await })
     }
 
     /// The memory of all queries and jobs together, in bytes.

@@ -14,6 +14,7 @@
 //! * [`comparison_check`] refuses comparisons of texts with numbers or dates, and of structs.
 //! * [`constant_rows`] replaces large `VALUES` lists by tables in memory.
 //! * [`event_time_order`] sorts the texts of event times as instants.
+//! * [`nan_texts`] casts the text `NaN` to null, in a load.
 //!
 //! Rewrites that only Trino's dialect needs are in [`crate::trino`], and those that repair wrong answers in
 //! [`workarounds`](crate::sql::workarounds).
@@ -34,6 +35,7 @@ pub(crate) mod duplicate_columns;
 pub(crate) mod event_time_order;
 pub(crate) mod expressions;
 mod interval_literals;
+pub(crate) mod nan_texts;
 pub(crate) mod relation;
 pub(crate) mod time_travel;
 pub(crate) mod visitor;

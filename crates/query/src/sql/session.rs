@@ -30,8 +30,11 @@ use granary_offline_store::{AsOf, OfflineTable};
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, suggest};
 
 use super::limits::check_size;
+use super::local_times::{self, InputZone};
 use super::parser_dialect::ParserDialect;
-use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, time_travel, with_names};
+use super::rewrite::{
+    self, column_case, constant_rows, describe, duplicate_columns, nan_texts, time_travel, with_names,
+};
 use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
 use super::{CATALOG, Dialect, SCHEMA, workarounds};
@@ -98,8 +101,8 @@ impl Session {
     /// Computes a select list for each of `rows`, in their order.
     ///
     /// # Errors
-    /// Those of a query. `Invalid` if a result depends on more than its own row.
-    pub(crate) async fn select(self, list: &str, rows: &RecordBatch) -> Result<RecordBatch, Error> {
+    /// Those of a query. `Invalid` if a result depends on more than its own row, or takes a local time as UTC.
+    pub(crate) async fn select(self, list: &str, rows: &RecordBatch, zone: InputZone) -> Result<RecordBatch, Error> {
         let (catalog, schema) = (MemoryCatalogProvider::new(), MemorySchemaProvider::new());
         schema
             .register_table(INPUT.to_owned(), Arc::new(MemTable::try_new(rows.schema(), vec![vec![rows.clone()]])?))?;
@@ -121,7 +124,9 @@ impl Session {
                 "an expression sees one row at a time: aggregates, windows, unnest and subqueries are not allowed";
             return Err(ApiError::invalid(message).into());
         }
-        let batches = query.execute_stream().await?;
+        local_times::check(&self.context, query.logical_plan(), zone).await?;
+        let (state, plan) = query.into_parts();
+        let batches = DataFrame::new(state, nan_texts::to_nulls(plan)?).execute_stream().await?;
         let schema = batches.schema();
         Ok(concat_batches(&schema, &batches.try_collect::<Vec<_>>().await?)?)
     }

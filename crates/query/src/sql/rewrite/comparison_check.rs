@@ -22,6 +22,7 @@ use datafusion::logical_expr::expr::{InList, InSubquery, ScalarFunction, SetComp
 use datafusion::logical_expr::{
     Between, BinaryExpr, Case, Cast, Expr, ExprSchemable, LogicalPlan, Operator, ScalarUDF, TryCast, Union,
 };
+use regex::Regex;
 
 use crate::sql::functions::intervals::is_interval;
 use crate::sql::type_names::type_name;
@@ -70,6 +71,7 @@ struct Types<'a>(Vec<&'a LogicalPlan>);
 
 impl Types<'_> {
     fn check_expression(&self, expr: &Expr) -> Result<()> {
+        self.check_instants(expr)?;
         let is_in = matches!(expr, Expr::InSubquery(_));
         match expr {
             Expr::BinaryExpr(BinaryExpr { left, op, right }) if COMPARING.contains(op) => {
@@ -120,6 +122,10 @@ impl Types<'_> {
             }
             "nvl" => check_alternatives(&kinds(0)),
             "nvl2" => check_alternatives(&kinds(1)),
+            // The fields of the null struct would keep their values.
+            "nullif" if kinds(0).iter().any(|kind| matches!(kind, DataType::Struct(_))) => {
+                plan_err!("nullif cannot be applied to these rows: write a CASE that compares their fields")
+            }
             "greatest" | "least" | "nullif" => check_times_and_numbers(&kinds(0)),
             _ if call.func == datetime::to_char() => check_time_format(call.args.get(1)),
             name if TEXT_FUNCTIONS.contains(&call.func) => match kinds(0).into_iter().find(DataType::is_nested) {
@@ -155,10 +161,27 @@ impl Types<'_> {
                 if is_local_time(target)
                     && matches!(self.of(time), Some(DataType::Timestamp(_, None) | DataType::Date32)) =>
             {
-                plan_err!("the time has no zone to convert from: write (t AT TIME ZONE 'UTC') AT TIME ZONE '{zone}'")
+                plan_err!(
+                    "the time has no zone to convert from: write (t AT TIME ZONE 'UTC') AT TIME ZONE '{zone}' if it is in \
+                     UTC, and CAST(t AS varchar) AT TIME ZONE '{zone}' if it is in that zone"
+                )
             }
             _ => Ok(()),
         }
+    }
+
+    /// Beside a time in another zone, a time without a zone counts as a local time. That is wrong for `now()` and the like.
+    fn check_instants(&self, expr: &Expr) -> Result<()> {
+        let any_operand = |test: &dyn Fn(&Expr) -> bool| {
+            let visit = |it| Ok(if test(it) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue });
+            expr.apply_children(visit).is_ok_and(|end| end == TreeNodeRecursion::Stop)
+        };
+        if any_operand(&|it| is_instant(it) && matches!(self.of(it), Some(DataType::Timestamp(_, None))))
+            && any_operand(&|it| self.of(it).is_some_and(|kind| is_local_time(&kind)))
+        {
+            return zone_is_missing();
+        }
+        Ok(())
     }
 
     /// A time without a zone would count as UTC here, and not as the local time that it is in a comparison.
@@ -282,4 +305,32 @@ fn differ(operator: &str, left: &DataType, right: &DataType) -> Result<()> {
 /// Whether the type is a timestamp in another zone than UTC.
 pub(crate) fn is_local_time(kind: &DataType) -> bool {
     matches!(kind, DataType::Timestamp(_, Some(zone)) if !["UTC", "+00:00"].contains(&zone.as_ref()))
+}
+
+/// Whether an expression is the present, Unix time or a literal with an offset, perhaps plus or minus an interval.
+fn is_instant(expr: &Expr) -> bool {
+    let start = match expr {
+        Expr::BinaryExpr(operation) => &operation.left,
+        Expr::ScalarFunction(call) if ["granary_add", "granary_subtract"].contains(&call.name()) => &call.args[0],
+        _ => expr,
+    };
+    match start {
+        Expr::ScalarFunction(call) => ["now", "from_unixtime"].contains(&call.name()),
+        Expr::Cast(cast) => cast.expr.as_literal().and_then(|text| text.try_as_str()?).is_some_and(has_offset),
+        _ => false,
+    }
+}
+
+/// Whether the text of a time names an offset or a zone.
+pub(crate) fn has_offset(text: &str) -> bool {
+    static OFFSET: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r"(?i)(:\d\d|T\d{6})(\.\d+)?\s*(Z|UTC|GMT|[+-]\d\d|[a-z]+/)").expect("a valid pattern")
+    });
+    OFFSET.is_match(text)
+}
+
+pub(crate) fn zone_is_missing<T>() -> Result<T> {
+    plan_err!(
+        "a time in UTC that has no zone would count as a local time beside a time in another zone: add AT TIME ZONE 'UTC'"
+    )
 }
