@@ -5,6 +5,7 @@ The rows go into a temporary directory, and get their name when they are complet
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import itertools
 import os
@@ -69,6 +70,7 @@ def writer(to: Destination, rows_per_file: int | None) -> Iterator[Callable[[Ite
 
 def _write_parts(tables: Iterable[pyarrow.Table], directory: Path, suffix: str, rows_per_file: int | None) -> int:
     package, writer = _WRITERS[suffix]
+    tables = map(_with_base64, tables) if suffix == ".csv" else tables
     rows = 0
     for number, slices in itertools.groupby(_slices(tables, rows_per_file or 2**62), key=lambda it: it[0]):
         _, first = next(slices)
@@ -77,6 +79,15 @@ def _write_parts(tables: Iterable[pyarrow.Table], directory: Path, suffix: str, 
                 file.write_table(table)
                 rows += len(table)
     return rows
+
+
+def _with_base64(table: pyarrow.Table) -> pyarrow.Table:
+    """Encodes bytes as a load of CSV expects them."""
+    for index, field in enumerate(table.schema):
+        if "binary" in str(field.type) and field.type.num_fields == 0:
+            texts = [None if it is None else base64.b64encode(it) for it in table.column(index).to_pylist()]
+            table = table.set_column(index, field.name, require("pyarrow").array(texts, "large_string"))
+    return table
 
 
 def _slices(tables: Iterable[pyarrow.Table], rows_per_file: int) -> Iterator[tuple[int, pyarrow.Table]]:

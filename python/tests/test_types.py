@@ -210,3 +210,27 @@ def test_columns_of_nans_fit_any_type_and_sets_no_vector(store: granary.DevStore
     for data in (with_set := {**row, "embedding": {3.0, 1.0, 2.0}}, pd.DataFrame([with_set])):
         with pytest.raises(granary.InvalidRequest, match="a set has no order"):
             group.put(data)
+
+
+def test_exported_texts_load_as_the_same_values(
+    store: granary.DevStore, new_name: Callable[[str], str], tmp_path: Path
+) -> None:
+    group = store.create_feature_group(new_name("exported"), TYPES, record_identifier="id", event_time="at")
+    record = {"at": DAY, "bytes": b"\x00\xff", "float32": 0.5, "boolean": True, "timestamp": DAY}
+    group.put({"id": "a", **record, "bytess": [b"ab"]})
+
+    def query(file: str) -> str:
+        return f"SELECT '{file}' AS id, {', '.join(record)}{', bytess' * ('json' in file)} FROM {group.name}"
+
+    def command(file: str, *flags: Any) -> bytes:
+        return subprocess.check_output([os.environ["GRANARY"], "sql", query(file), "--endpoint", store.endpoint, *flags])
+
+    store.sql(query("python.csv"), to=tmp_path / "python.csv")
+    command("to.csv", "--to", tmp_path / "to.csv")
+    for file, output in [("printed.csv", "csv"), ("printed.jsonl", "json")]:
+        (tmp_path / file).write_bytes(command(file, "--output", output))
+    for path in tmp_path.iterdir():
+        with pytest.warns(granary.MissingFeaturesWarning):
+            group.load(path, online=True)
+        assert group.get(path.name, list(record)) == record
+    assert group.get("printed.jsonl", ["bytess"]) == {"bytess": [b"ab"]}

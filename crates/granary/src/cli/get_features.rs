@@ -14,7 +14,7 @@ use serde_json::{Value as Json, json};
 use super::assignment::{AssignedValue, Assignment, KeysArg};
 use super::consistency::ConsistencyArg;
 use super::selection::{SELECTION, SelectionArg, SelectionOptions, ServiceArg};
-use super::{Context, hex};
+use super::{Context, hex, rows};
 use crate::client::arrow_batches;
 use crate::output::preview::Preview;
 
@@ -69,7 +69,7 @@ pub(super) async fn run(context: &Context, args: GetFeaturesArgs) -> anyhow::Res
         let [batch] = batches.as_slice() else {
             anyhow::bail!("the response has {} batches, expected 1", batches.len())
         };
-        results.push((selection, with_records(records, batch)?));
+        results.push((selection, with_records(records, &rows::for_text(batch)?)?));
     }
     if context.output.is_json() {
         let selections = results.iter().map(|(selection, batch)| to_json(selection, batch));

@@ -20,6 +20,7 @@ use crate::config::Config;
 use crate::output::preview::Preview;
 use crate::output::{Output, counted};
 use crate::progress::Progress;
+pub(super) use convert::for_text;
 use convert::{for_json, with_interval_texts, with_unique_names};
 use result_file::ResultFile;
 use result_format::csv_format;
@@ -102,7 +103,7 @@ async fn print(context: &Context, args: &ResultArgs, origin: Origin<'_>, stream:
     };
     let mut preview = Preview::new(screen, args.max_rows);
     let add = |batch: &RecordBatch| {
-        preview.add(&with_interval_texts(batch)?).context("format rows")?;
+        preview.add(&for_text(batch)?).context("format rows")?;
         Ok(true)
     };
     read_while(client, stream, add).await?;
@@ -119,7 +120,7 @@ async fn print(context: &Context, args: &ResultArgs, origin: Origin<'_>, stream:
 async fn print_csv(context: &Context, stream: RowStream) -> anyhow::Result<()> {
     let mut is_first = true;
     let print = |batch: &RecordBatch| {
-        let batch = with_interval_texts(batch)?;
+        let batch = for_text(batch)?;
         let mut writer = csv_format(batch.schema_ref())?.with_header(std::mem::take(&mut is_first)).build(Vec::new());
         writer.write(&batch).context("write rows as CSV")?;
         context.output.part(&String::from_utf8(writer.into_inner())?)
@@ -129,7 +130,7 @@ async fn print_csv(context: &Context, stream: RowStream) -> anyhow::Result<()> {
 
 /// Prints the rows as a table, or as one JSON object per line.
 fn print_all(output: Output, batches: &[RecordBatch]) -> anyhow::Result<()> {
-    let batches = batches.iter().map(with_interval_texts).collect::<Result<Vec<_>, _>>().context("format intervals")?;
+    let batches = batches.iter().map(for_text).collect::<Result<Vec<_>, _>>().context("format rows")?;
     if output.is_json() {
         let batches = batches.iter().map(for_json).collect::<Result<Vec<_>, _>>().context("name columns")?;
         let mut writer = arrow::json::LineDelimitedWriter::new(Vec::new());

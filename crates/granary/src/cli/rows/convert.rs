@@ -3,11 +3,44 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, StringArray, make_array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, Schema};
 use arrow::error::ArrowError;
 use granary_query::interval_texts;
+use granary_types::Scalar;
+
+/// Converts intervals and bytes for an output in text. Bytes become Base64, which puts and loads read. Arrow would write
+/// hex digits, which a load would take for Base64 of other bytes.
+pub(in crate::cli) fn for_text(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    let batch = with_interval_texts(batch)?;
+    let columns = batch.columns().iter().map(with_base64).collect::<Result<Vec<_>, _>>()?;
+    with_columns(&batch, batch.schema_ref().fields().iter().zip(&columns).map(field_for).collect(), columns)
+}
+
+fn with_base64(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+    if column.data_type().is_binary() {
+        let bytes = cast(column, &DataType::LargeBinary)?;
+        let texts = bytes.as_binary::<i64>().iter().map(|bytes| Some(Scalar::Bytes(bytes?).text()));
+        return Ok(Arc::new(texts.collect::<StringArray>()));
+    }
+    let data = column.to_data();
+    let children = data.child_data().iter().map(|child| with_base64(&make_array(child.clone())));
+    let children = children.collect::<Result<Vec<_>, _>>()?;
+    let kind = match column.data_type() {
+        DataType::List(item) => DataType::List(field_for((item, &children[0]))),
+        DataType::LargeList(item) => DataType::LargeList(field_for((item, &children[0]))),
+        DataType::Struct(parts) => DataType::Struct(parts.iter().zip(&children).map(field_for).collect()),
+        _ => return Ok(Arc::clone(column)),
+    };
+    Ok(make_array(
+        data.into_builder().data_type(kind).child_data(children.iter().map(Array::to_data).collect()).build()?,
+    ))
+}
+
+fn field_for((field, values): (&FieldRef, &ArrayRef)) -> FieldRef {
+    Arc::new(field.as_ref().clone().with_data_type(values.data_type().clone()))
+}
 
 /// Formats intervals as Trino does, `2 00:00:00.000`, instead of as ISO 8601 does.
 pub(super) fn with_interval_texts(batch: &RecordBatch) -> Result<RecordBatch, ArrowError> {

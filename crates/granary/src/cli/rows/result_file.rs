@@ -19,6 +19,7 @@ use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
 
+use super::convert::for_text;
 use super::result_format::{Format, csv_format};
 use crate::cli::files::bucket_opener;
 use crate::config::Config;
@@ -148,7 +149,7 @@ impl Writer {
         match self {
             Self::Parquet(writer) => writer.write(batch)?,
             Self::Arrow(writer) => writer.write(batch)?,
-            Self::Csv(writer) => writer.write(batch)?,
+            Self::Csv(writer) => writer.write(&for_text(batch)?)?,
         }
         Ok(())
     }
