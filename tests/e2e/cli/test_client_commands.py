@@ -120,6 +120,13 @@ def test_the_history_is_private_and_bounded_and_outlives_a_killed_shell(cli):
         assert " 42 │" in enter(shell, UP + "\r")
 
 
+def test_statements_that_are_typed_ahead_are_run(cli):
+    with cli.terminal("sql") as shell:
+        shell.expect(PROMPT)
+        shell.type("SELECT 1;\rSELECT 6 * 7;\r")
+        shell.expect(" 42 │")
+
+
 def test_a_timeout_ends_the_statement_and_not_the_shell(cli):
     with cli.terminal("sql", timeout="1s") as shell:
         shell.expect(PROMPT)
