@@ -65,6 +65,8 @@ class DevServer:
         temporary = "" if data_dir else str(self.data_dir)
         self._process = subprocess.Popen(
             [sys.executable, "-I", str(_SUPERVISOR), temporary, *command],
+            # The environment may have the configuration of a real cluster, with its bucket.
+            env={name: it for name, it in os.environ.items() if not name.startswith(("GRANARY__", "GRANARY_CONFIG"))},
             stdin=subprocess.PIPE,
             stdout=self._log,
             stderr=self._log,

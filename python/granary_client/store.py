@@ -510,7 +510,8 @@ def dev(
     Args:
         data_dir: A directory that keeps the data for the next time. The default is a temporary one.
         time_zone: As in `connect`.
-        settings: Configuration keys, such as `{"node.storage_engine": "memory"}`.
+        settings: Configuration keys, such as `{"node.storage_engine": "memory"}`. The server ignores the configuration
+            in the variables GRANARY_CONFIG and GRANARY__*.
 
     Raises:
         DevServerError: If there is no program, or it does not start, with the end of its log.

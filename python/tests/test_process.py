@@ -1,9 +1,11 @@
 """The local server's life, and the client after a fork."""
 
+import json
 import multiprocessing
 import os
 import pickle
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -108,3 +110,18 @@ def test_queries_and_jobs_go_to_the_query_endpoint(store: granary.Store, users: 
     group = granary.connect(store.endpoint, query_endpoint=nowhere, timeout=1.0).feature_group(users.name)
     with pytest.raises(granary.Unavailable, match=nowhere):
         group.set_retention(None)
+
+
+def test_a_directory_is_opened_again_although_its_port_is_taken(tmp_path: Path) -> None:
+    with granary.dev(tmp_path) as first:
+        first.create_feature_group("kept", {"id": "String"}, record_identifier="id", event_time=None).put({"id": "a"})
+    host, port = json.loads((tmp_path / "dev.json").read_text())["nodes"][0].split(":")
+    with socket.create_server((host, int(port))), granary.dev(tmp_path) as second:
+        second.feature_group("kept").put({"id": "b"})
+        assert len(second.sql("SELECT id FROM kept")) == 2
+
+
+def test_a_local_server_ignores_the_configuration_of_a_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("GRANARY__OBJECT_STORE__URL", tmp_path.as_uri())
+    granary.dev().close()
+    assert list(tmp_path.iterdir()) == []

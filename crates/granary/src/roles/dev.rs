@@ -56,7 +56,20 @@ const QUERY_MEMORY_PERCENT: u64 = 25;
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Layout {
-    nodes: Vec<String>,
+    nodes: Vec<SocketAddr>,
+}
+
+impl Layout {
+    /// The ports after the port of the API.
+    fn after(api: SocketAddr, nodes: u16) -> Self {
+        // The nodes advertise these addresses, and nobody can connect to "all interfaces".
+        let ip = match api.ip() {
+            IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        Self { nodes: (1..=nodes).map(|number| SocketAddr::new(ip, api.port().wrapping_add(number))).collect() }
+    }
 }
 
 /// The choices that only a cluster in one process has.
@@ -332,8 +345,8 @@ impl Drop for QueryThreads {
     }
 }
 
-/// Binds the ports of the nodes: the stored ones if the directory has any, otherwise those after the port of the API,
-/// or free ones.
+/// Binds the ports of the nodes: the stored ports if the directory has any, otherwise those after the port of the API. A
+/// node whose port is taken gets a free port.
 async fn bind_node_ports(
     security: &Security,
     data_dir: &Path,
@@ -341,43 +354,28 @@ async fn bind_node_ports(
     nodes: u32,
 ) -> anyhow::Result<(Vec<Port>, Vec<String>)> {
     let file = data_dir.join("dev.json");
-    if file.exists() {
-        let layout: Layout = serde_json::from_slice(&fs::read(&file)?)
-            .with_context(|| format!("read {}, remove the file if it is damaged", file.display()))?;
-        anyhow::ensure!(
-            layout.nodes.len() == nodes as usize,
-            "{} was created with {} nodes: start it with --nodes {}",
-            data_dir.display(),
-            layout.nodes.len(),
-            layout.nodes.len()
-        );
-        let mut listeners = Vec::new();
-        for address in &layout.nodes {
-            listeners.push(security.bind(address).await?);
-        }
-        return Ok((listeners, layout.nodes));
-    }
-    // The nodes advertise these addresses, and nobody can connect to "all interfaces".
-    let ip = match api.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        ip => ip,
+    let layout = if file.exists() {
+        serde_json::from_slice(&fs::read(&file)?)
+            .with_context(|| format!("read {}, remove the file if it is damaged", file.display()))?
+    } else {
+        Layout::after(api, u16::try_from(nodes).context("--nodes")?)
     };
+    let (dir, count) = (data_dir.display(), layout.nodes.len());
+    anyhow::ensure!(count == nodes as usize, "{dir} was created with {count} nodes: start it with --nodes {count}");
     let mut listeners = Vec::new();
-    for number in 1..=u16::try_from(nodes).context("--nodes")? {
-        let preferred = SocketAddr::new(ip, api.port().wrapping_add(number));
-        let listener = match security.bind(&preferred.to_string()).await {
+    for preferred in layout.nodes {
+        listeners.push(match security.bind(&preferred.to_string()).await {
             Ok(listener) => listener,
-            Err(_) => security.bind(&SocketAddr::new(ip, 0).to_string()).await?,
-        };
-        listeners.push(listener);
+            Err(_) => security.bind(&SocketAddr::new(preferred.ip(), 0).to_string()).await?,
+        });
     }
-    let addresses: Vec<_> = listeners.iter().map(|port| port.address.to_string()).collect();
-    let layout = serde_json::to_vec_pretty(&Layout { nodes: addresses.clone() })?;
-    let mut out = fs::File::create(&file)?;
-    out.write_all(&layout)?;
-    out.sync_all()?;
-    Ok((listeners, addresses))
+    let bound = Layout { nodes: listeners.iter().map(|port| port.address).collect() };
+    if !file.exists() {
+        let mut out = fs::File::create(&file)?;
+        out.write_all(&serde_json::to_vec_pretty(&bound)?)?;
+        out.sync_all()?;
+    }
+    Ok((listeners, bound.nodes.iter().map(ToString::to_string).collect()))
 }
 
 /// Creates a registry for one node. Its metrics are part of the process's registry, with the node's number as a label.
