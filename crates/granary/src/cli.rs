@@ -113,7 +113,8 @@ const DEV_FILTER: &str = "info,openraft=error";
 
 fn start(cli: Cli) -> anyhow::Result<()> {
     if cli.global.output == OutputFormat::Csv && !cli.command.prints_rows() {
-        let message = "--output csv is for commands that print one table: lists, and sql and training-set without --to";
+        let message =
+            "--output csv is for commands that print one table: records, lists, and sql and training-set without --to";
         return Err(Error::invalid(message).into());
     }
     if let Command::Completions { shell } = cli.command {

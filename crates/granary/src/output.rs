@@ -20,7 +20,7 @@ pub(crate) enum OutputFormat {
     Text,
     /// JSON, for programs: one document, or one per row for queries
     Json,
-    /// CSV with a header, for queries, training sets and lists
+    /// CSV with a header, for queries, training sets, records and lists
     Csv,
 }
 

@@ -153,6 +153,14 @@ def test_csv_has_one_header_and_all_rows(cli):
         assert all(map(str.isidentifier, header)) and all(len(row) == len(header) for row in rows), command
 
 
+def test_records_as_csv_have_a_column_for_each_feature(cli):
+    header, first = ["user_id", "at", "trips", "note"], ["u1", TIME, "1", NOTE]
+    assert cli.csv("get", "users", "u1") == cli.csv("batch-get", "users", "u1", "nobody") == [header, first]
+    assert cli.csv("batch-get", "users", "nobody", "u1", "--features", "trips") == [["user_id", "trips"], ["u1", "1"]]
+    scanned = cli.csv("scan", "users")
+    assert scanned[0] == header and first in scanned and len(scanned) == 1 + USERS
+
+
 def test_a_command_without_rows_refuses_csv_and_changes_nothing(cli):
     assert "--output csv" in cli.piped("feature-group", "delete", "users", "--output", "csv", code=2).stderr
     cli.piped("feature-group", "describe", "users")

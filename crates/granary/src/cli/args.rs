@@ -168,6 +168,9 @@ impl Command {
                 matches!(args.command, ClusterCommand::Nodes | ClusterCommand::Shards | ClusterCommand::Moves)
             }
             Self::Search(_)
+            | Self::Get(_)
+            | Self::BatchGet(_)
+            | Self::Scan(_)
             | Self::ListRecords(_)
             | Self::FeatureGroup(FeatureGroupCommand::List { .. })
             | Self::FeatureService(FeatureServiceCommand::List { .. })

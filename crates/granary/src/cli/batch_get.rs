@@ -26,11 +26,23 @@ pub(crate) struct BatchGetArgs {
 }
 
 pub(super) async fn run(context: &Context, args: BatchGetArgs) -> anyhow::Result<()> {
-    let keys = parse_keys(&args.keys, &args.features)?;
+    let mut keys = parse_keys(&args.keys, &args.features)?;
+    let columns = match &mut keys[..] {
+        [only] => record::CsvColumns::choose(context, &only.feature_group, &mut only.feature_names).await?,
+        _ if context.output.is_csv() => {
+            return Err(Error::invalid("--output csv takes the records of one feature group").into());
+        }
+        _ => None,
+    };
     let request = BatchGetRecordRequest { keys, consistency: Some(args.consistency.to_wire()) };
     let response = context.client.store.clone().batch_get_record(request).await;
     let response = response.map_err(|status| context.client.error(&status))?.into_inner();
-    context.output.write_result(|| text(&response), || json(&response))?;
+    if let Some(columns) = columns {
+        let lines: String = response.records.iter().map(|found| columns.line(&found.record)).collect();
+        context.output.line(&(columns.header() + &lines))?;
+    } else {
+        context.output.write_result(|| text(&response), || json(&response))?;
+    }
     if let Some(error) = response.errors.first() {
         return Err(record::error_of(error).into());
     }

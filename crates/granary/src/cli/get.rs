@@ -23,7 +23,8 @@ pub(crate) struct GetArgs {
     pub(crate) consistency: ConsistencyArg,
 }
 
-pub(super) async fn run(context: &Context, args: GetArgs) -> anyhow::Result<()> {
+pub(super) async fn run(context: &Context, mut args: GetArgs) -> anyhow::Result<()> {
+    let csv = record::CsvColumns::choose(context, &args.group, &mut args.features).await?;
     let request = GetRecordRequest {
         feature_group: args.group.clone(),
         record_identifier: args.record.clone(),
@@ -35,6 +36,9 @@ pub(super) async fn run(context: &Context, args: GetArgs) -> anyhow::Result<()> 
     if !response.found {
         let message = format!("no record {:?} in feature group {:?}", args.record, args.group);
         return Err(Error::new(ErrorKind::NotFound, message).into());
+    }
+    if let Some(columns) = csv {
+        return context.output.line(&(columns.header() + &columns.line(&response.record)));
     }
     context.output.write_result(
         || {

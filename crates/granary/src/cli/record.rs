@@ -1,9 +1,57 @@
-//! Formats records as JSON and as text, for `get`, `batch-get` and `scan`.
+//! Formats records as JSON, CSV and text, for `get`, `batch-get` and `scan`.
+
+use std::collections::HashMap;
 
 use granary_proto::convert::{kind_of_code, value_from_wire};
-use granary_proto::v1::{BatchError, FeatureValue, Value, value};
+use granary_proto::v1::{self, BatchError, FeatureValue, Value, value};
 use granary_types::Error;
 use serde_json::{Map, Value as Json, json};
+
+use super::Context;
+use crate::output;
+
+/// The columns of a group's records in CSV. A record names only the features that have values.
+pub(super) struct CsvColumns(Vec<String>);
+
+impl CsvColumns {
+    /// The key, and the `named` features or else all features that are not hidden from the caller. Replaces `named` by these
+    /// columns. `None` if the output is not CSV.
+    pub(super) async fn choose(
+        Context { client, output }: &Context,
+        group: &str,
+        named: &mut Vec<String>,
+    ) -> Result<Option<Self>, Error> {
+        if !output.is_csv() {
+            return Ok(None);
+        }
+        let (mut store, failed) = (client.store.clone(), |status| client.error(&status));
+        let selection = v1::FeatureSelection {
+            feature_group: group.to_owned(),
+            feature_names: named.clone(),
+            ..Default::default()
+        };
+        // A read of the null key returns only the columns.
+        let keys = vec![v1::EntityKeys { record_identifiers: vec![String::new()], ..Default::default() }];
+        let request = v1::GetFeaturesRequest { keys, selections: vec![selection], ..Default::default() };
+        let read = store.get_features(request).await.map_err(failed)?.into_inner().selections;
+        let features: Vec<_> = read.into_iter().flat_map(|it| it.columns).map(|column| column.name).collect();
+        let described = store.describe_feature_group(v1::DescribeFeatureGroupRequest { name: group.to_owned() }).await;
+        let v1::FeatureGroup { key_features, record_identifier_feature, .. } = described.map_err(failed)?.into_inner();
+        let mut names = if key_features.is_empty() { vec![record_identifier_feature] } else { key_features };
+        names.retain(|key| !features.contains(key));
+        *named = [names, features].concat();
+        Ok(Some(Self(named.clone())))
+    }
+
+    pub(super) fn header(&self) -> String {
+        output::csv(std::slice::from_ref(&self.0))
+    }
+
+    pub(super) fn line(&self, record: &[FeatureValue]) -> String {
+        let values: HashMap<_, _> = record.iter().filter_map(|it| Some((&it.name, it.value.as_ref()?))).collect();
+        output::csv(&[self.0.iter().map(|name| text(values.get(name).copied())).collect()])
+    }
+}
 
 /// The text of a value. A collection is a JSON array.
 pub(super) fn text(value: Option<&Value>) -> String {

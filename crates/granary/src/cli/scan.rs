@@ -74,11 +74,16 @@ pub(super) async fn list_records(Context { client, output }: &Context, args: Lis
     }
 }
 
-pub(super) async fn run(Context { client, output }: &Context, args: ScanArgs, global: &Global) -> anyhow::Result<()> {
+pub(super) async fn run(context: &Context, mut args: ScanArgs, global: &Global) -> anyhow::Result<()> {
+    let Context { client, output } = context;
     let (group, mut printer) = (args.records.group, Printer::new(*output, args.records.limit));
+    let columns = record::CsvColumns::choose(context, &group, &mut args.features).await?;
     let request =
         ScanRecordsRequest { feature_group: group.clone(), feature_names: args.features, ..Default::default() };
     let text = |ScannedRecord { record_identifier, record, expires_at }: &ScannedRecord| {
+        if let Some(columns) = &columns {
+            return columns.line(record);
+        }
         if !output.is_json() {
             return record::to_titled_text(&group, record_identifier, record);
         }
@@ -87,6 +92,9 @@ pub(super) async fn run(Context { client, output }: &Context, args: ScanArgs, gl
     };
     let failed = |status| anyhow::Error::from(client.error(&status));
     let mut pages = client.store.clone().scan_records(request).await.map_err(failed)?.into_inner();
+    if let Some(columns) = &columns {
+        output.line(&columns.header())?;
+    }
     while let Some(page) = global.within_timeout(async { pages.message().await.map_err(failed) }).await? {
         if !printer.print(&page.records, text)? {
             break;

@@ -55,8 +55,8 @@ pub(crate) struct SelectionOptions {
     /// or for all others; can be repeated
     #[arg(long, requires = "with", value_parser = parse_look_back, value_name = "[GROUP=]TIME")]
     look_back: Vec<(Option<String>, u64)>,
-    /// The value of a feature for entities without one, such as users:trips=0. NAME is GROUP:FEATURE, ROLE:FEATURE or an
-    /// alias; can be repeated
+    /// The value of a feature for entities without one, such as users:trips=0, or `users:sizes:=[1,2]` for a collection. NAME
+    /// is GROUP:FEATURE, ROLE:FEATURE or an alias; can be repeated
     #[arg(long, requires = "with", value_name = "NAME=VALUE")]
     default: Vec<Assignment>,
 }
