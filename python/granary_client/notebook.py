@@ -15,6 +15,8 @@ T = TypeVar("T")
 
 #: The most rows of data, the most rows of other tables, and the most columns, characters and elements of a list.
 DATA_ROWS, MAX_ROWS, MAX_COLUMNS, MAX_CHARACTERS, MAX_ELEMENTS = 10, 40, 20, 160, 6
+#: The most characters of a value that `print` shows.
+MAX_PRINTED = 40
 
 
 class Card:
@@ -54,6 +56,19 @@ def table(header: Sequence[str], rows: Iterable[Sequence[Any]], total_rows: int)
     sizes = [(len(shown), total_rows, "rows"), (MAX_COLUMNS, len(header), "columns")]
     cut = " and ".join(f"{some} of {total:,} {unit}" for some, total, unit in sizes if some < total)
     return html + (heading("", f"the first {cut}") if cut else "")
+
+
+def text_table(header: Sequence[str], rows: Iterable[Sequence[Any]]) -> str:
+    """The first columns of a table as aligned text, for `print`."""
+    lines = [[_printable(_text(value)) for value in row[:MAX_COLUMNS]] for row in (header, *rows)]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    more = "  …" if len(header) > MAX_COLUMNS else ""
+    return "\n".join(("  ".join(map(str.ljust, line, widths)) + more).rstrip() for line in lines)
+
+
+def _printable(text: str) -> str:
+    short = text if len(text) <= MAX_PRINTED else text[:MAX_PRINTED] + "…"
+    return short if short.isprintable() else repr(short)
 
 
 def records(rows: Sequence[Mapping[str, Any]]) -> str:

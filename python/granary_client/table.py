@@ -86,11 +86,28 @@ class Table:
         return self._arrow.__arrow_c_stream__(requested_schema)
 
     def __repr__(self) -> str:
-        return f"<Table of {len(self)} rows: {', '.join(self.columns)}>\n{self._arrow.slice(0, 5).to_pylist()}"
+        header, rows, note = self._preview()
+        return "\n".join(filter(None, [f"<Table of {len(self)} rows>", notebook.text_table(header, rows), note]))
 
     def _repr_html_(self) -> str:
-        columns = [_shown(column[: notebook.DATA_ROWS]) for column in self._arrow.columns[: notebook.MAX_COLUMNS]]
-        return notebook.table(self.columns, zip(*columns, strict=True), len(self))
+        header, rows, note = self._preview()
+        return notebook.table(header, rows, len(self)) + (notebook.heading("", note) if note else "")
+
+    def _preview(self) -> tuple[list[str], list[tuple[Any, ...]], str]:
+        """The names and the first rows, without the system columns of a `SELECT *`, and a note about those."""
+        first = self._arrow[: notebook.DATA_ROWS]
+        if {"api_invocation_time", "granary_write_id", "granary_stream"} <= set(self.columns):
+            first = first.select([at for at, name in enumerate(self.columns) if not _is_hidden(name, first.column(at))])
+        hidden = self._arrow.num_columns - first.num_columns
+        rows = list(zip(*map(_shown, first.columns[: notebook.MAX_COLUMNS]), strict=True))
+        return first.column_names, rows, f"{hidden} system columns hidden; .pandas() has all" if hidden else ""
+
+
+def _is_hidden(name: str, column: pyarrow.ChunkedArray) -> bool:
+    """A delete without `is_deleted` would look like a put without values."""
+    if name == "is_deleted":
+        return not any(column.to_pylist())
+    return name.startswith("granary_") or name in ("write_time", "api_invocation_time")
 
 
 def _shown(column: pyarrow.ChunkedArray) -> list[Any]:

@@ -37,3 +37,12 @@ def test_a_large_table_is_cut_and_says_so() -> None:
     columns = [["x" * 10_000] * 100, [list(range(1_000))] * 100, year_0, *[[None] * 100] * 97]
     text = shown(granary.Table(pa.table(columns, names=["same"] * 100)))
     assert len(text) < 4_000 and "10 of 100 rows and 20 of 100 columns" in text and "0000-01-01" in text
+
+
+def test_system_columns_do_not_bury_the_features(store: granary.Store, users: granary.FeatureGroup) -> None:
+    users.put(RECORD)
+    table = store.sql(f"SELECT * FROM {users.name}")
+    for text in (shown(table), repr(table)):
+        assert "trips" in text and "system columns hidden" in text and "granary_" not in text
+    named = store.sql(f"SELECT trips, granary_operation FROM {users.name}")
+    assert repr(named) == "<Table of 1 rows>\ntrips  granary_operation\n7      put"
