@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 _MAX_KEYS = 200
 _TIMEOUT = 30.0
 
+#: Null if a put never expires.
+_LAST_EXPIRY = "CASE WHEN bool_and(is_deleted OR granary_expires_at IS NOT NULL) THEN max(granary_expires_at) END"
+
 _ADVICE = "check the keys, and that each cut-off lies after an event, within the time to live and the look-back"
 
 
@@ -102,13 +105,15 @@ class _Diagnosis:
         matches = _condition(schema, keys)
         # What holds for the times of some keys need not hold for those of the other keys.
         times = "min(granary_event_time) AS first, max(granary_event_time) AS last, min(write_time) AS written"
-        select = f"count(CASE WHEN {matches} THEN 1 END) AS matches, {times}"
+        counts = f"count(CASE WHEN {matches} THEN 1 END) AS matches, count(nullif(is_deleted, false)) AS deletes"
+        values = " + ".join(f"count({offline.quote(it)})" for it in self.join.feature_names or [schema.event_time])
+        select = f"{counts}, {times}, {values} AS filled, {_LAST_EXPIRY} AS expiry"
         [events] = self._select(select, "" if is_sample else f"WHERE {matches}")
         if events["matches"]:
-            return self._compare_times(schema, events)
+            return self._compare_times(schema, events) or (_lack_of_values(events) if may_sample else None)
         stored = self._select(", ".join(map(offline.quote, schema.key_features)), "LIMIT 1")
         if not stored:
-            return "its table has no rows; put or load the rows first"
+            return "its table has no rows; put or load the rows first, without target='online'"
         if is_sample and not may_sample:
             return None
         tried = f" among the first {_MAX_KEYS}" if is_sample else ""
@@ -139,7 +144,15 @@ class _Diagnosis:
             return f"only_written_by_cut_off is set, and all cut-offs lie before the first write at {events['written']}"
         if 0 < self.join.look_back_seconds < (earliest - events["last"]).total_seconds():
             return f"all cut-offs lie more than the look-back after the last event at {events['last']}"
+        if events["expiry"] and events["expiry"] <= earliest and not self.join.ignore_ttl:
+            return f"the time to live of all rows had ended by {events['expiry']}, before the earliest cut-off"
         return None
+
+
+def _lack_of_values(events: dict[str, Any]) -> str | None:
+    if not events["filled"]:
+        return "the keys match, but no row has a value of these features; put(..., merge=True) fills in a new feature"
+    return f"the keys match, but records were deleted, or have expired; also {_ADVICE}" if events["deletes"] else None
 
 
 def _condition(schema: Schema, keys: Sequence[Sequence[str]]) -> str:

@@ -30,7 +30,7 @@ class EmptyReads:
         self._loaded_offline: set[str] = set()
 
     def reset(self, group: str, *, is_loaded_offline: bool = False) -> None:
-        """Looks at the reads of a group again, after the group was loaded or deleted."""
+        """Looks at the reads of a group again, after the group was loaded, reverted, purged or deleted."""
         self._reads_left.pop(group, None)
         if is_loaded_offline:
             self._loaded_offline.add(group)

@@ -236,6 +236,7 @@ class TableCalls:
     ) -> PurgeReceipt | Job:
         """As `Store.purge`, with the name of this group."""
         listed: Any = [record_identifier(self.schema, records)] if is_single(records, self.schema) else records
+        self._empty_reads.reset(self.name)
         return erasure.purge(self._connection, self.name, listed, timeout, detach)
 
     def revert(
@@ -263,6 +264,8 @@ class TableCalls:
         """
         request = jobs.revert_request(self.name, (written_from, written_until), by, with_updates, apply)
         job = self._run_job("Revert", request, detach)
+        if apply:
+            self._empty_reads.reset(self.name)
         left = ["unrestored_records", "records_beyond_retention", "may_miss_removed_events"]
         if apply and job.outcome and (found := {name: job.outcome[name] for name in left if job.outcome[name]}):
             raise Conflict(f"the revert has not restored everything, see job {job.id}: {found}")

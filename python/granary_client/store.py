@@ -298,6 +298,7 @@ class Store(QueryCalls):
         Raises:
             Unavailable: If a node is down, or the compactor is behind. Repeat the call.
         """
+        self._empty_reads.reset(feature_group)
         return erasure.purge(self._connection, feature_group, records, timeout, detach)
 
     def jobs(self, feature_group: str | None = None, *, running: bool = False, limit: int = 50) -> list[Job]:

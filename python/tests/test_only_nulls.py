@@ -90,3 +90,21 @@ def test_unknown_entities_are_normal_in_production(store: granary.Store) -> None
     read(["null_pairs"], {"user": "a|b", "shop": 1}, UNKNOWN)
     read(["null_pairs"], *[{"user": ["x", "y"], "shop": [1, 2]}] * MAX_READS, UNKNOWN)
     read(["null_empty", "null_shops"], {"shop": [1, *UNKNOWN["shop"]]})
+
+
+def test_expiry_deletes_and_unfilled_features_are_named(store: granary.Store, new_name: Callable[[str], str]) -> None:
+    group = store.create_feature_group(new_name("gone"), ROWS, record_identifier="shop", event_time="at")
+    group.put(ROWS[:1], ttl=HOUR)
+    group.put(ROWS[1:])
+    group.delete(2, DAY + HOUR)
+    group.add_features({"new": "Integral"})
+    for shop, feature, message in [(1, "visits", "had ended by"), (2, "visits", "deleted"), (2, "new", "merge=True")]:
+        with pytest.warns(granary.OnlyNullsWarning, match=message):
+            store.training_set(LABELS.assign(shop=shop), [f"{group.name}:{feature}"], cut_off="cut")
+
+
+def test_no_warning_advises_to_load_purged_rows_again(store: granary.Store, new_name: Callable[[str], str]) -> None:
+    group = store.create_feature_group(new_name("purged"), ROWS, record_identifier="shop", event_time="at")
+    group.load(ROWS)
+    store.purge(group.name, ["1"])
+    assert group.get(1) is None
