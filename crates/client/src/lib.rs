@@ -57,3 +57,8 @@ pub use ingest::{Ingest, Write};
 pub use outcomes::Outcomes;
 pub use settings::Settings;
 pub use writes::{Delete, Put, Update};
+
+/// Compiles the examples of the reference page.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/reference/rust.md")]
+struct ReferencePage;
