@@ -49,9 +49,8 @@ impl Bootstrap {
                 return Some(membership);
             }
             let seeds = self.probe_seeds().await;
-            if let Err(problem) = self.initialize_or_join(&seeds).await
-                && logged != problem
-            {
+            let Err(problem) = self.initialize_or_join(&seeds).await else { continue };
+            if logged != problem {
                 tracing::info!(%problem, "waiting for the cluster");
                 logged = problem;
             }
