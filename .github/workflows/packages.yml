@@ -23,9 +23,6 @@ jobs:
           - { platform: linux-aarch64, runner: ubuntu-22.04-arm, parts: wheels archive image }
           - { platform: darwin-x86_64, runner: macos-15-intel, parts: wheels archive }
           - { platform: darwin-arm64, runner: macos-15, parts: wheels archive }
-    env:
-      # The program is stripped, so line tables would only cost time and disk space.
-      CARGO_PROFILE_RELEASE_DEBUG: "0"
     steps:
       - uses: actions/checkout@v5
         with:
