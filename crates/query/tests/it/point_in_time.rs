@@ -194,8 +194,9 @@ async fn invalid_joins_must_be_refused() {
         (request(spine, vec![joined("customers", "missing")]), Code::InvalidArgument, "missing"),
         (request(spine, vec![joined("Orders", "number")]), Code::InvalidArgument, "number"),
         (request(spine, vec![with_features(&["shoe_size"])]), Code::InvalidArgument, "shoe_size"),
+        (request(spine, vec![with_features(&["age", "age"])]), Code::InvalidArgument, "named twice"),
         (
-            request(spine, vec![with_features(&["age", "age"])]),
+            request(spine, vec![with_features(&["age"]); 2]),
             Code::InvalidArgument,
             "two columns called \"customers__id__age",
         ),
