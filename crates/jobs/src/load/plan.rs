@@ -81,8 +81,8 @@ impl ListedFile {
     }
 }
 
-/// A text of the options that make other rows of the same bytes; empty if a load has none of them. Merged
-/// features count by their ordinals, because a dropped feature's name can be used again.
+/// A text of the options that make other rows of the same bytes; empty if a load has none of them.
+/// A merged feature gets a prime for each dropped feature that had its name.
 pub(super) fn recipe_of(
     LoadOptions { select, filter, merged_features, .. }: &LoadOptions,
     group: &FeatureGroup,
@@ -90,7 +90,8 @@ pub(super) fn recipe_of(
     if select.is_empty() && filter.is_empty() && merged_features.is_empty() {
         return String::new();
     }
-    let merged = merged_features.iter().filter_map(|name| Some(group.schema.by_name(name)?.ordinal.0));
+    let drops = |name: &str| group.schema.dropped().iter().filter(|dropped| dropped.feature.name == name).count();
+    let merged = merged_features.iter().map(|name| format!("{name}{}", "'".repeat(drops(name))));
     json!([select, filter, merged.collect::<BTreeSet<_>>()]).to_string()
 }
 
