@@ -49,8 +49,9 @@ impl Bootstrap {
                 return Some(membership);
             }
             let seeds = self.probe_seeds().await;
-            let Err(problem) = self.initialize_or_join(&seeds).await else { continue };
-            if logged != problem {
+            if let Err(problem) = self.initialize_or_join(&seeds).await
+                && logged != problem
+            {
                 tracing::info!(%problem, "waiting for the cluster");
                 logged = problem;
             }
