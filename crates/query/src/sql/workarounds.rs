@@ -48,6 +48,7 @@ pub(crate) mod misread_syntax;
 mod moments;
 mod named_windows;
 mod narrowing_casts;
+mod negated_integers;
 mod null_safe_joins;
 mod optimizations;
 mod ordered_aggregates;
@@ -73,6 +74,7 @@ mod unique_keys;
 mod unnested_keys;
 pub(crate) mod unsigned_results;
 pub(crate) mod using_joins;
+mod varying_options;
 mod volatile_calls;
 mod window_aggregates;
 
@@ -146,6 +148,8 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.push(Arc::new(union_names::RenameUnionSides));
     rules.push(Arc::new(narrowing_casts::HideNarrowingCasts));
     rules.push(Arc::new(duration_parts::SplitDurations));
+    rules.push(Arc::new(negated_integers::CheckNegation));
+    rules.push(Arc::new(varying_options::CallByRow));
     rules.push(Arc::new(correlated_subqueries::PrepareCorrelatedSubqueries));
     rules.push(Arc::new(in_subqueries::ThreeValuedIn));
     rules.push(Arc::new(set_operations::CountCopies));
