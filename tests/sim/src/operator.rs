@@ -56,29 +56,39 @@ impl Operator {
                 Change::MoveReplica(MoveReplica { shard: group.id.0, from_node, to_node: node.0 })
             }
         };
-        self.request(cluster, &view, change);
+        let address = self.rng.pick(view.nodes()).address.clone();
+        self.request(cluster, address, change);
     }
 
-    /// Asks for a second move of a group whose voters are changing. That time is too short for random requests to meet it.
+    /// Asks to cancel a move whose voters are changing, or for a second move of its group. That time is too short for
+    /// random requests to meet it.
     fn contest_promoted_move(&mut self, cluster: &Cluster, view: &CatalogView) {
         let mut moves = view.membership().moves.iter();
         let Some((shard, moving)) = moves.find(|(_, it)| it.is_promoted && it.id > self.contested_move) else { return };
         self.contested_move = moving.id;
+        if self.rng.per_mille(500) {
+            return self.request_from_all(cluster, view, Change::CancelMove(moving.id));
+        }
         let Some(group) = view.raft_groups().find(|group| group.id == *shard) else { return };
         let Some(to) = view.nodes().iter().find(|node| group.replica_on(node.id).is_none()) else { return };
         let (from_node, to_node) = (self.rng.pick(group.replicas).node.0, to.id.0);
-        self.request(cluster, view, Change::MoveReplica(MoveReplica { shard: shard.0, from_node, to_node }));
+        self.request_from_all(cluster, view, Change::MoveReplica(MoveReplica { shard: shard.0, from_node, to_node }));
     }
 
-    fn request(&mut self, cluster: &Cluster, view: &CatalogView, change: Change) {
-        let (address, host) = (self.rng.pick(view.nodes()).address.clone(), &cluster.client_hosts[0]);
+    /// One of the nodes leads the meta group, and gets the request without a detour.
+    fn request_from_all(&self, cluster: &Cluster, view: &CatalogView, change: Change) {
+        view.nodes().iter().for_each(|node| self.request(cluster, node.address.clone(), change));
+    }
+
+    fn request(&self, cluster: &Cluster, address: String, change: Change) {
+        let host = &cluster.client_hosts[0];
         self.record("admin call", &address, format!("{change:?}"));
         cluster.world.run_on(&host.host, call(host.runtime.clone(), address, change));
     }
 
     /// Resumes the cluster whenever it is paused, because a request for a pause may still be on its way.
     pub(crate) fn end_pauses(&self, cluster: &Cluster) {
-        let ClientHost { host, router, runtime } = cluster.client_hosts[0].clone();
+        let ClientHost { host, router, runtime, .. } = cluster.client_hosts[0].clone();
         cluster.world.run_on(&host, async move {
             while !runtime.sleep_or_shutdown(Duration::from_secs(1)).await {
                 if router.catalog().membership().is_paused {
