@@ -136,6 +136,7 @@ fn reads(criterion: &mut Criterion) {
     store.apply(2, &batch(0, KEYS)).expect("applies");
     let keys: Vec<RecordKey> = (0..KEYS)
         .map(|key| RecordKey {
+            is_view: false,
             slot: 1,
             epoch: 1,
             feature_group: 1,
@@ -172,6 +173,7 @@ fn group_of_50() -> FeatureGroup {
         record_identifier: FeatureOrdinal(49),
         key_parts: Vec::new(),
         uses_write_time: false,
+        view: None,
         event_time: FeatureOrdinal(0),
         online: None,
         offline: None,

@@ -13,8 +13,9 @@ const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "Scan
 const RAW: [&str; 2] = ["PutRecordRequest", "BatchWriteRecordRequest"];
 
 /// Messages of `granary.v1` that the command line prints as JSON, field by field.
-const SERIALIZED: [&str; 8] = [
+const SERIALIZED: [&str; 11] = [
     "AcceptDataLossResponse",
+    "FeatureViewStatus",
     "LostEvents",
     "OptimizeResponse",
     "PurgeReceipt",
@@ -22,6 +23,8 @@ const SERIALIZED: [&str; 8] = [
     "RevertResponse",
     "VacuumResponse",
     "ValueChange",
+    "VerifyFeatureViewResponse",
+    "ViewDifference",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -41,6 +44,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/internal/v1/job.proto",
         "granary/internal/v1/join.proto",
         "granary/internal/v1/statistics.proto",
+        "granary/internal/v1/view.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={}", root.join(file).display());
@@ -54,6 +58,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".granary.internal.v1.Catalog")
         .btree_map(".granary.internal.v1.SetWarehouse")
         .btree_map(".granary.internal.v1.StatisticsManifest")
+        .btree_map(".granary.internal.v1.Cut")
+        .btree_map(".granary.internal.v1.RepairProgress")
+        .btree_map(".granary.internal.v1.ViewReply")
+        .btree_map(".granary.internal.v1.ViewsState")
         .build_server(false)
         .codec_path("crate::codec::Codec")
         .extern_path(".granary.v1.Doubles", "crate::PackedFixed64<f64>")

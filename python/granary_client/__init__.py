@@ -51,6 +51,7 @@ from .services import FeatureService, ServiceFeature
 from .store import DevStore, Store, connect, dev
 from .table import Table
 from .training_matrix import TrainingMatrix
+from .views import Definitions, FeatureView, ViewStatus, ViewVerification
 
 __version__ = "0.1.0"
 
@@ -65,6 +66,7 @@ __all__ = [
     "DataLoss",
     "DeadlineExceeded",
     "Decision",
+    "Definitions",
     "DeletedFeatureGroup",
     "DevServerError",
     "DevStore",
@@ -80,6 +82,7 @@ __all__ = [
     "FeatureProfile",
     "FeatureQuery",
     "FeatureService",
+    "FeatureView",
     "FrameError",
     "GranaryError",
     "Identity",
@@ -114,6 +117,8 @@ __all__ = [
     "TrainingMatrix",
     "Unauthenticated",
     "Unavailable",
+    "ViewStatus",
+    "ViewVerification",
     "connect",
     "dev",
 ]

@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import datetime as dt
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
@@ -38,6 +40,8 @@ from .selection import (
 from .services import FeatureService, parse_feature_service
 from .store import Store, read_of
 from .table import Table
+from .times import Moment
+from .views import are_pending
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -83,6 +87,8 @@ class AsyncStore:
         features: str | ServiceVersion | Iterable[str],
         entities: Mapping[str, Any],
         *,
+        inputs: Mapping[str, Any] | None = None,
+        at: Moment | None = None,
         roles: Mapping[str, str] | None = None,
         keys: KeyNames = None,
         look_back: LookBack = None,
@@ -91,7 +97,8 @@ class AsyncStore:
         timeout: float | None = None,
     ) -> AsyncFeatureQuery:
         """As `Store.features`: `await store.features("fraud@3", {"user_id": ids}).numpy()`."""
-        read = read_of(features, entities, SelectionOptions(roles, keys, look_back, defaults), consistency, timeout)
+        options = SelectionOptions(roles, keys, look_back, defaults)
+        read = read_of(features, entities, options, consistency, timeout, inputs, at)
         return AsyncFeatureQuery(self._connection, read, self._service_groups, self.sync._empty_reads)
 
     @overload
@@ -170,16 +177,18 @@ class AsyncFeatureGroup:
         ttl: dt.timedelta | None = None,
         target: Target = None,
         write_id: bytes | None = None,
+        wait_for_views: bool = False,
         timeout: float = 60.0,
     ) -> PutResult:
         """As `FeatureGroup.put`."""
         if isinstance(data, Mapping) and merge is False:
             schema = await self._schema_with(data)
             request = records.put_request(schema, data, write_id, records.put_options(self._time_zone, ttl, target))
-            return await self._connection.run(put_one(schema, request))
-        return await asyncio.to_thread(
-            self.sync.put, data, merge=merge, ttl=ttl, target=target, write_id=write_id, timeout=timeout
-        )
+            result = await self._connection.run(put_one(schema, request))
+            is_pending = wait_for_views and await self._connection.run(are_pending(result.session))
+            return replace(result, views_pending=True) if is_pending else result
+        put = partial(self.sync.put, merge=merge, ttl=ttl, target=target, write_id=write_id, timeout=timeout)
+        return await asyncio.to_thread(put, data, wait_for_views=wait_for_views)
 
     @overload
     async def get(  # type: ignore[overload-overlap]  # a text is also an iterable of texts

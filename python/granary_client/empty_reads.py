@@ -51,7 +51,8 @@ class EmptyReads:
         return Call(call.method, call.request, parse, call.timeout, call.headers)
 
     def _inspect(self, request: wire.GetFeaturesRequest, response: wire.GetFeaturesResponse) -> None:
-        reads = [(read, _statuses(read)) for read in response.selections]
+        # The computed features of a service have no keys, and are always found.
+        reads = [(read, _statuses(read)) for read in response.selections if read.keys or not request.feature_service]
         found = {read.feature_group for read, statuses in reads if wire.ENTITY_STATUS_FOUND in statuses}
         self._reads_left.update(dict.fromkeys(found, 0))
         for read, statuses in reads:

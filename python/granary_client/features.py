@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
@@ -16,6 +16,7 @@ from .consistency import Session
 from .control import describe_feature_service
 from .empty_reads import EmptyReads
 from .records import GET_FEATURES
+from .request_inputs import Inputs, to_column
 from .schema import Schema
 from .selection import ServiceVersion, identifiers, is_single, key, output_names
 from .table import Table, read_ipc, require
@@ -78,6 +79,8 @@ class FeatureRead:
     entities: Mapping[str, list[str]]
     timeout: float | None
     consistency: wire.Consistency | None = None
+    inputs: Inputs = field(default_factory=dict)
+    at_us: int | None = None
 
     def parts(self, known: ServiceGroups) -> list[FeatureRead] | Call[list[FeatureRead]]:
         """Splits the read so that each part has no more records than one call may read.
@@ -105,10 +108,11 @@ class FeatureRead:
         rows = MAX_RECORDS // groups
         if self._rows() <= rows:
             return [self]
-        return [
-            replace(self, entities={name: values[start : start + rows] for name, values in self.entities.items()})
-            for start in range(0, self._rows(), rows)
-        ]
+        return [self._part(slice(start, start + rows)) for start in range(0, self._rows(), rows)]
+
+    def _part(self, rows: slice) -> FeatureRead:
+        inputs = {name: values if len(values) == 1 else values[rows] for name, values in self.inputs.items()}
+        return replace(self, entities={name: values[rows] for name, values in self.entities.items()}, inputs=inputs)
 
     def _rows(self) -> int:
         return len(next(iter(self.entities.values())))
@@ -129,7 +133,9 @@ class FeatureRead:
 
     def _request(self, format: wire.FeaturesFormat) -> wire.GetFeaturesRequest:
         keys = [wire.EntityKeys(name=name, record_identifiers=values) for name, values in self.entities.items()]
-        request = wire.GetFeaturesRequest(keys=keys, format=format, consistency=self.consistency)
+        request = wire.GetFeaturesRequest(keys=keys, format=format, consistency=self.consistency, at_us=self.at_us)
+        if self.inputs:
+            request.request_inputs.extend(to_column(name, values) for name, values in self.inputs.items())
         if isinstance(self.features, ServiceVersion):
             request.feature_service = self.features.name
             request.feature_service_version = self.features.version

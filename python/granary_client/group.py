@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
+from dataclasses import replace
 from typing import Any, Literal, overload
 
 from . import control, records
@@ -23,6 +24,7 @@ from .selection import (
 )
 from .table import Table
 from .wire.feature_store import ListRecordsRequest
+from .views import are_pending
 
 
 class FeatureGroup(TableCalls):
@@ -87,6 +89,7 @@ class FeatureGroup(TableCalls):
         ttl: dt.timedelta | None = None,
         target: Target = None,
         write_id: bytes | None = None,
+        wait_for_views: bool = False,
         timeout: float = 60.0,
     ) -> PutResult:
         """Writes records: each row replaces the whole record, unless the record has a newer event time.
@@ -106,6 +109,8 @@ class FeatureGroup(TableCalls):
             write_id: The `write_id` of a `PutInterrupted`, to repeat that put with the same data within 10 minutes: it
                 continues with the first row without an outcome, and no row is written twice. A cluster under a heavy
                 write load may remember the ids of writes for only one minute.
+            wait_for_views: Returns only when the group's views count the rows, or after 10 seconds with
+                `views_pending` set in the result.
             timeout: Seconds for which a batch of rows is repeated while the server is overloaded or away, at most 600.
 
         Returns:
@@ -115,6 +120,11 @@ class FeatureGroup(TableCalls):
             InvalidRequest: For one dict that is wrong, or an unknown column. Nothing was written.
             PutInterrupted: If the server was away or overloaded for too long, or access ended after some rows.
         """
+        if wait_for_views:
+            if merge is not False:
+                raise InvalidRequest("a merge is a load: use `wait` of the feature view in place of wait_for_views")
+            result = self.put(data, progress=progress, ttl=ttl, target=target, write_id=write_id, timeout=timeout)
+            return replace(result, views_pending=self._connection.run(are_pending(result.session)))
         if merge is not False:
             if isinstance(data, list):
                 check_same_keys(data)

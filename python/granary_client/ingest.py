@@ -70,12 +70,14 @@ class PutResult:
         refused: The rows that were not written, in order.
         superseded: Positions of rows that are only in the history, because the record has a newer event time.
         session: A read with `consistency=session` sees the written rows.
+        views_pending: Whether `wait_for_views` has given up. The rows are written, and the views will count them.
     """
 
     written: int = 0
     refused: list[RefusedRow] = field(default_factory=list)
     superseded: list[int] = field(default_factory=list)
     session: Session = field(default=Session(), compare=False)
+    views_pending: bool = field(default=False, repr=False)
 
     def _repr_html_(self) -> str:
         counts = f"{self.written:,} written, {len(self.refused):,} refused, {len(self.superseded):,} superseded"

@@ -146,7 +146,10 @@ class QueryCalls:
         wanted = service_or_features(chosen, SelectionOptions(roles, keys, look_back, defaults))
         result_files.check_options(to, rows_per_file)
         if as_of is not None and isinstance(wanted, ServiceVersion):
-            wanted = list(self._connection.run(control.describe_feature_service(wanted)).selections)
+            described = self._connection.run(control.describe_feature_service(wanted))
+            if described.statement.computed_features:
+                raise InvalidRequest("as_of cannot be used with a feature service that has expressions")
+            wanted = list(described.selections)
         options = joins.join_options(wanted, cut_off, ignore_ttl, only_written_by_cut_off, name, pin)
         if as_of is not None:
             joins.set_versions(options.joins, as_of)
@@ -184,6 +187,10 @@ class QueryCalls:
         groups = {selection.feature_group for selection in described.selections}
         types = {it: self._connection.run(control.describe_feature_group(it)).schema.types for it in groups}
         features = [(shown, types[group][feature]) for group, feature, shown in in_model_order(described.selections)]
+        for computed in described.statement.computed_features:
+            features.insert(computed.position, (computed.name, computed.expression.type_name))
+        # The other features are only read by expressions.
+        features = features[: described.statement.output_count or None]
         names, version = column_names(features), ServiceVersion(described.name, described.version)
         spine = joins.prepare_labels(labels, cut_off, self._time_zone)
         options = joins.join_options(version, cut_off, False, only_written_by_cut_off, name, pin)
@@ -222,7 +229,7 @@ class QueryCalls:
             except PermissionDenied:
                 return ()
         aliases = (output.alias for selection in features for output in selection.outputs if output.alias)
-        return (*aliases, *(f"{selection.role}__" for selection in features if selection.role))
+        return ("request__", *aliases, *(f"{selection.role}__" for selection in features if selection.role))
 
     def training_sets(self, *, timeout: float = BULK_TIMEOUT) -> list[SavedTrainingSet]:
         """Returns the saved training sets, the newest first. You see a set if you may read all of its groups."""

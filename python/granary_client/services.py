@@ -23,12 +23,16 @@ class FeatureService(ServiceVersion):
         description: For people. All versions share the description.
         versions: All versions that could be read when this object was made, ascending.
         created_at: When this version was created, in UTC.
+        sql: The statement that has defined the version, if there is one.
+        expressions: The SQL of each computed feature, by name. These features are not among `features`.
     """
 
     features: list[ServiceFeature] = field(repr=False)
     description: str = field(repr=False)
     versions: list[int] = field(repr=False)
     created_at: dt.datetime = field(repr=False)
+    sql: str | None = field(default=None, repr=False)
+    expressions: dict[str, str] = field(default_factory=dict, repr=False)
 
     def _repr_html_(self) -> str:
         facts = {name: getattr(self, name) for name in ("description", "versions", "created_at")}
@@ -61,10 +65,15 @@ class ServiceFeature:
 
 def parse_feature_service(service: wire.FeatureService) -> FeatureService:
     """Converts the server's description of a version."""
+    statement, columns = service.statement, outputs_in_order(service.selections)
+    if statement.sql:
+        columns = [column for column in columns if column[2].position < statement.output_count]
     return FeatureService(
         service.name,
         service.version,
-        features=[_parse_feature(*column) for column in outputs_in_order(service.selections)],
+        features=[_parse_feature(*column) for column in columns],
+        sql=statement.sql or None,
+        expressions={feature.name: feature.expression.sql for feature in statement.computed_features},
         description=service.description,
         versions=list(service.versions),
         created_at=from_millis(service.version_created_at_ms),

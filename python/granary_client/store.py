@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, overload
 
 from . import control, definitions, erasure, jobs, search
 from .access import Access
-from .connection import BULK_TIMEOUT, DEFAULT_TIMEOUT, Connection, with_defaults
+from .connection import BULK_TIMEOUT, DEFAULT_TIMEOUT, Call, Connection, with_defaults
 from .consistency import Consistency, to_wire
 from .credentials import Credentials
 from .definitions import Feature, FeatureGroupDefinition, Granularity
@@ -23,6 +23,7 @@ from .features import FeatureQuery, FeatureRead, ServiceGroups, parse_entities
 from .group import FeatureGroup
 from .jobs import Job
 from .queries import QueryCalls
+from .request_inputs import parse_inputs
 from .schema import feature_definition
 from .selection import (
     KeyNames,
@@ -35,7 +36,9 @@ from .selection import (
     service_or_features,
 )
 from .services import FeatureService, parse_feature_service
-from .wire.feature_store import CreateFeatureGroupRequest
+from .wire import feature_store as wire
+from .times import Moment, to_micros
+from .views import Definitions, FeatureView, define
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -49,9 +52,13 @@ def read_of(
     options: SelectionOptions,
     consistency: Consistency,
     timeout: float | None,
+    inputs: Mapping[str, Any] | None,
+    at: Moment | None,
 ) -> FeatureRead:
     """Parses the arguments of `Store.features`."""
-    return FeatureRead(service_or_features(features, options), parse_entities(entities), timeout, to_wire(consistency))
+    wanted, keys = service_or_features(features, options), parse_entities(entities)
+    values, at_us = parse_inputs(inputs, len(next(iter(keys.values())))), None if at is None else to_micros(at, "at")
+    return FeatureRead(wanted, keys, timeout, to_wire(consistency), values, at_us)
 
 
 class GroupOptions(TypedDict, total=False):
@@ -173,7 +180,7 @@ class Store(QueryCalls):
         if plan:
             return chosen
         simple, parts = (keys[0], ()) if len(keys) == 1 else ("", keys)
-        request = CreateFeatureGroupRequest(
+        request = wire.CreateFeatureGroupRequest(
             name=name,
             features=[feature_definition(feature, kind) for feature, kind in chosen.items()],
             record_identifier_feature=simple,
@@ -335,6 +342,31 @@ class Store(QueryCalls):
         """
         return jobs.parse(jobs.wait(self._connection, self._connection.run(jobs.cancel(id)), timeout))
 
+    def define(self, sql: str, *, wait: bool = True) -> Definitions:
+        """Runs `CREATE FEATURE VIEW` and `CREATE FEATURE SERVICE` statements, all or none.
+
+        Args:
+            sql: Up to 100 statements, separated by semicolons. A statement that equals the present definition changes
+                nothing.
+            wait: Returns only when the views have their history. Until then, online reads of a new view fail.
+
+        Raises:
+            InvalidRequest: With the line and the column of the mistake.
+        """
+        response = self._connection.run(define(sql))
+        views = {group.name: self._view(group) for group in response.feature_views}
+        for view in views.values() if wait else ():
+            view.wait()
+        return Definitions(views, {it.name: parse_feature_service(it) for it in response.feature_services})
+
+    def feature_view(self, name: str) -> FeatureView:
+        """An existing feature view. `feature_groups` lists the views too."""
+        call = control.describe_feature_group(name)
+        return self._connection.run(Call(call.method, call.request, self._view))
+
+    def _view(self, group: wire.FeatureGroup) -> FeatureView:
+        return FeatureView(self._connection, group, self._group(definitions.parse_definition(group)).get)
+
     def create_feature_service(
         self,
         name: str,
@@ -407,6 +439,8 @@ class Store(QueryCalls):
         features: str | ServiceVersion | Iterable[str],
         entities: Mapping[str, Any],
         *,
+        inputs: Mapping[str, Any] | None = None,
+        at: Moment | None = None,
         roles: Mapping[str, str] | None = None,
         keys: KeyNames = None,
         look_back: LookBack = None,
@@ -423,13 +457,18 @@ class Store(QueryCalls):
                 that is named like its record identifier, or as `keys` says. All lists have the same length. A single
                 text or number counts for all rows, and a missing key gives missing values. Up to 10,000 records are
                 read by one call.
+            inputs: The request inputs of the feature service, by name: `{"amount": [9.5, 120.0]}`. A single value, or a
+                list with one vector, counts for all rows.
+            at: The cut-off of views and the value of `request.time`, for replays; by default now. Stored features are
+                always the latest values.
             roles: As in `create_feature_service`, for a list of features. So are `keys`, `look_back` and `defaults`.
             consistency: `linearizable` sees every acknowledged write. At the other levels any replica may answer: a
                 `Session` sees the write that returned the session, a timedelta sees the writes that were acknowledged
                 so long ago, and `eventual` sees whatever the replica has.
             timeout: Seconds.
         """
-        read = read_of(features, entities, SelectionOptions(roles, keys, look_back, defaults), consistency, timeout)
+        options = SelectionOptions(roles, keys, look_back, defaults)
+        read = read_of(features, entities, options, consistency, timeout, inputs, at)
         return FeatureQuery(self._connection, read, self._service_groups, self._empty_reads)
 
     def close(self) -> None:

@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "tests run in real time")]
 
 mod client;
+mod computed_features;
 mod streams;
 
 use client::{Client, Load};

@@ -20,7 +20,7 @@ use axum::body::Body;
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use granary_auth::Caller;
-use granary_router::{FeatureColumns, GuardedRouter, Router};
+use granary_router::{FeatureColumns, GuardedRouter, Router, ServiceRead};
 use granary_types::{Error, ErrorKind};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
@@ -96,7 +96,15 @@ impl FeatureReader {
     ) -> Result<(Arc<Plan>, Vec<FeatureColumns>), FeastError> {
         let plan = router.look_up(|catalog| self.plan_cache.plan(catalog, request)).await?;
         let identifiers = plan.identifiers(&request.entities)?;
-        let read = router.get_selected(&identifiers, &plan.selected()).await?.selections;
+        let mut computed = None;
+        if let (Some(name), Some((version, statement))) = (request.service(), &plan.statement) {
+            let plan = router.plan_service(name, *version, Arc::clone(statement)).await?;
+            computed = Some(ServiceRead {
+                inputs: write::request_inputs(&plan.service.request_inputs, &request.entities)?,
+                plan,
+            });
+        }
+        let read = router.get_selected(&identifiers, &plan.selected(), computed).await?.selections;
         // A value that could not be read must fail the call, because a null would mislead a model.
         let failures = read.iter().flat_map(|read| &read.failures);
         match failures.map(|(_, error)| error).find(|error| error.kind != ErrorKind::Invalid) {

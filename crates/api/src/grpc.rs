@@ -271,6 +271,27 @@ impl FeatureStore for FeatureStoreService {
         self.run("DescribeFeatureService", router.describe_feature_service(name, *version)).await
     }
 
+    async fn define(&self, request: Request<v1::DefineRequest>) -> Result<Response<v1::DefineResponse>, Status> {
+        let router = router_for(&self.router, &request).await?;
+        self.run("Define", router.define(request.into_inner().sql)).await
+    }
+
+    async fn get_feature_view_status(
+        &self,
+        request: Request<v1::GetFeatureViewStatusRequest>,
+    ) -> Result<Response<v1::FeatureViewStatus>, Status> {
+        let router = router_for(&self.router, &request).await?;
+        self.run("GetFeatureViewStatus", router.feature_view_status(&request.get_ref().name)).await
+    }
+
+    async fn wait_for_views(
+        &self,
+        request: Request<v1::WaitForViewsRequest>,
+    ) -> Result<Response<v1::WaitForViewsResponse>, Status> {
+        let router = router_for(&self.router, &request).await?;
+        self.run("WaitForViews", writes::wait_for_views(&router, request.into_inner())).await
+    }
+
     async fn list_feature_services(
         &self,
         request: Request<v1::ListFeatureServicesRequest>,

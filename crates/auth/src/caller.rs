@@ -54,9 +54,15 @@ pub struct Explanation {
 enum Decision {
     Unrestricted,
     InvalidCredential,
-    MetricsScraper { is_allowed: bool },
-    NoPolicies { is_allowed: bool },
+    MetricsScraper {
+        is_allowed: bool,
+    },
+    NoPolicies {
+        is_allowed: bool,
+    },
     ByPolicies(Verdict),
+    /// A view is refused because of its source.
+    BySource(Verdict),
 }
 
 impl Decision {
@@ -80,6 +86,10 @@ impl Decision {
             Self::ByPolicies(Verdict::NotPermitted) => "no statement permits it".to_owned(),
             Self::ByPolicies(Verdict::Permitted(id)) => format!("statement {id} permits it"),
             Self::ByPolicies(Verdict::Forbidden(id)) => format!("statement {id} forbids it"),
+            Self::BySource(verdict) => format!(
+                "a view needs the same permission on its source and on its keys, and {}",
+                Self::ByPolicies(verdict.clone()).reason()
+            ),
         }
     }
 }
@@ -304,7 +314,19 @@ impl Caller {
             return plain(Decision::NoPolicies { is_allowed: !action.is_privileged() });
         }
         let context = || entities::context(connection, authorizer.runtime.now_millis());
-        let (verdict, hidden) = policies.decide(&credential.principal, action, resource, context);
+        let (verdict, mut hidden) = policies.decide(&credential.principal, action, resource, context);
+        if let (Resource::Group(group), Verdict::Permitted(_)) = (resource, &verdict)
+            && let Some(view) = group.view.as_ref().filter(|_| action.group() == Action::ReadFeature.group())
+        {
+            let source =
+                authorizer.catalog.get().and_then(|catalog| catalog.borrow().group_by_id(view.source).cloned());
+            let source = source
+                .ok_or_else(|| Error::new(ErrorKind::Unavailable, "the catalog does not have the view's source yet"))?;
+            let of_source = policies.decide(&credential.principal, action, Resource::Group(&source), context);
+            if let Err(refusal) = hidden.inherit(view, of_source) {
+                return plain(Decision::BySource(refusal));
+            }
+        }
         Ok((Decision::ByPolicies(verdict), hidden))
     }
 }

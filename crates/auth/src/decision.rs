@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use cedar_policy::{AuthorizationError, Context, Effect, PolicyId, PolicySet};
 use granary_catalog::Policies;
+use granary_types::computed::{Expression, WindowView};
 use granary_types::{Error, Feature, FeatureGroup, FeatureGroupId, FeatureOrdinal};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
@@ -47,6 +48,21 @@ impl HiddenFeatures {
     /// The id of the statement that hides a feature.
     pub fn forbidden_by(&self, feature: FeatureOrdinal) -> Option<&Arc<str>> {
         self.0.as_ref()?.get(&feature)
+    }
+
+    /// Hides the features of a view that are computed from a hidden feature, given the decision about its source. Fails
+    /// if the source is refused, or if a hidden feature decides to which entity an event belongs.
+    pub(crate) fn inherit(&mut self, view: &WindowView, (verdict, hidden): (Verdict, Self)) -> Result<(), Verdict> {
+        let Verdict::Permitted(_) = verdict else { return Err(verdict) };
+        let refusal = |it: &Expression| {
+            it.variables.iter().find_map(|it| hidden.forbidden_by(it.ordinal)).cloned().map(Verdict::Forbidden)
+        };
+        for (index, aggregate) in view.aggregates.iter().enumerate() {
+            if let Some(verdict) = refusal(&view.arguments[aggregate.argument]) {
+                self.add(&[view.ordinal_of(index)], &verdict);
+            }
+        }
+        view.keys.iter().find_map(refusal).map_or(Ok(()), Err)
     }
 
     fn add(&mut self, features: &[FeatureOrdinal], verdict: &Verdict) {

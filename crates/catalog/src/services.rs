@@ -32,6 +32,8 @@ pub struct ServiceVersion {
     pub created_at_ms: u64,
     /// The features to read, in the order of the response.
     pub selections: Vec<ServiceSelection>,
+    /// The request inputs and the computed features, if a statement has defined the version.
+    pub statement: Option<Arc<v1::ServiceStatement>>,
 }
 
 /// Features of one group.
@@ -90,6 +92,7 @@ impl FeatureService {
             description: self.description.clone(),
             version: version.version,
             selections: version.describe(group_of),
+            statement: version.statement.as_deref().cloned(),
             created_at_ms: self.created_at_ms,
             version_created_at_ms: version.created_at_ms,
             versions: self.versions.iter().map(|version| version.version).collect(),
@@ -109,6 +112,7 @@ impl FeatureService {
             version: version.version,
             created_at_ms: version.created_at_ms,
             selections: version.selections.iter().map(selection_to_wire).collect(),
+            statement: version.statement.as_deref().cloned(),
         };
         ServiceInfo {
             name: self.name.clone(),
@@ -140,6 +144,12 @@ impl FeatureService {
 }
 
 impl ServiceVersion {
+    /// How many features a model gets.
+    pub fn feature_count(&self) -> usize {
+        let selected = || self.selections.iter().map(|selection| selection.features.len()).sum();
+        self.statement.as_ref().map_or_else(selected, |statement| statement.output_count as usize)
+    }
+
     /// Describes the selections with the names of groups and features. `group_of` finds the groups.
     pub(crate) fn describe<'a>(
         &self,
@@ -176,7 +186,8 @@ fn version_from_wire(wire: &WireVersion) -> Result<ServiceVersion, Error> {
         })
     };
     let selections = wire.selections.iter().map(selection_from_wire).collect::<Result<_, Error>>()?;
-    Ok(ServiceVersion { version: wire.version, created_at_ms: wire.created_at_ms, selections })
+    let statement = wire.statement.clone().map(Arc::new);
+    Ok(ServiceVersion { version: wire.version, created_at_ms: wire.created_at_ms, selections, statement })
 }
 
 /// The error for a feature service that does not exist, which names some that do.

@@ -15,6 +15,7 @@ mod shards;
 mod snapshot;
 mod tags;
 mod updates;
+mod views;
 mod warehouse;
 
 use std::collections::BTreeMap;
@@ -121,6 +122,7 @@ impl CatalogState {
             Command::CreateFeatureService(create) => self.create_service(create).map(Outcome::FeatureService),
             Command::UpdateFeatureService(update) => self.update_service(update).map(Outcome::FeatureService),
             Command::DeleteFeatureService(delete) => self.delete_service(delete).map(|()| Outcome::Done(true)),
+            Command::Define(define) => self.define(define).map(|()| Outcome::Done(true)),
             Command::PutPolicy(policy) => {
                 Arc::make_mut(&mut self.policies).put(index, policy).map(|()| Outcome::Done(true))
             }

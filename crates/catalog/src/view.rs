@@ -195,6 +195,11 @@ impl CatalogView {
         self.listed.iter()
     }
 
+    /// Those of [`Self::groups`] that are views.
+    pub fn views(&self) -> impl Iterator<Item = &Arc<FeatureGroup>> {
+        self.groups().filter(|group| group.view.is_some())
+    }
+
     /// The feature services, sorted by name.
     pub fn services(&self) -> impl ExactSizeIterator<Item = &Arc<FeatureService>> {
         self.services.iter()

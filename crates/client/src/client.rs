@@ -214,7 +214,9 @@ impl Client {
     /// reason.
     pub async fn get_features(&self, keys: Vec<Vec<String>>, selections: Vec<Selection>) -> Result<Features, Error> {
         let (consistency, timeout) = (self.consistency.clone(), self.timeout);
-        self.router.get_features(FeaturesCommand { keys, selections, consistency, timeout, tensor: None }).await
+        self.router
+            .get_features(FeaturesCommand { keys, selections, consistency, timeout, ..FeaturesCommand::default() })
+            .await
     }
 
     /// Reads the features that a feature service selects, as columns. `version` 0 is the newest. The lists of `keys`
@@ -229,10 +231,37 @@ impl Client {
         version: u32,
         keys: Vec<v1::EntityKeys>,
     ) -> Result<Features, Error> {
-        let (_, selections) = self.router.service_selections(name, version).await?;
+        self.get_feature_service_with(name, version, keys, Vec::new()).await
+    }
+
+    /// As [`Self::get_feature_service`], with request inputs. Each has one value for each entity, or one for all
+    /// entities. The computed features follow the selections as one more entry.
+    ///
+    /// The client evaluates the expressions itself, so `Settings::engine.expressions` must be a
+    /// `granary_query::SqlEngine`. Window views need no such engine.
+    ///
+    /// # Errors
+    /// As there; `Invalid` also for a wrong input, and without an engine.
+    pub async fn get_feature_service_with(
+        &self,
+        name: &str,
+        version: u32,
+        keys: Vec<v1::EntityKeys>,
+        inputs: Vec<PutColumn>,
+    ) -> Result<Features, Error> {
+        let (_, selections, computed) = self.router.prepare_service(name, version, inputs).await?;
         let (consistency, timeout) = (self.consistency.clone(), self.timeout);
         let (command, _) = self.router.match_keys(keys, selections).await?;
-        self.router.get_features(FeaturesCommand { consistency, timeout, ..command }).await
+        self.router.get_features(FeaturesCommand { consistency, timeout, computed, ..command }).await
+    }
+
+    /// Waits until linearizable reads of all views count the puts of a session. Returns `false` if the timeout passes
+    /// first.
+    ///
+    /// # Errors
+    /// `Invalid` for the session of another cluster; `Overloaded`.
+    pub async fn wait_for_views(&self, session: &granary_router::Session) -> Result<bool, Error> {
+        self.router.wait_for_views(Some(session), self.timeout).await
     }
 
     /// Lists the record identifiers of a group. A record that exists during the whole listing is returned exactly once.

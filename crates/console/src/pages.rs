@@ -10,6 +10,7 @@ pub(crate) mod record;
 pub(crate) mod services;
 pub(crate) mod sql;
 pub(crate) mod training_sets;
+mod view;
 
 use std::sync::Arc;
 

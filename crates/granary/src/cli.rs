@@ -13,6 +13,7 @@ mod delete;
 mod feature;
 mod feature_group;
 mod feature_service;
+mod feature_view;
 mod files;
 mod get;
 mod get_features;
@@ -197,6 +198,10 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Ingest(args) => Box::pin(ingest::run(args, &config, &global)).await,
         Command::Load(args) => {
             Box::pin(load::run(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, args, &config, &runtime)).await
+        }
+        Command::Define(args) => feature_view::define(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, args).await,
+        Command::FeatureView(command) => {
+            Box::pin(feature_view::run(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, command)).await
         }
         Command::Job(command) => job::run(&Context::for_long_calls(&global)?, command).await,
         Command::Purge(args) => purge::run(&Context::for_long_calls(&global)?, args).await,

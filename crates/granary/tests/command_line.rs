@@ -86,6 +86,21 @@ impl FeatureStore for Stub {
         Err(Status::unimplemented(""))
     }
 
+    async fn define(&self, _: Request<DefineRequest>) -> Result<Response<DefineResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn get_feature_view_status(
+        &self,
+        _: Request<GetFeatureViewStatusRequest>,
+    ) -> Result<Response<FeatureViewStatus>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn wait_for_views(&self, _: Request<WaitForViewsRequest>) -> Result<Response<WaitForViewsResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn update_tags(&self, _: Request<UpdateTagsRequest>) -> Result<Response<FeatureGroup>, Status> {
         Err(Status::unimplemented(""))
     }

@@ -124,6 +124,8 @@ fn exposed_metrics_follow_the_rules_of_promtool() {
     cluster.run(&["get", "users", "1"]);
     cluster.get("/-/offline/wait");
     cluster.compare_with_a_training_set();
+    cluster
+        .run(&["define", "CREATE FEATURE VIEW v AS SELECT id, count(*) OVER last ('1h') AS n FROM users GROUP BY id"]);
 
     let defined = defined_names();
     let deadline = Instant::now() + TIMEOUT;

@@ -82,7 +82,7 @@ impl Context {
         let catalog = Arc::clone(&self.catalog.borrow());
         let erasures =
             catalog.shards().iter().map(|shard| ErasurePoint { shard: shard.id.0, ..ErasurePoint::default() });
-        let deleted_groups = groups.iter().map(|group| group.id.0).collect();
+        let deleted_groups = groups.iter().chain(&self.views_of(groups).1).map(|group| group.id.0).collect();
         self.remove_traces(
             job,
             &catalog,

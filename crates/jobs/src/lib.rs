@@ -3,6 +3,7 @@
 //! * `service` has the gRPC service ([`JobService`]).
 //! * `load`, `purge`, `drop_group`, `revert`, `optimize` and `vacuum` each check a request, and return an `Operation`.
 //! * `retention` and `data_loss` have the calls that are one commit, and no job.
+//! * `views` backfills, repairs and verifies window views.
 //! * `runner` runs an operation as a job, and `takeover` continues the jobs of processes that have died.
 //! * `job` is what an operation sees of its job: it reports progress there, and asks whether it may begin its change.
 //! * `store` keeps the jobs in the warehouse, so that every process knows all of them.
@@ -30,6 +31,7 @@ mod settings;
 mod store;
 mod takeover;
 mod vacuum;
+mod views;
 
 pub use context::{Context, DocumentEraser, ErasedDocuments};
 pub use service::JobService;

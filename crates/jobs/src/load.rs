@@ -226,6 +226,7 @@ impl Context {
 
     async fn group_to_load(&self, caller: &Caller, options: &LoadOptions) -> Result<Arc<FeatureGroup>, Error> {
         let group = self.query.current_group(caller, Action::WriteHistory, &options.feature_group).await?;
+        group.check_not_view("loaded")?;
         check_path_name("the id of a load", &options.load_id)?;
         if options.online {
             caller.authorize(Action::PutRecord, Resource::Group(&group))?;

@@ -8,6 +8,7 @@ pub(crate) struct Metrics {
     pub(crate) ended: IntCounterVec,
     pub(crate) takeovers: IntCounter,
     pub(crate) refused: IntCounter,
+    pub(crate) view_repairs: IntCounterVec,
 }
 
 impl Metrics {
@@ -23,6 +24,11 @@ impl Metrics {
         registry.register(Box::new(running.clone()))?;
         registry.register(Box::new(ended.clone()))?;
         registry.register(Box::new(takeovers.clone()))?;
-        Ok(Self { running, ended, takeovers, refused })
+        let view_repairs = IntCounterVec::new(
+            Opts::new("granary_jobs_view_repairs_total", "Regular repairs of window views"),
+            &["outcome"],
+        )?;
+        registry.register(Box::new(view_repairs.clone()))?;
+        Ok(Self { running, ended, takeovers, refused, view_repairs })
     }
 }

@@ -77,6 +77,10 @@ impl Context {
         groups: Vec<Arc<FeatureGroup>>,
     ) -> Result<Operation, Error> {
         check_not_dropping(&groups)?;
+        if groups.iter().all(|group| group.view.is_some()) {
+            groups.iter().try_for_each(|view| view.check_not_view("purged, but a purge of its source reaches it"))?;
+        }
+        let groups: Vec<_> = groups.into_iter().filter(|group| group.view.is_none()).collect();
         let feature_group = request.feature_group.clone();
         let (targets, canonical) = targets(&groups, &request.records)?;
         let record_hashes: Vec<_> = canonical.iter().map(|record| hash(&feature_group, record)).collect();
@@ -129,12 +133,11 @@ impl Context {
         let ErasedDocuments { queries, not_reached } = self.documents.erase_queries(&mentions).await?;
         receipt.erased_queries += queries;
         receipt.not_reached.extend(not_reached);
+        // A view that cannot be rebuilt fails the purge, but only after all other traces are gone.
+        let rebuilt = self.rebuild_views(job).await;
+        let deleted_groups = self.erase_in_views(job, &before, &mut erasures).await?;
         let purged_groups = targets.iter().map(|target| target.group.id.0).collect();
-        let request = RemoveTracesRequest {
-            erasures: erasures.into_values().collect(),
-            purged_groups,
-            deleted_groups: Vec::new(),
-        };
+        let request = RemoveTracesRequest { erasures: erasures.into_values().collect(), purged_groups, deleted_groups };
         self.remove_traces(job, &before, request).await?;
         self.remove_unfinished_puts(job).await?;
         job.step("compute the statistics");
@@ -146,12 +149,43 @@ impl Context {
                 }
             }
         }
+        rebuilt?;
         let more = receipt.not_reached.len().saturating_sub(NAMED_OBJECTS_MAX);
         receipt.not_reached.truncate(NAMED_OBJECTS_MAX);
         receipt.not_reached.extend((more > 0).then(|| format!("{more} more such objects")));
         receipt.not_reached.extend(NOT_REACHED.map(str::to_owned));
         let nodes = before.nodes().iter().map(|node| node.id.0).collect();
         Ok(PurgeReceipt { nodes, completed_at_ms: self.runtime.now_millis(), ..receipt })
+    }
+
+    async fn rebuild_views(&self, job: &RunningJob) -> Result<(), Error> {
+        self.query.sync_catalog().await?;
+        let (live, _) = self.views_of(&job.groups);
+        for view in &live {
+            job.step("rebuild the views");
+            self.catch_up(view, true).await.map_err(|error| {
+                let advice = "still has the records, so repair or delete the view, and purge again";
+                granary_types::Error::new(error.kind, format!("feature view {:?} {advice}: {error}", view.name))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// With views, any shard may have had the records' events, so all shards get an erasure.
+    /// Returns the deleted views, whose traces must be removed too.
+    async fn erase_in_views(
+        &self,
+        job: &RunningJob,
+        catalog: &CatalogView,
+        erasures: &mut BTreeMap<ShardId, ErasurePoint>,
+    ) -> Result<Vec<u32>, Error> {
+        let (live, deleted) = self.views_of(&job.groups);
+        let Some(any) = live.first().or(deleted.first()) else { return Ok(Vec::new()) };
+
+        for shard in catalog.shards() {
+            erasures.insert(shard.id, self.erase_in_shard(shard.id, any, &[]).await?);
+        }
+        Ok(deleted.iter().map(|view| view.id.0).collect())
     }
 
     async fn erase_in_table(

@@ -32,6 +32,9 @@ impl Context {
                 .into());
             }
             let SetRetentionRequest { retention_seconds, history_reloaded, .. } = request;
+            for view in self.views_of(std::slice::from_ref(&group)).0 {
+                granary_views::check_retention(&view, retention_seconds)?;
+            }
             let details = json!({ "retention_seconds": retention_seconds, "history_reloaded": history_reloaded });
             let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
             let set = async {

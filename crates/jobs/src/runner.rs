@@ -16,7 +16,7 @@ use granary_proto::v1::{Job, JobKind, JobState};
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::{Error, ErrorKind};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::job::RunningJob;
@@ -36,6 +36,8 @@ const WORK_LEASE: Duration = Duration::from_secs(10);
 pub(crate) struct Runner {
     pub(crate) context: Arc<Context>,
     pub(crate) metrics: Metrics,
+    /// Notified when a load or a revert has ended, which views must follow.
+    pub(crate) history_changed: Arc<Notify>,
     settings: Settings,
     permits: Arc<Semaphore>,
     own_jobs: Mutex<HashMap<String, Arc<RunningJob>>>,
@@ -44,7 +46,14 @@ pub(crate) struct Runner {
 impl Runner {
     pub(crate) fn new(context: Context, settings: Settings, metrics: Metrics) -> Self {
         let permits = Arc::new(Semaphore::new(settings.jobs_max));
-        Self { context: Arc::new(context), metrics, settings, permits, own_jobs: Mutex::default() }
+        Self {
+            context: Arc::new(context),
+            metrics,
+            settings,
+            permits,
+            own_jobs: Mutex::default(),
+            history_changed: Arc::default(),
+        }
     }
 
     pub(crate) fn store(&self) -> Result<JobStore, Error> {
@@ -110,6 +119,9 @@ impl Runner {
             {
                 let (state, decision) = (own.state.borrow().clone(), own.decision.borrow().clone());
                 let job = ended(state, result, decision.as_ref());
+                if matches!(job.kind(), JobKind::Load | JobKind::Revert) {
+                    runner.history_changed.notify_one();
+                }
                 finish_audit(audit, &job);
                 if let Some(job) = runner.end(&own.store, job).await {
                     own.state.send_replace(job);

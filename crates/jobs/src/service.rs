@@ -12,7 +12,8 @@ use granary_proto::v1::jobs_server::{Jobs, JobsServer};
 use granary_proto::v1::{
     AcceptDataLossRequest, AcceptDataLossResponse, CancelJobRequest, DropFeatureGroupRequest, GetJobRequest, Job,
     JobState, ListJobsRequest, ListJobsResponse, LoadOptions, LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest,
-    RevertRequest, SetRetentionRequest, SetRetentionResponse, VacuumRequest,
+    RepairFeatureViewRequest, RepairFeatureViewResponse, RevertRequest, SetRetentionRequest, SetRetentionResponse,
+    VacuumRequest, VerifyFeatureViewRequest, VerifyFeatureViewResponse,
 };
 use granary_runtime::TaskKind;
 use granary_types::{Error, ErrorKind};
@@ -50,6 +51,9 @@ impl JobService {
     pub fn start(context: Context, settings: Settings, registry: &prometheus::Registry) -> prometheus::Result<Self> {
         let runner = Arc::new(Runner::new(context, settings, Metrics::register(registry)?));
         runner.context.runtime.spawn_until_shutdown("job takeover", watch_jobs(Arc::clone(&runner)));
+        let repairs = Arc::clone(&runner.context)
+            .maintain_views(Arc::clone(&runner.history_changed), runner.metrics.view_repairs.clone());
+        runner.context.query.runtime().spawn_until_shutdown("view repairs", repairs);
         Ok(Self { runner, calls: Arc::new(Semaphore::new(CALLS_MAX)) })
     }
 
@@ -166,6 +170,20 @@ impl Jobs for JobService {
             Ok(Arc::clone(&runner.context).accept_data_loss(caller, request).await?)
         })
         .await
+    }
+
+    async fn repair_feature_view(
+        &self,
+        request: Request<RepairFeatureViewRequest>,
+    ) -> Result<Response<RepairFeatureViewResponse>, Status> {
+        self.call(request, |runner, caller, request| Arc::clone(&runner.context).repair_view(caller, request)).await
+    }
+
+    async fn verify_feature_view(
+        &self,
+        request: Request<VerifyFeatureViewRequest>,
+    ) -> Result<Response<VerifyFeatureViewResponse>, Status> {
+        self.call(request, |runner, caller, request| Arc::clone(&runner.context).verify_view(caller, request)).await
     }
 
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {

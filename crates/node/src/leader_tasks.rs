@@ -5,6 +5,7 @@ pub(crate) mod balancer;
 pub(crate) mod consistency_checker;
 pub(crate) mod deleted_groups;
 pub(crate) mod expiry;
+pub(crate) mod forwarder;
 pub(crate) mod membership_changer;
 pub(crate) mod segment_sealer;
 pub(crate) mod stall_detector;

@@ -3,6 +3,7 @@
 mod cluster;
 mod memory;
 mod replicas;
+pub(crate) mod views;
 
 use std::sync::Arc;
 
@@ -15,6 +16,8 @@ use parking_lot::Mutex;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{Histogram, HistogramOpts, IntCounterVec, IntGaugeVec, Opts, Registry};
+
+use self::views::ViewMetrics;
 
 /// Counters and gauges of one node.
 #[derive(Debug)]
@@ -42,6 +45,7 @@ pub struct Metrics {
     pub(crate) deleted_groups_pending: IntGaugeVec,
     pub(crate) diverged_replicas: IntGaugeVec,
     pub(crate) cluster: ClusterMetrics,
+    pub(crate) views: ViewMetrics,
     pub(crate) memory: MemoryParts,
     missing_replicas: IntGaugeVec,
     catching_up: IntGaugeVec,
@@ -132,6 +136,7 @@ impl Metrics {
                 "Raft entries that the leader delayed",
                 &["shard", "reason"],
             )?,
+            views: ViewMetrics::register(registry)?,
             expired: counter(
                 "granary_node_expired_records_total",
                 "Expired records that the leader removed from the online store",

@@ -28,9 +28,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
-use crate::leader_tasks::deleted_groups;
 use crate::leader_tasks::expiry::ExpirySweeper;
 use crate::leader_tasks::segment_sealer::CONCURRENT_SEALS;
+use crate::leader_tasks::{deleted_groups, forwarder};
 use crate::local_catalog::LocalCatalog;
 use crate::membership::bootstrap::Bootstrap;
 use crate::membership::identity::Identity;
@@ -46,6 +46,7 @@ use crate::services::erasure::ErasureService;
 use crate::services::meta::{ClusterContext, MetaService, MinimumVersion};
 use crate::services::replica::ReplicaService;
 use crate::services::shard::ShardService;
+use crate::services::views::ViewService;
 use crate::supervisor::Supervisor;
 use crate::{Metrics, Settings, engine, raft_log};
 use granary_proto::internal::erasure_server::ErasureServer;
@@ -213,6 +214,7 @@ impl Node {
             let supervisor = runtime.spawn(TaskKind::Service, "supervisor", supervisor.run(meta_replica));
             let (catalog, replicas) = (start.meta.catalog.watch(), Arc::clone(&start.meta.replicas));
             deleted_groups::start(&runtime, Arc::clone(&replicas), catalog.clone());
+            forwarder::start(&runtime, Arc::clone(&replicas), catalog.clone(), &start.meta.settings, &start.metrics);
             runtime.spawn_until_shutdown("reclaimer", reclaimer.run(node, catalog.clone(), Arc::clone(&start.metrics)));
             ExpirySweeper::start(&start.meta.settings, &runtime, Arc::clone(&replicas), catalog.clone(), start.metrics);
             let tasks = Mutex::new(vec![supervisor, server]);
@@ -330,8 +332,9 @@ async fn routes(
     let replica = ReplicaService { replicas: Arc::clone(&shard.replicas) };
     let served = ServedSampleServer::from_arc(Arc::clone(&shard.served)).max_encoding_message_size(MESSAGE_LEN_MAX);
     let check = meta.cluster_check.clone();
+    let services = ViewService::new(Arc::clone(&shard.replicas)).add_to(Services::default(), &check);
     shard
-        .add_to(consensus.add_to(Services::default()), &check)
+        .add_to(consensus.add_to(services), &check)
         .with(check.guard(AdminServer::new(meta.clone())))
         .with(check.guard(served))
         .with(check.guard(NodeHealthServer::new(meta.clone()).max_decoding_message_size(MESSAGE_LEN_MAX)))

@@ -25,10 +25,10 @@ use granary_online_store::{PinnedSnapshot, ShardStore};
 use granary_proto::internal::{self, shard_command::Command};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
 use granary_types::mutants::{Mutant, is_planted};
-use granary_types::{Error, ErrorKind, FeatureOrdinal, NodeId, ShardId, StreamId};
+use granary_types::{Error, ErrorKind, FeatureGroupId, FeatureOrdinal, NodeId, ShardId, StreamId};
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use crate::replica::error::{ReplicaError, propose_error, read_error, store_error};
@@ -123,6 +123,8 @@ pub struct Replica {
     /// Whether it has applied, since its start, what its leader had committed by then.
     caught_up: AtomicBool,
     is_stopped: AtomicBool,
+    /// Up to which sequence number this node has delivered the outbox of the views.
+    pub(crate) delivered: watch::Sender<u64>,
 }
 
 impl Replica {
@@ -160,6 +162,7 @@ impl Replica {
             failing_tables: Mutex::default(),
             caught_up: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
+            delivered: watch::Sender::new(0),
         });
         // Every first replica initializes the group, with the same members: if only one did and died early, the group would
         // have no leader.
@@ -336,7 +339,7 @@ impl Replica {
     }
 
     /// Reads call this after they have read, because the rows of a replica that has stopped may have been deleted.
-    fn check_running(&self) -> Result<(), ReplicaError> {
+    pub(crate) fn check_running(&self) -> Result<(), ReplicaError> {
         let why = match self.store.failure() {
             Some(failure) => format!("replica failed: {failure}"),
             None if self.is_stopped.load(Ordering::SeqCst) => "the replica has stopped".to_owned(),
@@ -386,6 +389,15 @@ impl Replica {
         let recent =
             reported.as_ref().filter(|(at, _)| self.runtime.instant().duration_since(*at) < FAILING_TABLES_KEPT);
         recent.map(|(_, tables)| tables.clone()).unwrap_or_default()
+    }
+
+    /// The age of the oldest put to `source` that is not delivered to its views, in nanoseconds. Only a leader knows
+    /// it.
+    pub(crate) fn view_lag_nanos(&self, source: FeatureGroupId) -> u64 {
+        let delivered = *self.delivered.borrow();
+        self.store
+            .first_written_after(delivered, source)
+            .map_or(0, |written| self.runtime.now_nanos().saturating_sub(written))
     }
 
     /// Whether this replica leads.

@@ -49,7 +49,11 @@ impl ServedRecords {
         // Not every hundredth key, which would always be the same one of a repeated batch. Multiples of the golden
         // ratio are spread evenly, also among the numbers of any arithmetic sequence.
         let is_chosen = |number: u64| number.wrapping_mul(0x9E37_79B9_7F4A_7C15) / (u64::MAX / 100 + 1) < self.percent;
-        (first..).zip(keys).filter(|(number, _)| is_chosen(*number)).map(|(_, key)| key.clone()).collect()
+        (first..)
+            .zip(keys)
+            .filter(|(number, key)| is_chosen(*number) && !key.is_view)
+            .map(|(_, key)| key.clone())
+            .collect()
     }
 
     /// Adds the result of reading a whole record. If the sample is too large, the largest group loses its oldest records.

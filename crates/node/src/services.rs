@@ -8,6 +8,7 @@ pub mod meta;
 mod node_health;
 pub mod replica;
 pub mod shard;
+pub(crate) mod views;
 mod warehouse_reports;
 
 use std::time::Duration;

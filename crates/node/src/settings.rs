@@ -89,6 +89,8 @@ pub struct Settings {
     pub expiry_grace: Duration,
     /// The percentage of read keys whose records are kept as a sample of what was served.
     pub served_sample_percent: u32,
+    /// Evaluates the keys and the arguments of views.
+    pub expressions: Arc<dyn granary_expressions::Engine>,
     /// How many scans a leader skips after one that found no record with a time to live.
     pub expiry_idle_rounds: u32,
     /// How often a leader checks that the other replicas have the same state (RG-2).
@@ -133,6 +135,7 @@ impl Settings {
             expiry_interval: Duration::from_secs(60),
             expiry_grace: Duration::from_secs(60),
             served_sample_percent: 1,
+            expressions: Arc::new(granary_expressions::NoEngine),
             expiry_idle_rounds: 10,
             compare_interval: Duration::from_secs(10),
             // Longer than a sync takes on a busy disk, and as long as followers wait for a dead leader.

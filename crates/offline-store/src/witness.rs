@@ -23,6 +23,8 @@ use crate::{Error, OfflineTable, Warehouse};
 
 /// The application transaction whose version is the time of the last change, in microseconds since the Unix epoch.
 const TRANSACTION: &str = "granary.changedAt";
+/// The same for the changes that are not only of a property.
+const ROWS_TRANSACTION: &str = "granary.log.rowsChangedAt";
 /// The application transaction that is 1 if another program has made a commit since that time.
 const UNWITNESSED: &str = "granary.log.unwitnessed";
 
@@ -43,6 +45,9 @@ impl OfflineTable {
         let previous = self.changed_at_us().await?.max(self.warehouse.recorded_witness(self.group.id).changed_at_us);
         let changed_at_us = self.warehouse.runtime().now_micros().max(previous + 1);
         actions.push(Action::Txn(Transaction::new(TRANSACTION, changed_at_us)));
+        if !matches!(operation, DeltaOperation::SetTableProperties { .. }) {
+            actions.push(Action::Txn(Transaction::new(ROWS_TRANSACTION, changed_at_us)));
+        }
         self.try_commit(actions, operation).await?;
         if let Err(error) = self.warehouse.put_witness(&self.group, self.witness().await?).await {
             tracing::warn!(%error, table = %self.url(), "note the change outside of the table");
@@ -83,6 +88,18 @@ impl OfflineTable {
         Box::pin(async move {
             let retention_seconds = self.retention()?.unwrap_or_default().as_secs();
             Ok(TableWitness { changed_at_us: self.changed_at_us().await?, retention_seconds })
+        })
+    }
+
+    /// A number that changes with each load, import, erasure, accepted loss and commit of another program, but not when
+    /// the retention removes rows.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn fingerprint(&self) -> BoxFuture<'_, Result<u64, Error>> {
+        Box::pin(async move {
+            let changed_at_us = self.transaction_version(ROWS_TRANSACTION).await?.unwrap_or(0);
+            Ok(changed_at_us.cast_unsigned() ^ self.loss_accepted_at_ms()?.unwrap_or(0))
         })
     }
 

@@ -1,7 +1,7 @@
 //! The state that a store shares with its checkpointer and its pinned snapshot, and how the store fails.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use granary_store::Tree;
 use parking_lot::{Condvar, Mutex, RwLock};
@@ -12,6 +12,7 @@ use crate::state_digest::DigestHistory;
 use crate::state_machine::control::Control;
 use crate::state_machine::dedup::DedupWindow;
 use crate::state_machine::slots::Slots;
+use crate::state_machine::views::OpenViews;
 use crate::storage::checkpointer::state::{CheckpointerState, Driver, Stop, Worker};
 use crate::storage::recovery::{Recovery, open_rows};
 use crate::storage::row_cache::RowCache;
@@ -28,6 +29,11 @@ pub(crate) struct Inner {
     pub(crate) digests: Mutex<DigestHistory>,
     /// A copy of the control state's slots for readers, which must not wait for apply.
     pub(crate) slots: RwLock<Arc<Slots>>,
+    /// The same for the open views.
+    pub(crate) views: RwLock<Arc<OpenViews>>,
+    /// A copy of the end of the views' outbox, and what is notified when that end moves.
+    pub(crate) outbox_end: AtomicU64,
+    pub(crate) outbox_listener: OnceLock<Arc<Notify>>,
     /// A copy of the change log's size, for [`crate::ShardStore::pressure`].
     pub(crate) change_log_bytes: AtomicU64,
     /// The index of the newest entry whose writes the rows may contain. It is increased before the rows change.
@@ -72,6 +78,9 @@ impl Inner {
             control: Mutex::new(control),
             digests: Mutex::default(),
             slots: RwLock::default(),
+            views: RwLock::default(),
+            outbox_end: AtomicU64::new(0),
+            outbox_listener: OnceLock::new(),
             change_log_bytes: AtomicU64::new(0),
             rows: Rows { memory: RwLock::default(), cache: RowCache::new(settings.row_cache_bytes), keys, tree },
             checkpointer: Mutex::new(CheckpointerState { written_index: marker.index, ..CheckpointerState::default() }),
@@ -87,6 +96,23 @@ impl Inner {
             failed: AtomicBool::new(false),
             failed_now: Notify::new(),
         })
+    }
+
+    /// Updates the copies of the control state.
+    pub(crate) fn update_copies(&self, control: &Control) {
+        if !Arc::ptr_eq(&self.views.read(), &control.views.open) {
+            *self.views.write() = Arc::clone(&control.views.open);
+        }
+        if !Arc::ptr_eq(&self.slots.read(), &control.slots) {
+            *self.slots.write() = Arc::clone(&control.slots);
+        }
+        self.change_log_bytes.store(control.change_log.bytes(), Ordering::Relaxed);
+        let end = control.views.outbox.end();
+        if self.outbox_end.swap(end, Ordering::SeqCst) != end
+            && let Some(listener) = self.outbox_listener.get()
+        {
+            listener.notify_one();
+        }
     }
 
     pub(crate) fn settings(&self) -> Settings {

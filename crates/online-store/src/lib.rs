@@ -12,7 +12,7 @@
 //!
 //! | state | stored in | after a restart it is at |
 //! |---|---|---|
-//! | control: slots, stamps, recent writes, write timestamps, deleted groups, change log | memory, snapshots | the newest snapshot's index S |
+//! | control: slots, stamps, recent writes, write timestamps, deleted groups, views, change log | memory, snapshots | the newest snapshot's index S |
 //! | rows: the cells | memtable, row cache, tree, snapshots | the tree's marker N, N >= S; some rows may be later |
 //!
 //! So during a replay the rows may be **ahead** of the control state. That is correct because merging a cell is
@@ -39,6 +39,7 @@ pub use change_log::{ChangeLogStatus, OpenSegment, Pressure, decode_segment};
 pub use error::Error;
 pub use reads::expiry::{ExpiredRecord, ScanPage};
 pub use reads::get::RequestedKey;
+pub use reads::views::{OutboxPage, OutboxStatus};
 pub use settings::Settings;
 pub use snapshot::writer::PinnedSnapshot;
 pub use state_digest::StateDigest;
@@ -46,6 +47,7 @@ pub use state_digest::StateDigest;
 pub use state_machine::dedup::DedupWindow;
 pub use state_machine::deleted_groups::DeletedGroupsStatus;
 pub use state_machine::update::MergeResult;
+pub use state_machine::views::OpenView;
 pub use storage::checkpointer::Progress;
 pub use storage::checkpointer::thread::CheckpointerThread;
 pub use storage::recovery::Recovery;

@@ -1,9 +1,12 @@
 //! The replicated state machine: what a committed entry does to the state of a replica.
 
 pub(crate) mod apply;
+mod apply_views;
 pub(crate) mod control;
 pub(crate) mod dedup;
 pub(crate) mod deleted_groups;
+pub(crate) mod outbox;
 pub(crate) mod slots;
 pub(crate) mod update;
+pub(crate) mod views;
 pub(crate) mod write_timestamps;

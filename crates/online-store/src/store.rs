@@ -149,10 +149,7 @@ impl ShardStore {
             .map_err(|error| Error::Entry { index, detail: error.to_string() })
             .and_then(|command| Apply { control: &mut control, rows: &inner.rows, window, index }.command(command));
         let reply = applied.inspect_err(|error| inner.fail(error.clone()))?;
-        if !Arc::ptr_eq(&inner.slots.read(), &control.slots) {
-            *inner.slots.write() = Arc::clone(&control.slots);
-        }
-        inner.change_log_bytes.store(control.change_log.bytes(), Ordering::Relaxed);
+        inner.update_copies(&control);
         drop(control);
         if inner.rows.memory.read().active_bytes() >= inner.settings().checkpoint_bytes {
             inner.request_checkpoint();
@@ -220,7 +217,9 @@ impl ShardStore {
     /// Whether the shard refuses the writes of a feature group, and has neither cells nor events of it.
     pub fn has_freed(&self, group: FeatureGroupId) -> bool {
         let control = self.inner.control.lock();
-        control.deleted_groups.has_no_cells(group.0) && !control.change_log.has_events_of(group.0)
+        control.deleted_groups.has_no_cells(group.0)
+            && !control.change_log.has_events_of(group.0)
+            && !control.views.outbox.after(0).any(|event| event.feature_group == group.0)
     }
 
     /// The status of the open segment.

@@ -1,11 +1,13 @@
 //! Conversions between wire messages and `granary-types`. Those from the wire can fail, with an error that names the
 //! field.
 
+mod computed;
 mod error;
 mod feature_group;
 mod value;
 mod write;
 
+pub use computed::{expression_from_wire, expression_to_wire, view_from_wire, view_to_wire};
 pub use error::{authentication_status, kind_code, kind_of_code, kind_of_status, never_connected, status_of};
 pub use feature_group::{
     feature_group_from_wire, feature_group_to_wire, features_from_wire, ttl_from_wire, ttl_to_wire, type_from_wire,

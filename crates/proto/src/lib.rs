@@ -12,6 +12,7 @@ mod packed_fixed64;
 mod profile;
 mod raw_message;
 pub mod signature;
+mod view_status;
 
 pub use codec::{codec, decoder};
 pub use encoded_message::{EncodedMessage, MessageWriter};

@@ -4,6 +4,7 @@
 
 use std::collections::HashSet;
 
+use granary_types::computed::Variable;
 use granary_types::feature_group::{check_feature_name, check_name};
 use granary_types::{Error, Feature, FeatureGroup, FeatureOrdinal, FeatureValue};
 
@@ -28,6 +29,8 @@ pub struct Selected<'a> {
 pub struct Output {
     /// The index of the feature's column among those of all selections.
     pub index: usize,
+    /// The position that was asked for, by which the columns are sorted.
+    pub position: usize,
     /// The alias, or `role__feature`. `None` if the feature has neither an alias nor a role.
     pub name: Option<String>,
     /// The value for entities without one.
@@ -103,6 +106,7 @@ pub fn resolve(selections: &[Selected<'_>]) -> Result<Vec<Vec<Output>>, Error> {
             order.push((given.position, selection, column));
             outputs.push(Output {
                 index: 0,
+                position: given.position as usize,
                 name: name_of(feature, selected.role, given)?,
                 default: default_of(feature, given)?,
             });
@@ -118,6 +122,16 @@ pub fn resolve(selections: &[Selected<'_>]) -> Result<Vec<Vec<Output>>, Error> {
 }
 
 impl Selected<'_> {
+    /// The index of the feature that an expression reads, if this selection has it. Expressions name a selection by its
+    /// role, or else by its group.
+    pub fn column_of(&self, variable: &Variable) -> Option<usize> {
+        let table = if self.role.is_empty() { &self.group.name } else { self.role };
+        self.features
+            .iter()
+            .position(|it| *it == variable.ordinal)
+            .filter(|_| table == variable.table && variable.is_in(self.group))
+    }
+
     fn each_feature(&self) -> impl Iterator<Item = &Feature> {
         self.features.iter().filter_map(|ordinal| self.group.schema.by_ordinal(*ordinal))
     }

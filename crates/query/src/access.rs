@@ -51,6 +51,12 @@ impl GroupAccess {
         }
     }
 
+    /// The group whose table has the history of `group`: the source of a view, or else the group itself.
+    pub(crate) fn source_of(&self, group: &Arc<FeatureGroup>) -> Result<Arc<FeatureGroup>, Error> {
+        let Some(view) = &group.view else { return Ok(Arc::clone(group)) };
+        self.visible.group_by_id(view.source).cloned().ok_or_else(|| self.visible.unknown_group(&view.source_name))
+    }
+
     /// Finds a group that the caller sees. Otherwise a caller without `action` is refused, whether or not it exists.
     pub(crate) fn group(&self, action: Action, name: &str) -> Result<&Arc<FeatureGroup>, Error> {
         if let Some(group) = self.visible.group(name) {

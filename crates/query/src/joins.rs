@@ -29,6 +29,9 @@
 //! * `distributed` lets other query services scan shares of a history, for which they run `partial`.
 //! * `composite_keys` adds their record identifiers to the spine.
 //! * `result_columns` puts the features in the order of their positions, and fills in their defaults.
+//! * `view_scan` reads the events of a window view from its source: for `view_join`, and through `view_source` for
+//!   repairs.
+//! * `computed_columns` evaluates the expressions of a feature service.
 //! * `baselines` samples the result of a training set that is saved.
 
 use std::sync::Arc;
@@ -44,6 +47,7 @@ mod baselines;
 mod blocks;
 mod candidates;
 mod composite_keys;
+mod computed_columns;
 mod cut_off;
 mod distributed;
 mod environment;
@@ -70,6 +74,9 @@ mod spill;
 mod spine;
 mod spine_reader;
 mod table_function;
+mod view_join;
+mod view_scan;
+mod view_source;
 
 use composite_keys::CompositeKey;
 
@@ -79,11 +86,12 @@ pub(crate) use environment::JoinEnvironment;
 pub(crate) use operator::PointInTimeJoinExec;
 pub(crate) use partial::run_partial;
 pub(crate) use plan::JoinPlan;
-pub(crate) use request::{joined_groups, joins_of};
+pub(crate) use request::{joined_groups, joins_of, statement_of};
 pub(crate) use result_columns::ResultColumns;
 pub(crate) use spill::open as open_temporary_file;
 pub(crate) use spine::{JOINED_BATCH_ROWS, batch_bytes, column_indexes, plain_type};
 pub(crate) use table_function::JoinFunction;
+pub(crate) use view_source::{SeenFiles, ViewTable};
 
 /// The name of the history in error messages.
 const HISTORY: &str = "the feature group's history";

@@ -7,6 +7,8 @@
 //! * [`trino`] runs queries in the SQL dialect of Trino, for clients of Amazon Athena.
 //! * `access` decides which feature groups a caller sees. `sql` checks the permission to read when it opens a table.
 //! * [`joins`] computes point-in-time joins. It reads its input through `sql`.
+//! * `definitions` parses the statements of computed features, and `expressions` evaluates their expressions
+//!   ([`SqlEngine`]).
 //! * [`DeltaSource`] reads a user's own Delta table for `granary load`.
 //!
 //! Queries only read, except that they add missing columns. A table that does not exist yet has no rows. Only this
@@ -16,8 +18,10 @@
 //! yields to others every few milliseconds, and is cancelled when its client disconnects.
 
 mod access;
+mod definitions;
 mod delta_source;
 mod error;
+mod expressions;
 pub mod joins;
 mod metrics;
 mod service;
@@ -29,6 +33,7 @@ pub mod trino;
 
 pub use access::{GroupAccess, authorize_files, may_read_files};
 pub use datafusion::execution::memory_pool::MemoryReservation;
+pub use definitions::SqlEngine;
 pub use delta_source::DeltaSource;
 pub use error::Error;
 pub use service::{Permit, QueryHandle, QueryService, SELECTED, TableHistory, describe_deleted, restrict_profile};

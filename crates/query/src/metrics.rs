@@ -21,6 +21,8 @@ pub(crate) struct Metrics {
     pub(crate) memory: IntGauge,
     /// Events that joins have compared.
     pub(crate) joined_events: IntCounterVec,
+    /// Computed values that an error made null.
+    pub(crate) expression_errors: IntCounterVec,
     /// Blocks of spines that were joined.
     pub(crate) joined_blocks: IntCounterVec,
     /// Bytes that joins have spilled to sort their spines.
@@ -57,6 +59,11 @@ impl Metrics {
             calls: counter("granary_query_requests_total", "Completed requests", &["method", "outcome"])?,
             rows: counter("granary_query_response_rows_total", "Rows in responses", &["method"])?,
             bytes: counter("granary_query_response_bytes_total", "Bytes of Arrow in responses", &["method"])?,
+            expression_errors: counter(
+                "granary_query_expression_errors_total",
+                "Values of expressions in training sets that an error made null",
+                &["method"],
+            )?,
             joined_events: counter(
                 "granary_query_joined_events_total",
                 "Events that point-in-time joins read and compared",

@@ -35,7 +35,7 @@ pub(crate) mod type_names;
 pub(crate) mod workarounds;
 
 pub(crate) use cancellation::Cancellation;
-pub(crate) use engine::{Engine, WAREHOUSE_URL};
+pub(crate) use engine::{Engine, WAREHOUSE_URL, expression_state};
 pub(crate) use session::{Session, SqlExtension};
 
 /// The default catalog.

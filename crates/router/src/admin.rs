@@ -4,4 +4,5 @@
 pub(crate) mod catalog_changes;
 pub(crate) mod feature_groups;
 pub(crate) mod feature_services;
+mod feature_views;
 pub(crate) mod policies;

@@ -46,6 +46,7 @@ pub use granary_catalog::{FeatureService, ServiceSelection, ServiceVersion};
 pub use granary_row::ValueRef;
 pub use granary_row::columns::{Blobs, Column, ColumnBuilder, PutColumn, Texts, Validity, Values};
 pub use granary_shard_client::{Hedging, Settings as ReplicaSettings};
+pub use read::computed::{PlannedService, ServiceRead};
 pub use read::consistency::Consistency;
 pub use read::features::{EntityStatus, FeatureColumns, Features, FeaturesCommand, ResolvedSelection, Selection};
 pub use read::list::{ListCommand, ListCursor, ListResponse, ListedRecord};
@@ -115,6 +116,7 @@ impl Router {
             metrics,
             admission: Admission::new(settings.requests_in_flight_max),
             write_rounds: WriteRounds::default(),
+            planned_services: read::computed::PlanCache::default(),
             catalog_sync: CatalogSync::new(&runtime, catalog.clone()),
             runtime,
             catalog,
@@ -179,6 +181,7 @@ pub(crate) struct Context {
     pub(crate) metrics: Metrics,
     admission: Admission,
     write_rounds: WriteRounds,
+    pub(crate) planned_services: read::computed::PlanCache,
 }
 
 impl Context {

@@ -22,6 +22,8 @@ pub(crate) struct Metrics {
     pub(crate) replicas: ReplicaMetrics,
     /// Retries of requests, by operation and reason.
     pub(crate) retries: IntCounterVec,
+    /// Computed features that an error made null.
+    pub(crate) expression_errors: IntCounter,
     /// Retries that had to wait for the retry budget.
     pub(crate) throttled_retries: IntCounter,
     /// Reads whose leader was checked by the votes in responses to other reads, by the result.
@@ -59,6 +61,10 @@ impl Metrics {
         );
         let throttled_retries =
             IntCounter::new("granary_router_throttled_retries_total", "Retries that had to wait for the retry budget");
+        let expression_errors = IntCounter::new(
+            "granary_router_expression_errors_total",
+            "Served computed features that an error made null",
+        );
         let replicas = ReplicaMetrics {
             failed_attempts: vec("granary_router_failed_attempts_total", "Calls to a replica that failed", &["reason"]),
             hedged_reads: vec(
@@ -77,6 +83,7 @@ impl Metrics {
                 &["operation", "reason"],
             ),
             throttled_retries: register(registry, throttled_retries.expect("the name is valid")),
+            expression_errors: register(registry, expression_errors.expect("the name is valid")),
             leader_checks: vec(
                 "granary_router_leader_checks_total",
                 "Read requests whose leader the router checked by the votes in responses to other reads",

@@ -1,6 +1,7 @@
 //! Reads records by key: groups the keys by node and sends one request to each node, which also projects the
 //! features.
 
+pub(crate) mod computed;
 pub(crate) mod consistency;
 pub(crate) mod features;
 mod key_names;
@@ -8,8 +9,10 @@ pub(crate) mod list;
 pub(crate) mod record;
 pub(crate) mod session;
 pub(crate) mod tensor;
+pub(crate) mod views;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +29,7 @@ use granary_types::{
     ClusterId, Epoch, Error, ErrorKind, FeatureGroup, FeatureOrdinal, FeatureType, RecordIdentifier, ShardId, Slot,
 };
 
+use self::views::{CutOff, ViewReader};
 use crate::access::refuse_if_all_forbidden;
 use crate::attempts::Attempts;
 use crate::batching::merged_reads::{AppliedRow, KeysToRead, ShardKey};
@@ -407,6 +411,7 @@ impl BatchRead {
             feature_group: entry.group.id.0,
             record: key.record.clone(),
             look_back_seconds: self.look_backs_seconds.get(key.entry).copied().flatten().unwrap_or(0),
+            is_view: entry.group.view.is_some(),
         };
         ShardKey { shard: routed.shard, key, projection: entry.projection.clone() }
     }
@@ -432,6 +437,9 @@ impl BatchRead {
                     key.error = Some(Error::new(ErrorKind::Unavailable, message));
                     self.pending.push(*index);
                     *retry = Some(RetryCause { reason: WRONG_SHARD, stale: Some((key.slot, *epoch)) });
+                }
+                Status::ViewNotReady => {
+                    key.error = self.entries[key.entry].as_ref().map(|entry| views::not_ready(&entry.group))
                 }
                 Status::Corrupt => {
                     key.error = Some(Error::new(ErrorKind::Corrupt, "the stored record fails its checksum"));
@@ -463,23 +471,29 @@ impl BatchRead {
     }
 
     /// The result of each key, in the order in which they were added, with its entry and its index there.
-    pub(crate) fn results(self) -> impl Iterator<Item = (usize, usize, KeyResult)> {
-        self.keys.into_iter().map(|key| {
-            let result = match key.error {
-                Some(error) => Err(error),
-                None => Ok(key
-                    .found
-                    .unwrap_or_else(|| RowResult { status: Status::NotFound.into(), ..RowResult::default() })),
+    /// The cells of views become rows with their values at `cut_off`.
+    pub(crate) fn results(self, cut_off: CutOff) -> impl Iterator<Item = (usize, usize, KeyResult)> {
+        let reader = |(index, entry): (usize, &Option<GroupProjection>)| {
+            let GroupProjection { group, projection } = entry.as_ref()?;
+            Some((index, ViewReader::of(group, projection.as_deref())?))
+        };
+        let views: BTreeMap<_, _> = self.entries.iter().enumerate().filter_map(reader).collect();
+        self.keys.into_iter().map(move |key| {
+            let result = match (key.error, key.found, views.get(&key.entry)) {
+                (Some(error), ..) => Err(error),
+                (None, Some(found), Some(view)) => view.row(key.record, &found, cut_off),
+                (None, Some(found), None) => Ok(found),
+                (None, None, _) => Ok(RowResult { status: Status::NotFound.into(), ..RowResult::default() }),
             };
             (key.entry, key.identifier, result)
         })
     }
 
     /// Decodes the rows that were found and drops records that have expired.
-    fn into_response(mut self, now_nanos: u64) -> BatchGetResponse {
-        let entries = std::mem::take(&mut self.entries);
+    fn into_response(self, now_nanos: u64) -> BatchGetResponse {
+        let entries = self.entries.clone();
         let mut response = BatchGetResponse::default();
-        for (entry, identifier, result) in self.results() {
+        for (entry, identifier, result) in self.results(CutOff::now(now_nanos)) {
             let opened = result.and_then(|row| match (row.status(), &entries[entry]) {
                 (Status::Found, Some(GroupProjection { group, .. })) => OnlineRecord::open(group, row, now_nanos),
                 _ => Ok(None),

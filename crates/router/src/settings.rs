@@ -1,5 +1,6 @@
 //! Router settings: timeouts, retries, and the bounds of queues and batches.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use granary_runtime::MemoryUse;
@@ -60,6 +61,8 @@ pub struct Settings {
     pub event_time_ahead_max: Duration,
     /// The most feature groups. If there are as many, creating another one is refused; 0 for the limit of the catalog.
     pub feature_groups_max: u32,
+    /// Parses definitions, and evaluates the expressions of feature services. By default both are refused.
+    pub expressions: Arc<dyn granary_expressions::Engine>,
     /// How long a change of the catalog waits until the router's own catalog shows it.
     pub catalog_wait: Duration,
     /// The AWS account in the locations and ARNs of feature groups.
@@ -95,6 +98,7 @@ impl Default for Settings {
             read_fan_out_max: 16,
             event_time_ahead_max: EventTime::DEFAULT_AHEAD_MAX,
             feature_groups_max: 1_000,
+            expressions: Arc::new(granary_expressions::NoEngine),
             catalog_wait: Duration::from_secs(5),
             account_id: "000000000000".into(),
             region: "us-east-1".into(),

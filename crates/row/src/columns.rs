@@ -4,7 +4,7 @@
 //! The positions of the values are looked up once for all consecutive rows with the same layout (`CopyPlan`).
 
 use granary_types::packed::Shape;
-use granary_types::{Error, ErrorKind, Feature, FeatureOrdinal, Schema};
+use granary_types::{Error, ErrorKind, Feature, FeatureOrdinal, FeatureValue, Scalar, Schema};
 
 pub use crate::values::{Blobs, Texts, Values};
 use crate::view::{Layout, RowView, TypedIndex, ValueRef};
@@ -33,6 +33,32 @@ impl Column {
             self.present.push(true);
         }
         is_added
+    }
+
+    /// As [`Self::push`], for a scalar.
+    #[inline]
+    pub fn push_scalar(&mut self, value: Scalar<'_>) -> bool {
+        let is_added = self.values.push_scalar(value);
+        if is_added {
+            self.present.push(true);
+        }
+        is_added
+    }
+
+    /// Adds an entity with or without a value.
+    ///
+    /// # Panics
+    /// If the value is not of the column's type.
+    pub fn push_optional(&mut self, value: Option<&FeatureValue>) {
+        match value {
+            Some(value) => assert!(self.push(value.into()), "{value:?} is not of the column's type"),
+            None => self.push_none(),
+        }
+    }
+
+    /// The value of each entity, in a column that has no collections.
+    pub fn scalars(&self) -> impl Iterator<Item = Option<Scalar<'_>>> {
+        self.values.scalars().enumerate().map(|(entity, value)| self.present.get(entity).then_some(value))
     }
 
     /// Adds an entity without a value.

@@ -157,7 +157,7 @@ impl Values {
     }
 
     #[inline]
-    fn push_scalar(&mut self, scalar: Scalar<'_>) -> bool {
+    pub(crate) fn push_scalar(&mut self, scalar: Scalar<'_>) -> bool {
         match (self, scalar) {
             (Self::Doubles(numbers), Scalar::Fractional(number)) => numbers.push(number),
             (Self::Integers(numbers), Scalar::Integral(number))

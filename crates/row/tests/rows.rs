@@ -205,6 +205,7 @@ fn group(identifier: u16, event_time: u16, event_kind: FeatureType) -> FeatureGr
         record_identifier: FeatureOrdinal(identifier),
         key_parts: Vec::new(),
         uses_write_time: false,
+        view: None,
         event_time: FeatureOrdinal(event_time),
         online: Some(OnlineConfig::default()),
         offline: None,

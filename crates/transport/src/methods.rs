@@ -2,7 +2,7 @@
 
 use granary_proto::internal::{
     RaftAppendRequest, RaftAppendResponse, ReadShardsRequest, ReadShardsResponse, ShardReadRequest, ShardReadResponse,
-    ShardWriteRequest, ShardWriteResponse, VerifyLeaderRequest, VerifyLeaderResponse,
+    ShardWriteRequest, ShardWriteResponse, VerifyLeaderRequest, VerifyLeaderResponse, ViewRequest, ViewResponse,
 };
 
 use crate::Method;
@@ -20,3 +20,6 @@ pub const READ: Method<ShardReadRequest, ShardReadResponse> = Method::new("/gran
 /// `Shard.ReadShards`.
 pub const READ_SHARDS: Method<ReadShardsRequest, ReadShardsResponse> =
     Method::new("/granary.internal.v1.Shard/ReadShards");
+
+/// `Views.Call`.
+pub const CALL_VIEWS: Method<ViewRequest, ViewResponse> = Method::new("/granary.internal.v1.Views/Call");

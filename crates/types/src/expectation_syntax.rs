@@ -176,6 +176,7 @@ mod tests {
             record_identifier: FeatureOrdinal(0),
             key_parts: Vec::new(),
             uses_write_time: false,
+            view: None,
             event_time: FeatureOrdinal(1),
             online: None,
             offline: Some(OfflineConfig::default()),

@@ -1,7 +1,9 @@
 //! Feature groups: their features, stores and settings, with the rules that SageMaker has for them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use crate::computed::WindowView;
 use crate::{
     CollectionType, Error, ErrorKind, Expectations, FeatureGroupId, FeatureOrdinal, FeatureType, SchemaVersion, Ttl,
     suggest,
@@ -399,6 +401,9 @@ pub struct FeatureGroup {
     pub event_time: FeatureOrdinal,
     /// Whether the event time of each write is the stamp that its shard gives it, so that the last write always wins.
     pub uses_write_time: bool,
+    /// Set if the features are computed from the events of another group. A view has no offline store, and takes no
+    /// writes.
+    pub view: Option<Arc<WindowView>>,
     /// Set if the group has an online store, which keeps the latest values.
     pub online: Option<OnlineConfig>,
     /// Set if the group has an offline store, which keeps the history.

@@ -29,6 +29,10 @@ pub enum Invariant {
     /// TS-1: a row of a training set holds what an online read at its cut-off would have returned, had every event
     /// arrived at its event time.
     TrainingEqualsServing,
+    /// VW-1: the cells of a view count each forwarded event up to their shard's cursors once, and no later event.
+    CountedOnce,
+    /// VW-2: after a repair, a view serves what the table of its source gives.
+    ViewEqualsTable,
     /// RG-1: at any time at most one shard acknowledges writes of a slot.
     OneOwnerPerSlot,
     /// RG-2: replicas at the same applied index hold the same rows (equal state hash).
@@ -43,7 +47,7 @@ pub enum Invariant {
 
 impl Invariant {
     /// All invariants, in the order of the table in `docs/internals/architecture.md`.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 17] = [
         Self::AcknowledgedIsDurable,
         Self::NothingSupersedesOnline,
         Self::OneEventPerWrite,
@@ -54,6 +58,8 @@ impl Invariant {
         Self::NothingAfterCutOff,
         Self::NothingNewerLeftOut,
         Self::TrainingEqualsServing,
+        Self::CountedOnce,
+        Self::ViewEqualsTable,
         Self::OneOwnerPerSlot,
         Self::EqualReplicas,
         Self::TrustedState,
@@ -74,6 +80,8 @@ impl Invariant {
             Self::NothingAfterCutOff => "PIT-1",
             Self::NothingNewerLeftOut => "PIT-2",
             Self::TrainingEqualsServing => "TS-1",
+            Self::CountedOnce => "VW-1",
+            Self::ViewEqualsTable => "VW-2",
             Self::OneOwnerPerSlot => "RG-1",
             Self::EqualReplicas => "RG-2",
             Self::TrustedState => "ST-1",

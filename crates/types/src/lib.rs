@@ -5,6 +5,8 @@
 //! those have types of their own, with conversions that can fail. It also lists the invariants ([`invariants`]).
 
 pub mod composite_key;
+pub mod computed;
+mod computed_features;
 mod conversion;
 pub mod error;
 pub mod event_time;

@@ -43,11 +43,37 @@ pub enum Mutant {
     StartsSecondMove,
     /// The shared Raft log copies the old state of a replica when it collects garbage, and not the present one.
     RewritesOldLogState,
+    /// A view's cell takes an entry again that is replayed after a restart.
+    CellIgnoresStamp,
+    /// A shard adds forwarded events that it has added before.
+    ViewIgnoresCursor,
+    /// A cell counts the retry of an event beside the event.
+    CellIgnoresIdentity,
+    /// A repair also replaces the events that were forwarded after its cut.
+    ReplaceDropsFresh,
+    /// A repair aggregates events that are forwarded after its cut.
+    RepairIgnoresCut,
+    /// A cut does not raise the cursors to what was delivered.
+    CutKeepsCursors,
+    /// A shard accepts the cells of a repair after the cut of a later repair.
+    RepairIsNotFenced,
+    /// A repair does not wait until the events that it has seen are delivered.
+    CutsBeforeDelivery,
+    /// A repair does not wait until the table has reached its cut.
+    RepairsFromOldTable,
+    /// A repair counts the events of its second reading of the table as checked.
+    SavesLaterProgress,
+    /// A view stays ready after events were dropped on their way.
+    ViewIgnoresGap,
+    /// A sum is rounded after each addition.
+    RoundsEachAddition,
+    /// A training set's window includes the events at its cut-off.
+    WindowIncludesCutOff,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 31] = [
         Self::AcknowledgesBeforeSync,
         Self::ApplyReadsClock,
         Self::ForgetsEventTime,
@@ -66,6 +92,19 @@ impl Mutant {
         Self::CancelsPromotedMove,
         Self::StartsSecondMove,
         Self::RewritesOldLogState,
+        Self::CellIgnoresStamp,
+        Self::ViewIgnoresCursor,
+        Self::CellIgnoresIdentity,
+        Self::ReplaceDropsFresh,
+        Self::RepairIgnoresCut,
+        Self::CutKeepsCursors,
+        Self::RepairIsNotFenced,
+        Self::CutsBeforeDelivery,
+        Self::RepairsFromOldTable,
+        Self::SavesLaterProgress,
+        Self::ViewIgnoresGap,
+        Self::RoundsEachAddition,
+        Self::WindowIncludesCutOff,
     ];
 }
 

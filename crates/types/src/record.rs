@@ -156,6 +156,19 @@ impl From<Vec<String>> for RawValue {
     }
 }
 
+impl RawValue<&str> {
+    /// The same value with a text of its own.
+    pub fn into_owned(self) -> RawValue {
+        match self {
+            Self::Text(text) => RawValue::Text(text.to_owned()),
+            Self::Integral(number) => RawValue::Integral(number),
+            Self::Fractional(number) => RawValue::Fractional(number),
+            Self::List(texts) => RawValue::List(texts),
+            Self::Packed(packed) => RawValue::Packed(packed),
+        }
+    }
+}
+
 impl FeatureValue {
     /// Checks a value that was put against a feature of the group.
     ///

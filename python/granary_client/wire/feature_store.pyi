@@ -251,7 +251,7 @@ class Throughput(_message.Message):
     def __init__(self, mode: _Optional[str] = ..., read_units: _Optional[int] = ..., write_units: _Optional[int] = ...) -> None: ...
 
 class FeatureGroup(_message.Message):
-    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status", "expectations", "expectations_set_at_ms", "key_features", "uses_write_time", "dropped_features")
+    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status", "expectations", "expectations_set_at_ms", "key_features", "uses_write_time", "dropped_features", "view")
     class TagsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -279,6 +279,7 @@ class FeatureGroup(_message.Message):
     KEY_FEATURES_FIELD_NUMBER: _ClassVar[int]
     USES_WRITE_TIME_FIELD_NUMBER: _ClassVar[int]
     DROPPED_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    VIEW_FIELD_NUMBER: _ClassVar[int]
     id: int
     name: str
     features: _containers.RepeatedCompositeFieldContainer[Feature]
@@ -299,7 +300,58 @@ class FeatureGroup(_message.Message):
     key_features: _containers.RepeatedScalarFieldContainer[str]
     uses_write_time: bool
     dropped_features: _containers.RepeatedCompositeFieldContainer[DroppedFeature]
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ...) -> None: ...
+    view: WindowView
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ..., view: _Optional[_Union[WindowView, _Mapping]] = ...) -> None: ...
+
+class WindowView(_message.Message):
+    __slots__ = ("sql", "source", "source_id", "keys", "arguments", "aggregates")
+    SQL_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_ID_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    ARGUMENTS_FIELD_NUMBER: _ClassVar[int]
+    AGGREGATES_FIELD_NUMBER: _ClassVar[int]
+    sql: str
+    source: str
+    source_id: int
+    keys: _containers.RepeatedCompositeFieldContainer[Expression]
+    arguments: _containers.RepeatedCompositeFieldContainer[Expression]
+    aggregates: _containers.RepeatedCompositeFieldContainer[WindowAggregate]
+    def __init__(self, sql: _Optional[str] = ..., source: _Optional[str] = ..., source_id: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[Expression, _Mapping]]] = ..., arguments: _Optional[_Iterable[_Union[Expression, _Mapping]]] = ..., aggregates: _Optional[_Iterable[_Union[WindowAggregate, _Mapping]]] = ...) -> None: ...
+
+class WindowAggregate(_message.Message):
+    __slots__ = ("function", "argument", "window_seconds", "count")
+    FUNCTION_FIELD_NUMBER: _ClassVar[int]
+    ARGUMENT_FIELD_NUMBER: _ClassVar[int]
+    WINDOW_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    function: str
+    argument: int
+    window_seconds: int
+    count: int
+    def __init__(self, function: _Optional[str] = ..., argument: _Optional[int] = ..., window_seconds: _Optional[int] = ..., count: _Optional[int] = ...) -> None: ...
+
+class Expression(_message.Message):
+    __slots__ = ("sql", "variables", "type_name")
+    SQL_FIELD_NUMBER: _ClassVar[int]
+    VARIABLES_FIELD_NUMBER: _ClassVar[int]
+    TYPE_NAME_FIELD_NUMBER: _ClassVar[int]
+    sql: str
+    variables: _containers.RepeatedCompositeFieldContainer[ExpressionVariable]
+    type_name: str
+    def __init__(self, sql: _Optional[str] = ..., variables: _Optional[_Iterable[_Union[ExpressionVariable, _Mapping]]] = ..., type_name: _Optional[str] = ...) -> None: ...
+
+class ExpressionVariable(_message.Message):
+    __slots__ = ("table", "name", "ordinal", "type_name")
+    TABLE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ORDINAL_FIELD_NUMBER: _ClassVar[int]
+    TYPE_NAME_FIELD_NUMBER: _ClassVar[int]
+    table: str
+    name: str
+    ordinal: int
+    type_name: str
+    def __init__(self, table: _Optional[str] = ..., name: _Optional[str] = ..., ordinal: _Optional[int] = ..., type_name: _Optional[str] = ...) -> None: ...
 
 class DroppedFeature(_message.Message):
     __slots__ = ("feature", "ordinal", "schema_version", "is_name_free")
@@ -533,7 +585,7 @@ class SearchResponse(_message.Message):
     def __init__(self, hits: _Optional[_Iterable[_Union[SearchHit, _Mapping]]] = ..., total: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class FeatureService(_message.Message):
-    __slots__ = ("name", "description", "version", "selections", "created_at_ms", "version_created_at_ms", "versions")
+    __slots__ = ("name", "description", "version", "selections", "created_at_ms", "version_created_at_ms", "versions", "statement")
     NAME_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -541,6 +593,7 @@ class FeatureService(_message.Message):
     CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     VERSION_CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    STATEMENT_FIELD_NUMBER: _ClassVar[int]
     name: str
     description: str
     version: int
@@ -548,7 +601,86 @@ class FeatureService(_message.Message):
     created_at_ms: int
     version_created_at_ms: int
     versions: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., version: _Optional[int] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., created_at_ms: _Optional[int] = ..., version_created_at_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ...) -> None: ...
+    statement: ServiceStatement
+    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., version: _Optional[int] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., created_at_ms: _Optional[int] = ..., version_created_at_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., statement: _Optional[_Union[ServiceStatement, _Mapping]] = ...) -> None: ...
+
+class ServiceStatement(_message.Message):
+    __slots__ = ("sql", "request_inputs", "computed_features", "output_count")
+    SQL_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_INPUTS_FIELD_NUMBER: _ClassVar[int]
+    COMPUTED_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    OUTPUT_COUNT_FIELD_NUMBER: _ClassVar[int]
+    sql: str
+    request_inputs: _containers.RepeatedCompositeFieldContainer[Feature]
+    computed_features: _containers.RepeatedCompositeFieldContainer[ComputedFeature]
+    output_count: int
+    def __init__(self, sql: _Optional[str] = ..., request_inputs: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., computed_features: _Optional[_Iterable[_Union[ComputedFeature, _Mapping]]] = ..., output_count: _Optional[int] = ...) -> None: ...
+
+class ComputedFeature(_message.Message):
+    __slots__ = ("name", "expression", "position")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    EXPRESSION_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    expression: Expression
+    position: int
+    def __init__(self, name: _Optional[str] = ..., expression: _Optional[_Union[Expression, _Mapping]] = ..., position: _Optional[int] = ...) -> None: ...
+
+class DefineRequest(_message.Message):
+    __slots__ = ("sql",)
+    SQL_FIELD_NUMBER: _ClassVar[int]
+    sql: str
+    def __init__(self, sql: _Optional[str] = ...) -> None: ...
+
+class DefineResponse(_message.Message):
+    __slots__ = ("feature_views", "feature_services")
+    FEATURE_VIEWS_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_SERVICES_FIELD_NUMBER: _ClassVar[int]
+    feature_views: _containers.RepeatedCompositeFieldContainer[FeatureGroup]
+    feature_services: _containers.RepeatedCompositeFieldContainer[FeatureService]
+    def __init__(self, feature_views: _Optional[_Iterable[_Union[FeatureGroup, _Mapping]]] = ..., feature_services: _Optional[_Iterable[_Union[FeatureService, _Mapping]]] = ...) -> None: ...
+
+class GetFeatureViewStatusRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class FeatureViewStatus(_message.Message):
+    __slots__ = ("state", "shards", "ready_shards", "lag_ms", "repair_step", "repair_events", "repair_entities", "repair_error", "repaired_at_ms")
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    SHARDS_FIELD_NUMBER: _ClassVar[int]
+    READY_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    LAG_MS_FIELD_NUMBER: _ClassVar[int]
+    REPAIR_STEP_FIELD_NUMBER: _ClassVar[int]
+    REPAIR_EVENTS_FIELD_NUMBER: _ClassVar[int]
+    REPAIR_ENTITIES_FIELD_NUMBER: _ClassVar[int]
+    REPAIR_ERROR_FIELD_NUMBER: _ClassVar[int]
+    REPAIRED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    state: str
+    shards: int
+    ready_shards: int
+    lag_ms: int
+    repair_step: str
+    repair_events: int
+    repair_entities: int
+    repair_error: str
+    repaired_at_ms: int
+    def __init__(self, state: _Optional[str] = ..., shards: _Optional[int] = ..., ready_shards: _Optional[int] = ..., lag_ms: _Optional[int] = ..., repair_step: _Optional[str] = ..., repair_events: _Optional[int] = ..., repair_entities: _Optional[int] = ..., repair_error: _Optional[str] = ..., repaired_at_ms: _Optional[int] = ...) -> None: ...
+
+class WaitForViewsRequest(_message.Message):
+    __slots__ = ("sessions", "timeout_ms")
+    SESSIONS_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    sessions: _containers.RepeatedScalarFieldContainer[bytes]
+    timeout_ms: int
+    def __init__(self, sessions: _Optional[_Iterable[bytes]] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+
+class WaitForViewsResponse(_message.Message):
+    __slots__ = ("views_pending",)
+    VIEWS_PENDING_FIELD_NUMBER: _ClassVar[int]
+    views_pending: bool
+    def __init__(self, views_pending: bool = ...) -> None: ...
 
 class CreateFeatureServiceRequest(_message.Message):
     __slots__ = ("name", "selections", "description")
@@ -771,20 +903,24 @@ class BatchGetRecordResponse(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[BatchRecord, _Mapping]]] = ..., errors: _Optional[_Iterable[_Union[BatchError, _Mapping]]] = ..., unprocessed: _Optional[_Iterable[_Union[RecordKeys, _Mapping]]] = ...) -> None: ...
 
 class GetFeaturesRequest(_message.Message):
-    __slots__ = ("keys", "selections", "consistency", "feature_service", "feature_service_version", "format")
+    __slots__ = ("keys", "selections", "consistency", "feature_service", "feature_service_version", "format", "request_inputs", "at_us")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     SELECTIONS_FIELD_NUMBER: _ClassVar[int]
     CONSISTENCY_FIELD_NUMBER: _ClassVar[int]
     FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURE_SERVICE_VERSION_FIELD_NUMBER: _ClassVar[int]
     FORMAT_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_INPUTS_FIELD_NUMBER: _ClassVar[int]
+    AT_US_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedCompositeFieldContainer[EntityKeys]
     selections: _containers.RepeatedCompositeFieldContainer[FeatureSelection]
     consistency: Consistency
     feature_service: str
     feature_service_version: int
     format: FeaturesFormat
-    def __init__(self, keys: _Optional[_Iterable[_Union[EntityKeys, _Mapping]]] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, _Mapping]] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., format: _Optional[_Union[FeaturesFormat, str]] = ...) -> None: ...
+    request_inputs: _containers.RepeatedCompositeFieldContainer[FeatureColumn]
+    at_us: int
+    def __init__(self, keys: _Optional[_Iterable[_Union[EntityKeys, _Mapping]]] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., consistency: _Optional[_Union[Consistency, _Mapping]] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., format: _Optional[_Union[FeaturesFormat, str]] = ..., request_inputs: _Optional[_Iterable[_Union[FeatureColumn, _Mapping]]] = ..., at_us: _Optional[int] = ...) -> None: ...
 
 class EntityKeys(_message.Message):
     __slots__ = ("name", "record_identifiers")

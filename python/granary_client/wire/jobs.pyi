@@ -469,3 +469,47 @@ class ValueChange(_message.Message):
     present: str
     restored: str
     def __init__(self, feature: _Optional[str] = ..., present: _Optional[str] = ..., restored: _Optional[str] = ...) -> None: ...
+
+class RepairFeatureViewRequest(_message.Message):
+    __slots__ = ("name", "rebuild")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REBUILD_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    rebuild: bool
+    def __init__(self, name: _Optional[str] = ..., rebuild: bool = ...) -> None: ...
+
+class RepairFeatureViewResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class VerifyFeatureViewRequest(_message.Message):
+    __slots__ = ("name", "entities")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    ENTITIES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    entities: int
+    def __init__(self, name: _Optional[str] = ..., entities: _Optional[int] = ...) -> None: ...
+
+class VerifyFeatureViewResponse(_message.Message):
+    __slots__ = ("compared_entities", "different_entities", "differences")
+    COMPARED_ENTITIES_FIELD_NUMBER: _ClassVar[int]
+    DIFFERENT_ENTITIES_FIELD_NUMBER: _ClassVar[int]
+    DIFFERENCES_FIELD_NUMBER: _ClassVar[int]
+    compared_entities: int
+    different_entities: int
+    differences: _containers.RepeatedCompositeFieldContainer[ViewDifference]
+    def __init__(self, compared_entities: _Optional[int] = ..., different_entities: _Optional[int] = ..., differences: _Optional[_Iterable[_Union[ViewDifference, _Mapping]]] = ...) -> None: ...
+
+class ViewDifference(_message.Message):
+    __slots__ = ("entity", "feature", "cut_off", "served", "expected")
+    ENTITY_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_FIELD_NUMBER: _ClassVar[int]
+    CUT_OFF_FIELD_NUMBER: _ClassVar[int]
+    SERVED_FIELD_NUMBER: _ClassVar[int]
+    EXPECTED_FIELD_NUMBER: _ClassVar[int]
+    entity: str
+    feature: str
+    cut_off: str
+    served: str
+    expected: str
+    def __init__(self, entity: _Optional[str] = ..., feature: _Optional[str] = ..., cut_off: _Optional[str] = ..., served: _Optional[str] = ..., expected: _Optional[str] = ...) -> None: ...

@@ -104,7 +104,7 @@ class TrainingSetOptions(_message.Message):
     def __init__(self, cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
 
 class SavedTrainingSet(_message.Message):
-    __slots__ = ("name", "labels", "cut_off_column", "joins", "feature_group_ids", "only_written_by_cut_off", "feature_service", "feature_service_version", "rows", "created_by", "created_at_ms", "pinned", "lost_because", "id", "label_versions", "version_times_us")
+    __slots__ = ("name", "labels", "cut_off_column", "joins", "feature_group_ids", "only_written_by_cut_off", "feature_service", "feature_service_version", "rows", "created_by", "created_at_ms", "pinned", "lost_because", "id", "label_versions", "version_times_us", "view_ids", "statement")
     class LabelVersionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -113,6 +113,13 @@ class SavedTrainingSet(_message.Message):
         value: int
         def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
     class VersionTimesUsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    class ViewIdsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +142,8 @@ class SavedTrainingSet(_message.Message):
     ID_FIELD_NUMBER: _ClassVar[int]
     LABEL_VERSIONS_FIELD_NUMBER: _ClassVar[int]
     VERSION_TIMES_US_FIELD_NUMBER: _ClassVar[int]
+    VIEW_IDS_FIELD_NUMBER: _ClassVar[int]
+    STATEMENT_FIELD_NUMBER: _ClassVar[int]
     name: str
     labels: str
     cut_off_column: str
@@ -151,7 +160,9 @@ class SavedTrainingSet(_message.Message):
     id: str
     label_versions: _containers.ScalarMap[int, int]
     version_times_us: _containers.ScalarMap[int, int]
-    def __init__(self, name: _Optional[str] = ..., labels: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., feature_group_ids: _Optional[_Iterable[int]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., rows: _Optional[int] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., pinned: bool = ..., lost_because: _Optional[str] = ..., id: _Optional[str] = ..., label_versions: _Optional[_Mapping[int, int]] = ..., version_times_us: _Optional[_Mapping[int, int]] = ...) -> None: ...
+    view_ids: _containers.ScalarMap[int, int]
+    statement: _feature_store_pb2.ServiceStatement
+    def __init__(self, name: _Optional[str] = ..., labels: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., feature_group_ids: _Optional[_Iterable[int]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., rows: _Optional[int] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., pinned: bool = ..., lost_because: _Optional[str] = ..., id: _Optional[str] = ..., label_versions: _Optional[_Mapping[int, int]] = ..., version_times_us: _Optional[_Mapping[int, int]] = ..., view_ids: _Optional[_Mapping[int, int]] = ..., statement: _Optional[_Union[_feature_store_pb2.ServiceStatement, _Mapping]] = ...) -> None: ...
 
 class TrainingSetName(_message.Message):
     __slots__ = ("name",)

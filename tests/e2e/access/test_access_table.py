@@ -65,6 +65,10 @@ GRPC = {
     "DescribeFeatureService": ("DescribeFeatureService", {"name": "pay"}),
     "ListFeatureServices": ("ListFeatureServices", {}),
     "DeleteFeatureService": ("DeleteFeatureService", {"name": "pay"}),
+    "Define": ("DescribeFeatureGroup", {"sql": "CREATE FEATURE SERVICE raised AS SELECT users.salary * 2 AS twice"}),
+    **dict.fromkeys(["GetFeatureViewStatus", "RepairFeatureView"], ("DescribeFeatureGroup", {"name": "cities"})),
+    "VerifyFeatureView": ("ReadHistory", {"name": "cities"}),
+    "WaitForViews": (IDENTITY, {}),
     "PutRecord": ("PutRecord", PUT),
     "GetRecord": ("GetRecord", KEY),
     "BatchGetRecord": ("BatchGetRecord", {"keys": [{**GROUP, "record_identifiers": ["1"]}]}),
@@ -106,7 +110,7 @@ GRPC = {
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
         List ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
-        ReadServedSample ForgetServedSample ReportWarehouse""".split(), (PEER, {})),
+        ReadServedSample ForgetServedSample ReportWarehouse Views/Call""".split(), (PEER, {})),
 }
 
 
@@ -252,6 +256,8 @@ def populate(cluster):
     admin.call("CreateFeatureGroup", **definition("gone"))
     admin.call("DeleteFeatureGroup", name="gone")
     admin.call("CreateFeatureService", name="pay", selections=SELECTIONS)
+    view = "CREATE FEATURE VIEW cities AS SELECT city, max(salary) OVER last ('1h') AS top FROM users GROUP BY city"
+    admin.call("Define", sql=view)
     admin.call("PutPolicy", name="others", text='permit (principal in Role::"others", action, resource);')
     for client in [process.client(cluster.nobody, process.probes) for process in cluster.processes]:
         wait_until(lambda: client.http("GET", "/metrics")[0] == 403, 30, "the policy is pushed")

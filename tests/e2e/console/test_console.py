@@ -205,6 +205,29 @@ def test_pages_have_the_permissions_of_the_visitor(browser, cluster, orders):
         assert re.search(r"GetRecord\s+allowed\s+statement analysts/\S+ permits it\s+salary is hidden", look(page, "access"))
 
 
+def test_a_view_shows_its_definition_its_lag_and_its_lineage(browser, cluster, orders):
+    cluster.online.call("Define", sql="""CREATE FEATURE VIEW cities AS SELECT city,
+  count(*) OVER last ('1h', '90d') AS n,
+  avg(amount) FILTER (WHERE items > 1) OVER last ('7d') AS mean
+FROM orders GROUP BY city;
+CREATE FEATURE SERVICE pricing (amount Fractional) AS SELECT cities.n_1h, request.amount / cities.mean_7d AS surprise""")
+    cluster.history.call("RepairFeatureView", name="cities")
+    with visitor(browser, cluster, cluster.admin) as page:
+        look(page, "groups-with-view")
+        follow(page, "orders")
+        follow(page, "cities")
+        text = look(page, "view")
+        assert all(part in text for part in ("FILTER (WHERE items > 1)", "ready", "Lag", "orders", "pricing")), text
+        follow(page, "pricing")
+        assert "request.amount / cities.mean_7d" in look(page, "service-with-expression")
+        assert page.goto("groups/cities/features/n_1h").status == 200
+        look(page, "view-feature")
+        page.goto("groups/cities")
+        page.get_by_label("city").fill("Bonn")
+        follow(page, "Show the present values")
+        assert re.search(r"n_90d\s.*3\d{3}", look(page, "view-values"))
+
+
 def test_sessions(browser, cluster):
     identity = cluster.add_key("admin")
     with browser.new_context(base_url=cluster.console) as context:

@@ -45,6 +45,7 @@ pub(crate) struct ClientHost {
     pub(crate) host: String,
     pub(crate) router: Router,
     pub(crate) runtime: Runtime,
+    pub(crate) catalog: tokio::sync::watch::Receiver<Arc<granary_catalog::CatalogView>>,
 }
 
 /// The cluster and the simulated world that it runs in.
@@ -73,8 +74,9 @@ impl Cluster {
         for number in 1..=CLIENT_HOSTS {
             let host = client_name(number);
             let (runtime, catalog) = world.start_host(&host);
-            let router = Router::new(runtime.clone(), catalog, granary_router::Settings::default(), &Registry::new());
-            client_hosts.push(ClientHost { host, router, runtime });
+            let settings = granary_router::Settings { expressions: world.expressions.clone(), ..Default::default() };
+            let router = Router::new(runtime.clone(), catalog.clone(), settings, &Registry::new());
+            client_hosts.push(ClientHost { host, router, runtime, catalog });
         }
         let seed = world.rng.fork("cluster");
         let (restarts, exits) = (BTreeMap::new(), Vec::new());

@@ -22,6 +22,7 @@ mod operator;
 mod rng;
 mod run;
 mod tables;
+mod views;
 mod workload;
 mod world;
 
@@ -55,6 +56,9 @@ enum Command {
         /// Prints the log of the simulated hosts, filtered by RUST_LOG.
         #[arg(long)]
         log: bool,
+        /// Run the load of a window view, in place of that of records.
+        #[arg(long)]
+        views: bool,
         /// A bug to plant.
         #[cfg(feature = "mutants")]
         #[arg(long)]
@@ -77,6 +81,7 @@ fn main() -> anyhow::Result<ExitCode> {
             seconds,
             history,
             log,
+            views,
             #[cfg(feature = "mutants")]
             mutant,
         } => {
@@ -86,13 +91,13 @@ fn main() -> anyhow::Result<ExitCode> {
                 let filter = tracing_subscriber::EnvFilter::from_default_env();
                 tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
             }
-            run_seed(seed, seconds, history)
+            run_seed(seed, seconds, views, history)
         }
     }
 }
 
 /// Runs one seed on a new thread: random numbers that the main thread has already drawn must not affect the run.
-fn run_seed(seed: u64, seconds: u64, history: Option<PathBuf>) -> anyhow::Result<ExitCode> {
+fn run_seed(seed: u64, seconds: u64, views: bool, history: Option<PathBuf>) -> anyhow::Result<ExitCode> {
     let panics = Arc::<Mutex<Vec<String>>>::default();
     let panics_in_hook = Arc::clone(&panics);
     std::panic::set_hook(Box::new(move |panic| panics_in_hook.lock().push(panic.to_string())));
@@ -100,7 +105,7 @@ fn run_seed(seed: u64, seconds: u64, history: Option<PathBuf>) -> anyhow::Result
     let running = std::thread::Builder::new()
         .name("simulation".to_owned())
         .stack_size(64 << 20)
-        .spawn(move || run::run(seed, seconds, path.as_deref()))?;
+        .spawn(move || run::run(seed, seconds, views, path.as_deref()))?;
     let result = running.join().map_err(|_| anyhow::anyhow!("the simulation panicked: {:?}", panics.lock()))??;
     let mut failures = result.failures;
     failures.extend(panics.lock().iter().map(|panic| format!("panic: {panic}")));
@@ -123,6 +128,9 @@ fn run_seed(seed: u64, seconds: u64, history: Option<PathBuf>) -> anyhow::Result
     let path = history.unwrap_or_else(|| std::env::temp_dir().join(format!("granary-sim-{seed}.jsonl")));
     run::save_history(&result.history, &path)?;
     println!("FAILED; the history is in {}", path.display());
-    println!("repeat with: target/debug/granary-sim run --seed {seed} --seconds {seconds} --log");
+    println!(
+        "repeat with: target/debug/granary-sim run --seed {seed} --seconds {seconds} --log{}",
+        if views { " --views" } else { "" }
+    );
     Ok(ExitCode::FAILURE)
 }

@@ -27,6 +27,9 @@ pub(crate) struct Args {
     /// Run each seed twice and compare the histories.
     #[arg(long)]
     twice: bool,
+    /// Run the load of a window view, in place of that of records.
+    #[arg(long)]
+    views: bool,
 }
 
 /// A hash that identifies a history.
@@ -99,6 +102,7 @@ fn run_seed(program: &std::path::Path, seed: u64, args: &Args) -> Result<String,
 fn last_line(program: &std::path::Path, seed: u64, args: &Args) -> Result<String, String> {
     let output = Command::new(program)
         .args(["run", "--seed", &seed.to_string(), "--seconds", &args.seconds.to_string()])
+        .args(args.views.then_some("--views"))
         .stdin(Stdio::null())
         .output()
         .map_err(|error| error.to_string())?;

@@ -39,11 +39,14 @@ pub(crate) fn plant(name: Option<&str>) -> anyhow::Result<()> {
 /// When this program cannot start a copy of itself.
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut missed = 0;
-    for mutant in Mutant::ALL.map(|mutant| format!("{mutant:?}")) {
+    for (mutant, views) in
+        Mutant::ALL.map(|mutant| (format!("{mutant:?}"), mutant as u8 >= Mutant::CellIgnoresStamp as u8))
+    {
         if args.only.as_ref().is_some_and(|only| *only != mutant) {
             continue;
         }
-        let caught = (args.from..args.from + args.seeds).find_map(|seed| Some((seed, caught_by(&mutant, seed, args)?)));
+        let caught =
+            (args.from..args.from + args.seeds).find_map(|seed| Some((seed, caught_by(&mutant, views, seed, args)?)));
         match caught {
             Some((seed, how)) => println!("caught  {mutant:24} seed {seed:3}  {how}"),
             None => {
@@ -56,9 +59,10 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the first problem that a run with the mutant reported, if any.
-fn caught_by(mutant: &str, seed: u64, args: &Args) -> Option<String> {
+fn caught_by(mutant: &str, views: bool, seed: u64, args: &Args) -> Option<String> {
     let output = Command::new(std::env::current_exe().ok()?)
         .args(["run", "--seed", &seed.to_string(), "--seconds", &args.seconds.to_string(), "--mutant", mutant])
+        .args(views.then_some("--views"))
         .stdin(Stdio::null())
         .output()
         .ok()?;

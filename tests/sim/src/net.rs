@@ -78,6 +78,8 @@ struct State {
     hosts: BTreeMap<String, AttachedHost>,
     /// Pairs of sender and receiver between which no message gets through.
     cuts: BTreeSet<(String, String)>,
+    /// Until then, the events that nodes forward to views are held back, and arrive twice.
+    forwarding_held_until_ns: u64,
     conditions: NetworkConditions,
     rng: Rng,
     counts: Counts,
@@ -113,6 +115,7 @@ impl Net {
             queue: BTreeMap::new(),
             hosts: BTreeMap::new(),
             cuts: BTreeSet::new(),
+            forwarding_held_until_ns: 0,
             conditions: NetworkConditions::NORMAL,
             rng,
             counts: Counts::default(),
@@ -149,6 +152,11 @@ impl Net {
     /// Drops all messages from `from` to `to` from now on.
     pub(crate) fn cut(&self, from: &str, to: &str) {
         self.0.lock().cuts.insert((from.to_owned(), to.to_owned()));
+    }
+
+    /// Lets the views fall behind while all other calls work.
+    pub(crate) fn hold_forwarding(&self, until_ns: u64) {
+        self.0.lock().forwarding_held_until_ns = until_ns;
     }
 
     /// Removes all cuts.
@@ -261,13 +269,16 @@ impl State {
             self.break_call(caller, is_cut);
             return;
         }
-        let copies = if self.rng.per_mille(self.conditions.duplicated_per_mille) { 2 } else { 1 };
+        let is_held = self.now_ns < self.forwarding_held_until_ns
+            && from.starts_with("node")
+            && parts.uri.path().ends_with("Views/Call");
+        let copies = if is_held || self.rng.per_mille(self.conditions.duplicated_per_mille) { 2 } else { 1 };
         if copies == 2 {
             self.counts.duplicated += 1;
             self.duplicated.entry(from.to_owned()).or_default().push(body.clone());
         }
         for copy in 0..copies {
-            let mut at_ns = self.now_ns + self.delay();
+            let mut at_ns = if is_held { self.forwarding_held_until_ns } else { self.now_ns } + self.delay();
             if self.rng.per_mille(self.conditions.very_late_per_mille) {
                 self.counts.very_late += 1;
                 at_ns += self.rng.between(1_000 * MS, 20_000 * MS);

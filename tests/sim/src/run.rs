@@ -14,12 +14,12 @@ use granary_runtime::Runtime;
 use granary_types::StreamId;
 
 use crate::cluster::{ClientHost, Cluster};
-use crate::libc_overrides;
 use crate::nemesis::Nemesis;
 use crate::operator::Operator;
 use crate::tables;
 use crate::workload::{GROUPS, Shared, create_groups, keys, read_one};
 use crate::world::{MS, World};
+use crate::{libc_overrides, views};
 
 const SECOND: u64 = 1_000 * MS;
 /// The maximum time for a recovered cluster to complete something.
@@ -44,16 +44,18 @@ pub(crate) struct RunResult {
 ///
 /// # Errors
 /// When the machine that runs the simulation fails.
-pub(crate) fn run(seed: u64, seconds: u64, file: Option<&Path>) -> anyhow::Result<RunResult> {
+pub(crate) fn run(seed: u64, seconds: u64, views: bool, file: Option<&Path>) -> anyhow::Result<RunResult> {
     libc_overrides::install(seed);
-    let world = World::new(seed)?;
+    let mut world = World::new(seed)?;
+    world.change_log_budget_bytes = views.then_some(views::CHANGE_LOG_BUDGET_BYTES);
     let header = Header { harness: "sim".to_owned(), seed, build: env!("CARGO_PKG_VERSION").to_owned() };
     let now = Arc::clone(&world.now_ns);
     let out = file.map(File::create).transpose()?.map(|file| Box::new(file) as Box<dyn std::io::Write + Send>);
     let recorder = Recorder::begin(header, Box::new(move || now.load(Ordering::SeqCst)), out)?;
     let mut cluster = Cluster::start_all(world, recorder.clone())?;
     let mut run = Run { recorder: recorder.clone(), failures: Vec::new() };
-    let finished = run.phases(&mut cluster, seed, seconds);
+    let finished =
+        if views { run.view_phases(&mut cluster, seed, seconds) } else { run.phases(&mut cluster, seed, seconds) };
     if let Err(error) = finished {
         run.failures.push(format!("{error:#}"));
     }
@@ -91,18 +93,7 @@ impl Run {
 
         let shared = Shared::new();
         cluster.start_clients(&shared);
-        let mut nemesis = Nemesis::new(cluster.world.rng.fork(&format!("nemesis {seed}")), self.recorder.clone());
-        // Half of the seeds keep the three nodes and their replicas.
-        let mut operator = (seed & 2 != 0).then(|| Operator::new(cluster, self.recorder.clone()));
-        let until = cluster.world.now() + seconds * SECOND;
-        while cluster.world.now() < until {
-            nemesis.tick(cluster);
-            operator.iter_mut().for_each(|operator| operator.tick(cluster));
-            cluster.tick();
-        }
-        nemesis.heal(cluster);
-        operator.iter().for_each(|operator| operator.end_pauses(cluster));
-        self.recorder.record(EventKind::Mark(Mark::Healed));
+        self.inject_faults(cluster, seed, seconds);
         // The load continues: a recovered cluster must serve it.
         let until = cluster.world.now() + 5 * SECOND;
         while cluster.world.now() < until {
@@ -120,6 +111,40 @@ impl Run {
         })?;
         self.recorder.record(EventKind::Mark(Mark::OfflineComplete));
         self.read_tables(cluster)
+    }
+
+    fn view_phases(&mut self, cluster: &mut Cluster, seed: u64, seconds: u64) -> anyhow::Result<()> {
+        let load = views::Load::start(cluster);
+        self.wait_for(cluster, "the view is filled", |_| load.is_served())?;
+        load.begin(cluster, seed % 2 == 1);
+        self.inject_faults(cluster, seed, seconds / 2);
+        load.end(cluster);
+        self.wait_for(cluster, "the load of the view ends", |_| load.has_stopped())?;
+        self.wait_for(cluster, "replicas converge", Cluster::has_converged)?;
+        cluster.record_replica_states();
+        let host = cluster.client_hosts[0].clone();
+        anyhow::ensure!(
+            cluster.run_to_completion(&host, Arc::clone(&load).check(host.clone()), TIMEOUT_NS),
+            "the view is not repaired"
+        );
+        self.failures.extend(load.failures());
+        Ok(())
+    }
+
+    /// Injects faults for some time, and heals all of them.
+    fn inject_faults(&self, cluster: &mut Cluster, seed: u64, seconds: u64) {
+        let mut nemesis = Nemesis::new(cluster.world.rng.fork(&format!("nemesis {seed}")), self.recorder.clone());
+        // Half of the seeds keep the three nodes and their replicas.
+        let mut operator = (seed & 2 != 0).then(|| Operator::new(cluster, self.recorder.clone()));
+        let until = cluster.world.now() + seconds * SECOND;
+        while cluster.world.now() < until {
+            nemesis.tick(cluster);
+            operator.iter_mut().for_each(|operator| operator.tick(cluster));
+            cluster.tick();
+        }
+        nemesis.heal(cluster);
+        operator.iter().for_each(|operator| operator.end_pauses(cluster));
+        self.recorder.record(EventKind::Mark(Mark::Healed));
     }
 
     fn wait_for(

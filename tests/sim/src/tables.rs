@@ -25,8 +25,7 @@ pub(crate) async fn read(
     let mut files: Vec<String> = table.delta().get_file_uris()?.collect();
     files.sort();
     for file in files {
-        let path = file.split_once("://").map_or(file.as_str(), |(_, path)| path).trim_start_matches('/').to_owned();
-        let bytes = store.get(&object_store::path::Path::parse(&path)?).await?.bytes().await?;
+        let bytes = store.get(&path_of(&file)?).await?.bytes().await?;
         for batch in ParquetRecordBatchReaderBuilder::try_new(bytes)?.build()? {
             rows_of(&group.name, &batch?, &mut found)?;
         }
@@ -39,6 +38,11 @@ pub(crate) async fn read(
         found.push(EventKind::TableOffset(offset));
     }
     Ok(found)
+}
+
+/// The path of a file's URI in the object store.
+pub(crate) fn path_of(uri: &str) -> anyhow::Result<object_store::path::Path> {
+    Ok(object_store::path::Path::parse(uri.split_once("://").map_or(uri, |(_, path)| path).trim_start_matches('/'))?)
 }
 
 fn rows_of(group: &str, batch: &RecordBatch, found: &mut Vec<EventKind>) -> anyhow::Result<()> {

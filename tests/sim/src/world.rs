@@ -109,6 +109,9 @@ pub(crate) struct World {
     pub(crate) object_store_errors: Arc<Mutex<ErrorRates>>,
     pub(crate) rng: Rng,
     pub(crate) now_ns: Arc<AtomicU64>,
+    /// In place of the default of the nodes.
+    pub(crate) change_log_budget_bytes: Option<u64>,
+    pub(crate) expressions: Arc<granary_query::SqlEngine>,
     slots: BTreeMap<String, HostSlot>,
     real_runtime: TokioRuntime,
     /// Holds the nodes' identities and snapshots, which are real files.
@@ -128,6 +131,8 @@ impl World {
             object_store: faulty_store(rng.fork("bucket"), Arc::clone(&object_store_errors)),
             object_store_errors,
             now_ns: Arc::default(),
+            change_log_budget_bytes: None,
+            expressions: Arc::default(),
             slots: BTreeMap::new(),
             real_runtime: start_real_runtime()?,
             // The random part of the name comes from the simulated random numbers, so it is the same in every run. If a
@@ -197,7 +202,9 @@ impl World {
             let (engine, recovery) = (MemoryEngine::new(), Recovery::Rebuild);
             NodeMachine { dir, engine, recovery, logs, times, flushed_ns: 0 }
         });
-        let settings = node_settings(&name, machine);
+        let mut settings = node_settings(&name, machine);
+        settings.expressions = self.expressions.clone();
+        self.change_log_budget_bytes.inspect(|bytes| settings.shard.change_log_budget_bytes = *bytes);
         let (net, node, ended) = (self.net.clone(), Arc::clone(&slot.node), Arc::clone(&slot.ended));
         let served = name.clone();
         let port = Port::Custom(Box::new(move |routes| net.serve(&served, routes)));

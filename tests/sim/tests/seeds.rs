@@ -31,6 +31,11 @@ fn new_seeds_pass() {
 }
 
 #[test]
+fn a_window_view_equals_its_table() {
+    many(&["--views", "--seeds", "4"]);
+}
+
+#[test]
 fn same_seed_gives_same_history() {
     many(&["--from", "7", "--seeds", "3", "--twice"]);
 }

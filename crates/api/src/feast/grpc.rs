@@ -81,7 +81,7 @@ fn parse_request(request: &GetOnlineFeaturesRequest) -> Result<GetOnlineFeatures
         None => (Vec::new(), None),
     };
     Ok(GetOnlineFeatures {
-        entities: entities(&request.entities)?,
+        entities: Columns([entities(&request.entities)?.0, entities(&request.request_context)?.0].concat()),
         features,
         feature_service,
         full_feature_names: request.full_feature_names,
@@ -98,6 +98,11 @@ fn entities(lists: &BTreeMap<String, RepeatedValue>) -> Result<Columns<'_>, Erro
                 Some(Val::Int64Val(number) | Val::UnixTimestampVal(number)) => Value::Integer(*number),
                 Some(Val::DoubleVal(number)) => Value::Number(*number),
                 Some(Val::FloatVal(number)) => Value::Number((*number).into()),
+                Some(Val::BoolVal(value)) => Value::Bool(*value),
+                Some(Val::DoubleListVal(list)) => Value::List(list.val.iter().copied().map(Value::Number).collect()),
+                Some(Val::FloatListVal(list)) => {
+                    Value::List(list.val.iter().map(|number| Value::Number((*number).into())).collect())
+                }
                 _ => return Err(Error::invalid(format!("a value of {name:?} is neither a text nor a number"))),
             };
             Ok(read)

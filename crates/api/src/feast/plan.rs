@@ -11,8 +11,9 @@ use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use granary_expressions::ComputedService;
 use granary_proto::signature;
-use granary_proto::v1::{FeatureOutput, FeatureSelection};
+use granary_proto::v1::{FeatureOutput, FeatureSelection, ServiceStatement};
 use granary_router::{CatalogView, ResolvedSelection};
 use granary_types::composite_key::join_parts;
 use granary_types::{Error, FeatureGroup, FeatureOrdinal, FeatureType};
@@ -91,6 +92,8 @@ pub(super) struct Plan {
     pub(super) features: Vec<PlannedFeature>,
     /// The names in the response, in its order: first the keys, then the features.
     pub(super) names: Vec<String>,
+    /// The version and the statement of a feature service that has a statement.
+    pub(super) statement: Option<(u32, Arc<ServiceStatement>)>,
 }
 
 /// A read of one group.
@@ -123,7 +126,7 @@ pub(super) struct EchoedKey {
 /// The column of a feature in the read, and its type in the response.
 #[derive(Debug)]
 pub(super) struct PlannedFeature {
-    /// Index in [`Plan::groups`].
+    /// Index in [`Plan::groups`], or their number for a computed feature.
     pub(super) group: usize,
     feature: FeatureOrdinal,
     /// Index among the group's columns.
@@ -179,9 +182,37 @@ impl Plan {
         let lists = 0..request.entities.0.len();
         let keys: Vec<_> = lists.filter_map(|list| echoed_key(catalog, &found, &request.entities, list)).collect();
         let names = names(request, &keys, &found, &planned)?;
-        let mut plan = Self { groups: Vec::new(), identifiers: Vec::new(), keys, features: planned, names };
+        let mut plan =
+            Self { groups: Vec::new(), identifiers: Vec::new(), keys, features: planned, names, statement: None };
         found.into_iter().try_for_each(|found| plan.add_group(found))?;
         Ok(plan)
+    }
+
+    /// Adds the computed features of a service to the response, and leaves out the features that only expressions read.
+    pub(super) fn with_statement(
+        mut self,
+        version: u32,
+        statement: &Arc<ServiceStatement>,
+    ) -> Result<Self, FeastError> {
+        let service = ComputedService::of(statement)?;
+        for (column, (feature, position)) in service.features.iter().zip(service.positions).enumerate() {
+            if self.names.contains(&feature.name) {
+                return Err(FeastError::name_collision(&feature.name));
+            }
+            self.features.insert(
+                position,
+                PlannedFeature {
+                    group: self.groups.len(),
+                    feature: feature.ordinal,
+                    column,
+                    kind: FeastType::of(feature),
+                },
+            );
+            self.names.insert(self.keys.len() + position, feature.name.clone());
+        }
+        self.features.truncate(service.output_count);
+        self.names.truncate(self.keys.len() + service.output_count);
+        Ok(Self { statement: Some((version, Arc::clone(statement))), ..self })
     }
 
     fn add_group(&mut self, found: GroupBuilder) -> Result<(), Error> {
@@ -193,7 +224,7 @@ impl Plan {
         });
         let mut features = ResolvedSelection::of(Arc::clone(&group), &features, look_back_seconds)?;
         let outputs = signature::resolve(&[features.selected(&role, &outputs)])?;
-        features.set_outputs(outputs.concat());
+        features.set_outputs(&role, outputs.concat());
         self.groups.push(GroupRead { group, features, identifiers });
         Ok(())
     }

@@ -75,8 +75,12 @@ fn plan(catalog: &CatalogView, request: &GetOnlineFeatures<'_>) -> Result<Plan, 
         let features = request.features.iter().map(|Text(text)| FeatureReference::parse(text));
         return Plan::of(catalog, request, &features.collect::<Result<Vec<_>, _>>()?);
     };
-    let (_, selections) = catalog.selections(name, 0).map_err(|_| FeastError::no_feature_service(name))?;
-    Plan::of(catalog, request, &FeatureReference::of(&selections))
+    let (version, selections) = catalog.selections(name, 0).map_err(|_| FeastError::no_feature_service(name))?;
+    let plan = Plan::of(catalog, request, &FeatureReference::of(&selections))?;
+    match &catalog.service(name)?.newest().statement {
+        Some(statement) => plan.with_statement(version, statement),
+        None => Ok(plan),
+    }
 }
 
 /// Everything in the request that determines its plan, encoded so that different requests have different shapes.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chrono::{DateTime, NaiveDateTime};
 use granary_auth::{Action, Resource};
-use granary_router::{CatalogView, PutCommand, Router};
+use granary_router::{CatalogView, PutColumn, PutCommand, Router, Values};
 use granary_types::composite_key::join_parts;
 use granary_types::record::RawValue;
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, Record, Targets};
@@ -146,6 +146,39 @@ impl<'a> Frame<'a> {
         }
         Ok(record)
     }
+}
+
+/// The request inputs of a read, which Feast's clients send among the entities. They are converted as the values of a
+/// write are.
+pub(super) fn request_inputs(inputs: &[Feature], lists: &Columns<'_>) -> Result<Vec<PutColumn>, Error> {
+    let column = |input: &Feature, values: &[Value<'_>]| {
+        let (mut counts, mut texts) = (Vec::new(), Vec::new());
+        for value in values {
+            let elements = match (value, input.collection) {
+                (Value::List(elements), Some(_)) => &elements[..],
+                (Value::Null, Some(_)) => &[],
+                (Value::List(_), None) | (_, Some(_)) => {
+                    return Err(Error::invalid(format!(
+                        "request input {:?} is of type {}",
+                        input.name,
+                        input.type_name()
+                    )));
+                }
+                (scalar, None) => std::slice::from_ref(scalar),
+            };
+            counts.push(elements.len() as u32);
+            for element in elements {
+                texts.push(if *value == Value::Null { String::new() } else { text(input, element)? });
+            }
+        }
+        let texts = Values::Texts(texts.into());
+        let all = if input.collection.is_some() { Values::Lists(counts, Box::new(texts)) } else { texts };
+        Ok(PutColumn::new(&input.name, all).present(values.iter().map(|value| *value != Value::Null)))
+    };
+    inputs
+        .iter()
+        .filter_map(|input| Some(column(input, &lists.0.iter().find(|(name, _)| *name == input.name)?.1)))
+        .collect()
 }
 
 /// The text of a value, which is checked later against the feature's type. pandas converts a column of integers that

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use granary_proto::v1;
-use granary_router::{Column, EntityStatus, FeatureColumns, Features, FeaturesCommand, Router, Tensor, TensorType};
-use granary_types::Error;
+use granary_router::{
+    Column, EntityStatus, FeatureColumns, Features, FeaturesCommand, Router, ServiceRead, Tensor, TensorType,
+};
+use granary_types::{Error, EventTime};
 
 use super::messages::entity_failure;
+use super::writes::parse_column;
 use super::{arrow, columns, messages};
 
 /// Reads the request's selections, or those of its feature service.
@@ -22,10 +25,11 @@ pub(super) async fn read(
         Ok(v1::FeaturesFormat::TensorF64) => (false, Some(TensorType::F64)),
         Err(_) => return Err(Error::invalid(format!("unknown format {} of features", request.format))),
     };
-    let feature_service_version = select_by_service(router, &mut request).await?;
+    let at = request.at_us.map(EventTime::from_micros).transpose()?;
+    let (feature_service_version, computed) = select_by_service(router, &mut request).await?;
     let consistency = messages::parse_consistency(request.consistency.as_ref())?;
     let (command, names) = router.match_keys(request.keys, request.selections).await?;
-    let command = FeaturesCommand { consistency, timeout, tensor, ..command };
+    let command = FeaturesCommand { consistency, timeout, tensor, computed, at, ..command };
     let Features { selections: read, session, tensor } = router.get_features(command).await?;
     check_some_read(&read)?;
     let to_message = |(read, keys): (FeatureColumns, String)| {
@@ -33,17 +37,23 @@ pub(super) async fn read(
         let columns = if as_arrow { arrow::feature_columns(read)? } else { feature_columns(read) };
         Ok(v1::FeatureColumns { keys, column_indexes, ..columns })
     };
-    let selections = read.into_iter().zip(names).map(to_message).collect::<Result<_, Error>>()?;
+    // The computed features have no keys of their own.
+    let selections =
+        read.into_iter().zip(names.into_iter().chain([String::new()])).map(to_message).collect::<Result<_, Error>>()?;
     let tensor = tensor.map(wire_tensor);
     Ok(v1::GetFeaturesResponse { selections, feature_service_version, session: session.to_token(), tensor })
 }
 
-/// Replaces the request's feature service by the service's selections, and returns the service's version; 0 without a
-/// service.
-async fn select_by_service(router: &Router, request: &mut v1::GetFeaturesRequest) -> Result<u32, Error> {
+/// Replaces the request's feature service by the service's selections, and returns the service's version, or 0 without
+/// a service, and its expressions.
+async fn select_by_service(
+    router: &Router,
+    request: &mut v1::GetFeaturesRequest,
+) -> Result<(u32, Option<ServiceRead>), Error> {
     if request.feature_service.is_empty() {
         return match request.feature_service_version {
-            0 => Ok(0),
+            0 if request.request_inputs.is_empty() => Ok((0, None)),
+            0 => Err(Error::invalid("only a feature service takes request inputs")),
             version => Err(Error::invalid(format!("version {version} of which feature service?"))),
         };
     }
@@ -51,9 +61,10 @@ async fn select_by_service(router: &Router, request: &mut v1::GetFeaturesRequest
         return Err(Error::invalid("a read of features names a feature service or selections, not both"));
     }
     let (service, version) = (&request.feature_service, request.feature_service_version);
-    let (version, selections) = router.service_selections(service, version).await?;
+    let inputs = request.request_inputs.drain(..).map(parse_column).collect::<Result<_, _>>()?;
+    let (version, selections, computed) = router.prepare_service(service, version, inputs).await?;
     request.selections = selections;
-    Ok(version)
+    Ok((version, computed))
 }
 
 /// Fails the whole call if nothing at all could be read because of temporary errors.

@@ -92,7 +92,16 @@ fn response<'a>(
     v1::BatchWriteRecordResponse { errors, session: session.to_token(), superseded }
 }
 
-fn parse_column(column: v1::FeatureColumn) -> Result<PutColumn, Error> {
+pub(super) async fn wait_for_views(
+    router: &Router,
+    request: v1::WaitForViewsRequest,
+) -> Result<v1::WaitForViewsResponse, Error> {
+    let session = (!request.sessions.is_empty()).then(|| Session::from_tokens(&request.sessions)).transpose()?;
+    let timeout = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms.into()));
+    Ok(v1::WaitForViewsResponse { views_pending: !router.wait_for_views(session.as_ref(), timeout).await? })
+}
+
+pub(super) fn parse_column(column: v1::FeatureColumn) -> Result<PutColumn, Error> {
     let v1::FeatureColumn { name, present, values } = column;
     let values = values.ok_or_else(|| Error::invalid(format!("the column of feature {name:?} has no values")))?;
     let put = PutColumn::new(name, columns::from_wire(values)?);

@@ -21,7 +21,15 @@ pub const CATALOG_BYTES_MAX: usize = granary_proto::MESSAGE_LEN_MAX / 2;
 impl CatalogState {
     /// Creates a feature group with a new id.
     pub(super) fn create_group(&mut self, command: &CreateGroup) -> Result<Arc<FeatureGroup>, Error> {
-        let group = Arc::new(new_group(self.next_feature_group, command)?);
+        self.add_group(Arc::new(new_group(self.next_feature_group, command)?), command)
+    }
+
+    /// Adds a group that has the next id.
+    pub(super) fn add_group(
+        &mut self,
+        group: Arc<FeatureGroup>,
+        command: &CreateGroup,
+    ) -> Result<Arc<FeatureGroup>, Error> {
         if self.names.contains_key(&group.name) {
             let message = format!("feature group {:?} exists already: choose another name", group.name);
             let subject = Subject::FeatureGroup { name: group.name.clone() };
@@ -188,6 +196,7 @@ fn new_group(id: u32, command: &CreateGroup) -> Result<FeatureGroup, Error> {
         key_features: request.key_features,
         event_time_feature: request.event_time_feature,
         uses_write_time: request.uses_write_time,
+        view: None,
         online: request.online,
         offline,
         throughput: request.throughput,

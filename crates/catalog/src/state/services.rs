@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use granary_proto::internal::{CreateService, DeleteService, ServiceInfo, UpdateService};
+use granary_proto::convert::expression_from_wire;
+use granary_proto::internal::{CreateService, DefineService, DeleteService, ServiceInfo, UpdateService};
 use granary_proto::{signature, v1};
+use granary_types::computed::REQUEST;
 use granary_types::feature_group::check_name;
 use granary_types::names::check_no_other_case;
 use granary_types::{Error, ErrorKind, Feature, FeatureGroup, FeatureGroupStatus, FeatureOrdinal};
@@ -32,19 +34,67 @@ impl CatalogState {
     pub(super) fn create_service(&mut self, command: &CreateService) -> Result<v1::FeatureService, Error> {
         let request =
             command.request.as_ref().ok_or_else(|| Error::invalid("a feature service needs a description"))?;
-        let name = &request.name;
-        check_name("feature service", name)?;
         let selections = self.resolve_selections(&request.selections)?;
+        let first = ServiceVersion { version: 1, created_at_ms: command.now_ms, selections, statement: None };
+        self.add_service(&request.name, &request.description, first)
+    }
+
+    /// Creates the service of a statement, or its next version. Changes nothing if the newest version computes the
+    /// same.
+    pub(super) fn define_service(&mut self, command: &DefineService, now_ms: u64) -> Result<(), Error> {
+        let (name, selections) = (&command.name, self.resolve_selections(&command.selections)?);
+        let statement = command.statement.clone().unwrap_or_default();
+        self.check_variables(&statement, &selections)?;
+        let Some(mut service) = self.services.get(name).map(|service| FeatureService::clone(service)) else {
+            let first =
+                ServiceVersion { version: 1, created_at_ms: now_ms, selections, statement: Some(Arc::new(statement)) };
+            return self.add_service(name, "", first).map(drop);
+        };
+        let is_same = |old: &v1::ServiceStatement| {
+            v1::ServiceStatement { sql: statement.sql.clone(), ..old.clone() } == statement
+        };
+        if service.newest().selections == selections && service.newest().statement.as_deref().is_some_and(is_same) {
+            return Ok(());
+        }
+        if !command.replaces {
+            let message = format!("feature service {name:?} already exists: write CREATE OR REPLACE to add a version");
+            return Err(Error::new(ErrorKind::InUse, message));
+        }
+        add_version(&mut service, selections, Some(Arc::new(statement)), now_ms)?;
+        self.change_service(service).map(drop)
+    }
+
+    /// Checks that the features are still those with which the expressions were typed.
+    fn check_variables(&self, statement: &v1::ServiceStatement, selections: &[ServiceSelection]) -> Result<(), Error> {
+        for expression in statement.computed_features.iter().filter_map(|feature| feature.expression.as_ref()) {
+            for variable in expression_from_wire(expression)?.variables.iter().filter(|it| it.table != REQUEST) {
+                if !selections.iter().any(|it| it.selected(&self.groups[&it.group]).column_of(variable).is_some()) {
+                    return Err(Error::new(
+                        ErrorKind::Conflict,
+                        format!("{:?} has changed meanwhile, try again", variable.table),
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_service(
+        &mut self,
+        name: &str,
+        description: &str,
+        first: ServiceVersion,
+    ) -> Result<v1::FeatureService, Error> {
+        check_name("feature service", name)?;
         if self.services.contains_key(name) {
             return Err(Error::new(ErrorKind::InUse, format!("feature service {name:?} already exists")));
         }
         check_no_other_case("feature service", name, self.services.keys())?;
-        let created_at_ms = command.now_ms;
         self.change_service(FeatureService {
-            name: name.clone(),
-            description: checked_description(&request.description)?,
-            created_at_ms,
-            versions: vec![ServiceVersion { version: 1, created_at_ms, selections }],
+            name: name.to_owned(),
+            description: checked_description(description)?,
+            created_at_ms: first.created_at_ms,
+            versions: vec![first],
         })
     }
 
@@ -62,7 +112,7 @@ impl CatalogState {
         if !request.selections.is_empty() {
             let selections = self.resolve_selections(&request.selections)?;
             if selections != service.newest().selections {
-                add_version(&mut service, selections, command.now_ms)?;
+                add_version(&mut service, selections, None, command.now_ms)?;
             }
         }
         self.change_service(service)
@@ -86,8 +136,9 @@ impl CatalogState {
         self.change_service(service).map(drop)
     }
 
-    /// Rejects the deletion of a group, or the drop of one `feature` of it, that feature services read.
+    /// Rejects the deletion of a group, or the drop of one `feature` of it, that views or feature services read.
     pub(super) fn check_not_in_use(&self, group: &FeatureGroup, feature: Option<&Feature>) -> Result<(), Error> {
+        self.check_no_view_reads(group, feature)?;
         let selects = |selection: &ServiceSelection| {
             selection.group == group.id && feature.is_none_or(|feature| selection.features.contains(&feature.ordinal))
         };
@@ -207,7 +258,12 @@ fn ordinals(group: &FeatureGroup, names: &[String]) -> Result<Vec<FeatureOrdinal
     names.iter().map(ordinal).collect()
 }
 
-fn add_version(service: &mut FeatureService, selections: Vec<ServiceSelection>, now_ms: u64) -> Result<(), Error> {
+fn add_version(
+    service: &mut FeatureService,
+    selections: Vec<ServiceSelection>,
+    statement: Option<Arc<v1::ServiceStatement>>,
+    now_ms: u64,
+) -> Result<(), Error> {
     let (name, newest) = (&service.name, service.newest());
     if service.versions.len() >= SERVICE_VERSION_COUNT_MAX {
         let message = format!(
@@ -218,7 +274,7 @@ fn add_version(service: &mut FeatureService, selections: Vec<ServiceSelection>, 
     let version = newest.version.checked_add(1);
     let version = version.ok_or_else(|| Error::new(ErrorKind::LimitExceeded, "service versions are used up"))?;
     let created_at_ms = now_ms.max(newest.created_at_ms);
-    service.versions.push(ServiceVersion { version, created_at_ms, selections });
+    service.versions.push(ServiceVersion { version, created_at_ms, selections, statement });
     Ok(())
 }
 

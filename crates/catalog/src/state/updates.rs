@@ -32,6 +32,7 @@ impl CatalogState {
         }
         let request = command.request.as_ref().ok_or_else(|| Error::invalid("an update needs a feature group"))?;
         let mut group = FeatureGroup::clone(self.live_group(&request.name)?);
+        group.check_not_view("updated")?;
         match &request.change {
             None => return Err(Error::invalid("an update must change features, the online store or the throughput")),
             Some(Change::Additions(additions)) => add_features(&mut group, &additions.features, command.now_ms)?,

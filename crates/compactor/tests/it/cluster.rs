@@ -518,6 +518,7 @@ pub(crate) fn group(id: u32, name: &str, version: u32) -> FeatureGroup {
         record_identifier: FeatureOrdinal(0),
         key_parts: Vec::new(),
         uses_write_time: false,
+        view: None,
         event_time: FeatureOrdinal(1),
         online: None,
         offline: Some(OfflineConfig {

@@ -26,6 +26,9 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
         &visit.caller.authorize_read(Action::ReadHistory, &group)?,
         [feature.ordinal],
     )?;
+    if group.view.is_some() {
+        return Box::pin(group::show(visit, &group.name)).await;
+    }
     let (all, store) = (visit.profile(&group).await?, visit.console.query.statistics(&group)?);
     let (timeline, users) = tokio::join!(store.timeline(), group::used_by(visit, &group, Some(feature)));
     let (profile, timeline) = (find_feature(&all, name).cloned().unwrap_or_default(), timeline?);

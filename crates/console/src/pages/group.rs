@@ -9,12 +9,13 @@ use granary_types::{Error, Feature, FeatureGroup};
 use maud::{Markup, html};
 
 use super::services::visible_services;
-use super::{drift_badge, expectation_badge, record};
+use super::{drift_badge, expectation_badge, record, view};
 use crate::Visit;
 use crate::charts::small_histogram;
 use crate::format::{ESTIMATE_LEGEND, age, count, duration, null_share, typical_values};
 use crate::layout::{
-    Page, Section, facts, feature_link, matches, muted, paginate, search_form, sql_url, table, training_set_link, url,
+    Page, Section, facts, feature_link, group_link, matches, muted, paginate, search_form, sql_url, table,
+    training_set_link, url,
 };
 
 /// A group with more features has a search.
@@ -22,6 +23,9 @@ const FEATURES_WITHOUT_SEARCH: usize = 15;
 
 pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
     let group = visit.group(Action::DescribeFeatureGroup, name).await?;
+    if group.view.is_some() {
+        return view::show(visit, &group, used_by(visit, &group, None).await).await;
+    }
     let (profile, users) = tokio::join!(visit.profile(&group), used_by(visit, &group, None));
     let body = html! {
         h1 { (group.name) }
@@ -161,11 +165,14 @@ pub(super) async fn used_by(visit: &Visit, group: &Arc<FeatureGroup>, feature: O
         let versions: Vec<String> = versions.map(|version| version.version.to_string()).collect();
         services.extend((!versions.is_empty()).then(|| (service.name.clone(), versions.join(", "))));
     }
+    let views = view::readers_of(visit, group, feature);
     let sets = visit.console.query.saved_training_sets(&visit.caller).await.map(|mut sets| {
         sets.retain(|set| {
-            let mut joins = set.joins.iter().zip(&set.feature_group_ids);
-            joins
-                .any(|(join, id)| *id == group.id.0 && feature.is_none_or(|one| join.feature_names.contains(&one.name)))
+            let mut joins = set.joins.iter().zip(&set.feature_group_ids).zip(0..);
+            joins.any(|((join, id), index)| {
+                [Some(id), set.view_ids.get(&index)].contains(&Some(&group.id.0))
+                    && feature.is_none_or(|one| join.feature_names.contains(&one.name))
+            })
         });
         sets
     });
@@ -173,14 +180,15 @@ pub(super) async fn used_by(visit: &Visit, group: &Arc<FeatureGroup>, feature: O
         section {
             h2 { "Used by" }
             ul {
+                @for name in &views { li { "View " (group_link(name)) } }
                 @for (name, versions) in &services { li { "Service " a href=(url(&format!("services/{name}"))) { (name) } ", version " (versions) } }
                 @for set in sets.iter().flatten() { li { "Training set " (training_set_link(&set.name)) } }
             }
             @match &sets {
                 Err(error) => p { "The training sets cannot be read: " (error) "." },
-                Ok(sets) if sets.is_empty() && services.is_empty() => p { "No feature service or saved training set that you may see." },
+                Ok(sets) if sets.is_empty() && services.is_empty() && views.is_empty() => p { "No feature service or saved training set that you may see." },
                 Ok(_) if feature.is_some() => {},
-                Ok(_) => p.muted { "The group cannot be deleted while a service reads it. Without it, its training sets cannot be rebuilt." },
+                Ok(_) => p.muted { "The group cannot be deleted while a view or a service reads it. Without it, its training sets cannot be rebuilt." },
             }
             p.muted { "Clients that read it directly are not listed." }
         }

@@ -145,9 +145,10 @@ fn table_row(visit: &Visit, Row { group, profile }: &Row) -> Markup {
         tr {
             th scope="row" { (group_link(&group.name)) }
             td { (count(group.schema.features().len() as u64)) @for feature in found.take(MATCHES_MAX) { " · " (feature_link(&group.name, &feature.name)) } }
-            @match profile {
-                Some(profile) => (statistics_cells(visit, group, profile)),
-                None => td colspan="5" { (muted("no statistics to show")) },
+            @match (profile, &group.view) {
+                (_, Some(view)) => td colspan="5" { "feature view of " (group_link(&view.source_name)) },
+                (Some(profile), None) => (statistics_cells(visit, group, profile)),
+                (None, None) => td colspan="5" { (muted("no statistics to show")) },
             }
             td { @for (key, value) in group.tags.iter().take(MATCHES_MAX) { span.badge.nowrap { (key) "=" (value) } " " } }
         }

@@ -42,7 +42,7 @@ pub(crate) fn list(visit: &Visit) -> Result<Page, Error> {
             tr {
                 th scope="row" { a href=(url(&format!("services/{}", service.name))) { (service.name) } }
                 td { (newest.version) }
-                td { (count(newest.selections.iter().map(|it| it.features.len() as u64).sum())) }
+                td { (count(newest.feature_count() as u64)) }
                 td { (with_commas(newest.selections.iter().filter_map(|it| Some(group_link(&catalog.group_by_id(it.group)?.name))))) }
                 td { (age(newest.created_at_ms.cast_signed() * 1_000, visit.now_us())) }
                 td { (service.description) }
@@ -78,23 +78,28 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
     keys.dedup();
     let groups =
         version.selections.iter().filter_map(|selection| Some((selection, catalog.group_by_id(selection.group)?)));
-    let sections =
-        join_all(groups.map(|(selection, group)| selected(visit, selection, group)).collect::<Vec<_>>()).await;
+    let sections = join_all(
+        groups
+            .map(|(selection, group)| selected(visit, selection, group, version.statement.is_none()))
+            .collect::<Vec<_>>(),
+    )
+    .await;
     let body = html! {
         h1 { (name) }
         p.muted { "Feature service, version " (version.version) @if !service.description.is_empty() { " · " (service.description) } }
         form {
             @for key in keys { label { (key) input name={ "key." (key) } value=(visit.parameter(&format!("key.{key}"))); } }
             label { "Version" select name="version" { @for other in &service.versions { option selected[other == version] { (other.version) } } } }
-            button { "Show what the model gets" }
+            button { @if version.statement.is_some() { "Show what the service reads" } @else { "Show what the model gets" } }
         }
+        @if let Some(statement) = &version.statement { section { h2 { "Definition" } pre tabindex="0" { (statement.sql) } } }
         @for section in sections { (section) }
     };
     Ok(Page::new(Section::Services, name, body))
 }
 
 /// The features of one group, with their values if the visitor has given its key.
-async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<FeatureGroup>) -> Markup {
+async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<FeatureGroup>, has_notes: bool) -> Markup {
     let features: Vec<&Feature> =
         selection.features.iter().filter_map(|ordinal| group.schema.by_ordinal(*ordinal)).collect();
     let identifier = visit.parameter(&format!("key.{}", selection.keys));
@@ -131,7 +136,11 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
     };
     let limit = look_back.map(|seconds| format!(", look-back {}", duration(seconds))).unwrap_or_default();
     let role = if selection.role.is_empty() { String::new() } else { format!(" as {}", selection.role) };
-    let notes = output_notes(selection, group, &features);
+    let notes = if has_notes {
+        output_notes(selection, group, &features)
+    } else {
+        html! {}
+    };
     html! { section { h2 { (group_link(&group.name)) (role) " by " (selection.keys) (limit) } (content) (notes) } }
 }
 

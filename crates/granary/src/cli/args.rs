@@ -11,6 +11,7 @@ use super::cluster::args::{ClusterArgs, ClusterCommand};
 use super::delete::DeleteArgs;
 use super::feature_group::FeatureGroupCommand;
 use super::feature_service::FeatureServiceCommand;
+use super::feature_view::{DefineArgs, FeatureViewCommand};
 use super::get::GetArgs;
 use super::get_features::GetFeaturesArgs;
 use super::global::Global;
@@ -94,6 +95,11 @@ pub(crate) enum Command {
     /// Create, describe, list, change and delete feature groups
     #[command(subcommand)]
     FeatureGroup(FeatureGroupCommand),
+    /// Create window views and feature services from SQL statements
+    Define(DefineArgs),
+    /// Manage feature views: aggregates over the recent events of a feature group
+    #[command(subcommand)]
+    FeatureView(FeatureViewCommand),
     /// Manage feature services: versioned lists of features for models
     #[command(subcommand)]
     FeatureService(FeatureServiceCommand),
@@ -174,6 +180,7 @@ impl Command {
             | Self::ListRecords(_)
             | Self::FeatureGroup(FeatureGroupCommand::List { .. })
             | Self::FeatureService(FeatureServiceCommand::List { .. })
+            | Self::FeatureView(FeatureViewCommand::List)
             | Self::Job(JobCommand::List { .. })
             | Self::Access(AccessCommand::List) => true,
             _ => false,

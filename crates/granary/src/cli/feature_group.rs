@@ -321,7 +321,13 @@ fn to_request(args: CreateArgs) -> Result<CreateFeatureGroupRequest, Error> {
     })
 }
 
-fn to_text(group: &FeatureGroup) -> String {
+pub(super) fn to_text(group: &FeatureGroup) -> String {
+    let features: Vec<_> =
+        group.features.iter().map(|feature| vec![feature.name.clone(), type_name(feature)]).collect();
+    let features = output::table(&["feature", "type"], &features);
+    if let Some(view) = &group.view {
+        return format!("{}\n\n{features}", view.sql);
+    }
     let mut rows = vec![
         vec!["name".to_owned(), group.name.clone()],
         vec!["record identifier".to_owned(), group.record_identifier_feature.clone()],
@@ -340,10 +346,8 @@ fn to_text(group: &FeatureGroup) -> String {
         rows.push(vec!["description".to_owned(), group.description.clone()]);
     }
     rows.extend(group.expectations.iter().map(|rule| vec!["expectation".to_owned(), rule.clone()]));
-    let features: Vec<_> =
-        group.features.iter().map(|feature| vec![feature.name.clone(), type_name(feature)]).collect();
     let about: String = rows.iter().map(|row| format!("{:<18} {}\n", row[0], row[1])).collect();
-    format!("{about}\n{}", output::table(&["feature", "type"], &features))
+    format!("{about}\n{features}")
 }
 
 fn online_text(group: &FeatureGroup) -> String {

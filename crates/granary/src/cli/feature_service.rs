@@ -111,7 +111,7 @@ async fn list(context: &Context, name_contains: String) -> anyhow::Result<()> {
         }
     }
     let row = |service: &FeatureService| {
-        let features: usize = service.selections.iter().map(|selection| selection.feature_names.len()).sum();
+        let features = ordered_features(service).len();
         let mut groups: Vec<_> = service.selections.iter().map(|selection| selection.feature_group.as_str()).collect();
         // A group that is read for different keys is listed once.
         groups.sort_unstable();
@@ -154,6 +154,9 @@ fn to_text(service: &FeatureService) -> String {
     if !service.description.is_empty() {
         about.push_str(&format!("description  {}\n", service.description));
     }
+    if let Some(statement) = &service.statement {
+        return format!("{about}features     {}\n\n{}", ordered_features(service).join(", "), statement.sql);
+    }
     let row = |selection: &FeatureSelection| {
         let look_back = look_back_seconds(selection).map(|seconds| show_duration(Duration::from_secs(seconds)));
         let source = [selection.feature_group.as_str(), &selection.role].join("/");
@@ -186,7 +189,7 @@ fn default_json(output: &FeatureOutput) -> Option<serde_json::Value> {
 }
 
 /// The features in the order in which a model gets them, each as its alias, `role__feature` or `group:feature`.
-fn ordered_features(service: &FeatureService) -> Vec<String> {
+pub(super) fn ordered_features(service: &FeatureService) -> Vec<String> {
     let mut features = Vec::new();
     for FeatureSelection { feature_group, feature_names, role, outputs, .. } in &service.selections {
         for (index, feature) in feature_names.iter().enumerate() {
@@ -194,6 +197,10 @@ fn ordered_features(service: &FeatureService) -> Vec<String> {
             let position = outputs.get(index).map_or(0, |output| output.position);
             features.push((position, name.unwrap_or_else(|| format!("{feature_group}:{feature}"))));
         }
+    }
+    if let Some(statement) = &service.statement {
+        features.retain(|(position, _)| *position < statement.output_count);
+        features.extend(statement.computed_features.iter().map(|it| (it.position, it.name.clone())));
     }
     features.sort_by_key(|(position, _)| *position);
     features.into_iter().map(|(_, name)| name).collect()
@@ -221,6 +228,7 @@ pub(super) fn to_json(service: &FeatureService) -> serde_json::Value {
         "versions": service.versions,
         "description": service.description,
         "features": ordered_features(service),
+        "sql": service.statement.as_ref().map(|statement| &statement.sql),
         "selections": service.selections.iter().map(selection).collect::<Vec<_>>(),
         "created_at_ms": service.created_at_ms,
         "version_created_at_ms": service.version_created_at_ms,

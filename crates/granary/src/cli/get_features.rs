@@ -6,9 +6,11 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::util::pretty::pretty_format_batches;
 use clap::Args;
 use granary_proto::convert::kind_of_code;
-use granary_proto::v1::{EntityKeys, FeatureColumns, FeaturesFormat, GetFeaturesRequest};
-use granary_types::Error;
+use granary_proto::v1::feature_column::Values;
+use granary_proto::v1::lists::Elements;
+use granary_proto::v1::{EntityKeys, FeatureColumn, FeatureColumns, FeaturesFormat, GetFeaturesRequest, Lists, Texts};
 use granary_types::composite_key::join_lists;
+use granary_types::{Error, EventTime};
 use serde_json::{Value as Json, json};
 
 use super::assignment::{AssignedValue, Assignment, KeysArg};
@@ -45,6 +47,13 @@ pub(crate) struct GetFeaturesArgs {
     pub(crate) with: Vec<SelectionArg>,
     #[command(flatten)]
     pub(crate) options: SelectionOptions,
+    /// A request input of the feature service: once for all entities, or once for each entity; a collection as JSON
+    /// after `:=`
+    #[arg(long, requires = "service", value_name = "NAME=VALUE")]
+    pub(crate) input: Vec<Assignment>,
+    /// The cut-off of views and the value of request.time, in ISO-8601, for replays [default: now]
+    #[arg(long, value_name = "TIME", value_parser = EventTime::parse_iso)]
+    pub(crate) at: Option<EventTime>,
     /// Consistency of the read: linearizable, session:TOKEN, bounded:TIME or eventual
     #[arg(long, default_value = "linearizable")]
     pub(crate) consistency: ConsistencyArg,
@@ -59,12 +68,16 @@ pub(super) async fn run(context: &Context, args: GetFeaturesArgs) -> anyhow::Res
         feature_service: args.service.as_ref().map(|service| service.name.clone()).unwrap_or_default(),
         feature_service_version: args.service.as_ref().map_or(0, |service| service.version),
         format: FeaturesFormat::Arrow.into(),
+        request_inputs: input_columns(args.input),
+        at_us: args.at.map(EventTime::micros),
     };
     let response = context.client.store.clone().get_features(request).await;
     let response = response.map_err(|status| context.client.error(&status))?.into_inner();
     let mut results = Vec::with_capacity(response.selections.len());
     for selection in &response.selections {
-        let records = &records_of(&keys, &selection.keys).context("the response has keys that were not requested")?;
+        // Computed features have no keys of their own.
+        let named = if selection.keys.is_empty() { &response.selections[0] } else { selection };
+        let records = &records_of(&keys, &named.keys).context("the response has keys that were not requested")?;
         let batches = arrow_batches(&selection.arrow)?;
         let [batch] = batches.as_slice() else {
             anyhow::bail!("the response has {} batches, expected 1", batches.len())
@@ -118,6 +131,31 @@ fn group_keys(keys: Vec<Assignment>) -> Vec<EntityKeys> {
         }
     }
     lists
+}
+
+/// One column of texts for each name. The server converts the texts to the input's type.
+fn input_columns(mut inputs: Vec<Assignment>) -> Vec<FeatureColumn> {
+    inputs.sort_by(|one, other| one.name.cmp(&other.name));
+    let column = |given: &[Assignment]| {
+        let values = given.iter().map(|input| match &input.value {
+            AssignedValue::Text(text) => std::slice::from_ref(text),
+            AssignedValue::List(texts) => texts,
+        });
+        let all = values.clone().flatten();
+        let texts = Texts {
+            data: all.clone().map(String::as_str).collect(),
+            lengths: all.map(|text| text.len() as u32).collect(),
+        };
+        let values = match given.iter().any(|input| matches!(input.value, AssignedValue::List(_))) {
+            true => Values::Lists(Lists {
+                counts: values.map(|it| it.len() as u32).collect(),
+                elements: Some(Elements::Texts(texts)),
+            }),
+            false => Values::Texts(texts),
+        };
+        FeatureColumn { name: given[0].name.clone(), values: Some(values), ..FeatureColumn::default() }
+    };
+    inputs.chunk_by(|one, other| one.name == other.name).map(column).collect()
 }
 
 /// The record identifiers in the list with this name, or those of a composite key such as `user+merchant`.

@@ -11,7 +11,7 @@ use super::args::Cli;
 /// The headings of the help and of the reference, with their commands. clap has only one heading for all commands.
 const GROUPS: [(&str, &[&str]); 7] = [
     ("Get started", &["demo", "dev", "completions"]),
-    ("Define features", &["feature-group", "feature-service", "search"]),
+    ("Define features", &["feature-group", "define", "feature-view", "feature-service", "search"]),
     ("Write", &["put", "update", "ingest", "load", "delete", "purge"]),
     ("Read the latest values", &["get", "batch-get", "get-features", "list-records", "scan"]),
     ("Read the history", &["sql", "training-set"]),

@@ -1,8 +1,11 @@
 //! `granary put` and `granary update`.
 
 use clap::{Args, ValueEnum};
-use granary_proto::v1::{FeatureValue, PutRecordRequest, TargetStore, UpdateRecordRequest, WriteResponse};
+use granary_proto::v1::{
+    FeatureValue, PutRecordRequest, TargetStore, UpdateRecordRequest, WaitForViewsRequest, WriteResponse,
+};
 use granary_runtime::Runtime;
+use granary_types::{Error, ErrorKind};
 use serde_json::json;
 
 use super::assignment::Assignment;
@@ -59,9 +62,29 @@ struct WriteArgs {
     /// Id of the write, 32 hex digits; retries with the same id are applied once
     #[arg(long, value_name = "HEX", value_parser = super::hex::parse_write_id)]
     write_id: Option<[u8; 16]>,
+    /// Return only when the group's views count the write
+    #[arg(long)]
+    wait_for_views: bool,
 }
 
 impl WriteArgs {
+    async fn wait(&self, context: &Context, written: WriteResponse) -> anyhow::Result<()> {
+        if self.wait_for_views {
+            let response = context
+                .client
+                .store
+                .clone()
+                .wait_for_views(WaitForViewsRequest { sessions: vec![written.session], timeout_ms: 0 })
+                .await;
+            if response.map_err(|status| context.client.error(&status))?.get_ref().views_pending {
+                return Err(
+                    Error::new(ErrorKind::Unknown, "the record is written, but the views do not count it yet").into()
+                );
+            }
+        }
+        Ok(())
+    }
+
     /// The id is part of the output, so that the user can retry a write whose outcome is unknown.
     fn given_or_new_id(&self) -> [u8; 16] {
         self.write_id.unwrap_or_else(|| Runtime::system().random_id().to_be_bytes())
@@ -86,7 +109,9 @@ pub(super) async fn run(context: &Context, PutArgs { group, values, write }: Put
         write_id: write_id.to_vec().into(),
     };
     let response = context.client.store.clone().put_record(request).await;
-    report(context, &group, write_id, response.map_err(|status| context.client.error(&status))?.get_ref())
+    let written = response.map_err(|status| context.client.error(&status))?.into_inner();
+    report(context, &group, write_id, &written)?;
+    write.wait(context, written).await
 }
 
 pub(super) async fn update(context: &Context, args: UpdateRecordArgs) -> anyhow::Result<()> {
@@ -101,7 +126,9 @@ pub(super) async fn update(context: &Context, args: UpdateRecordArgs) -> anyhow:
         write_id: write_id.to_vec().into(),
     };
     let response = context.client.store.clone().update_record(request).await;
-    report(context, &args.group, write_id, response.map_err(|status| context.client.error(&status))?.get_ref())
+    let written = response.map_err(|status| context.client.error(&status))?.into_inner();
+    report(context, &args.group, write_id, &written)?;
+    args.write.wait(context, written).await
 }
 
 fn to_wire(values: &[Assignment]) -> Vec<FeatureValue> {

@@ -44,6 +44,7 @@ impl<'a> ServiceSettings<'a> {
     pub(crate) fn node(&self, data_dir: PathBuf, advertise: String, seeds: Vec<String>) -> granary_node::Settings {
         let (cluster, node) = (&self.config.cluster, &self.config.node);
         let mut settings = granary_node::Settings::new(data_dir, advertise, seeds);
+        settings.expressions = Arc::new(granary_query::SqlEngine::default());
         settings.shards = cluster.shards.unwrap_or(DEFAULT_SHARDS);
         settings.replicas = cluster.replicas.min(u32::try_from(settings.seeds.len()).unwrap_or(u32::MAX));
         settings.zone = node.zone.clone().unwrap_or_default();
@@ -102,6 +103,7 @@ impl<'a> ServiceSettings<'a> {
             account_id: self.config.sagemaker.account_id.clone(),
             region: self.config.sagemaker.region.clone(),
             default_s3_uri: self.config.sagemaker.default_s3_uri.clone(),
+            expressions: Arc::new(granary_query::SqlEngine::default()),
             ..granary_router::Settings::default()
         }
     }

@@ -93,6 +93,17 @@ pub fn put_columns(batch: &RecordBatch, group: &FeatureGroup) -> Result<Vec<PutC
     convert_columns(batch, kinds)
 }
 
+/// As [`put_columns`], for columns that belong to no group. `batch` has one column for each of the `features`, with its
+/// name.
+///
+/// # Errors
+/// As there.
+pub fn input_columns(batch: &RecordBatch, features: &[granary_types::Feature]) -> Result<Vec<PutColumn>, Error> {
+    let kind_of =
+        |name: &str| Ok(features.iter().find(|feature| feature.name == name).expect("a column is a feature").kind);
+    convert_columns(batch, feature_types(batch.schema_ref(), kind_of)?)
+}
+
 fn kind_of(group: &FeatureGroup, name: &str) -> Result<FeatureType, Error> {
     Ok(group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name))?.kind)
 }

@@ -112,6 +112,7 @@ async fn wait_until_erased(replica: &Replica, erasure: &ErasurePoint, deleted_gr
     let (store, mut applied) = (replica.store(), replica.group().applied());
     while *applied.borrow_and_update() < erasure.index
         || store.change_log().trimmed_sequence < erasure.sequence
+        || store.outbox().first.is_some_and(|first| first <= erasure.sequence)
         || !deleted_groups.iter().all(|group| store.has_freed(FeatureGroupId(*group)))
     {
         let stopped = |_| unavailable(&format!("compact shard {}", replica.shard()), "its replica has stopped");

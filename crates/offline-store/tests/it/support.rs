@@ -31,6 +31,7 @@ pub(crate) fn group_of(version: u32, features: &[(&str, FeatureType, bool)]) -> 
         record_identifier: FeatureOrdinal(0),
         key_parts: Vec::new(),
         uses_write_time: false,
+        view: None,
         event_time: FeatureOrdinal(1),
         online: None,
         offline: Some(OfflineConfig {

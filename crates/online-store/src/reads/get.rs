@@ -9,6 +9,7 @@ use granary_proto::internal::{RecordKey, RowResult, row_result::Status};
 use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 
 use crate::inner::Inner;
+use crate::state_machine::views::OpenViews;
 use crate::storage::cell::{self, StoredCell};
 use crate::storage::rows::LOOKUP_BATCH_KEYS;
 use crate::{Error, ShardStore};
@@ -70,15 +71,21 @@ impl Inner {
                 other => Err(other.map_or(0, |(_, Epoch(epoch))| epoch)),
             }
         };
+        let views = || wanted.iter().any(|(key, _)| key.is_view).then(|| Arc::clone(&self.views.read()));
+        let views_before = views();
         let keys: Vec<_> = wanted.iter().map(key_of).collect();
         let owned: Vec<_> = keys.iter().flatten().collect();
         let cells = if self.has_failed() { Vec::new() } else { self.rows.look_up_all(&owned, tree_reads_left) };
-        let mut cells = cells.into_iter();
-        for (key, (_, projection)) in keys.iter().zip(wanted) {
+        let (mut cells, views) = (cells.into_iter(), [views_before, views()]);
+        for (key, (record, projection)) in keys.iter().zip(wanted) {
             results.push(match key {
                 _ if self.has_failed() => status(Status::Corrupt),
                 Err(epoch) => RowResult { epoch: *epoch, ..status(Status::WrongShard) },
                 Ok(key) => match cells.next() {
+                    Some(cell) if record.is_view => match complete_from(&views, record.feature_group) {
+                        Some(complete_from) => RowResult { complete_from, ..self.result(key, cell, &[]) },
+                        None => status(Status::ViewNotReady),
+                    },
                     Some(cell) => self.result(key, cell, projection),
                     None => return,
                 },
@@ -94,6 +101,13 @@ impl Inner {
             status(Status::Corrupt)
         })
     }
+}
+
+/// From when a view had all events, both before and after its cells were read. `None` unless it was ready at both
+/// times.
+fn complete_from(views: &[Option<Arc<OpenViews>>; 2], view: u32) -> Option<i64> {
+    let [before, after] = views.each_ref().map(|views| views.as_ref()?.get(&view).filter(|it| it.state.is_ready));
+    Some(before?.state.complete_from.max(after?.state.complete_from))
 }
 
 /// The result of reading a stored cell.

@@ -319,9 +319,8 @@ impl Inner {
     /// Replaces the store's control state, and the copies of it for readers.
     fn publish(&self, control: Control) {
         self.seen_index.fetch_max(control.applied_index.max(control.rows_ahead_to()), Ordering::SeqCst);
-        *self.slots.write() = Arc::clone(&control.slots);
-        self.change_log_bytes.store(control.change_log.bytes(), Ordering::Relaxed);
         let mut current = self.control.lock();
+        self.update_copies(&control);
         *current = control;
         self.digests.lock().clear();
     }
@@ -357,6 +356,7 @@ fn merge(state: &mut ShardControlState, mut part: ShardControlState) {
         return;
     }
     state.segments.append(&mut part.segments);
+    state.outbox.append(&mut part.outbox);
     if !part.open_events.is_empty() {
         state.open_events = part.open_events;
     }

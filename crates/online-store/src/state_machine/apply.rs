@@ -20,6 +20,7 @@ use granary_types::{Epoch, EventTime, FeatureGroupId, Slot, Version, Versioned, 
 
 use crate::Error;
 use crate::change_log::Pressure;
+use crate::state_machine::apply_views::ApplyViews;
 use crate::state_machine::control::Control;
 use crate::state_machine::dedup::{DedupWindow, KnownId};
 use crate::storage::cell::{self, HardDelete, StoredCell};
@@ -52,6 +53,10 @@ impl Apply<'_> {
             Some(Command::ForgetWriteIds(it)) => self.control.recent.forget(it.keep, WriteStamp(it.before_stamp)),
             Some(Command::Erase(erase)) => reply.outcomes = vec![self.erase(&erase)?],
             Some(Command::FreeDeletedGroups(free)) => self.free_deleted_groups(&free)?,
+            Some(Command::View(command)) => {
+                reply.view =
+                    Some(ApplyViews { control: self.control, rows: self.rows, index: self.index }.command(command)?);
+            }
             // Skipping it would make this replica diverge from the others.
             None => {
                 let detail =
@@ -154,6 +159,7 @@ impl Apply<'_> {
         }
         self.control.recent.insert(write.idempotency, stamp, self.window);
         if write.targets.offline {
+            self.control.views.capture(&write, &message, self.control.change_log.last_sequence() + 1, stamp, budget);
             self.control.change_log.append(stamp, event_of(message));
         }
         Ok(outcome(status, 0, stamp.0).with_newer(newer))
@@ -235,8 +241,9 @@ impl Apply<'_> {
 
     /// Records the deleted groups, and removes the next cells of those that have some.
     fn free_deleted_groups(&mut self, free: &wire::FreeDeletedGroups) -> Result<(), Error> {
-        let Control { deleted_groups, change_log, slots, last_stamp, rows: marker, .. } = &mut *self.control;
+        let Control { deleted_groups, change_log, slots, last_stamp, rows: marker, views, .. } = &mut *self.control;
         for group in &free.feature_groups {
+            views.close(*group);
             if deleted_groups.insert(*group) && change_log.last_trimmed(*group).is_some() {
                 deleted_groups.freed_at = self.index;
             }

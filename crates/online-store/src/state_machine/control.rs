@@ -12,6 +12,7 @@ use crate::state_hash::StateHash;
 use crate::state_machine::dedup::{DedupSnapshot, RecentWrites};
 use crate::state_machine::deleted_groups::DeletedGroups;
 use crate::state_machine::slots::Slots;
+use crate::state_machine::views::Views;
 use crate::state_machine::write_timestamps::WriteTimestamps;
 use crate::storage::marker::Marker;
 
@@ -27,6 +28,7 @@ pub(crate) struct Control {
     pub(crate) recent: RecentWrites,
     pub(crate) write_timestamps: WriteTimestamps,
     pub(crate) deleted_groups: DeletedGroups,
+    pub(crate) views: Views,
     /// The marker of the rows, which may be ahead of `applied_index` during a replay.
     pub(crate) rows: Marker,
 }
@@ -63,6 +65,7 @@ impl Control {
             recent: self.recent.snapshot(),
             write_timestamps: self.write_timestamps.clone(),
             deleted_groups: self.deleted_groups.clone(),
+            views: self.views.clone(),
             rows: self.rows,
         }
     }
@@ -88,6 +91,7 @@ impl Control {
             write_timestamps: WriteTimestamps::from_wire(state.write_timestamps)
                 .ok_or_else(|| wrong("write timestamps"))?,
             deleted_groups: DeletedGroups::from_wire(state.deleted_groups.unwrap_or_default()),
+            views: Views::from_wire(state.views.unwrap_or_default(), state.outbox).ok_or_else(|| wrong("views"))?,
             rows: Marker { index: state.applied_index, comparable_from, hash, erased_at: state.erased_at },
         })
     }
@@ -103,13 +107,14 @@ pub(crate) struct ControlSnapshot {
     recent: DedupSnapshot,
     write_timestamps: WriteTimestamps,
     deleted_groups: DeletedGroups,
+    views: Views,
     pub(crate) rows: Marker,
 }
 
 impl ControlSnapshot {
     /// The number of [`Self::parts`].
     pub(crate) fn parts_count(&self) -> usize {
-        self.change_log.segments().count() + 4
+        self.change_log.segments().count() + self.views.outbox.chunks().len() + 4
     }
 
     /// The control state as messages that merge into one. None of them is much larger than a segment.
@@ -122,6 +127,7 @@ impl ControlSnapshot {
             cell_count: self.rows.hash.cells(),
             erased_at: self.rows.erased_at,
             deleted_groups: self.deleted_groups.to_wire(),
+            views: self.views.to_wire(),
             ..Default::default()
         };
         self.change_log.scalars_to_wire(&mut scalars);
@@ -141,6 +147,7 @@ impl ControlSnapshot {
             write_timestamps: self.write_timestamps.to_wire(),
             ..Default::default()
         });
-        std::iter::once(scalars).chain(segments).chain(open).chain(recent).chain(write_timestamps)
+        let outbox = self.views.outbox.chunks().map(|outbox| wire::ShardControlState { outbox, ..Default::default() });
+        std::iter::once(scalars).chain(segments).chain(open).chain(recent).chain(write_timestamps).chain(outbox)
     }
 }

@@ -115,9 +115,9 @@ impl DeletedGroups {
         DeletedGroupsStatus { pending: self.pending.len(), freed_at: self.freed_at, removed_cells }
     }
 
-    /// `None` if no group is deleted.
+    /// `None` if no group is deleted, and no cell of a view was removed.
     pub(crate) fn to_wire(&self) -> Option<wire::DeletedGroupsState> {
-        (!self.deleted.is_empty()).then(|| wire::DeletedGroupsState {
+        (!self.deleted.is_empty() || self.freed_at > 0).then(|| wire::DeletedGroupsState {
             deleted: self.deleted.iter().copied().collect(),
             pending: self.pending.iter().copied().collect(),
             position: self.position.clone(),

@@ -15,7 +15,7 @@
 //! | 20 | the latest version, if there is one: event time seconds (i64), nanoseconds (u32), stamp (u64) |
 //! | 8 | the origin, if there is one: the stamp of the version's event |
 //! | 12 | the event time of the hard delete, if the reset is one |
-//! | rest | the row, for a live record |
+//! | rest | the row of a live record, or the state of a view's entity |
 //!
 //! The digest is both a checksum and an identity. It verifies that the cell is intact and stored under its own key. And
 //! the state hash is a sum of digests, so that replacing a cell does not require hashing the old one.
@@ -58,6 +58,11 @@ pub(crate) fn key(slot: Slot, group: FeatureGroupId, record: &[u8]) -> Bytes {
     key.put_u32(group.0);
     key.put_slice(record);
     key.into()
+}
+
+/// The key of an entity's cell in a view.
+pub(crate) fn view_key(slot: u32, view: u32, entity: &[u8]) -> Bytes {
+    key(Slot(u16::try_from(slot).unwrap_or_default()), FeatureGroupId(view), entity)
 }
 
 /// The slot and the feature group at the start of a key. Shorter bytes are returned as they are.

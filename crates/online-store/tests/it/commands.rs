@@ -200,6 +200,7 @@ pub(crate) fn statuses(outcomes: &[WriteOutcome]) -> Vec<Status> {
 
 pub(crate) fn key(record: &str) -> RecordKey {
     RecordKey {
+        is_view: false,
         slot: SLOT,
         epoch: EPOCH,
         feature_group: 1,

@@ -15,3 +15,4 @@ mod replay;
 mod stamps;
 mod tree;
 mod updates;
+mod views;

@@ -1,5 +1,7 @@
 //! Conversions of feature groups and their parts.
 
+use std::sync::Arc;
+
 use granary_types::feature_group::DataCatalog;
 use granary_types::{
     CollectionType, DroppedFeature, Error, Expectations, Feature, FeatureGroup, FeatureGroupId, FeatureGroupStatus,
@@ -7,6 +9,7 @@ use granary_types::{
     Ttl, TtlUnit,
 };
 
+use super::computed::{view_from_wire, view_to_wire};
 use crate::v1 as wire;
 
 /// A time to live as a message.
@@ -60,6 +63,7 @@ pub fn feature_group_to_wire(group: &FeatureGroup) -> wire::FeatureGroup {
             .collect(),
         event_time_feature: group.event_time_feature().name.clone(),
         uses_write_time: group.uses_write_time,
+        view: group.view.as_deref().map(view_to_wire),
         online: group.online.as_ref().map(online_to_wire),
         offline: group.offline.as_ref().map(offline_to_wire),
         throughput: group.throughput.as_ref().map(|throughput| wire::Throughput {
@@ -117,6 +121,7 @@ pub fn feature_group_from_wire(group: &wire::FeatureGroup) -> Result<FeatureGrou
         key_parts: group.key_features.iter().map(|name| ordinal_of("key", name)).collect::<Result<_, _>>()?,
         event_time,
         uses_write_time: group.uses_write_time,
+        view: group.view.as_ref().map(view_from_wire).transpose()?.map(Arc::new),
         online: group.online.as_ref().map(online_from_wire).transpose()?,
         offline: group.offline.as_ref().map(offline_from_wire),
         throughput: group.throughput.as_ref().map(|throughput| ThroughputConfig {

@@ -35,10 +35,13 @@ impl Baselines {
     pub(crate) fn new(plan: Arc<JoinPlan>, spine: &SchemaRef) -> Result<Self, Error> {
         let spine = &plan.added_keys().schema(spine);
         let (mut samples, mut end) = (Vec::new(), spine.fields().len());
-        for History { version, spec, .. } in &plan.histories {
+        for History { version, spec, view, .. } in &plan.histories {
             let features = end..end + spec.features.len();
             end = features.end;
-            let Some(group) = version.as_ref().map(|table| Arc::clone(table.group())) else { continue };
+            // Nothing is written to a view that could be compared with a baseline.
+            let Some(group) = version.as_ref().filter(|_| view.is_none()).map(|table| Arc::clone(table.group())) else {
+                continue;
+            };
             let sampler = BaselineSampler::new(&group, spec.features.iter().map(|feature| feature.feature.as_str()));
             samples.push(GroupSample {
                 group,

@@ -52,7 +52,11 @@ impl<'a> BlockJoin<'a> {
     ) -> Result<Self, Error> {
         // While a group is joined, its features take up to twice their final size.
         let widest = estimated_feature_bytes(&plan.histories)?.into_iter().max().unwrap_or(0);
-        let block_rows = plan.budget_bytes() / (LOOKUP_BYTES + estimated_row_bytes(spine) + 2 * widest);
+        // With as much again for the values that the windows keep.
+        let windows =
+            plan.histories.iter().filter_map(|it| it.view.as_ref()).map(|view| 2 * view.bytes_per_lookup()).max();
+        let block_rows =
+            plan.budget_bytes() / (LOOKUP_BYTES + estimated_row_bytes(spine) + 2 * widest + windows.unwrap_or(0));
         let memory = JoinMemory { reservation, budget_bytes: plan.budget_bytes(), peak_bytes: 0, may_spill: true };
         let [blocks, events] = ["blocks", "joined_events"].map(|name| MetricBuilder::new(metrics).counter(name, 0));
         Ok(Self { plan, block_rows, memory, blocks, events })
@@ -204,6 +208,17 @@ impl JoinedBlock {
         for same_lookups in histories.chunk_by(History::has_lookups_of) {
             let lookups = same_lookups[0].lookups(spine)?;
             for history in same_lookups {
+                if let Some(view) = &history.view {
+                    let scan_memory = session.reserve_memory("view scan", plan.budget_bytes() / 4)?;
+                    let (features, counted, errors) = view
+                        .run(&history.spec, &lookups, scan_memory.size(), &mut |bytes| reserve(finished, bytes))
+                        .await?;
+                    plan.environment.metrics.expression_errors.with_label_values(&[plan.method]).inc_by(errors);
+                    *events += counted;
+                    reserve(finished, features.memory_bytes())?;
+                    finished.push(features);
+                    continue;
+                }
                 let reserve_hidden = |bytes| reserve(finished, bytes);
                 let hidden =
                     history.read_hidden_events(session, Arc::clone(&lookups), cut_offs.1, reserve_hidden).await?;

@@ -5,6 +5,7 @@ use granary_types::{ApiError, EventTime};
 
 use super::distributed::Workers;
 use crate::Settings;
+use crate::expressions::Planner;
 use crate::metrics::Metrics;
 
 /// The environment in which joins run.
@@ -19,6 +20,7 @@ pub(crate) struct JoinEnvironment {
     /// The most feature groups of the joins of one query.
     pub(super) groups_max: usize,
     pub(super) metrics: Metrics,
+    pub(super) planner: Planner,
 }
 
 impl JoinEnvironment {
@@ -33,6 +35,7 @@ impl JoinEnvironment {
             budget_bytes: settings.memory_bytes_max / 2,
             spill_budget_bytes: usize::try_from(settings.spill_bytes_max / 2).unwrap_or(usize::MAX),
             groups_max: settings.joins_max,
+            planner: Planner::default(),
             runtime,
             metrics,
         }

@@ -142,7 +142,7 @@ impl EventColumns {
 }
 
 #[inline]
-fn event_time(micros: i64, nanos: i32) -> Result<EventTime, Error> {
+pub(super) fn event_time(micros: i64, nanos: i32) -> Result<EventTime, Error> {
     if !(0..=999).contains(&nanos) {
         return Err(Error::Damaged { reason: format!("event nanoseconds are out of range: value={nanos}") });
     }

@@ -62,7 +62,10 @@ impl<'a> Execution<'a> {
             by_lookups.resize_with(by_lookups.len().max(set + 1), Vec::new);
             by_lookups[set].push(history.clone());
             set_of.push(set);
-            events_max = events_max.max(history.event_count()?);
+            // The files of a view's source are not sorted by the view's key, so a sorted spine would skip none of them.
+            if history.view.is_none() {
+                events_max = events_max.max(history.event_count()?);
+            }
         }
         Ok(Self {
             blocks: BlockJoin::new(plan, &spine.schema, reservation, metrics)?,

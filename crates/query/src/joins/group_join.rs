@@ -141,7 +141,7 @@ fn check_ties(spec: &JoinSpec, lookups: &Lookups, newest: &Newest) -> Result<(),
 }
 
 /// Refuses the join if another program may have replaced a value that was known at a cut-off.
-fn check_updates(spec: &JoinSpec, lookups: &Lookups) -> Result<(), Error> {
+pub(super) fn check_updates(spec: &JoinSpec, lookups: &Lookups) -> Result<(), Error> {
     let Some((group, updates)) = &spec.updates else { return Ok(()) };
     let check = |lookup| updates.check_known_at(group, lookups.cut_off(lookup));
     (0..lookups.count()).try_for_each(check).map_err(Error::Undecidable)
@@ -200,6 +200,13 @@ pub(super) struct JoinedFeatures {
 }
 
 impl JoinedFeatures {
+    /// `arrays` has the values of each feature, one for each lookup.
+    pub(super) fn of_lookups(lookups: &Lookups, arrays: Vec<ArrayRef>) -> Self {
+        let columns =
+            arrays.iter().map(|values| vec![Arc::clone(values), new_null_array(values.data_type(), 1)]).collect();
+        Self { columns, rows: lookups.of_rows().map(|lookup| lookup.map_or((1, 0), |lookup| (0, lookup))).collect() }
+    }
+
     /// The output columns for some rows of the spine.
     pub(super) fn of_rows(&self, rows: Range<usize>) -> Result<Vec<ArrayRef>, Error> {
         let column = |arrays: &Vec<ArrayRef>| {

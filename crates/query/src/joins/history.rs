@@ -10,7 +10,7 @@ use datafusion::logical_expr::Expr;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{ident, lit};
 use futures::StreamExt;
-use granary_offline_store::{OfflineTable, OptimizeScope};
+use granary_offline_store::{OfflineTable, OptimizeScope, arrow_schema};
 use granary_types::{EventTime, FeatureGroup};
 
 use super::group_join::output_schema;
@@ -18,8 +18,11 @@ use super::hidden_events::HiddenEvents;
 use super::key_index::KeyRange;
 use super::lookups::Lookups;
 use super::spine::{Spine, column_index};
+use super::view_join::{ViewJoin, narrowed};
+use super::view_scan::ViewScan;
 use super::{HISTORY, JoinSpec, JoinedGroup, provenance};
 use crate::Error;
+use crate::expressions::Planner;
 use crate::sql::Session;
 use crate::sql::tables::open_tables::Scannable;
 use crate::sql::tables::valid_rows::is_restore;
@@ -34,6 +37,8 @@ pub(super) struct History {
     pub(super) spec: JoinSpec,
     /// The type of the record identifiers.
     pub(super) identifier: DataType,
+    /// Set if the group is a view. The table is then that of its source.
+    pub(super) view: Option<Arc<ViewJoin>>,
 }
 
 impl History {
@@ -41,8 +46,9 @@ impl History {
         session: &Session,
         JoinedGroup { group, as_of, mut spec }: JoinedGroup,
     ) -> Result<Self, Error> {
-        let Scannable { provider: table, table: version } = session.table(&group, as_of).await?;
-        let columns = table.schema();
+        let source = session.access().source_of(&group)?;
+        let Scannable { provider: table, table: version } = session.table(&source, as_of).await?;
+        let columns = if group.view.is_some() { arrow_schema(&group) } else { table.schema() };
         let identifier = columns.field(column_index(HISTORY, &columns, &spec.identifier)?).data_type().clone();
         let removed = if spec.only_written_by_cut_off {
             OfflineTable::ever_removed_history
@@ -50,14 +56,25 @@ impl History {
             OfflineTable::removed_history
         };
         let removed = version.as_ref().map(removed).transpose()?.flatten();
-        spec.removed = removed.map(|removed| (group.name.clone(), removed));
+        spec.removed = removed.map(|removed| (source.name.clone(), removed));
         if let Some(version) = &version
             && let Some(updates) = version.unaccepted_updates().await?
         {
-            updates.check_nothing_undone(&group.name)?;
-            spec.updates = spec.only_written_by_cut_off.then(|| (group.name.clone(), updates));
+            updates.check_nothing_undone(&source.name)?;
+            spec.updates = spec.only_written_by_cut_off.then(|| (source.name.clone(), updates));
         }
-        Ok(Self { group, table, version, spec, identifier })
+        Ok(Self { group, table, version, spec, identifier, view: None })
+    }
+
+    /// Plans the expressions of a view.
+    pub(super) fn plan_view(&mut self, planner: &Planner, session: &Session) -> Result<(), Error> {
+        let Some(view) = &self.group.view else { return Ok(()) };
+        let features: Vec<_> =
+            self.spec.features.iter().filter_map(|it| self.group.schema.by_name(&it.feature)).cloned().collect();
+        let source = session.access().source_of(&self.group)?;
+        let scan = ViewScan::new(planner, session, (&source, Arc::clone(&self.table)), narrowed(view, &features))?;
+        self.view = Some(Arc::new(ViewJoin { group: Arc::clone(&self.group), scan, features }));
+        Ok(())
     }
 
     /// Refuses a history that would give wrong rows: imported files that another program has just changed, or event times
@@ -72,7 +89,8 @@ impl History {
 
     /// The columns that the history adds to the spine.
     pub(super) fn output_schema(&self) -> Result<SchemaRef, Error> {
-        Ok(output_schema(&self.spec, &self.table.schema())?)
+        let columns = if self.view.is_some() { arrow_schema(&self.group) } else { self.table.schema() };
+        Ok(output_schema(&self.spec, &columns)?)
     }
 
     /// The number of events, as far as the table's log has it.

@@ -124,6 +124,13 @@ impl KeyIndex {
         }
     }
 
+    /// The id of one text or integer.
+    #[inline]
+    pub(super) fn find_text(&self, identifier: &str) -> Option<u32> {
+        if self.numbers.is_empty() { self.texts.get(identifier) } else { self.numbers.get(&identifier.parse().ok()?) }
+            .copied()
+    }
+
     /// The ids of the history's record identifiers; `None` for those that the spine does not have.
     pub(super) fn find(&self, identifiers: &ArrayRef) -> Result<Vec<Option<u32>>, Error> {
         let identifiers = cast(identifiers, &self.kind)?;

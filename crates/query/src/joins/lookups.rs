@@ -98,6 +98,12 @@ impl Lookups {
         self.keys.range()
     }
 
+    /// The lookups of the key with this canonical text, if that is a text or an integer.
+    #[inline]
+    pub(super) fn of_identifier(&self, identifier: &str) -> Option<Range<usize>> {
+        self.keys.find_text(identifier).map(|key| self.starts[key as usize]..self.starts[key as usize + 1])
+    }
+
     /// The lookups of each key.
     pub(super) fn by_key(&self) -> impl Iterator<Item = Range<usize>> {
         self.starts.windows(2).map(|bounds| bounds[0]..bounds[1])

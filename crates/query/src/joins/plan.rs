@@ -8,10 +8,11 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Field, FieldRef, Schema, SchemaRef};
 use granary_ingest::FLOATS_FROM_TEXTS;
 use granary_offline_store::OfflineTable;
-use granary_proto::v1::{JoinedFeatureGroup, joined_feature_group};
+use granary_proto::v1::{JoinedFeatureGroup, ServiceStatement, joined_feature_group};
 use granary_types::EventTime;
 
 use super::composite_keys::AddedKeys;
+use super::computed_columns::ComputedColumns;
 use super::environment::JoinEnvironment;
 use super::history::History;
 use super::spine::{Spine, column_index, column_indexes};
@@ -32,6 +33,8 @@ pub(crate) struct JoinPlan {
     now: EventTime,
     /// How many joins of the query share the budgets of memory and temporary files.
     pub(super) joins_in_query: usize,
+    /// The expressions of a feature service.
+    pub(super) computed: Option<Arc<ComputedColumns>>,
 }
 
 impl JoinPlan {
@@ -48,11 +51,31 @@ impl JoinPlan {
     ) -> Result<Self, Error> {
         let (mut histories, now) = (Vec::with_capacity(groups.len()), environment.now()?);
         for group in groups {
-            let history = History::open(&session, group).await?;
+            let mut history = History::open(&session, group).await?;
+            history.plan_view(&environment.planner, &session)?;
             history.check(now).await?;
             histories.push(history);
         }
-        Ok(Self { environment, session, method, histories, cut_off_column, now, joins_in_query: 1 })
+        Ok(Self { environment, session, method, histories, cut_off_column, now, joins_in_query: 1, computed: None })
+    }
+
+    /// Adds the expressions of the feature service whose groups are joined, if it has a statement.
+    pub(crate) fn with_statement(self, statement: Option<ServiceStatement>) -> Result<Self, Error> {
+        let computed =
+            statement.map(|it| ComputedColumns::new(&self.environment.planner, it, &self.histories)).transpose()?;
+        Ok(Self { computed: computed.map(Arc::new), ..self })
+    }
+
+    pub(crate) fn statement(&self) -> Option<&ServiceStatement> {
+        self.computed.as_ref().map(|computed| &computed.statement)
+    }
+
+    /// The id of each joined view, by the index of its join.
+    pub(crate) fn view_ids(&self) -> impl Iterator<Item = (u32, u32)> {
+        (0..)
+            .zip(&self.histories)
+            .filter(|(_, history)| history.view.is_some())
+            .map(|(index, history)| (index, history.group.id.0))
     }
 
     /// Names the features, so that they differ from the columns of a spine.
@@ -63,7 +86,9 @@ impl JoinPlan {
     /// The indexes of the columns of a spine that the join reads.
     pub(super) fn needed_columns(&self, spine: &Schema) -> Result<Vec<usize>, super::Error> {
         let keys = self.histories.iter().flat_map(|history| history.spec.spine_columns());
-        column_indexes("the spine", spine, keys.chain([self.cut_off_column.as_str()]))
+        let inputs =
+            self.computed.iter().flat_map(|computed| &computed.service.request_inputs).map(|input| input.name.as_str());
+        column_indexes("the spine", spine, keys.chain([self.cut_off_column.as_str()]).chain(inputs))
     }
 
     pub(super) fn added_keys(&self) -> AddedKeys {
@@ -110,10 +135,10 @@ impl JoinPlan {
     /// The joins with all their features and table versions, and the tables, from which this join can be repeated. `None`
     /// for a group that has no table yet.
     pub(crate) fn sources(&self) -> impl Iterator<Item = Option<(JoinedFeatureGroup, &OfflineTable)>> {
-        self.histories.iter().map(|History { version, spec, .. }| {
+        self.histories.iter().map(|History { group, version, spec, .. }| {
             let table = version.as_ref()?;
             let join = JoinedFeatureGroup {
-                feature_group: table.group().name.clone(),
+                feature_group: group.name.clone(),
                 spine_key_column: spec.key_name(),
                 feature_names: spec.features.iter().map(|feature| feature.feature.clone()).collect(),
                 look_back_seconds: spec.look_back_seconds.unwrap_or(0),

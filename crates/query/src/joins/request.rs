@@ -6,7 +6,9 @@ use granary_auth::{Action, Caller};
 use granary_catalog::CatalogView;
 use granary_offline_store::AsOf;
 use granary_proto::signature::{self, Selected};
-use granary_proto::v1::{FeatureSelection, JoinedFeatureGroup, TrainingSetOptions, joined_feature_group};
+use granary_proto::v1::{
+    FeatureSelection, JoinedFeatureGroup, ServiceStatement, TrainingSetOptions, joined_feature_group,
+};
 use granary_types::ApiError;
 
 use super::{CompositeKey, JoinSpec, JoinedFeature, JoinedGroup, Signature};
@@ -43,6 +45,18 @@ pub(crate) fn joins_of(
             Ok((version, selections.into_iter().map(join).collect()))
         }
     }
+}
+
+/// The statement of the request's feature service, if it has one.
+pub(crate) fn statement_of(catalog: &CatalogView, options: &TrainingSetOptions) -> Option<ServiceStatement> {
+    catalog
+        .service(&options.feature_service)
+        .ok()?
+        .version(options.feature_service_version)
+        .ok()?
+        .statement
+        .as_deref()
+        .cloned()
 }
 
 /// Looks up the feature groups of a request. A join of all features leaves out those that are hidden.

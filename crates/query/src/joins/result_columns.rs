@@ -5,9 +5,10 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, RecordBatch, Scalar};
 use arrow::compute::kernels::zip::zip;
 use arrow::compute::{cast, is_null};
-use arrow::datatypes::{DataType, Schema, SchemaRef};
-use granary_ingest::columns::to_array;
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use granary_ingest::columns::{arrow_type, to_array};
 use granary_row::columns::Column;
+use granary_types::computed::REQUEST;
 use granary_types::{Feature, FeatureValue};
 
 use super::history::History;
@@ -18,34 +19,61 @@ use crate::Error;
 #[derive(Debug)]
 pub(crate) struct ResultColumns {
     pub(crate) schema: SchemaRef,
-    /// For each column, its index in the joined rows, and an array with only its default.
+    /// For each column, its index among the joined and the computed columns, and an array with only its default.
     sources: Vec<(usize, Option<ArrayRef>)>,
+    plan: Arc<JoinPlan>,
+    /// The index of the first feature in the joined rows.
+    first_feature: usize,
 }
 
 impl ResultColumns {
     /// # Errors
     /// As [`JoinPlan::schema`].
-    pub(crate) fn of(plan: &JoinPlan, spine: &SchemaRef) -> Result<Self, Error> {
-        let joined = plan.schema(spine)?;
+    pub(crate) fn of(plan: &Arc<JoinPlan>, spine: &SchemaRef) -> Result<Self, Error> {
+        let (mut fields, first_feature) =
+            (plan.schema(spine)?.fields().to_vec(), plan.added_keys().schema(spine).fields().len());
         let features = plan.histories.iter().flat_map(|History { group, spec, .. }| {
             let features = spec.features.iter().filter_map(|it| group.schema.by_name(&it.feature));
             features.zip(&spec.signature.outputs)
         });
-        let mut features: Vec<_> = features.zip(plan.added_keys().schema(spine).fields().len()..).collect();
-        features.sort_unstable_by_key(|((_, output), _)| output.index);
-        let mut sources: Vec<_> = (0..spine.fields().len()).map(|index| (index, None)).collect();
-        for ((feature, output), index) in features {
-            let default =
-                output.default.as_ref().map(|value| array_of(feature, value, joined.field(index).data_type()));
-            sources.push((index, default.transpose()?));
+        let mut placed = Vec::new();
+        for ((feature, output), index) in features.zip(first_feature..) {
+            let default = output.default.as_ref().map(|value| array_of(feature, value, fields[index].data_type()));
+            placed.push((output.position, (index, default.transpose()?)));
         }
-        let fields: Vec<_> = sources.iter().map(|(index, _)| Arc::clone(&joined.fields()[*index])).collect();
-        Ok(Self { schema: Arc::new(Schema::new(fields)), sources })
+        if let Some(service) = plan.computed.as_ref().map(|computed| &computed.service) {
+            placed.retain(|(position, _)| *position < service.output_count);
+            for (feature, position) in service.features.iter().zip(&service.positions) {
+                // The spine has the name of a request input that is passed on to the model.
+                let is_input =
+                    service.request_inputs.iter().any(|input| input.name.eq_ignore_ascii_case(&feature.name));
+                let column = if is_input { format!("{REQUEST}__{}", feature.name) } else { feature.name.clone() };
+                if fields.iter().any(|field| field.name().eq_ignore_ascii_case(&column)) {
+                    return Err(super::Error::DuplicateOutput { column }.into());
+                }
+                placed.push((*position, (fields.len(), None)));
+                fields.push(Arc::new(Field::new(column, arrow_type(feature), true)));
+            }
+        }
+        placed.sort_by_key(|(position, _)| *position);
+        let of_spine = (0..spine.fields().len()).map(|index| (index, None));
+        let sources: Vec<_> = of_spine.chain(placed.into_iter().map(|(_, source)| source)).collect();
+        let schema =
+            Arc::new(Schema::new(sources.iter().map(|(index, _)| Arc::clone(&fields[*index])).collect::<Vec<_>>()));
+        Ok(Self { schema, sources, plan: Arc::clone(plan), first_feature })
     }
 
     /// Converts rows with the columns of [`JoinPlan::schema`].
     pub(crate) fn convert(&self, joined: &RecordBatch) -> Result<RecordBatch, Error> {
-        let column = |(index, default): &(usize, Option<ArrayRef>)| match (joined.column(*index), default) {
+        let mut all = joined.columns().to_vec();
+        if let Some(computed) = &self.plan.computed {
+            let rows = joined.project(&Vec::from_iter(0..self.first_feature))?;
+            let spine = self.plan.spine(rows.schema(), vec![rows.clone()])?;
+            let (columns, errors) = computed.evaluate(&rows, &spine, &all[self.first_feature..])?;
+            self.plan.environment.metrics.expression_errors.with_label_values(&[self.plan.method]).inc_by(errors);
+            all.extend(columns);
+        }
+        let column = |(index, default): &(usize, Option<ArrayRef>)| match (&all[*index], default) {
             (values, Some(default)) if values.null_count() > 0 => zip(&is_null(values)?, &Scalar::new(default), values),
             (values, _) => Ok(Arc::clone(values)),
         };
@@ -55,6 +83,6 @@ impl ResultColumns {
 
 fn array_of(feature: &Feature, value: &FeatureValue, kind: &DataType) -> Result<ArrayRef, Error> {
     let mut column = Column::new(feature, 1);
-    assert!(column.push(value.into()), "the default was converted to the feature's type");
+    column.push_optional(Some(value));
     Ok(cast(&to_array(column)?, kind)?)
 }

@@ -22,7 +22,7 @@ use self::node::{CallPlanner, JoinQueryPlanner};
 use super::environment::JoinEnvironment;
 use super::output_names;
 use super::plan::JoinPlan;
-use super::request::{joined_groups, joins_of};
+use super::request::{joined_groups, joins_of, statement_of};
 use crate::Error;
 use crate::sql::{Session, SqlExtension};
 
@@ -55,12 +55,23 @@ impl SqlExtension for JoinFunction {
                     return Err(ApiError::invalid(format!("a query joins at most {groups_max} feature groups")).into());
                 }
                 let groups = joined_groups(access, &joins, options.only_written_by_cut_off, groups_max)?;
+                let expressions = statement_of(access.visible(), &options);
                 let mut plan =
                     JoinPlan::open(Arc::clone(&self.0), session.clone(), "sql", groups, options.cut_off_column).await?;
                 plan.joins_in_query = joins_in_query;
-                plans.push(plan);
+                plans.push(plan.with_statement(expressions)?);
             }
-            let columns = plans.iter().flat_map(|plan| &plan.histories).flat_map(output_names::possible).collect();
+            let computed = plans
+                .iter()
+                .filter_map(JoinPlan::statement)
+                .flat_map(|it| &it.computed_features)
+                .map(|it| it.name.clone());
+            let columns = plans
+                .iter()
+                .flat_map(|plan| &plan.histories)
+                .flat_map(output_names::possible)
+                .chain(computed)
+                .collect();
             if !plans.is_empty() {
                 state.register_relation_planner(Arc::new(CallPlanner(plans)))?;
             }

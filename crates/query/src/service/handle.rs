@@ -16,12 +16,13 @@ use granary_runtime::Runtime;
 use granary_shard_client::ReplicaClient;
 use granary_statistics::ProfileOptions;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, StreamId};
+use granary_views::{Source, SourceTable};
 use object_store::path::Path;
 
 use super::Inner;
 use super::table_history::TableHistory;
 use super::training_sets::saved::reads_group;
-use crate::joins::{JoinPlan, JoinedGroup, PointInTimeJoinExec};
+use crate::joins::{JoinPlan, JoinedGroup, PointInTimeJoinExec, SeenFiles, ViewTable};
 use crate::spool::{Spool, SpooledRows};
 use crate::sql::Cancellation;
 use crate::sql::tables::open_tables::Scannable;
@@ -101,6 +102,11 @@ impl QueryHandle {
         })
     }
 
+    /// The source of a view, for its repair. Keeping it makes the next repair cheaper.
+    pub fn view_source(&self, view: Arc<FeatureGroup>) -> Box<dyn Source> {
+        Box::new(ViewSource { query: self.clone(), view, seen: Arc::default() })
+    }
+
     /// Computes the select list of a query for each of `rows`, in their order.
     pub fn select<'a>(
         &'a self,
@@ -155,5 +161,24 @@ impl QueryHandle {
     /// Erases the queries of the saved training sets that read a group. Returns their number.
     pub fn erase_queries_that_read<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(self.0.erase_queries_of_sets(|set| reads_group(set, group)))
+    }
+}
+
+struct ViewSource {
+    query: QueryHandle,
+    view: Arc<FeatureGroup>,
+    seen: Arc<SeenFiles>,
+}
+
+#[tonic::async_trait]
+impl Source for ViewSource {
+    async fn wait_until_flushed(&self) -> Result<(), ApiError> {
+        self.query.wait_until_flushed().await
+    }
+
+    async fn open(&self) -> Result<Box<dyn SourceTable>, ApiError> {
+        self.query.check_cluster()?;
+        let session = self.query.0.session(&Caller::trusted(), Cancellation::default())?;
+        Ok(Box::new(ViewTable::open(&self.query.0.joins, session, &self.view, Arc::clone(&self.seen)).await?))
     }
 }

@@ -10,7 +10,9 @@ use futures::future::BoxFuture;
 use granary_auth::Caller;
 use granary_catalog::CatalogView;
 use granary_proto::v1::training_set_request::Part;
-use granary_proto::v1::{PointInTimeJoinRequest, SaveOptions, TrainingSetOptions, TrainingSetRequest};
+use granary_proto::v1::{
+    PointInTimeJoinRequest, SaveOptions, ServiceStatement, TrainingSetOptions, TrainingSetRequest,
+};
 use granary_types::ApiError;
 use tonic::Streaming;
 
@@ -18,6 +20,7 @@ use super::{Inner, Outcome, QueryFuture, ResponseSender};
 use crate::Error;
 use crate::joins::{
     Baselines, JoinPlan, JoinedGroup, PointInTimeJoinExec, ResultColumns, column_indexes, joined_groups, joins_of,
+    statement_of,
 };
 use crate::spool::{Spool, SpooledRows, decode, next_message};
 use crate::sql::{Cancellation, Session};
@@ -29,6 +32,8 @@ pub(super) struct PreparedJoin {
     /// With the version of the feature service that is used.
     pub(super) options: TrainingSetOptions,
     groups: Vec<JoinedGroup>,
+    /// The expressions of the feature service.
+    statement: Option<ServiceStatement>,
 }
 
 impl Inner {
@@ -118,7 +123,8 @@ impl Inner {
         if let Some(save) = &options.save {
             self.check_new_set(save).await?;
         }
-        Ok(PreparedJoin { method, session, options, groups })
+        let statement = statement_of(session.access().visible(), &options);
+        Ok(PreparedJoin { method, session, options, groups, statement })
     }
 
     pub(super) fn join_received<'a>(
@@ -133,7 +139,7 @@ impl Inner {
     /// Joins feature groups to a spine, and sends the rows. Saves the set at the end, with the `received` rows of the spine.
     fn join<'a>(
         &'a self,
-        PreparedJoin { method, session, options, groups }: PreparedJoin,
+        PreparedJoin { method, session, options, groups, statement }: PreparedJoin,
         spine: Arc<dyn ExecutionPlan>,
         received: Option<&'a SpooledRows>,
         mut response: ResponseSender,
@@ -143,7 +149,7 @@ impl Inner {
             let label_tables = session.opened_versions().await;
             let mut plan = JoinPlan::open(environment, session.clone(), method, groups, cut_off_column).await?;
             plan.name_features(&spine.schema());
-            let plan = Arc::new(plan);
+            let plan = Arc::new(plan.with_statement(statement)?);
             let join = Arc::new(PointInTimeJoinExec::of_joined_rows(Arc::clone(&spine), Arc::clone(&plan))?);
             let result = ResultColumns::of(&plan, &spine.schema())?;
             let new_set = self.new_set(session.access().caller(), &options, &plan, label_tables)?;

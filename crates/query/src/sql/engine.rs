@@ -76,7 +76,10 @@ impl Engine {
         let environment = environment(settings, spill_directory.as_ref(), memory)?;
         let url = ObjectStoreUrl::parse(WAREHOUSE_URL)?;
         environment.register_object_store(url.as_ref(), warehouse.object_store());
-        let template = template(settings, &environment, extension.as_ref())?;
+        let builder = SessionStateBuilder::new()
+            .with_runtime_env(Arc::clone(&environment))
+            .with_query_planner(extension.query_planner());
+        let template = template(settings, builder)?;
         let trino_template = trino::template(&template);
         let tables = Arc::new(OpenTables::new(warehouse, watermarks, settings.tables_open_max));
         let [template, trino_template] = [template, trino_template].map(|state| TypeErased::new(Arc::new(state)));
@@ -183,21 +186,20 @@ fn environment(
     Ok(environment.build_arc()?)
 }
 
-fn template(
-    settings: &Settings,
-    environment: &Arc<RuntimeEnv>,
-    extension: &dyn SqlExtension,
-) -> Result<SessionState, Error> {
-    let builder = SessionStateBuilder::new()
+/// The functions and rules of queries, for scalar expressions outside of a query.
+pub(crate) fn expression_state() -> Result<SessionState, Error> {
+    template(&Settings::default(), SessionStateBuilder::new())
+}
+
+fn template(settings: &Settings, builder: SessionStateBuilder) -> Result<SessionState, Error> {
+    let builder = builder
         .with_expr_planners(vec![
             Arc::new(ArrayPlanner(Dialect::Native)),
             Arc::new(ArithmeticPlanner::new(Dialect::Native)),
         ])
         .with_default_features()
         .with_config(config(settings))
-        .with_runtime_env(Arc::clone(environment))
-        .with_physical_optimizer_rule(Arc::new(DistinctScanConditions))
-        .with_query_planner(extension.query_planner());
+        .with_physical_optimizer_rule(Arc::new(DistinctScanConditions));
     let mut template = workarounds::build_state(builder)?;
     // Adds Trino's functions that DataFusion lacks. Three are replaced: DataFusion's `sqrt` fails for negative numbers,
     // its `element_at` takes no arrays, and its `to_unixtime` drops the fraction of a second.

@@ -117,7 +117,7 @@ impl Level {
 }
 
 /// An upper bound of the number of operators on a path through the syntax tree.
-fn nested_operators(tokens: &[Token]) -> usize {
+pub(crate) fn nested_operators(tokens: &[Token]) -> usize {
     let mut levels = vec![Level::default()];
     // `UNION SELECT` counts as one operator.
     let mut after_union = false;

@@ -4,6 +4,7 @@
 //! On the parsed statement, with a [`visitor`]:
 //! * [`describe`] supports `DESCRIBE` and `SHOW CREATE TABLE` with SQL names of types.
 //! * [`time_travel`] supports `FOR VERSION AS OF` and `FOR TIMESTAMP AS OF`.
+//! * [`views`] reads a feature view as a table of its present values.
 //! * [`with_names`] refuses a table name that differs only in case from a name in `WITH`.
 //! * [`column_case`] finds columns without regard to case.
 //! * [`duplicate_columns`] allows several columns with the same name.
@@ -38,6 +39,7 @@ mod interval_literals;
 pub(crate) mod nan_texts;
 pub(crate) mod relation;
 pub(crate) mod time_travel;
+pub(crate) mod views;
 pub(crate) mod visitor;
 mod wide_selects;
 pub(crate) mod with_names;

@@ -16,6 +16,7 @@ use datafusion::dataframe::DataFrame;
 use datafusion::error::DataFusionError;
 use datafusion::execution::SpillFile;
 use datafusion::execution::context::QueryPlanner;
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::session_state::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream, execute_stream};
@@ -27,7 +28,7 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_auth::{Action, Resource};
 use granary_offline_store::{AsOf, OfflineTable};
-use granary_types::{ApiError, FeatureGroup, FeatureGroupId, suggest};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, suggest};
 
 use super::limits::check_size;
 use super::local_times::{self, InputZone};
@@ -137,6 +138,7 @@ impl Session {
         let mut state = self.context.state();
         let mut statement = parse(sql)?;
         time_travel::resolve(&state, &mut statement)?;
+        rewrite::views::expand(self.access().visible(), &mut statement)?;
         workarounds::repair_statement(&mut statement)?;
         with_names::check(&mut statement)?;
         let added_columns = self.extension.prepare(self, &mut state, &mut statement).await?;
@@ -189,6 +191,20 @@ impl Session {
     /// Creates a temporary file in the space that all queries share. It is removed when it is dropped.
     pub(crate) fn temporary_file(&self) -> Result<Arc<dyn SpillFile>, Error> {
         Ok(self.context.runtime_env().disk_manager.create_tmp_file("spill a join")?)
+    }
+
+    /// Reserves `bytes` of the memory that all queries share, or down to a sixteenth of that while other queries have
+    /// the rest.
+    ///
+    /// # Errors
+    /// `Overloaded`.
+    pub(crate) fn reserve_memory(&self, consumer: &str, bytes: usize) -> Result<MemoryReservation, ApiError> {
+        let memory = MemoryConsumer::new(consumer).register(&self.context.runtime_env().memory_pool);
+        let is_reserved = (0..=4).any(|halvings| memory.try_resize(bytes >> halvings).is_ok());
+        let message = || {
+            format!("a {consumer} has too little memory, try again when fewer queries run or raise query.memory_limit")
+        };
+        if is_reserved { Ok(memory) } else { Err(ApiError::new(ErrorKind::Overloaded, message())) }
     }
 
     /// Creates a query over a table, without SQL.

@@ -169,7 +169,7 @@ impl Router {
         result
     }
 
-    async fn propose_change<T>(
+    pub(super) async fn propose_change<T>(
         &self,
         command: Command,
         decode: fn(Reply) -> Result<T, Error>,

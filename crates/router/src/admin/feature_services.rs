@@ -9,12 +9,14 @@ use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Reply;
 use granary_proto::internal::{CreateService, DeleteService, UpdateService};
 use granary_proto::v1;
+use granary_row::columns::PutColumn;
 use granary_types::Error;
 use serde_json::json;
 
 use crate::Router;
 use crate::admin::feature_groups::unexpected_reply;
 use crate::catalog::catalog_missing;
+use crate::read::computed::{PlannedService, ServiceRead};
 
 impl Router {
     /// Creates a feature service, with its list of features as version 1. When this returns, the router can serve it.
@@ -116,17 +118,42 @@ impl Router {
         self.caller.authorize_change(action, Resource::Service(name), json!({ "feature_groups": groups }))
     }
 
-    /// The selections of a version of a feature service, and the number of the version; 0 for the newest. Each
-    /// selection names its list of keys.
+    /// What a read of a version of a feature service needs, where 0 is the newest: the number of the version, its
+    /// selections, which name their lists of keys, and its expressions with the request `inputs`.
     ///
     /// # Errors
-    /// As [`Router::describe_feature_service`].
-    pub async fn service_selections(
+    /// As [`Router::describe_feature_service`] and [`Router::plan_service`]; `Invalid` for inputs that the service does
+    /// not take.
+    pub async fn prepare_service(
         &self,
         name: &str,
         version: u32,
-    ) -> Result<(u32, Vec<v1::FeatureSelection>), Error> {
-        self.look_up(|view| view.selections(name, version)).await
+        inputs: Vec<PutColumn>,
+    ) -> Result<(u32, Vec<v1::FeatureSelection>, Option<ServiceRead>), Error> {
+        let find = |view: &CatalogView| {
+            Ok::<_, Error>((view.selections(name, version)?, view.service(name)?.version(version)?.statement.clone()))
+        };
+        let ((version, selections), statement) = self.look_up(find).await?;
+        let computed = match statement {
+            Some(statement) => Some(ServiceRead { plan: self.plan_service(name, version, statement).await?, inputs }),
+            None if inputs.is_empty() => None,
+            None => return Err(Error::invalid(format!("feature service {name:?} takes no request inputs"))),
+        };
+        Ok((version, selections, computed))
+    }
+
+    /// The planned expressions of a version of a feature service.
+    ///
+    /// # Errors
+    /// `Invalid` if this process cannot evaluate them.
+    pub async fn plan_service(
+        &self,
+        name: &str,
+        version: u32,
+        statement: Arc<v1::ServiceStatement>,
+    ) -> Result<Arc<PlannedService>, Error> {
+        let context = &self.context;
+        context.planned_services.plan(&context.runtime, &context.settings.expressions, (name, version), statement).await
     }
 }
 

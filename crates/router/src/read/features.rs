@@ -1,5 +1,7 @@
 //! Reads features of many entities as columns, such as the input of a model.
 
+mod expressions;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +17,15 @@ use granary_types::ttl::is_fresh;
 use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::read::computed::ServiceRead;
 use crate::read::record::expiry_of;
 use crate::read::tensor::{Tensor, TensorBuilder, TensorSelection, TensorType};
+use crate::read::views::CutOff;
 use crate::read::{BatchRead, GroupProjection, KeyResult, RequestedKey, resolve_features};
 use crate::{Consistency, Router, Session};
 
 /// Reads features as columns.
-#[derive(Debug, Clone, PartialEq, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct FeaturesCommand {
     /// Lists of record identifiers, where an empty text is a null key. A list that several selections use is hashed once.
     pub keys: Vec<Vec<String>>,
@@ -33,6 +37,19 @@ pub struct FeaturesCommand {
     pub timeout: Option<Duration>,
     /// Returns the values as one tensor of this type, and no columns.
     pub tensor: Option<TensorType>,
+    /// The expressions of the feature service whose selections are read.
+    pub computed: Option<ServiceRead>,
+    /// The cut-off of views and the value of `request.time`, in place of the router's clock.
+    pub at: Option<EventTime>,
+}
+
+/// The parts of a [`FeaturesCommand`] that say how its selections are read.
+#[derive(Default)]
+struct ReadOptions {
+    consistency: Consistency,
+    timeout: Option<Duration>,
+    tensor: Option<TensorType>,
+    at: Option<CutOff>,
 }
 
 /// Selects features of one group.
@@ -68,7 +85,7 @@ pub enum EntityStatus {
 /// The response to a read of features.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Features {
-    /// One for each selection, in order.
+    /// One for each selection, in order, and then one with the computed features of a feature service, if it has any.
     pub selections: Vec<FeatureColumns>,
     /// A session in which later reads see at least what this read has seen.
     pub session: Session,
@@ -117,7 +134,7 @@ impl Router {
     }
 
     async fn read_features(&self, command: FeaturesCommand) -> Result<Features, Error> {
-        let FeaturesCommand { keys, selections, consistency, timeout, tensor } = command;
+        let FeaturesCommand { keys, selections, consistency, timeout, tensor, computed, at } = command;
         let _permit = self.admit_lists(&keys, selections.iter().map(|selection| selection.keys))?;
         let mut selected = Vec::with_capacity(selections.len());
         for Selection { group, features, look_back_seconds, .. } in &selections {
@@ -136,7 +153,8 @@ impl Router {
         }
         let lists = selections.iter().map(|selection| selection.keys);
         let selected: Vec<_> = selected.iter().zip(lists).collect();
-        self.read_selected(&keys, &selected, consistency, timeout, tensor).await
+        let options = ReadOptions { consistency, timeout, tensor, at: at.map(CutOff::at).transpose()? };
+        self.read_and_compute(&keys, &selected, options, computed).await
     }
 
     /// As [`Self::get_features`], for selections that were resolved before, each with the index of its list in `keys`.
@@ -148,10 +166,11 @@ impl Router {
         &self,
         keys: &[Vec<String>],
         selected: &[(&ResolvedSelection, usize)],
+        computed: Option<ServiceRead>,
     ) -> Result<Features, Error> {
         let began = self.context.runtime.instant();
         let result = match self.admit_lists(keys, selected.iter().map(|(_, list)| *list)) {
-            Ok(_permit) => self.read_selected(keys, selected, Consistency::Linearizable, None, None).await,
+            Ok(_permit) => self.read_and_compute(keys, selected, ReadOptions::default(), computed).await,
             Err(refused) => Err(refused),
         };
         self.context.metrics.observe_request("get_features", began.elapsed().as_secs_f64(), &result);
@@ -171,10 +190,8 @@ impl Router {
         &self,
         keys: &[Vec<String>],
         selected: &[(&ResolvedSelection, usize)],
-        consistency: Consistency,
-        timeout: Option<Duration>,
-        tensor: Option<TensorType>,
-    ) -> Result<Features, Error> {
+        ReadOptions { consistency, timeout, tensor, at }: ReadOptions,
+    ) -> Result<(Features, CutOff), Error> {
         for (ResolvedSelection { projection, ordinals, .. }, _) in selected {
             let hidden = self.caller.authorize_read(Action::GetRecord, &projection.group)?;
             self.caller.authorize_features(&projection.group, &hidden, ordinals.iter().copied())?;
@@ -205,12 +222,13 @@ impl Router {
         }
         batch.run(self, timeout).await;
         let (now_nanos, session) = (self.context.runtime.now_nanos(), std::mem::take(&mut batch.session));
-        for (index, entity, result) in batch.results() {
+        let cut_off = at.unwrap_or(CutOff::now(now_nanos));
+        for (index, entity, result) in batch.results(cut_off) {
             builders[index].add(entity, result, now_nanos, tensor.as_mut());
         }
         let tensor = tensor.map(TensorBuilder::finish).transpose()?;
         let selections = builders.into_iter().map(FeatureColumnsBuilder::into_columns).collect();
-        Ok(Features { selections, session, tensor })
+        Ok((Features { selections, session, tensor }, cut_off))
     }
 }
 
@@ -227,8 +245,8 @@ fn apply_signature(selections: &[Selection], resolved: &mut [ResolvedSelection])
     let given = selections.iter().zip(&*resolved).map(for_each).collect::<Result<Vec<_>, _>>()?;
     let selected = selections.iter().zip(&*resolved).zip(&given);
     let selected: Vec<_> = selected.map(|((it, resolved), outputs)| resolved.selected(&it.role, outputs)).collect();
-    for (outputs, resolved) in signature::resolve(&selected)?.into_iter().zip(resolved) {
-        resolved.set_outputs(outputs);
+    for ((outputs, resolved), selection) in signature::resolve(&selected)?.into_iter().zip(resolved).zip(selections) {
+        resolved.set_outputs(&selection.role, outputs);
     }
     Ok(())
 }
@@ -258,6 +276,7 @@ pub struct ResolvedSelection {
     /// The ordinals of the columns, in order.
     ordinals: Vec<FeatureOrdinal>,
     look_back_seconds: Option<u64>,
+    role: String,
     /// Empty, or one for each column.
     outputs: Arc<[Output]>,
     defaults: Option<Defaults>,
@@ -278,11 +297,20 @@ impl ResolvedSelection {
     /// # Errors
     /// `Invalid` for an unknown feature, a feature named twice, or a group without online store.
     pub fn of(group: Arc<FeatureGroup>, features: &[String], look_back_seconds: Option<u64>) -> Result<Self, Error> {
+        // The values of a view have no age.
+        let look_back_seconds = look_back_seconds.filter(|_| group.view.is_none());
         let (mut projection, named) = resolve_features(group, features)?;
         let known = projection.group.schema.features();
         if named.is_empty() {
             let ordinals = projection.group.value_features().map(|feature| feature.ordinal).collect();
-            return Ok(Self { projection, ordinals, look_back_seconds, outputs: Arc::default(), defaults: None });
+            return Ok(Self {
+                projection,
+                ordinals,
+                look_back_seconds,
+                role: String::new(),
+                outputs: Arc::default(),
+                defaults: None,
+            });
         }
         let mut seen = vec![false; known.len()];
         let mut indexes = named.iter().map(|ordinal| projection.group.schema.index_of(*ordinal));
@@ -294,12 +322,19 @@ impl ResolvedSelection {
         for ignored in group.key_parts.iter().chain([&group.record_identifier, &group.event_time]) {
             seen[group.schema.index_of(*ignored)] = true;
         }
-        if seen.iter().all(|seen| *seen) && group.schema.dropped().is_empty() {
+        if seen.iter().all(|seen| *seen) && group.schema.dropped().is_empty() && group.view.is_none() {
             // The nodes can send whole rows, which is cheaper than to project them. Other values have no column and are
             // skipped.
             projection.projection = None;
         }
-        Ok(Self { projection, ordinals: named, look_back_seconds, outputs: Arc::default(), defaults: None })
+        Ok(Self {
+            projection,
+            ordinals: named,
+            look_back_seconds,
+            role: String::new(),
+            outputs: Arc::default(),
+            defaults: None,
+        })
     }
 
     /// The selection as [`signature::resolve`] takes it.
@@ -308,7 +343,8 @@ impl ResolvedSelection {
     }
 
     /// Sets what [`signature::resolve`] has returned for this selection.
-    pub fn set_outputs(&mut self, outputs: Vec<Output>) {
+    pub fn set_outputs(&mut self, role: &str, outputs: Vec<Output>) {
+        role.clone_into(&mut self.role);
         let defaults = self.ordinals.iter().zip(&outputs);
         let mut values: Vec<_> = defaults.filter_map(|(ordinal, it)| Some((*ordinal, it.default.clone()?))).collect();
         values.sort_unstable_by_key(|(ordinal, _)| *ordinal);

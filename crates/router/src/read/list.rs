@@ -137,7 +137,8 @@ impl Router {
         let _permit = self.context.admit(1)?;
         let deadline = self.context.deadline(command.timeout);
         let features = command.features.as_deref().unwrap_or_default();
-        let resolve = |group, hidden| {
+        let resolve = |group: Arc<FeatureGroup>, hidden| {
+            group.check_not_view("listed, except with SQL")?;
             if command.features.is_some() {
                 self.caller.authorize_read(Action::GetRecord, &group)?;
             }

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::signature::Output;
+use granary_row::columns::{Column, Values};
 use granary_row::{Layout, RowView, TypedIndex};
 use granary_types::{
     CollectionType, Error, ErrorKind, Feature, FeatureGroup, FeatureOrdinal, FeatureType, Packed, Scalar,
@@ -149,6 +150,24 @@ impl TensorBuilder {
         Ok(())
     }
 
+    /// Copies the values of one feature for all entities.
+    ///
+    /// # Errors
+    /// `Corrupt` if a value does not have its feature's type.
+    pub(super) fn push_column(&mut self, selection: usize, column: &Column) -> Result<(), Error> {
+        let feature = self.selections[selection].features.iter().find(|feature| feature.ordinal == column.feature);
+        let (columns, mut scalars) = (&feature.expect("the feature is selected").columns, column.values.scalars());
+        for entity in 0..self.rows {
+            let count = if let Values::Lists(counts, _) = &column.values { counts[entity] as usize } else { 1 };
+            for (scalar, at) in scalars.by_ref().take(count).zip(entity * self.names.len() + columns.start..) {
+                if column.present.get(entity) && !(count == columns.len() && self.numbers.set_scalar(at, scalar)) {
+                    return Err(wrong_type(column.feature));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the tensor.
     ///
     /// # Errors
@@ -257,14 +276,17 @@ impl Numbers {
             self.set_present(at..at + count);
             return true;
         }
-        for (at, element) in (at..).zip(packed.elements()) {
-            match element {
-                Scalar::Integral(number) => self.set_integer(at, number),
-                Scalar::Fractional(number) => self.set_fraction(at, number),
-                Scalar::Float32(number) => self.set(at, number.into()),
-                Scalar::Boolean(value) => self.set(at, u8::from(value).into()),
-                Scalar::String(_) | Scalar::Timestamp(_) | Scalar::Bytes(_) => return false,
-            }
+        (at..).zip(packed.elements()).all(|(at, element)| self.set_scalar(at, element))
+    }
+
+    /// Returns `false` for a value that is no number or boolean.
+    fn set_scalar(&mut self, at: usize, value: Scalar<'_>) -> bool {
+        match value {
+            Scalar::Integral(number) => self.set_integer(at, number),
+            Scalar::Fractional(number) => self.set_fraction(at, number),
+            Scalar::Float32(number) => self.set(at, number.into()),
+            Scalar::Boolean(value) => self.set(at, u8::from(value).into()),
+            Scalar::String(_) | Scalar::Timestamp(_) | Scalar::Bytes(_) => return false,
         }
         true
     }

@@ -117,6 +117,7 @@ impl Router {
 
 /// The stores that a write goes to: the requested ones, or all that the group has.
 pub(crate) fn resolve_targets(group: &FeatureGroup, requested: Option<Targets>) -> Result<Targets, Error> {
+    group.check_not_view("written to")?;
     let enabled = Targets { online: group.online.is_some(), offline: group.offline.is_some() };
     let Some(requested) = requested else { return Ok(enabled) };
     for (is_requested, is_enabled, store) in

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
-use granary_catalog::set_warehouse;
+use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::OfflineTable;
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::{
@@ -19,7 +19,7 @@ use granary_proto::v1::{
 };
 use granary_statistics::StatisticsStore;
 use granary_types::names::{check_path_name, other_case_exists};
-use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode};
 use prost::Message;
@@ -87,6 +87,8 @@ impl Inner {
             feature_service_version: options.feature_service_version,
             created_by: principal_of(caller).to_owned(),
             pinned: save.pin,
+            view_ids: join.view_ids().collect(),
+            statement: join.statement().cloned(),
             label_versions: label_tables.into_iter().map(|(group, version)| (group.0, version)).collect(),
             ..SavedTrainingSet::default()
         };
@@ -286,7 +288,8 @@ impl Inner {
                 only_written_by_cut_off: set.only_written_by_cut_off,
                 ..TrainingSetOptions::default()
             };
-            let join = self.prepare_join("rebuild_training_set", &caller, options, cancellation).await?;
+            let mut join = self.prepare_join("rebuild_training_set", &caller, options, cancellation).await?;
+            join.statement = set.statement.clone();
             let (store, file) = (self.warehouse.object_store(), self.engine.temporary_file()?);
             let labels = SpooledRows::download(file, &*store, &self.labels_path(&set)?).await?;
             self.join_received(join, &labels, response).await
@@ -363,12 +366,7 @@ impl Inner {
     /// The feature group of each join; `None` if it was deleted.
     fn groups_of(&self, set: &SavedTrainingSet) -> Vec<Option<Arc<FeatureGroup>>> {
         let catalog = self.catalog.borrow();
-        let joins = set.joins.iter().zip(&set.feature_group_ids);
-        joins
-            .map(|(join, id)| {
-                catalog.group(&join.feature_group).filter(|group| group.id == FeatureGroupId(*id)).cloned()
-            })
-            .collect()
+        set.feature_group_ids.iter().map(|id| live_group(&catalog, *id)).collect()
     }
 
     async fn check_not_lost(&self, set: &SavedTrainingSet) -> Result<(), Error> {
@@ -383,8 +381,11 @@ impl Inner {
         if self.is_superseded(set).await? {
             return Ok(Some("it is from a backup, and a later set had its name".to_owned()));
         }
-        for (group, join) in self.groups_of(set).into_iter().zip(&set.joins) {
+        for ((group, join), index) in self.groups_of(set).into_iter().zip(&set.joins).zip(0..) {
             let name = &join.feature_group;
+            let group = group.filter(|_| {
+                set.view_ids.get(&index).is_none_or(|id| live_group(&self.catalog.borrow(), *id).is_some())
+            });
             let Some(group) = group else { return Ok(Some(format!("feature group {name:?} was deleted"))) };
             let Some(table) = session.table(&group, None).await?.table else { continue };
             if has_lost_version(set, &table).await? {
@@ -466,7 +467,8 @@ impl Inner {
 
 /// The versions of a table that a set reads.
 fn versions_of(set: &SavedTrainingSet, table: &OfflineTable) -> Vec<u64> {
-    let joins = set.joins.iter().filter(|join| join.feature_group == table.group().name);
+    let joins =
+        set.joins.iter().zip(&set.feature_group_ids).filter(|(_, id)| **id == table.group().id.0).map(|(join, _)| join);
     joins.filter_map(|join| if let Some(AsOf::Version(version)) = join.as_of { Some(version) } else { None }).collect()
 }
 
@@ -487,6 +489,10 @@ async fn has_lost_version(set: &SavedTrainingSet, table: &OfflineTable) -> Resul
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
         _ => Ok(false),
     }
+}
+
+fn live_group(catalog: &CatalogView, id: u32) -> Option<Arc<FeatureGroup>> {
+    catalog.group_by_id(FeatureGroupId(id)).filter(|group| group.status == FeatureGroupStatus::Created).cloned()
 }
 
 fn principal_of(caller: &Caller) -> &str {

@@ -118,6 +118,10 @@ impl GroupSchema {
     fn check_offline(&self, name: &str) -> Result<()> {
         let group = self.catalog.groups().find(|group| group.name.eq_ignore_ascii_case(name));
         match group {
+            Some(group) if self.database.is_none() && group.view.is_some() => Err(DataFusionError::Plan(format!(
+                "feature view {:?} has no stored table: select its present values, or use point_in_time_join for earlier values",
+                group.name
+            ))),
             Some(group) if self.database.is_none() && group.offline.is_none() => {
                 Err(DataFusionError::Plan(format!("feature group {:?} has no offline store to query", group.name)))
             }

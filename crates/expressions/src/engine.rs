@@ -1,0 +1,75 @@
+//! The traits of the SQL engine.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use granary_proto::internal::Define;
+use granary_row::columns::Column;
+use granary_types::computed::{Expression, Variable};
+use granary_types::{Error, FeatureGroup};
+
+/// Finds a feature group by its name, without regard to case.
+pub type FindGroup<'a> = &'a dyn Fn(&str) -> Result<Arc<FeatureGroup>, Error>;
+
+/// Parses definitions and plans expressions. Both take milliseconds, so call them on a blocking thread.
+pub trait Engine: Debug + Send + Sync {
+    /// Checks `CREATE FEATURE VIEW` and `CREATE FEATURE SERVICE` statements, and returns the command for the catalog.
+    ///
+    /// # Errors
+    /// `Invalid`, with the line and the column; those of `find_group`.
+    fn parse_definitions(&self, sql: &str, find_group: FindGroup<'_>) -> Result<Define, Error>;
+
+    /// Plans expressions that [`Self::parse_definitions`] has returned.
+    ///
+    /// # Errors
+    /// `Invalid` if this build does not know a function, or would give a result another type.
+    fn compile(&self, expressions: &[Expression]) -> Result<Box<dyn Program>, Error>;
+}
+
+/// Planned expressions.
+pub trait Program: Debug + Send + Sync {
+    /// Evaluates all expressions. `inputs` has a column of `rows` values for each of the [`variables_of`] the
+    /// expressions. The result of a row does not depend on the other rows.
+    ///
+    /// # Errors
+    /// `Internal` if the inputs do not fit the variables. An error in a row only makes its result null.
+    fn evaluate(&self, inputs: Vec<Column>, rows: usize) -> Result<Evaluated, Error>;
+}
+
+/// The results of a [`Program`].
+#[derive(Debug, Default)]
+pub struct Evaluated {
+    /// One for each expression, with the expression's index as its ordinal. All numbers are finite.
+    pub columns: Vec<Column>,
+    /// How many values are null because of an error, such as a division by zero, an overflow or NaN.
+    pub errors: u64,
+}
+
+/// The variables of some expressions, each once, in the order of their first use.
+pub fn variables_of(expressions: &[Expression]) -> Vec<Variable> {
+    let mut seen = std::collections::HashSet::new();
+    expressions.iter().flat_map(|it| &it.variables).filter(|variable| seen.insert(*variable)).cloned().collect()
+}
+
+/// The engine of a process without SQL, which refuses all definitions and expressions.
+#[derive(Debug, Clone, Copy)]
+pub struct NoEngine;
+
+const NO_ENGINE: &str =
+    "this process evaluates no SQL: call a router, or give the settings a `granary_query::SqlEngine`";
+
+impl Engine for NoEngine {
+    fn parse_definitions(&self, _: &str, _: FindGroup<'_>) -> Result<Define, Error> {
+        Err(Error::invalid(NO_ENGINE))
+    }
+
+    fn compile(&self, expressions: &[Expression]) -> Result<Box<dyn Program>, Error> {
+        if expressions.is_empty() { Ok(Box::new(Self)) } else { Err(Error::invalid(NO_ENGINE)) }
+    }
+}
+
+impl Program for NoEngine {
+    fn evaluate(&self, _: Vec<Column>, _: usize) -> Result<Evaluated, Error> {
+        Ok(Evaluated::default())
+    }
+}

@@ -1,0 +1,131 @@
+//! Evaluates planned expressions by column. If a batch fails, its halves are evaluated, so an error costs only its own
+//! row.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt64Array};
+use arrow::compute::{CastOptions, cast, cast_with_options, take_record_batch};
+use arrow::datatypes::DataType;
+use granary_expressions::{Evaluated, Program, variables_of};
+use granary_ingest::columns::{arrow_type, scalar_at, to_array};
+use granary_row::ValueRef;
+use granary_row::columns::Column;
+use granary_types::computed::{Expression, Variable};
+use granary_types::{ApiError, Feature, FeatureOrdinal, Packed};
+
+use super::planner::{Planned, Planner};
+use crate::error::Error;
+
+/// Expressions over common variables.
+#[derive(Debug)]
+pub(crate) struct SqlProgram {
+    /// What the inputs are.
+    pub(crate) variables: Vec<Variable>,
+    steps: Vec<Step>,
+}
+
+#[derive(Debug)]
+struct Step {
+    planned: Planned,
+    /// The indexes of the expression's variables among all.
+    inputs: Vec<usize>,
+    result: Feature,
+    result_type: DataType,
+}
+
+impl SqlProgram {
+    /// # Errors
+    /// As [`granary_expressions::Engine::compile`].
+    pub(crate) fn compile(planner: &Planner, expressions: &[Expression]) -> Result<Self, ApiError> {
+        let variables = variables_of(expressions);
+        let step = |(expression, index): (&Expression, u16)| {
+            let (planned, result) = (
+                planner.plan(&expression.sql, &expression.variables)?,
+                expression.as_feature(FeatureOrdinal(index), ""),
+            );
+            if planned.result != (result.kind, result.collection) {
+                return Err(ApiError::invalid(format!(
+                    "this version of Granary gives {:?} another type: define it again",
+                    expression.sql
+                )));
+            }
+            let inputs =
+                expression.variables.iter().filter_map(|own| variables.iter().position(|it| it == own)).collect();
+            Ok(Step { planned, inputs, result_type: arrow_type(&result), result })
+        };
+        Ok(Self { steps: expressions.iter().zip(0..).map(step).collect::<Result<_, _>>()?, variables })
+    }
+
+    /// As [`Program::evaluate`], for the columns of a table.
+    pub(crate) fn evaluate_arrays(&self, inputs: &[ArrayRef], rows: usize) -> Result<Evaluated, Error> {
+        let (mut evaluated, options) = (Evaluated::default(), RecordBatchOptions::new().with_row_count(Some(rows)));
+        for step in &self.steps {
+            let schema = &step.planned.input;
+            let columns = step.inputs.iter().map(|index| &inputs[*index]).zip(schema.fields());
+            let columns = columns.map(|(it, field)| {
+                if it.data_type() == field.data_type() { Ok(it.clone()) } else { cast(it, field.data_type()) }
+            });
+            let batch =
+                RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_, _>>()?, &options)?;
+            let mut column = Column::new(&step.result, rows);
+            evaluated.errors += step.append(&batch, &mut column);
+            evaluated.columns.push(column);
+        }
+        Ok(evaluated)
+    }
+}
+
+impl Program for SqlProgram {
+    fn evaluate(&self, inputs: Vec<Column>, rows: usize) -> Result<Evaluated, ApiError> {
+        let arrays = inputs.into_iter().map(to_array).collect::<Result<Vec<_>, _>>().map_err(Error::from)?;
+        Ok(self.evaluate_arrays(&arrays, rows)?)
+    }
+}
+
+impl Step {
+    /// Appends the results of some rows, and returns the number of errors.
+    fn append(&self, rows: &RecordBatch, column: &mut Column) -> u64 {
+        let (count, results) = (rows.num_rows(), catch_unwind(AssertUnwindSafe(|| self.evaluate(rows))).ok().flatten());
+        if results.is_none() && count > 1 {
+            // Copies, because some functions of lists also look at the elements outside of a slice.
+            let half = |range: std::ops::Range<usize>| match rows.num_columns() {
+                0 => rows.slice(range.start, range.len()),
+                _ => take_record_batch(rows, &range.map(|row| row as u64).collect::<UInt64Array>())
+                    .expect("the rows exist"),
+            };
+            return self.append(&half(0..count / 2), column) + self.append(&half(count / 2..count), column);
+        }
+        let mut errors = 0;
+        for row in 0..count {
+            if !results.as_ref().is_some_and(|results| self.push(results, row, column)) {
+                errors += u64::from(results.as_ref().is_none_or(|results| results.is_valid(row)));
+                column.push_none();
+            }
+        }
+        errors
+    }
+
+    fn evaluate(&self, rows: &RecordBatch) -> Option<ArrayRef> {
+        let results = self.planned.physical.evaluate(rows).ok()?.into_array(rows.num_rows()).ok()?;
+        match results.data_type() {
+            _ if results.len() != rows.num_rows() => None,
+            kind if *kind == self.result_type => Some(results),
+            _ => cast_with_options(&results, &self.result_type, &CastOptions { safe: false, ..CastOptions::default() })
+                .ok(),
+        }
+    }
+
+    /// Adds a result unless it is null, or is no value of a feature, such as NaN or a list with a null.
+    #[inline]
+    fn push(&self, results: &dyn Array, row: usize, column: &mut Column) -> bool {
+        if self.result.collection.is_none() {
+            return scalar_at(results, row).is_some_and(|value| value.is_valid() && column.push_scalar(value));
+        }
+        let list = results.as_list::<i32>().value(row);
+        let elements: Option<Vec<_>> =
+            (0..list.len()).map(|index| scalar_at(&list, index).filter(|it| it.is_valid())).collect();
+        let packed =
+            elements.filter(|_| results.is_valid(row)).map(|elements| Packed::collection(self.result.kind, elements));
+        packed.is_some_and(|packed| column.push(ValueRef::Packed(packed.view())))
+    }
+}

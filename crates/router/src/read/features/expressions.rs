@@ -1,0 +1,122 @@
+//! Evaluates the expressions of a feature service over the columns that were read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use granary_expressions::Source;
+use granary_proto::signature::Output;
+use granary_row::columns::{Column, Validity, Values};
+use granary_types::{Error, EventTime, FeatureOrdinal};
+
+use super::{EntityStatus, FeatureColumns, Features, ReadOptions, ResolvedSelection};
+use crate::Router;
+use crate::read::computed::{PlannedService, ServiceRead};
+use crate::read::tensor::{Tensor, TensorBuilder, TensorSelection, TensorType};
+
+/// The index of a selection, and of a column in it.
+type Place = (usize, usize);
+
+impl Router {
+    pub(super) async fn read_and_compute(
+        &self,
+        keys: &[Vec<String>],
+        selected: &[(&ResolvedSelection, usize)],
+        mut options: ReadOptions,
+        computed: Option<ServiceRead>,
+    ) -> Result<Features, Error> {
+        let Some(ServiceRead { plan, inputs }) = computed else {
+            return Ok(self.read_selected(keys, selected, options).await?.0);
+        };
+        let mut lengths = selected.iter().map(|(_, list)| keys.get(*list).map_or(0, Vec::len));
+        let (rows, service) = (lengths.next().unwrap_or(0), &plan.service);
+        if !service.features.is_empty() && lengths.any(|length| length != rows) {
+            return Err(Error::invalid(format!(
+                "feature service {:?} computes features, so all lists of keys need the same length",
+                plan.group.name
+            )));
+        }
+        let inputs = service.convert_inputs(inputs, rows)?;
+        let sources = service.sources(|variable| {
+            selected
+                .iter()
+                .enumerate()
+                .find_map(|(index, (it, _))| Some((index, it.selected(&it.role, &[]).column_of(variable)?)))
+        })?;
+        let tensor = options.tensor.take();
+        let (mut features, cut_off) = self.read_selected(keys, selected, options).await?;
+        if !service.features.is_empty() {
+            let computed = self.evaluate(
+                &plan,
+                &sources,
+                (&inputs, &features.selections),
+                EventTime::from_nanos(cut_off.nanos.into())?,
+            )?;
+            features.selections.push(computed);
+        }
+        for read in &mut features.selections {
+            // The features that only expressions read are the last of their selections.
+            let outputs = read.outputs.iter().filter(|output| output.position < service.output_count);
+            read.outputs = outputs.map(|output| Output { index: output.position, ..output.clone() }).collect();
+            read.columns.truncate(read.outputs.len());
+        }
+        features.tensor =
+            tensor.map(|number_type| move_to_tensor(number_type, &mut features.selections)).transpose()?;
+        Ok(features)
+    }
+
+    /// An entity fails if one of its inputs could not be read, because an expression would take that input as null.
+    fn evaluate(
+        &self,
+        plan: &PlannedService,
+        sources: &[Source<Place>],
+        (inputs, read): (&[Column], &[FeatureColumns]),
+        cut_off: EventTime,
+    ) -> Result<FeatureColumns, Error> {
+        let (rows, mut failures) = (read.first().map_or(0, |first| first.statuses.len()), BTreeMap::new());
+        let column = |source: &Source<Place>| match *source {
+            Source::RequestInput(index) => inputs[index].clone(),
+            Source::CutOff => Column {
+                feature: FeatureOrdinal(0),
+                present: Validity::all(rows),
+                values: Values::Timestamps(vec![cut_off.micros(); rows]),
+            },
+            Source::Selected((selection, column)) => {
+                failures.extend(read[selection].failures.iter().cloned());
+                read[selection].columns[column].clone()
+            }
+        };
+        let mut evaluated = plan.program.evaluate(sources.iter().map(column).collect(), rows)?;
+        self.context.metrics.expression_errors.inc_by(evaluated.errors);
+        let are_read = || (0..rows).map(|row| !failures.contains_key(&row));
+        for column in evaluated.columns.iter_mut().filter(|_| !failures.is_empty()) {
+            column.present = are_read().enumerate().map(|(row, is_read)| is_read && column.present.get(row)).collect();
+        }
+        Ok(FeatureColumns {
+            group: Arc::clone(&plan.group),
+            statuses: are_read()
+                .map(|is_read| if is_read { EntityStatus::Found } else { EntityStatus::Failed })
+                .collect(),
+            event_times: are_read().map(|is_read| is_read.then_some(cut_off)).collect(),
+            columns: evaluated.columns,
+            outputs: Arc::clone(&plan.outputs),
+            failures: failures.into_iter().collect(),
+        })
+    }
+}
+
+fn move_to_tensor(number_type: TensorType, selections: &mut [FeatureColumns]) -> Result<Tensor, Error> {
+    let ordinals: Vec<Vec<_>> =
+        selections.iter().map(|read| read.columns.iter().map(|column| column.feature).collect()).collect();
+    let described = selections.iter().zip(&ordinals);
+    let described = described.map(|(read, features)| TensorSelection {
+        group: &read.group,
+        features,
+        outputs: &read.outputs,
+        entities: read.statuses.len(),
+    });
+    let mut tensor = TensorBuilder::new(number_type, &described.collect::<Vec<_>>())?;
+    for (index, read) in selections.iter_mut().enumerate() {
+        read.columns.drain(..).try_for_each(|column| tensor.push_column(index, &column))?;
+    }
+    tensor.finish()
+}

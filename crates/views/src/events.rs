@@ -1,0 +1,89 @@
+//! Turns rows of a source into the events of a view. The forwarder, the repair and training sets all do that here.
+
+use std::borrow::Cow;
+
+use granary_expressions::{Engine, Evaluated, Program, variables_of};
+use granary_row::RowView;
+use granary_row::columns::Column;
+use granary_types::composite_key::join_parts;
+use granary_types::computed::{Variable, WindowView};
+use granary_types::{Error, Feature, RecordIdentifier, Scalar};
+use granary_windows::Layout;
+
+/// Evaluates the keys and the arguments of a view for encoded rows.
+#[derive(Debug)]
+pub struct ViewProgram {
+    program: Box<dyn Program>,
+    inputs: Vec<Feature>,
+}
+
+impl ViewProgram {
+    /// # Errors
+    /// As [`Engine::compile`].
+    pub fn compile(engine: &dyn Engine, view: &WindowView) -> Result<Self, Error> {
+        let expressions: Vec<_> = view.expressions().cloned().collect();
+        let inputs = variables_of(&expressions).iter().map(Variable::as_feature).collect();
+        Ok(Self { program: engine.compile(&expressions)?, inputs })
+    }
+
+    /// # Errors
+    /// `Corrupt` for bytes that are no row of the source.
+    pub fn evaluate<'a>(&self, rows: impl ExactSizeIterator<Item = &'a [u8]>) -> Result<Evaluated, Error> {
+        let count = rows.len();
+        let mut columns: Vec<_> = self.inputs.iter().map(|feature| Column::new(feature, count)).collect();
+        for row in rows {
+            let row = RowView::open(row)?;
+            for column in &mut columns {
+                match row.value(column.feature) {
+                    Some(value) if column.push(value) => {}
+                    Some(_) => {
+                        return Err(
+                            granary_row::Error::Corrupt("a value does not have its feature's type".to_owned()).into()
+                        );
+                    }
+                    None => column.push_none(),
+                }
+            }
+        }
+        self.program.evaluate(columns, count)
+    }
+}
+
+/// The keys and the arguments of some rows.
+#[derive(Debug)]
+pub struct EventColumns<'a> {
+    layout: &'a Layout,
+    keys: Vec<Vec<Option<Scalar<'a>>>>,
+    arguments: Vec<Vec<Option<Scalar<'a>>>>,
+}
+
+impl<'a> EventColumns<'a> {
+    /// `evaluated` has the results of [`WindowView::expressions`].
+    pub fn new(view: &WindowView, layout: &'a Layout, evaluated: &'a Evaluated) -> Self {
+        let mut keys: Vec<Vec<_>> = evaluated.columns.iter().map(|column| column.scalars().collect()).collect();
+        Self { layout, arguments: keys.split_off(view.keys.len()), keys }
+    }
+
+    /// The record identifier of a row's entity. `None` if a key is null or empty, or if the identifier is too long.
+    #[inline]
+    pub fn entity(&self, row: usize) -> Option<Cow<'a, str>> {
+        let text = |key: &Vec<Option<Scalar<'a>>>| match key[row]? {
+            Scalar::String("") => None,
+            Scalar::String(text) => Some(Cow::Borrowed(text)),
+            number => Some(number.text().into()),
+        };
+        let entity = match &self.keys[..] {
+            [only] => text(only)?,
+            parts => join_parts(parts.iter().map(text).collect::<Option<Vec<_>>>()?).into(),
+        };
+        RecordIdentifier::check(entity.as_bytes()).is_ok().then_some(entity)
+    }
+
+    /// The [values](granary_windows::Event::values) of a row's event.
+    #[inline]
+    pub fn values<'b>(&self, row: usize, buffer: &'b mut Vec<u8>) -> &'b [u8] {
+        buffer.clear();
+        self.layout.encode_values(|argument| self.arguments[argument][row], buffer);
+        buffer
+    }
+}

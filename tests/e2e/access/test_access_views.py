@@ -1,0 +1,93 @@
+"""Feature views and expressions on each API, and that they are no way around a hidden feature or a closed group."""
+
+import json
+import re
+import time
+
+import pytest
+from botocore.exceptions import ClientError
+
+from secured import SALARY, Cluster, definition, person
+
+EVERYTHING = "permit (principal, action, resource);"
+VIEW = "CREATE FEATURE VIEW {} AS SELECT city, {} FROM users GROUP BY city;"
+DEFINITIONS = VIEW.format("cities", """sum(trips) OVER last ('1h') AS trips, max(salary) OVER last ('1h') AS top,
+    sum(trips) FILTER (WHERE salary > 100) OVER last ('1h') AS rich""") + """
+    CREATE FEATURE SERVICE travel (more Integral) AS SELECT cities.trips_1h + request.more AS trips;
+    CREATE FEATURE SERVICE pay (more Integral) AS SELECT cities.top_1h + request.more AS top"""
+TRIPS = "1234567"
+SPINE = "SELECT 'Lisbon' AS city, now() AS cut, 1 AS more"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("views"), ["dev"]) as cluster:
+        alice = cluster.add_key("alice")
+        cluster.start(cluster.authentication)
+        cluster.root, cluster.alice = (cluster.router.client(who) for who in (cluster.admin, alice))
+        cluster.root.call("CreateFeatureGroup", **definition("users"))
+        cluster.root.call("PutRecord", **person("users", trips=TRIPS, at=time.strftime("%FT%TZ", time.gmtime())))
+        cluster.root.granary("define", DEFINITIONS)
+        yield cluster
+
+
+def forbid(cluster, resource):
+    statement = f'@id("closed") forbid (principal, action, resource == {resource});'
+    cluster.root.call("PutPolicy", name="test", text=EVERYTHING + statement)
+
+
+def sagemaker(client, **options):
+    try:
+        read = client.aws("sagemaker-featurestore-runtime").get_record
+        return json.dumps(read(FeatureGroupName="cities", RecordIdentifierValueAsString="Lisbon", **options)["Record"])
+    except ClientError as error:
+        return str(error)
+
+
+def feature_reads(client, feature):
+    """The response or the error of each API."""
+    names = {"feature_group": "cities", "feature_names": [feature]}
+    feast = {"features": [f"cities:{feature}"], "entities": {"city": ["Lisbon"]}}
+    return [
+        sagemaker(client, FeatureNames=[feature]),
+        client.outcome("GetRecord", record_identifier="Lisbon", **names)[1],
+        client.outcome("BatchGetRecord", keys=[{"record_identifiers": ["Lisbon"], **names}])[1],
+        client.outcome("GetFeatures", keys=[{"record_identifiers": ["Lisbon"]}], selections=[names])[1],
+        client.http("POST", "/get-online-features", feast)[1],
+        client.granary("sql", f"SELECT {feature} FROM cities", code=None),
+        client.granary("training-set", "--spine", SPINE, "--cut-off=cut", f"--with=cities:{feature}", code=None),
+    ]
+
+
+def service_reads(client, service):
+    feast = {"feature_service": service, "entities": {"city": ["Lisbon"], "more": [1]}}
+    return [
+        client.http("POST", "/get-online-features", feast)[1],
+        client.granary("get-features", "--service", service, "city=Lisbon", "--input=more=1", code=None),
+        client.granary("training-set", "--spine", SPINE, "--cut-off=cut", "--service", service, code=None),
+    ]
+
+
+def assert_all_have(texts, wanted):
+    assert [text for text in texts if not re.search(wanted, text)] == []
+
+
+def test_a_hidden_feature_hides_what_is_computed_from_it(cluster):
+    alice = cluster.alice
+    forbid(cluster, 'Feature::"users/salary"')
+    assert_all_have(feature_reads(alice, "trips_1h"), TRIPS)
+    assert_all_have(service_reads(alice, "travel"), "1234568")
+    assert_all_have(feature_reads(cluster.root, "top_1h"), SALARY)
+    refusals = feature_reads(alice, "top_1h") + feature_reads(alice, "rich_1h") + service_reads(alice, "pay")
+    assert_all_have(refusals, "not authorized.*closed|No field named")
+    for whole in (sagemaker(alice), alice.granary("sql", "SELECT * FROM cities")):
+        assert TRIPS in whole and "top_1h" not in whole and "rich_1h" not in whole
+    assert alice.status("VerifyFeatureView", name="cities") == "PERMISSION_DENIED"
+    assert alice.status("Define", sql=VIEW.format("own", "last(salary) OVER last ('1h') AS x")) == "PERMISSION_DENIED"
+    assert alice.status("Define", sql=VIEW.format("own", "last(trips) OVER last ('1h') AS x")) == "OK"
+
+
+@pytest.mark.parametrize("resource", ['FeatureGroup::"users"', 'FeatureGroup::"cities"', 'Feature::"users/city"'])
+def test_a_closed_source_or_a_hidden_key_closes_the_view(cluster, resource):
+    forbid(cluster, resource)
+    assert_all_have(feature_reads(cluster.alice, "trips_1h") + service_reads(cluster.alice, "travel"), "not authorized")
