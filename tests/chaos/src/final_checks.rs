@@ -16,6 +16,7 @@ use granary_proto::v1::{SqlRequest, WaitForOfflineRequest};
 use granary_transport::{Credentials, GrpcChannel};
 
 use crate::cluster::{Cluster, NodeStatus};
+use crate::views::COUNTED_GROUP;
 use crate::workload::{self, GROUP, KEYS, Target};
 use crate::{TIMEOUT, eventually};
 
@@ -40,9 +41,12 @@ pub async fn end(cluster: &Cluster, target: &Target, recorder: &Recorder, client
         (Level::Eventual, READS_OF_ANY_REPLICA),
     ];
     read_all(target, recorder, clients, &levels).await?;
+    read_all(&Target { group: COUNTED_GROUP.to_owned(), ..target.clone() }, recorder, 0, &levels[..1]).await?;
     let query = Credentials::default().channel(&cluster.query(), |endpoint| endpoint)?;
-    read_offline(query, &target.group, recorder).await?;
-    record_offsets(&cluster.offline_dir(), recorder)
+    let counted = read_table(query.clone(), COUNTED_GROUP).await?;
+    read_offline(query, GROUP, recorder).await?;
+    counted.iter().try_for_each(|batch| record_rows(batch, COUNTED_GROUP, recorder))?;
+    [GROUP, COUNTED_GROUP].into_iter().try_for_each(|group| record_offsets(&cluster.offline_dir(), group, recorder))
 }
 
 /// Records the state hashes that a node reports, where they can be compared.
@@ -86,6 +90,12 @@ pub(crate) async fn read_all(
 
 /// Waits for the offline table, and records its rows. Records nothing if a call fails, so it can be repeated.
 pub(crate) async fn read_offline(channel: GrpcChannel, group: &str, recorder: &Recorder) -> anyhow::Result<()> {
+    let batches = read_table(channel, group).await?;
+    recorder.record(EventKind::Mark(Mark::OfflineComplete));
+    batches.iter().try_for_each(|batch| record_rows(batch, group, recorder))
+}
+
+async fn read_table(channel: GrpcChannel, group: &str) -> anyhow::Result<Vec<RecordBatch>> {
     let mut query = QueryClient::new(channel);
     let timeout_ms = u32::try_from(TIMEOUT.as_millis())?;
     let request = WaitForOfflineRequest { feature_group: group.to_owned(), timeout_ms };
@@ -100,8 +110,7 @@ pub(crate) async fn read_offline(channel: GrpcChannel, group: &str, recorder: &R
             batches.push(batch?);
         }
     }
-    recorder.record(EventKind::Mark(Mark::OfflineComplete));
-    batches.iter().try_for_each(|batch| record_rows(batch, group, recorder))
+    Ok(batches)
 }
 
 fn record_rows(batch: &RecordBatch, group: &str, recorder: &Recorder) -> anyhow::Result<()> {
@@ -127,9 +136,10 @@ fn record_rows(batch: &RecordBatch, group: &str, recorder: &Recorder) -> anyhow:
 
 /// Reads the offsets directly from the table's commits, which contain the last transaction of each stream, and not with
 /// the code under test.
-fn record_offsets(store: &Path, recorder: &Recorder) -> anyhow::Result<()> {
+fn record_offsets(store: &Path, group: &str, recorder: &Recorder) -> anyhow::Result<()> {
     let mut logs = BTreeSet::new();
     delta_logs(store, &mut logs)?;
+    logs.retain(|log| log.to_string_lossy().contains(&format!("/offline-store/{group}-")));
     ensure!(logs.len() == 1, "one table is expected under {}, found {}", store.display(), logs.len());
     let mut offsets: BTreeMap<String, u64> = BTreeMap::new();
     for log in logs {
@@ -150,7 +160,7 @@ fn record_offsets(store: &Path, recorder: &Recorder) -> anyhow::Result<()> {
         }
     }
     for (stream, sequence) in offsets {
-        recorder.record(EventKind::TableOffset(TableOffset { group: GROUP.to_owned(), stream, sequence }));
+        recorder.record(EventKind::TableOffset(TableOffset { group: group.to_owned(), stream, sequence }));
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ pub mod faults;
 pub mod final_checks;
 pub mod network;
 pub mod run;
+mod views;
 pub mod workload;
 
 use std::time::Duration;

@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use crate::cluster::status_of;
 use crate::faults::{Fault, FaultInjector};
 use crate::workload::{FEATURES, GROUP, Target, Workload, create_group};
-use crate::{Cluster, ClusterSettings, TIMEOUT, eventually, final_checks};
+use crate::{Cluster, ClusterSettings, TIMEOUT, eventually, final_checks, views};
 
 /// How often the nodes' state hashes are read during the run.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
@@ -61,12 +61,16 @@ pub struct Verdict {
 /// Runs once. The history is written even if this fails.
 ///
 /// # Errors
-/// When the cluster does not start, serve after a fault, or recover, or when the history cannot be written.
+/// When the cluster does not start, serve after a fault, or recover, when a feature view serves a wrong value, or when
+/// the history cannot be written.
 pub async fn run(settings: RunSettings) -> anyhow::Result<Verdict> {
     let mut cluster = Cluster::start(settings.cluster.clone()).await?;
     let recorder = record(&settings.history, settings.seed, cluster.network().name())?;
-    let ran = inject_faults_and_heal(&mut cluster, &recorder, &settings).await;
+    let mut ran = inject_faults_and_heal(&mut cluster, &recorder, &settings).await;
     let history = recorder.finish()?;
+    if ran.is_ok() {
+        ran = views::check_writers(&cluster, &history).await;
+    }
     if let Err(error) = ran {
         let kept = cluster.keep();
         return Err(error.context(format!("processes' data and logs: {}", kept.display())));
@@ -142,12 +146,14 @@ async fn inject_faults_and_heal(
     let watching = watch(cluster.node_addresses(), recorder.clone());
     let channel = Credentials::default().channel(&cluster.router(), |endpoint| endpoint)?;
     let target = Target { channel, group: GROUP.to_owned(), may_have_proxy: false };
+    let counters = views::Counters::start(cluster, &target, recorder).await?;
     let workload = Workload::start(&target, recorder, settings.seed, settings.clients, settings.pace);
     let attacked = inject_faults(cluster, recorder, &workload, settings).await;
     recorder.record(EventKind::Mark(Mark::Healed));
     workload.stop().await?;
     watching.abort();
     attacked?;
+    counters.stop().await?;
     final_checks::end(cluster, &target, recorder, settings.clients).await
 }
 

@@ -29,9 +29,9 @@ pub const GROUP: &str = "chaos";
 /// The number of records that many clients write.
 pub const KEYS: u64 = 24;
 /// 2024-01-01T00:00:00Z. Each write advances the event time by one second.
-const EVENT_TIME_BASE: i64 = 1_704_067_200;
+pub(crate) const EVENT_TIME_BASE: i64 = 1_704_067_200;
 /// Longer than the router's own timeout, so that its error arrives.
-const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A timeout that is often shorter than a write, so that its outcome is unknown although nothing is broken.
 const SHORT_TIMEOUT_MS: std::ops::Range<u64> = 1..60;
 /// The percentage of writes with a short timeout.
@@ -272,30 +272,43 @@ impl Client {
     }
 
     async fn write(&mut self, call: WriteCall) {
-        self.history.begin(Call::Write(call.clone()));
         let has_short_timeout = self.rng.random_ratio(SHORT_TIMEOUT_PERCENT, 100);
         let short_timeout = Duration::from_millis(self.rng.random_range(SHORT_TIMEOUT_MS));
         let timeout = if has_short_timeout { short_timeout } else { CALL_TIMEOUT };
-        let response = tokio::time::timeout(timeout, send(&mut self.store, &call)).await;
-        let outcome = match response {
-            Ok(Ok(response)) => {
+        match write(&self.target, &mut self.history, &call, timeout).await {
+            Ok(response) => {
                 self.shared.acknowledged(response.shard);
                 self.sessions.insert(response.shard, response.session.to_vec());
-                Outcome::Written(Ack {
-                    shard: Some(response.shard),
-                    log_index: Some(response.raft_index),
-                    stamp: None,
-                    became_online: Some(response.became_online),
-                })
             }
-            Ok(Err(status)) => outcome_of(&status, self.target.may_have_proxy),
-            Err(_) => Outcome::Unknown { error: "timeout".to_owned() },
-        };
-        if matches!(outcome, Outcome::Unknown { .. }) && self.rng.random_bool(0.5) {
-            self.retry = Some(call);
+            Err(Outcome::Unknown { .. }) if self.rng.random_bool(0.5) => self.retry = Some(call),
+            Err(_) => {}
         }
-        self.history.end(outcome, None);
     }
+}
+
+/// Makes and records a write.
+pub(crate) async fn write(
+    target: &Target,
+    history: &mut HistoryClient,
+    call: &WriteCall,
+    timeout: Duration,
+) -> Result<v1::WriteResponse, Outcome> {
+    history.begin(Call::Write(call.clone()));
+    let result =
+        match tokio::time::timeout(timeout, send(&mut FeatureStoreClient::new(target.channel.clone()), call)).await {
+            Ok(result) => result.map_err(|status| outcome_of(&status, target.may_have_proxy)),
+            Err(_) => Err(Outcome::Unknown { error: "timeout".to_owned() }),
+        };
+    let written = |response: &v1::WriteResponse| {
+        Outcome::Written(Ack {
+            shard: Some(response.shard),
+            log_index: Some(response.raft_index),
+            stamp: None,
+            became_online: Some(response.became_online),
+        })
+    };
+    history.end(result.as_ref().map_or_else(Outcome::clone, written), None);
+    result
 }
 
 async fn send(store: &mut FeatureStoreClient<GrpcChannel>, call: &WriteCall) -> Result<v1::WriteResponse, Status> {
