@@ -156,3 +156,29 @@ tests:
         exp_samples: []
       - {expr: *NodesNotSettled, eval_time: 122m, exp_samples: [{value: 1}]}
       - {expr: *NodesNotSettled, eval_time: 132m, exp_samples: []}
+
+  - name: a view that lags, is rebuilt, and whose repairs fail for half an hour
+    interval: 1m
+    input_series:
+      - series: granary_node_view_lag_seconds{job="granary", feature_group="cards"}
+        values: 0.1x5 60x25 0x20
+      - series: granary_node_view_unready_shards{job="granary", feature_group="cards"}
+        values: 0x5 2x25 0x20
+      - series: granary_jobs_view_repairs_total{job="granary", outcome="failed"}
+        values: 0x5 1+1x25 26x20
+    promql_expr_test:
+      - expr: &ViewLagging count(ALERTS{alertname="GranaryViewLagging", alertstate="firing"})
+        eval_time: 7m
+        exp_samples: []
+      - {expr: *ViewLagging, eval_time: 10m, exp_samples: [{value: 1}]}
+      - {expr: *ViewLagging, eval_time: 40m, exp_samples: []}
+      - expr: &ViewNotReady count(ALERTS{alertname="GranaryViewNotReady", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - {expr: *ViewNotReady, eval_time: 25m, exp_samples: [{value: 1}]}
+      - {expr: *ViewNotReady, eval_time: 40m, exp_samples: []}
+      - expr: &ViewRepairFailing count(ALERTS{alertname="GranaryViewRepairFailing", alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+      - {expr: *ViewRepairFailing, eval_time: 25m, exp_samples: [{value: 1}]}
+      - {expr: *ViewRepairFailing, eval_time: 45m, exp_samples: []}

@@ -281,6 +281,30 @@ groups:
           summary: "The nodes are not as the chart's values request."
           runbook_url: docs/operations/runbooks/GranaryNodesNotSettled.md
 
+  - name: granary-views
+    rules:
+      - alert: GranaryViewLagging
+        expr: max by (job, feature_group) (granary_node_view_lag_seconds{job="granary"}) > 10
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The view {{ $labels.feature_group }} lags by {{ $value | humanizeDuration }}."
+          runbook_url: docs/operations/runbooks/GranaryViewLagging.md
+      - alert: GranaryViewNotReady
+        expr: sum by (job, feature_group) (granary_node_view_unready_shards{job="granary"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} shards refuse reads of the view {{ $labels.feature_group }}."
+          runbook_url: docs/operations/runbooks/GranaryViewNotReady.md
+      - alert: GranaryViewRepairFailing
+        expr: sum by (job) (rate(granary_jobs_view_repairs_total{job="granary", outcome="failed"}[5m])) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Corrections do not reach a feature view."
+          runbook_url: docs/operations/runbooks/GranaryViewRepairFailing.md
+
   - name: granary-security
     rules:
       - alert: GranaryCertificateExpiring
