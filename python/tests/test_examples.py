@@ -22,7 +22,12 @@ def load(name: str) -> ModuleType:
 
 
 @pytest.mark.parametrize(
-    ("name", "output"), [("rank_candidates", "ranked 500 items"), ("batch_scoring", "stored 5000 scores")]
+    ("name", "output"),
+    [
+        ("rank_candidates", "ranked 500 items"),
+        ("batch_scoring", "stored 5000 scores"),
+        ("fraud", "20.00 is accepted\n150.00 is declined\n180.00 is declined"),
+    ],
 )
 def test_examples_run(name: str, output: str, capsys: pytest.CaptureFixture[str]) -> None:
     load(name).main()

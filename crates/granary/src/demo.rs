@@ -15,6 +15,7 @@ mod offline;
 mod read;
 mod retry;
 mod summary;
+mod window;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -67,6 +68,7 @@ pub(crate) async fn run(endpoint: &str, options: &Options, data: &Path, runtime:
     offline::counts(&demo, &before, &loaded, &mut summary).await.context("count rows with SQL")?;
     offline::mean_delays(&demo, &before, &mut summary).await.context("aggregate with SQL")?;
     join::weather_at_departure(&demo, &before, &mut summary).await.context("join weather to flights")?;
+    window::last_week(&demo, &mut summary).await.context("compute window features")?;
     summary.finish(started.elapsed());
     Ok(summary)
 }
