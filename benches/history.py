@@ -1,4 +1,4 @@
-"""A random history and a server for it, for `joins`, `tables` and `data-quality`."""
+"""A random history and a server for it, for `joins`, `windows`, `tables` and `data-quality`."""
 
 import pathlib
 import sys

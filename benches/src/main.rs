@@ -30,6 +30,7 @@ mod rest_responses;
 mod rows;
 mod systems;
 mod usage;
+mod windows;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -100,9 +101,30 @@ struct Arguments {
     /// Print a JSON document instead of tables.
     #[arg(long)]
     json: bool,
+    /// Measure feature views and expressions instead of the rows; needs Redis and PostgreSQL.
+    #[arg(long, conflicts_with_all = ["only", "beside", "large", "json", "list"])]
+    windows: bool,
     /// Print the names of the rows and exit.
     #[arg(long)]
     list: bool,
+}
+
+impl Arguments {
+    fn system_options(&self, directory: &Path) -> SystemOptions {
+        SystemOptions {
+            directory: directory.to_owned(),
+            keys: self.keys,
+            large: self.large.unwrap_or(0),
+            settings: self.settings.clone(),
+            connections: self.connections,
+            stop_gracefully: self.in_order,
+        }
+    }
+
+    fn temporary_directory(&self) -> anyhow::Result<tempfile::TempDir> {
+        let created = tempfile::Builder::new().prefix("granary-benches-").tempdir_in(std::path::absolute(&self.disk)?);
+        created.with_context(|| format!("create a directory in {}", self.disk.display()))
+    }
 }
 
 #[tokio::main]
@@ -146,6 +168,11 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     let program =
         arguments.granary.clone().map_or_else(granary::default_program, |path| Ok(std::path::absolute(path)?))?;
+    if arguments.windows {
+        let (directory, duration) = (arguments.temporary_directory()?, Duration::from_secs(arguments.seconds));
+        let options = arguments.system_options(directory.path());
+        return print(&windows::run(&options, &program, arguments.rounds, duration).await?);
+    }
     let run = Run::new(arguments, program, rows.len())?;
     // Clusters that are compared with each other run after the other systems have stopped.
     let (of_clusters, with_others): (Vec<_>, Vec<_>) = rows.into_iter().partition(|row| row.is_of_clusters());
@@ -186,12 +213,8 @@ impl<'a> Run<'a> {
         if rows.is_empty() {
             return Ok(Vec::new());
         }
-        let disk = &self.arguments.disk;
-        let directory = tempfile::Builder::new()
-            .prefix("granary-benches-")
-            .tempdir_in(std::path::absolute(disk)?)
-            .with_context(|| format!("create a directory in {}", disk.display()))?;
-        let systems = Systems::start(self.system_options(directory.path()), &self.program, &rows).await?;
+        let directory = self.arguments.temporary_directory()?;
+        let systems = Systems::start(self.arguments.system_options(directory.path()), &self.program, &rows).await?;
         let reference = self.start_reference(directory.path(), &rows).await?;
         let mut figures: Vec<_> = rows.into_iter().map(RowResults::new).collect();
         for round in 1..=self.arguments.rounds {
@@ -219,24 +242,13 @@ impl<'a> Run<'a> {
         Ok(figures)
     }
 
-    fn system_options(&self, directory: &Path) -> SystemOptions {
-        SystemOptions {
-            directory: directory.to_owned(),
-            keys: self.arguments.keys,
-            large: self.arguments.large.unwrap_or(0),
-            settings: self.arguments.settings.clone(),
-            connections: self.arguments.connections,
-            stop_gracefully: self.arguments.in_order,
-        }
-    }
-
     /// Starts the clusters of the other granary binary, if there is one.
     async fn start_reference(&self, directory: &Path, rows: &[&'static Row]) -> anyhow::Result<Option<Systems>> {
         let Some(program) = &self.arguments.beside else { return Ok(None) };
         let rows: Vec<_> = rows.iter().copied().filter(|row| row.is_of_granary()).collect();
         let directory = directory.join("beside");
         std::fs::create_dir(&directory)?;
-        let mut options = self.system_options(&directory);
+        let mut options = self.arguments.system_options(&directory);
         options.settings.extend_from_slice(&self.arguments.beside_settings);
         Ok(Some(Systems::start(options, &std::path::absolute(program)?, &rows).await?))
     }

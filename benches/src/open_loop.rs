@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use granary_loadgen::schedule::{Gaps, Phase};
 use granary_loadgen::{
     Class, ClassResult, Failure, LiveCounts, Operation, Plan, SystemClock, Target, Window, run_open_loop,
@@ -59,8 +59,18 @@ pub(crate) async fn measure(
     batch: u64,
     load: Load,
 ) -> anyhow::Result<Measurement> {
+    let classes = [("get", GETS_PER_SECOND), ("write", records / batch as f64)];
+    Ok(measure_classes(ScheduledCalls { client, puts, batch }, &classes, load).await?.remove(0))
+}
+
+/// Measures each class of operations, which has a name and a rate per second.
+pub(crate) async fn measure_classes(
+    target: impl Target,
+    classes: &[(&str, f64)],
+    load: Load,
+) -> anyhow::Result<Vec<Measurement>> {
     let (from, until) = (WARMUP, WARMUP + load.duration);
-    let class = |name: &str, per_second| Class {
+    let class = |&(name, per_second): &(&str, f64)| Class {
         name: name.to_owned(),
         bound: DEADLINE,
         deadline: DEADLINE,
@@ -68,7 +78,7 @@ pub(crate) async fn measure(
         share: 0.0,
     };
     let plan = Plan {
-        classes: vec![class("get", GETS_PER_SECOND), class("write", records / batch as f64)],
+        classes: classes.iter().map(class).collect(),
         windows: vec![Window { name: String::new(), from, until }],
         gaps: Gaps::Poisson,
         seed: 1,
@@ -76,18 +86,18 @@ pub(crate) async fn measure(
         backlog_max: load.in_flight,
     };
     let (clock, live) = (SystemClock::starting_at(tokio::time::Instant::now()), Arc::new(LiveCounts::default()));
-    let outcome = run_open_loop(clock, plan, Arc::new(ScheduledCalls { client, puts, batch }), Arc::clone(&live)).await;
+    let outcome = run_open_loop(clock, plan, Arc::new(target), Arc::clone(&live)).await;
     let causes =
         |it: &ClassResult| format!("{}: {} shed, {} timeouts, {:?}", it.class, it.shed, it.timeouts, it.errors);
     let causes = outcome.classes.iter().map(causes).collect::<Vec<_>>().join("; ");
     ensure!(live.failed() == 0, "{} of {} operations failed; after the warm-up: {causes}", live.failed(), live.ended());
-    let gets = outcome.classes.into_iter().next().context("a window has a result for each class")?;
-    Ok(Measurement {
-        per_second: gets.rate(),
+    let measurement = |it: ClassResult| Measurement {
+        per_second: it.rate(),
         calls: live.ended(),
-        latencies: gets.latency,
+        latencies: it.latency,
         longest_gap: Duration::ZERO,
-    })
+    };
+    Ok(outcome.classes.into_iter().map(measurement).collect())
 }
 
 /// Counts the files below `directory` that were written since then and have "snapshot" in their path.

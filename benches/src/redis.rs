@@ -89,7 +89,12 @@ impl Redis {
     }
 }
 
-async fn server(options: &SystemOptions, name: &str, port: u16, primary: Option<u16>) -> anyhow::Result<Process> {
+pub(crate) async fn server(
+    options: &SystemOptions,
+    name: &str,
+    port: u16,
+    primary: Option<u16>,
+) -> anyhow::Result<Process> {
     let directory = options.directory.join(name);
     std::fs::create_dir(&directory)?;
     let mut command = Command::new(Redis::program().context("redis-server is not installed")?);
