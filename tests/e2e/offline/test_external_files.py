@@ -287,8 +287,10 @@ def test_files_that_pyarrow_cannot_read_are_refused_and_reported(server, name):
         pyarrow.parquet.write_table(pyarrow.table({"user_id": ["b"], **columns}), whole.with_suffix(".writing"))
         whole.with_suffix(".writing").rename(whole)
     status = lambda: server.granary("offline", "status", name)["tables"][0]
-    wait_until(lambda: status()["refused_files"] == 2, 30, "both are refused")
-    reasons = {file["path"]: file["reason"] for file in status()["refused"]}
+    refused = lambda: {file["path"]: file["reason"] for file in status()["refused"]}
+    wait_until(lambda: set(refused()) == {"finer.parquet", "instants.parquet"}, 30, "both are refused")
+    reasons = refused()
+    assert status()["refused_files"] == 2
     assert "write_time 2024-01-01T08:00:00.123456789Z has digits below the microsecond" in reasons["finer.parquet"]
     assert '"2024-01-01T08:00:00.500000000Z"' in reasons["instants.parquet"]
     assert delta(directory).to_pyarrow_table().num_rows == 1
