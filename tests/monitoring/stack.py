@@ -88,6 +88,7 @@ class Cluster(contextlib.ExitStack):
         for server in self.servers.values():
             server.tls = self.tls
             self.callback(server.kill)
+        self.seeds = ",".join(map(self.address, NODES))
         self.client_environment = os.environ | {
             "GRANARY_ACCESS_KEY_ID": "ADMIN",
             "GRANARY_SECRET_ACCESS_KEY": self.secret,
@@ -127,7 +128,7 @@ class Cluster(contextlib.ExitStack):
 
     def start(self, *names, settings=()):
         common = [
-            f"cluster.seeds={','.join(map(self.address, NODES))}",
+            f"cluster.seeds={self.seeds}",
             f"object_store.url=file://{self.directory}/offline",
             f"auth.access_keys=file:{self.directory}/keys",
         ]

@@ -3,13 +3,21 @@
 import re
 import time
 
+import pytest
 from jobs import group_of_history, report_of, start_job
 from stack import CHART, eventually
 
 NEWEST = 'granary_compactor_newest_event_timestamp_seconds{feature_group="clicks"}'
 
 
-def test_every_panel_has_data(cluster, prometheus):
+@pytest.fixture(scope="module")
+def view(cluster, producer):
+    """A view of the producer's group. A new cluster refuses definitions until its version has risen."""
+    sql = "CREATE FEATURE VIEW visits AS SELECT id, count(*) OVER last ('1h') AS n FROM users GROUP BY id"
+    eventually(lambda: cluster.command("define", "--no-wait", sql))
+
+
+def test_every_panel_has_data(cluster, view, prometheus):
     def all_have_data():
         cluster.command("sql", "SELECT 1", to="query")
         # faults.py checks these.
@@ -19,7 +27,7 @@ def test_every_panel_has_data(cluster, prometheus):
     eventually(all_have_data)
 
 
-def test_rules_are_evaluated_and_their_metrics_exist(prometheus):
+def test_rules_are_evaluated_and_their_metrics_exist(view, prometheus):
     used = set(re.findall(r"([\w:]+){", (CHART / "alerts/rules.yaml").read_text()))
     # The controller runs only in Kubernetes.
     used = {name for name in used if not name.startswith("granary_controller_")}
@@ -27,6 +35,8 @@ def test_rules_are_evaluated_and_their_metrics_exist(prometheus):
     def all_exist():
         assert used - set(prometheus.get("label/__name__/values")) <= {"granary_node_stopped_replicas_total"}
         assert {rule["health"] for group in prometheus.get("rules")["groups"] for rule in group["rules"]} == {"ok"}
+        assert prometheus.value('count(granary_jobs_view_repairs_total{outcome="failed"})') == 1
+        assert prometheus.value('sum(granary_node_view_unready_shards{feature_group="visits"})') == 0
         return True
 
     eventually(all_exist)

@@ -28,6 +28,10 @@ impl Metrics {
             Opts::new("granary_jobs_view_repairs_total", "Regular repairs of window views"),
             &["outcome"],
         )?;
+        // `rate()` would miss the first failure in a series that begins at 1.
+        for outcome in ["clean", "repaired", "rebuilt", "busy", "failed"] {
+            view_repairs.with_label_values(&[outcome]);
+        }
         registry.register(Box::new(view_repairs.clone()))?;
         Ok(Self { running, ended, takeovers, refused, view_repairs })
     }

@@ -105,6 +105,13 @@ ONLINE = [
     graph("Queued writes", "short", gauge("sum", "granary_router_queued_writes", "instance")),
     graph("Retries", "ops", rate("granary_router_retries_total", "reason")),
     graph("Delayed entries", "ops", rate("granary_node_throttled_entries_total", "reason")),
+    graph("Lag, slowest views", "s", f"topk(20, {gauge('max', 'granary_node_view_lag_seconds', 'feature_group')})"),
+    graph(
+        "Shards that are not ready, worst views",
+        "short",
+        f"topk(20, {gauge('sum', 'granary_node_view_unready_shards', 'feature_group')})",
+    ),
+    graph("Repairs of views", "ops", rate("granary_jobs_view_repairs_total", "outcome")),
 ]
 CONSENSUS = [
     LEADERLESS,
