@@ -158,17 +158,21 @@ impl Context {
         Ok(PurgeReceipt { nodes, completed_at_ms: self.runtime.now_millis(), ..receipt })
     }
 
+    /// Tries every view, so that only those that the error names keep the records.
     async fn rebuild_views(&self, job: &RunningJob) -> Result<(), Error> {
         self.query.sync_catalog().await?;
         let (live, _) = self.views_of(&job.groups);
+        let (mut failed, mut first_error) = (Vec::new(), None);
         for view in &live {
             job.step("rebuild the views");
-            self.catch_up(view, true).await.map_err(|error| {
-                let advice = "still has the records, so repair or delete the view, and purge again";
-                granary_types::Error::new(error.kind, format!("feature view {:?} {advice}: {error}", view.name))
-            })?;
+            if let Err(error) = self.catch_up(view, true).await {
+                failed.push(view.name.as_str());
+                first_error.get_or_insert(error);
+            }
         }
-        Ok(())
+        let Some(error) = first_error else { return Ok(()) };
+        let advice = "still have the records, so repair or delete these views, and purge again";
+        Err(ApiError::new(error.kind, format!("the feature views {failed:?} {advice}: {error}")).into())
     }
 
     /// With views, any shard may have had the records' events, so all shards get an erasure.

@@ -1,5 +1,6 @@
 """Saved training sets, pins, retention, and the maintenance that the compactor does by itself."""
 
+import contextlib
 import datetime as dt
 import json
 import os
@@ -9,7 +10,9 @@ import polars
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from deltalake.exceptions import DeltaError
 
+from file_search import PERSON, files_with
 from iceberg_tables import Books
 from servers import running, wait_for_scan, wait_until
 
@@ -362,3 +365,31 @@ def test_the_statistics_follow_a_restore_of_the_table(server, name, tmp_path):
     assert greatest() == 500
     delta().restore(before)
     assert greatest() == 9
+
+
+def try_restore(books, version):
+    """A restore fails if the compactor commits at the same time."""
+    with contextlib.suppress(DeltaError):
+        return books.delta().restore(version)
+
+
+def test_a_purge_removes_all_other_traces_and_then_names_the_views_that_it_cannot_rebuild(server, name, tmp_path):
+    on_nodes = lambda: [file for node in server.data_dir.glob("node-*") for file in files_with(node, PERSON)]
+    create_group(server, name)
+    load(server, name, tmp_path, 9)
+    views, select = ["first_view", "second_view"], "SELECT n, count(*) OVER last ('1h') AS events"
+    server.granary("define", ";".join(f'CREATE FEATURE VIEW {it} AS {select} FROM "{name}" GROUP BY n' for it in views))
+    # No repair reads a table that another program has restored, until a user accepts that.
+    books = Books(server, name)
+    before = books.delta().version()
+    books.delta().update({"n": "500"})
+    wait_until(lambda: try_restore(books, before), 60, "the restore")
+    server.granary("put", name, f"id={PERSON}", "at=2024-01-01T00:00:00Z", "n=1")
+    assert on_nodes()
+
+    failed = server.run("purge", name, "--record", PERSON)
+    assert failed.returncode != 0 and all(it in failed.stderr for it in [*views, "RESTORE"]), failed.stderr
+    assert on_nodes() == files_with(books.directory, PERSON) == []
+    for view in views:
+        server.granary("feature-view", "delete", view)
+    assert server.granary("purge", name, "--record", PERSON)["nodes"] == [1, 2, 3]
