@@ -173,6 +173,13 @@ impl Cluster {
         Authenticated::new(access, api.into_service().await.expect("the descriptors are read"))
     }
 
+    pub(crate) fn raise_cluster_version(&self, version: u32) {
+        let meta_replicas = (1..=3).map(|node| internal::ReplicaInfo { replica: node, node }).collect();
+        let raise = internal::RaiseClusterVersion { version, meta_replicas };
+        let change = Some(internal::membership_command::Change::RaiseClusterVersion(raise));
+        self.shared.apply(&Command::Membership(internal::MembershipCommand { change }));
+    }
+
     pub(crate) fn lead(&self, node: u64) {
         self.shared.leader.store(node, Ordering::SeqCst);
     }

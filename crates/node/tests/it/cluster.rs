@@ -4,6 +4,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
+use granary_catalog::CatalogView;
 use granary_consensus::MemoryDisk;
 use granary_node::replica::Replica;
 use granary_node::{EngineKind, Node, Settings, Simulated};
@@ -26,6 +27,7 @@ use prometheus::proto::Metric;
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 use tokio::runtime::Runtime as TokioRuntime;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
@@ -217,6 +219,10 @@ impl Cluster {
 
     pub(crate) fn replica(&self, n: usize) -> Arc<Replica> {
         self.running(n).node.replicas().get(SHARD).expect("has a replica")
+    }
+
+    pub(crate) fn catalog(&self, n: usize) -> watch::Receiver<Arc<CatalogView>> {
+        self.running(n).node.catalog()
     }
 
     pub(crate) fn runs(&self, n: usize) -> bool {

@@ -15,3 +15,4 @@ mod reads;
 mod retries;
 mod stall_detector;
 mod versions;
+mod views;

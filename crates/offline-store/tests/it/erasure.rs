@@ -14,7 +14,7 @@ use granary_test_object_store::{ALWAYS, Fault, FaultyStore, Request, is_commit};
 use granary_types::WriteStamp;
 use object_store::ObjectStore;
 
-use crate::external_files::import_files;
+use crate::external_files::{from_spark, import_files, put};
 use crate::optimize::{flush, six_files, warehouse_with};
 use crate::support::{append, at, group, memory_warehouse, sequences, simple, stream, warehouse};
 
@@ -153,4 +153,29 @@ async fn the_files_of_a_load_that_is_killed_after_an_erasure_are_deleted_by_the_
     assert_eq!(files().await.len(), kept.len() + 1);
     import_files(&mut table, &mut rejected).await;
     assert_eq!(files().await, kept);
+}
+
+/// Each new fingerprint rebuilds the views of the group.
+#[tokio::test]
+async fn loads_imports_and_erasures_change_the_fingerprint_but_flushes_and_the_retention_do_not() {
+    let warehouse = memory_warehouse().await;
+    let mut table = six_files(&warehouse).await;
+    let mut seen = BTreeSet::from([table.fingerprint().await.expect("a fingerprint")]);
+    let mut has_changed = async |table: &mut OfflineTable| {
+        *table = warehouse.table(&group()).await.expect("the table");
+        seen.insert(table.fingerprint().await.expect("a fingerprint"))
+    };
+    load_of_the_record(&table).await.commit(record()).await.expect("a commit");
+    assert!(has_changed(&mut table).await, "a load");
+    put(&table, "part-1.parquet", from_spark(&["imported"])).await;
+    import_files(&mut table, &mut RejectedFiles::default()).await;
+    assert!(has_changed(&mut table).await, "an import");
+    erase(&mut table, WriteStamp(u64::MAX)).await;
+    assert!(has_changed(&mut table).await, "an erasure");
+
+    flush(&mut table, 6).await;
+    assert!(!has_changed(&mut table).await, "a flush");
+    table.set_retention(Duration::from_hours(24)).await.expect("a retention");
+    assert!(table.apply_retention().await.expect("is applied") > 0, "the rows are from 2024");
+    assert!(!has_changed(&mut table).await, "the retention");
 }
