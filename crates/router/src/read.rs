@@ -9,7 +9,7 @@ pub(crate) mod list;
 pub(crate) mod record;
 pub(crate) mod session;
 pub(crate) mod tensor;
-pub(crate) mod views;
+mod views;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -470,30 +470,29 @@ impl BatchRead {
         }
     }
 
-    /// The result of each key, in the order in which they were added, with its entry and its index there.
-    /// The cells of views become rows with their values at `cut_off`.
-    pub(crate) fn results(self, cut_off: CutOff) -> impl Iterator<Item = (usize, usize, KeyResult)> {
-        let reader = |(index, entry): (usize, &Option<GroupProjection>)| {
-            let GroupProjection { group, projection } = entry.as_ref()?;
-            Some((index, ViewReader::of(group, projection.as_deref())?))
-        };
-        let views: BTreeMap<_, _> = self.entries.iter().enumerate().filter_map(reader).collect();
-        self.keys.into_iter().map(move |key| {
-            let result = match (key.error, key.found, views.get(&key.entry)) {
-                (Some(error), ..) => Err(error),
-                (None, Some(found), Some(view)) => view.row(key.record, &found, cut_off),
-                (None, Some(found), None) => Ok(found),
-                (None, None, _) => Ok(RowResult { status: Status::NotFound.into(), ..RowResult::default() }),
-            };
-            (key.entry, key.identifier, result)
+    /// The result of each key, in the order in which they were added, with its entry, its index there, and its record
+    /// identifier. The "row" of a view's entity is its cell.
+    pub(crate) fn results(self) -> impl Iterator<Item = (usize, usize, Bytes, KeyResult)> {
+        self.keys.into_iter().map(|key| {
+            let not_found = || RowResult { status: Status::NotFound.into(), ..RowResult::default() };
+            let result = key.error.map_or_else(|| Ok(key.found.unwrap_or_else(not_found)), Err);
+            (key.entry, key.identifier, key.record, result)
         })
     }
 
     /// Decodes the rows that were found and drops records that have expired.
-    fn into_response(self, now_nanos: u64) -> BatchGetResponse {
-        let entries = self.entries.clone();
+    fn into_response(mut self, now_nanos: u64) -> BatchGetResponse {
+        let entries = std::mem::take(&mut self.entries);
+        let reader = |(index, entry): (usize, &Option<GroupProjection>)| {
+            let GroupProjection { group, projection } = entry.as_ref()?;
+            Some((index, ViewReader::of_rows(group, projection.as_deref(), CutOff::now(now_nanos))?))
+        };
+        let mut views: BTreeMap<_, _> = entries.iter().enumerate().filter_map(reader).collect();
         let mut response = BatchGetResponse::default();
-        for (entry, identifier, result) in self.results(CutOff::now(now_nanos)) {
+        for (entry, identifier, record, mut result) in self.results() {
+            if let Some(view) = views.get_mut(&entry) {
+                result = result.and_then(|cell| view.row(&record, &cell));
+            }
             let opened = result.and_then(|row| match (row.status(), &entries[entry]) {
                 (Status::Found, Some(GroupProjection { group, .. })) => OnlineRecord::open(group, row, now_nanos),
                 _ => Ok(None),

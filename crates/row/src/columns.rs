@@ -4,7 +4,7 @@
 //! The positions of the values are looked up once for all consecutive rows with the same layout (`CopyPlan`).
 
 use granary_types::packed::Shape;
-use granary_types::{Error, ErrorKind, Feature, FeatureOrdinal, FeatureValue, Scalar, Schema};
+use granary_types::{Error, ErrorKind, Feature, FeatureOrdinal, FeatureValue, Scalar, Schema, Value};
 
 pub use crate::values::{Blobs, Texts, Values};
 use crate::view::{Layout, RowView, TypedIndex, ValueRef};
@@ -49,11 +49,15 @@ impl Column {
     ///
     /// # Panics
     /// If the value is not of the column's type.
+    #[inline]
     pub fn push_optional(&mut self, value: Option<&FeatureValue>) {
-        match value {
-            Some(value) => assert!(self.push(value.into()), "{value:?} is not of the column's type"),
-            None => self.push_none(),
+        let Some(value) = value else { return self.push_none() };
+        match (&mut self.values, &value.value) {
+            (Values::Doubles(numbers), Value::Fractional(number)) => numbers.push(*number),
+            (Values::Integers(numbers), Value::Integral(number)) => numbers.push(*number),
+            (values, _) => assert!(values.push(value.into()), "{value:?} is not of the column's type"),
         }
+        self.present.push(true);
     }
 
     /// The value of each entity, in a column that has no collections.
@@ -124,6 +128,7 @@ impl Validity {
     }
 
     /// Whether the entity has a value; `false` for an index out of range.
+    #[inline]
     pub fn get(&self, entity: usize) -> bool {
         match self.bits.get(entity / 8) {
             Some(byte) => byte & (1 << (entity % 8)) != 0,
@@ -141,19 +146,22 @@ impl Validity {
         self.bits
     }
 
+    #[inline]
     fn push(&mut self, present: bool) {
-        if !present && self.is_complete() {
+        if present && self.is_complete() { self.len += 1 } else { self.push_bit(present) }
+    }
+
+    fn push_bit(&mut self, present: bool) {
+        if self.is_complete() {
             self.bits = vec![u8::MAX; self.len / 8];
             self.bits.extend((!self.len.is_multiple_of(8)).then(|| (1 << (self.len % 8)) - 1));
         }
         self.absent += usize::from(!present);
-        if !self.is_complete() {
-            let (byte, bit) = (self.len / 8, self.len % 8);
-            if bit == 0 {
-                self.bits.push(0);
-            }
-            self.bits[byte] |= u8::from(present) << bit;
+        let (byte, bit) = (self.len / 8, self.len % 8);
+        if bit == 0 {
+            self.bits.push(0);
         }
+        self.bits[byte] |= u8::from(present) << bit;
         self.len += 1;
     }
 

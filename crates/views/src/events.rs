@@ -1,13 +1,11 @@
 //! Turns rows of a source into the events of a view. The forwarder, the repair and training sets all do that here.
 
-use std::borrow::Cow;
-
 use granary_expressions::{Engine, Evaluated, Program, variables_of};
 use granary_row::RowView;
 use granary_row::columns::Column;
 use granary_types::composite_key::join_parts;
 use granary_types::computed::{Variable, WindowView};
-use granary_types::{Error, Feature, RecordIdentifier, Scalar};
+use granary_types::{Error, Feature, NumberText, RecordIdentifier, Scalar};
 use granary_windows::Layout;
 
 /// Evaluates the keys and the arguments of a view for encoded rows.
@@ -64,26 +62,25 @@ impl<'a> EventColumns<'a> {
         Self { layout, arguments: keys.split_off(view.keys.len()), keys }
     }
 
-    /// The record identifier of a row's entity. `None` if a key is null or empty, or if the identifier is too long.
+    /// Appends the record identifier of a row's entity to `out`. Returns `false` and appends nothing if a key is null or
+    /// empty, or if the identifier is too long.
     #[inline]
-    pub fn entity(&self, row: usize) -> Option<Cow<'a, str>> {
-        let text = |key: &Vec<Option<Scalar<'a>>>| match key[row]? {
-            Scalar::String("") => None,
-            Scalar::String(text) => Some(Cow::Borrowed(text)),
-            number => Some(number.text().into()),
-        };
-        let entity = match &self.keys[..] {
-            [only] => text(only)?,
-            parts => join_parts(parts.iter().map(text).collect::<Option<Vec<_>>>()?).into(),
-        };
-        RecordIdentifier::check(entity.as_bytes()).is_ok().then_some(entity)
+    pub fn append_entity(&self, row: usize, out: &mut String) -> bool {
+        let key = |column: &Vec<Option<Scalar<'a>>>| column[row].filter(|key| !matches!(key, Scalar::String("")));
+        let mut append =
+            |entity: &str| RecordIdentifier::check(entity.as_bytes()).map(|()| out.push_str(entity)).is_ok();
+        match &self.keys[..] {
+            [only] => key(only).is_some_and(|key| append(key.text_in(&mut NumberText::default()))),
+            parts => {
+                let texts: Option<Vec<_>> = parts.iter().map(|part| key(part).map(Scalar::text)).collect();
+                texts.is_some_and(|texts| append(&join_parts(texts)))
+            }
+        }
     }
 
-    /// The [values](granary_windows::Event::values) of a row's event.
+    /// Appends the [values](granary_windows::Event::values) of a row's event to `out`.
     #[inline]
-    pub fn values<'b>(&self, row: usize, buffer: &'b mut Vec<u8>) -> &'b [u8] {
-        buffer.clear();
-        self.layout.encode_values(|argument| self.arguments[argument][row], buffer);
-        buffer
+    pub fn append_values(&self, row: usize, out: &mut Vec<u8>) {
+        self.layout.encode_values(|argument| self.arguments[argument][row], out);
     }
 }

@@ -11,7 +11,7 @@ use granary_proto::v1::{VerifyFeatureViewResponse, ViewDifference};
 use granary_row::ValueRef;
 use granary_types::computed::WindowView;
 use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, FeatureValue, ShardId};
-use granary_windows::{Cell, Layout, RangeAggregate, SECOND, record_hash};
+use granary_windows::{Cell, CellReader, Layout, RangeAggregate, RangeAggregates, SECOND, record_hash};
 
 use crate::client::ViewClient;
 use crate::source::{Offsets, Source, TableEvent, is_after};
@@ -122,16 +122,15 @@ impl<'a> Verifier<'a> {
         let response = self.client.call(shard, self.group.id, Call::Read(ReadCells { cells })).await?;
         let not_ready = || Error::new(ErrorKind::Unavailable, format!("the view is not ready in shard {shard}"));
         let state = response.state.filter(|state| state.is_ready).ok_or_else(not_ready)?;
-        let (cursors, all) =
-            (Arc::new(response.reply.unwrap_or_default().cursors), Vec::from_iter(0..self.view.aggregates.len()));
+        let (cursors, count) = (Arc::new(response.reply.unwrap_or_default().cursors), self.view.aggregates.len());
+        let (mut reader, mut values) = (CellReader::new(&self.layout, 0..count), vec![None; count]);
         let served = |it: &EntityCell| {
-            let (cell, mut values) = (Cell::decode(&self.layout, &it.cell)?, vec![text(None); all.len()]);
+            let cell = Cell::decode(&self.layout, &it.cell)?;
             let cut_off = cell.present_cut_off(self.now().min(newest.max(cell.newest().unwrap_or(newest)) + SECOND));
-            if let Err(error) =
-                cell.read(&all, cut_off, state.complete_from, |index, value| values[index] = text(Some(&value)))
-            {
-                values.fill(format!("error: {error}"));
-            }
+            let values = match reader.read(&cell, cut_off, state.complete_from, &mut values) {
+                Ok(()) => values.iter().map(|value| text(value.as_ref())).collect(),
+                Err(error) => vec![format!("error: {error}"); count],
+            };
             Ok((
                 String::from_utf8_lossy(&it.entity).into_owned(),
                 Served { cut_off, cursors: Arc::clone(&cursors), values },
@@ -143,22 +142,12 @@ impl<'a> Verifier<'a> {
     /// The aggregates of the entities, which are sorted, from the table.
     async fn compute(&self, served: &[(String, Served)]) -> Result<Vec<RangeAggregate>, Error> {
         let cut_offs: Vec<_> = served.iter().map(|(_, served)| served.cut_off).collect();
-        let mut all: Vec<_> =
-            (0..self.view.aggregates.len()).map(|it| RangeAggregate::new(&self.layout, it, served.len())).collect();
+        let mut all = RangeAggregates::new(&self.layout, &cut_offs);
         let mut add = |found: TableEvent<'_>| {
             if let Ok(index) = served.binary_search_by_key(&found.entity, |(entity, _)| entity)
                 && !is_after(found.position, &served[index].1.cursors)
             {
-                let mut data = Vec::new();
-                found.event.decode_values(&mut data)?;
-                RangeAggregate::add_to_all(
-                    &mut all,
-                    &cut_offs,
-                    &(index..index + 1),
-                    &(i64::MIN..i64::MAX),
-                    found.event.order,
-                    &data,
-                );
+                all.add(&(index..index + 1), &(i64::MIN..i64::MAX), &found.event)?;
             }
             Ok(())
         };
@@ -166,7 +155,7 @@ impl<'a> Verifier<'a> {
             self.source.wait_until_flushed().await?;
             self.source.open().await?.events(self.layout.longest_window().tail(*first), &mut add).await?;
         }
-        Ok(all)
+        Ok(all.finish())
     }
 
     fn keep_differences(

@@ -4,7 +4,6 @@
 //! replaces only the settled part, so writes need not pause for it. A cell remembers which times it has dropped, and
 //! refuses a cut-off for which it cannot give the exact values.
 
-use granary_types::FeatureValue;
 use granary_types::mutants::{Mutant, is_planted};
 
 use crate::codec::{Malformed, Reader, put_varint};
@@ -24,27 +23,16 @@ const FRESH: usize = 1;
 /// A decoded cell, which borrows from its bytes and from the events that are added.
 #[derive(Debug, Clone)]
 pub struct Cell<'a> {
-    layout: &'a Layout,
+    pub(crate) layout: &'a Layout,
     /// The generation in which the fresh part was forwarded.
     generation: u64,
     /// The generation in which the whole settled part was last replaced.
     rebuilt_in: u64,
     /// Sorted by time and record, each with its part.
-    events: Vec<(Event<'a>, usize)>,
+    pub(crate) events: Vec<(Event<'a>, usize)>,
     /// For each level, the settled and the fresh tiles.
-    levels: Vec<[Tiles<'a>; 2]>,
+    pub(crate) levels: Vec<[Tiles<'a>; 2]>,
     encoded_len: usize,
-}
-
-/// Why a cell has no values for a cut-off.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
-    /// Events of the window were dropped, or share a tile with events after the cut-off.
-    #[error("the online store has no exact values, because the entity has events after the cut-off")]
-    OutOfReach,
-    /// The cell is damaged.
-    #[error(transparent)]
-    Malformed(#[from] Malformed),
 }
 
 impl<'a> Cell<'a> {
@@ -53,9 +41,9 @@ impl<'a> Cell<'a> {
     /// # Errors
     /// If the bytes are no cell with this layout.
     pub fn decode(layout: &'a Layout, bytes: &'a [u8]) -> Result<Self, Malformed> {
-        let levels = vec![Default::default(); layout.levels.len()];
-        let mut cell =
-            Self { layout, generation: 0, rebuilt_in: 0, events: Vec::new(), levels, encoded_len: bytes.len() };
+        let (events, levels) = (Vec::new(), Vec::with_capacity(layout.levels.len()));
+        let mut cell = Self { layout, generation: 0, rebuilt_in: 0, events, levels, encoded_len: bytes.len() };
+        cell.levels.resize_with(layout.levels.len(), Default::default);
         let reader = &mut match bytes {
             [] => return Ok(cell),
             [FORMAT, rest @ ..] => Reader(rest),
@@ -68,7 +56,10 @@ impl<'a> Cell<'a> {
             cell.events.push((Event::decode(reader)?, usize::from(reader.byte()? != 0)));
         }
         for tiles in cell.levels.as_flattened_mut() {
-            *tiles = Tiles::decode(reader)?;
+            match reader.0.strip_prefix(&Tiles::ENCODED_EMPTY) {
+                Some(rest) => reader.0 = rest,
+                None => *tiles = Tiles::decode(reader)?,
+            }
         }
         if reader.0.is_empty() { Ok(cell) } else { Err(Malformed) }
     }
@@ -195,7 +186,7 @@ impl<'a> Cell<'a> {
         Ok(())
     }
 
-    fn count_before(&self, time: i64) -> usize {
+    pub(crate) fn count_before(&self, time: i64) -> usize {
         self.events.partition_point(|(event, _)| event.order.time < time)
     }
 
@@ -211,44 +202,6 @@ impl<'a> Cell<'a> {
             cut_off = (newest.div_euclid(1_000) + 1) * 1_000;
         }
         cut_off
-    }
-
-    /// Calls `found` with the index and the value of each of the `aggregates` that is not null at a cut-off. The view
-    /// has all events from `complete_from` on.
-    ///
-    /// # Errors
-    /// See [`ReadError`].
-    pub fn read(
-        &self,
-        aggregates: &[usize],
-        cut_off: i64,
-        complete_from: i64,
-        mut found: impl FnMut(usize, FeatureValue),
-    ) -> Result<(), ReadError> {
-        let (events, width) = (&self.events[..self.count_before(cut_off)], self.layout.value_count());
-        let mut data = Vec::with_capacity(events.len() * width);
-        events.iter().try_for_each(|(event, _)| event.decode_values(&mut data))?;
-        if data.len() != events.len() * width {
-            return Err(Malformed.into());
-        }
-        for &aggregate in aggregates {
-            let output = &self.layout.outputs[aggregate];
-            let (measure, tail, level) =
-                (output.measure, output.window.tail(cut_off), &self.layout.levels[output.level]);
-            let mut state = measure.empty();
-            for index in (self.count_before(tail)..events.len()).rev() {
-                measure.add(&mut state, events[index].0.order, data[index * width + measure.value]);
-            }
-            for tiles in &self.levels[output.level] {
-                if tail < complete_from || tiles.lacks_events(tail, cut_off) || tiles.split_by(level, cut_off).is_some()
-                {
-                    return Err(ReadError::OutOfReach);
-                }
-                tiles.aggregate(output, tail, cut_off, &mut state)?;
-            }
-            measure.finish(&state).into_iter().for_each(|value| found(aggregate, value));
-        }
-        Ok(())
     }
 }
 

@@ -56,17 +56,14 @@ impl<'a> Event<'a> {
         put_bytes(out, self.values);
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         Ok(Self { order: EventOrder::decode(reader)?, values: reader.bytes()? })
     }
 
     /// Appends the event's values to `data`.
-    ///
-    /// # Errors
-    /// If they are malformed.
     #[inline]
-    pub fn decode_values(&self, data: &mut Vec<Datum<'a>>) -> Result<(), Malformed> {
+    pub(crate) fn decode_values(&self, data: &mut Vec<Datum<'a>>) -> Result<(), Malformed> {
         let mut reader = Reader(self.values);
         while !reader.0.is_empty() {
             data.push(Datum::decode(&mut reader)?);
@@ -75,9 +72,34 @@ impl<'a> Event<'a> {
     }
 }
 
+/// Reads the values of an event by ascending index, without an allocation.
+pub(crate) struct ValueCursor<'a> {
+    rest: Reader<'a>,
+    /// The index of the first value in `rest`.
+    index: usize,
+}
+
+impl<'a> ValueCursor<'a> {
+    #[inline]
+    pub(crate) fn of(event: &Event<'a>) -> Self {
+        Self { rest: Reader(event.values), index: 0 }
+    }
+
+    /// The value with an index that is not lower than that of the previous call.
+    #[inline(always)]
+    pub(crate) fn seek(&mut self, index: usize) -> Result<Datum<'a>, Malformed> {
+        debug_assert!(self.index <= index);
+        while self.index < index {
+            Datum::decode(&mut self.rest)?;
+            self.index += 1;
+        }
+        Datum::decode(&mut Reader(self.rest.0))
+    }
+}
+
 /// A value without its type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Datum<'a> {
+pub(crate) enum Datum<'a> {
     /// No value.
     Null,
     /// A value that is only counted, or that is too long.
@@ -141,13 +163,13 @@ impl<'a> Datum<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode(reader: &mut Reader<'a>) -> Result<Self, Malformed> {
         match reader.byte()? {
-            0 => Ok(Self::Null),
-            1 => Ok(Self::Omitted),
             2 => reader.word().map(Self::Word),
             3 => reader.bytes().map(Self::Bytes),
+            // One arm for both, so that the match needs no jump table.
+            tag @ 0..2 => Ok(if tag == 0 { Self::Null } else { Self::Omitted }),
             _ => Err(Malformed),
         }
     }

@@ -18,16 +18,17 @@ pub(crate) enum Exact {
     Large { mantissa: Box<BigInt>, exponent: i32 },
 }
 
-impl Default for Exact {
-    fn default() -> Self {
-        Self::of_integer(0)
-    }
+/// An integer or a finite double as `mantissa * 2^exponent`, with a mantissa of at most 2^63.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Term {
+    mantissa: i128,
+    exponent: i32,
 }
 
-impl Exact {
+impl Term {
     #[inline]
     pub(crate) fn of_integer(number: i64) -> Self {
-        Self::Small { mantissa: number.into(), exponent: 0 }
+        Self { mantissa: number.into(), exponent: 0 }
     }
 
     /// `number` must be finite.
@@ -36,9 +37,44 @@ impl Exact {
         let (biased, fraction) = ((number.to_bits() >> 52 & 0x7ff) as i32, number.to_bits() & ((1 << 52) - 1));
         let magnitude = fraction | u64::from(biased > 0) << 52;
         let zeros = magnitude.trailing_zeros() % u64::BITS;
-        let mantissa = i128::from(magnitude >> zeros);
+        let mantissa = (magnitude >> zeros).cast_signed();
         let exponent = EXPONENT_MIN + (biased - 1).max(0) + zeros.cast_signed();
-        Self::Small { mantissa: if number < 0.0 { -mantissa } else { mantissa }, exponent }
+        Self { mantissa: if number < 0.0 { -mantissa } else { mantissa }.into(), exponent }
+    }
+
+    #[inline]
+    pub(crate) fn negated(self) -> Self {
+        Self { mantissa: -self.mantissa, ..self }
+    }
+
+    #[inline]
+    pub(crate) fn times(self, other: Self) -> Exact {
+        Exact::Small { mantissa: self.mantissa * other.mantissa, exponent: self.exponent + other.exponent }
+    }
+}
+
+impl From<Term> for Exact {
+    #[inline]
+    fn from(Term { mantissa, exponent }: Term) -> Self {
+        Self::Small { mantissa, exponent }
+    }
+}
+
+impl Default for Exact {
+    #[inline]
+    fn default() -> Self {
+        Self::of_integer(0)
+    }
+}
+
+impl Exact {
+    #[inline]
+    pub(crate) fn of_integer(number: i64) -> Self {
+        Term::of_integer(number).into()
+    }
+
+    fn of_double(number: f64) -> Self {
+        Term::of_double(number).into()
     }
 
     fn of_large(mantissa: BigInt, exponent: i32) -> Self {
@@ -55,7 +91,21 @@ impl Exact {
         }
     }
 
-    #[inline]
+    /// As [`Self::add`], but faster in the usual case that the sum already has bits as low as those of the term.
+    #[inline(always)]
+    pub(crate) fn add_term(&mut self, term: Term) {
+        if let Self::Small { mantissa, exponent } = self
+            && let shift @ 0..64 = term.exponent - *exponent
+            && let Some(sum) = mantissa.checked_add(term.mantissa << shift)
+            && *mantissa != 0
+            && !is_planted(Mutant::RoundsEachAddition)
+        {
+            *mantissa = sum;
+        } else {
+            self.add(&term.into());
+        }
+    }
+
     pub(crate) fn add(&mut self, other: &Self) {
         match (&*self, other) {
             _ if is_planted(Mutant::RoundsEachAddition) => {
@@ -82,6 +132,7 @@ impl Exact {
         Some(Self::Small { mantissa: aligned.checked_add(fine)?, exponent: own.min(exponent) })
     }
 
+    #[cold]
     fn add_large(&mut self, other: &Self) {
         let ((one, own), (other, exponent)) = (std::mem::take(self).into_large(), other.clone().into_large());
         let least = own.min(exponent);
@@ -130,6 +181,7 @@ impl Exact {
         round(mantissa.sign() == Sign::Minus, bits | u128::from(quotient * divisor != dividend), exponent - shift)
     }
 
+    #[inline]
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
             Self::Small { .. } => 0,
@@ -208,7 +260,7 @@ mod tests {
         #[test]
         fn a_value_that_is_subtracted_again_leaves_no_trace(a in finite(), b in finite(), c in finite()) {
             let mut sum = Exact::default();
-            [a, b, c, -b].into_iter().for_each(|term| sum.add(&Exact::of_double(term)));
+            [a, b, c, -b].into_iter().for_each(|term| sum.add_term(Term::of_double(term)));
             prop_assert_eq!(sum.to_double(), a + c);
         }
     }

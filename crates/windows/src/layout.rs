@@ -104,8 +104,12 @@ impl Layout {
         if rest.0.is_empty() && values.0.is_empty() { Ok(()) } else { Err(Malformed) }
     }
 
-    pub(crate) fn value_count(&self) -> usize {
-        self.values.len()
+    /// Some aggregates by window, the shortest window first. Those of a window are in the order of their values.
+    pub(crate) fn by_window(&self, aggregates: impl IntoIterator<Item = usize>) -> Vec<(Window, Vec<usize>)> {
+        let mut sorted = Vec::from_iter(aggregates);
+        sorted.sort_by_key(|it| (self.window(*it), self.outputs[*it].measure.value));
+        let of_windows = sorted.chunk_by(|one, other| self.window(*one) == self.window(*other));
+        of_windows.map(|of_window| (self.window(of_window[0]), of_window.to_vec())).collect()
     }
 
     /// The window of an aggregate.

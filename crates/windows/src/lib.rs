@@ -5,11 +5,12 @@
 //! ([`Window`]). No aggregate depends on the order in which events are added, so these two give the same bits:
 //!
 //! * a [`Cell`] holds the newest events of one entity, and partial aggregates (tiles) of its older events;
-//! * a [`RangeAggregate`] computes one feature for many cut-offs, from events that stream past it.
+//! * [`RangeAggregates`] compute the features for many cut-offs, from events that stream past them.
 //!
 //! All times are nanoseconds since the Unix epoch.
 
 mod cell;
+mod cell_reader;
 mod codec;
 mod distinct;
 mod event;
@@ -20,9 +21,10 @@ mod state;
 mod tiles;
 mod window;
 
-pub use cell::{Cell, ReadError};
+pub use cell::Cell;
+pub use cell_reader::{CellReader, ReadError};
 pub use codec::Malformed;
-pub use event::{Datum, Event, EventOrder, TEXT_BYTES_MAX, record_hash};
+pub use event::{Event, EventOrder, TEXT_BYTES_MAX, record_hash};
 pub use layout::{CELL_BYTES_MAX, Layout};
-pub use ranges::RangeAggregate;
-pub use window::{DAY, MINUTE, SECOND, Window, nanos_of};
+pub use ranges::{RangeAggregate, RangeAggregates};
+pub use window::{DAY, MINUTE, SECOND, Window, nanos_of, nanos_of_parts};

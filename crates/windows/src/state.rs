@@ -6,7 +6,7 @@ use granary_types::{FeatureType, FeatureValue, Packed, Scalar};
 use crate::codec::{Malformed, Reader, put_varint};
 use crate::distinct::{Distinct, REGISTERS};
 use crate::event::{Datum, EventOrder, TEXT_BYTES_MAX, double_of};
-use crate::exact::Exact;
+use crate::exact::{Exact, Term};
 
 /// A function with the value of an event that it aggregates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,11 +67,11 @@ impl Measure {
     }
 
     #[inline]
-    pub(crate) fn number(self, word: i64) -> Exact {
-        if self.kind == FeatureType::Integral { Exact::of_integer(word) } else { Exact::of_double(double_of(word)) }
+    pub(crate) fn term(self, word: i64) -> Term {
+        if self.kind == FeatureType::Integral { Term::of_integer(word) } else { Term::of_double(double_of(word)) }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn add(self, state: &mut State, order: EventOrder, datum: Datum<'_>) {
         match (state, datum) {
             (_, Datum::Null) => {}
@@ -79,13 +79,13 @@ impl Measure {
             (State::Last(kept), _) => self.keep(kept, order, datum),
             (State::Sum(count, sum), Datum::Word(word)) => {
                 *count += 1;
-                sum.add(&self.number(word));
+                sum.add_term(self.term(word));
             }
             (State::Moments(count, sums), Datum::Word(word)) => {
-                let number = self.number(word);
+                let term = self.term(word);
                 *count += 1;
-                sums[0].add(&number);
-                sums[1].add(&number.times(&number));
+                sums[0].add_term(term);
+                sums[1].add(&term.times(term));
             }
             (State::Extreme(extreme), Datum::Word(word)) => self.extend(extreme, word),
             (State::Distinct(set), Datum::Word(hash)) => set.add(hash),

@@ -58,6 +58,14 @@ impl Tile<'_> {
 }
 
 impl<'a> Tiles<'a> {
+    /// The bytes of tiles that have never had an event, which is so for most entities.
+    pub(crate) const ENCODED_EMPTY: [u8; 2] = [0, 0];
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tiles.is_empty()
+    }
+
     /// The tile for an event, which is created if the hop has none.
     fn tile_for(&mut self, level: &Level, time: i64) -> &mut Tile<'a> {
         let start = level.window.floor(time);
@@ -69,6 +77,7 @@ impl<'a> Tiles<'a> {
         &mut self.tiles[at]
     }
 
+    #[inline]
     fn count_before(&self, time: i64) -> usize {
         self.tiles.partition_point(|tile| tile.newest < time)
     }
@@ -130,12 +139,14 @@ impl<'a> Tiles<'a> {
     }
 
     /// Whether an event from `tail` to `cut_off` may have been dropped.
+    #[inline]
     pub(crate) fn lacks_events(&self, tail: i64, cut_off: i64) -> bool {
         self.aged_until >= Some(tail)
             || self.overflow.as_ref().is_some_and(|it| *it.start() < cut_off && *it.end() >= tail)
     }
 
     /// If `cut_off` would split a tile, the time of that tile's newest event.
+    #[inline]
     pub(crate) fn split_by(&self, level: &Level, cut_off: i64) -> Option<i64> {
         let newest = self.tiles.get(self.count_before(cut_off))?.newest;
         (level.window.floor(newest) < cut_off).then_some(newest)

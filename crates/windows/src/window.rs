@@ -51,8 +51,18 @@ impl Window {
     }
 }
 
-/// A time in nanoseconds. `None` outside of the years 1679 to 2260, where windows do not fit into 64 bits.
+/// The years 1679 to 2260. At other times, windows do not fit into 64 bits.
+const TIMES: std::ops::Range<i64> = -106_285 * DAY..106_286 * DAY;
+
+/// A time in nanoseconds. `None` outside of the years 1679 to 2260.
 #[inline]
 pub fn nanos_of(time: EventTime) -> Option<i64> {
-    i64::try_from(time.nanos()).ok().filter(|nanos| (-106_285 * DAY..106_286 * DAY).contains(nanos))
+    i64::try_from(time.nanos()).ok().filter(|nanos| TIMES.contains(nanos))
+}
+
+/// As [`nanos_of`], for microseconds since the Unix epoch and 0 to 999 further nanoseconds.
+#[inline]
+pub fn nanos_of_parts(micros: i64, nanos: i32) -> Option<i64> {
+    let time = micros.checked_mul(1_000)?.checked_add(nanos.into())?;
+    (TIMES.contains(&time) && (0..1_000).contains(&nanos)).then_some(time)
 }

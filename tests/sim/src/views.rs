@@ -22,7 +22,7 @@ use granary_router::{DeleteCommand, GetCommand, PutCommand, ValueRef};
 use granary_shard_client::ReplicaClient;
 use granary_types::{Error, ErrorKind, FeatureGroup};
 use granary_views::{Offsets, Repair, Source, SourceTable, TableEvent, ViewClient, is_after};
-use granary_windows::{Cell, Layout, RangeAggregate, SECOND};
+use granary_windows::{Cell, CellReader, Layout, RangeAggregates, SECOND};
 use parking_lot::Mutex;
 
 use self::table::{Files, Payments, Table};
@@ -258,10 +258,10 @@ impl Load {
         if let Some(state) = response.state.filter(|state| state.is_ready) {
             let (cell, mut values) =
                 (Cell::decode(&payments.layout, &response.cells[0].cell).expect("a cell"), vec![None; 6]);
-            let read = cell.read(&[0, 1, 2, 3, 4, 5], START * SECOND, state.complete_from, |index, value| {
-                values[index] = Some(number((&value).into()))
-            });
-            read.expect("the cut-off is after all events");
+            CellReader::new(&payments.layout, 0..6)
+                .read(&cell, START * SECOND, state.complete_from, &mut values)
+                .expect("the cut-off is after all events");
+            let values = values.iter().map(|value| value.as_ref().map(|value| number(value.into()))).collect();
             self.observations.lock().push((card, response.reply.unwrap_or_default().cursors, values));
         }
         Ok(())
@@ -311,18 +311,15 @@ impl Load {
     /// The aggregation of training sets, at cut-offs of which some are event times.
     async fn check_training(&self, table: &Table, layout: &Layout) -> Result<(), Error> {
         let cut_offs: Vec<_> = (START - 100..START).map(|seconds| seconds * SECOND).collect();
-        let (mut all, lookups): (Vec<_>, _) =
-            ((0..6).map(|it| RangeAggregate::new(layout, it, cut_offs.len())).collect(), 0..cut_offs.len());
+        let (mut all, lookups) = (RangeAggregates::new(layout, &cut_offs), 0..cut_offs.len());
         let mut add = |TableEvent { entity, event, .. }: TableEvent<'_>| {
-            let mut data = Vec::new();
-            event.decode_values(&mut data)?;
             if entity == OBSERVED[0] {
-                RangeAggregate::add_to_all(&mut all, &cut_offs, &lookups, &(i64::MIN..i64::MAX), event.order, &data);
+                all.add(&lookups, &(i64::MIN..i64::MAX), &event)?;
             }
             Ok(())
         };
         table.events(i64::MIN, &mut add).await?;
-        let columns: Vec<_> = all.iter().map(|aggregate| aggregate.values(lookups.clone())).collect();
+        let columns: Vec<_> = all.finish().iter().map(|aggregate| aggregate.values(lookups.clone())).collect();
         for (row, cut_off) in cut_offs.into_iter().enumerate() {
             let computed =
                 columns.iter().map(|column| column[row].as_ref().map(|value| number(value.into()))).collect();

@@ -194,14 +194,18 @@ impl Forwarder {
         by_target: &mut ByTarget,
     ) -> Result<(), Error> {
         let evaluated = program.evaluate(events.iter().map(|event| &event.row[..]))?;
-        let (columns, mut values, mut bytes) =
-            (EventColumns::new(&view.definition, &view.layout, &evaluated), Vec::new(), Vec::new());
+        let columns = EventColumns::new(&view.definition, &view.layout, &evaluated);
+        let (mut entity, mut values, mut bytes) = (String::new(), Vec::new(), Vec::new());
         for (row, &&SourceEvent { sequence, time, stamp, record_hash, .. }) in events.iter().enumerate() {
-            let Some(entity) = columns.entity(row) else { continue };
+            entity.clear();
+            values.clear();
+            if !columns.append_entity(row, &mut entity) {
+                continue;
+            }
+            columns.append_values(row, &mut values);
             let (slot, target) = client.locate(entity.as_bytes())?;
             entity.as_bytes().clone_into(&mut bytes);
-            Event { order: EventOrder { time, stamp, record: record_hash }, values: columns.values(row, &mut values) }
-                .encode(&mut bytes);
+            Event { order: EventOrder { time, stamp, record: record_hash }, values: &values }.encode(&mut bytes);
             let mut event = Bytes::copy_from_slice(&bytes);
             let entity = event.split_to(entity.len());
             by_target.entry(target).or_default().push(ForwardedEvent { sequence, view: id, slot, entity, event });

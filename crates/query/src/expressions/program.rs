@@ -5,11 +5,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt64Array};
 use arrow::compute::{CastOptions, cast, cast_with_options, take_record_batch};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use granary_expressions::{Evaluated, Program, variables_of};
 use granary_ingest::columns::{arrow_type, scalar_at, to_array};
 use granary_row::ValueRef;
-use granary_row::columns::Column;
+use granary_row::columns::{Column, Validity, Values};
 use granary_types::computed::{Expression, Variable};
 use granary_types::{ApiError, Feature, FeatureOrdinal, Packed};
 
@@ -67,8 +67,12 @@ impl SqlProgram {
             });
             let batch =
                 RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_, _>>()?, &options)?;
-            let mut column = Column::new(&step.result, rows);
-            evaluated.errors += step.append(&batch, &mut column);
+            let results = step.evaluate(&batch);
+            let column = results.as_ref().and_then(|results| step.copy_whole(results)).unwrap_or_else(|| {
+                let mut column = Column::new(&step.result, rows);
+                evaluated.errors += step.append(&batch, results, &mut column);
+                column
+            });
             evaluated.columns.push(column);
         }
         Ok(evaluated)
@@ -83,9 +87,25 @@ impl Program for SqlProgram {
 }
 
 impl Step {
-    /// Appends the results of some rows, and returns the number of errors.
-    fn append(&self, rows: &RecordBatch, column: &mut Column) -> u64 {
-        let (count, results) = (rows.num_rows(), catch_unwind(AssertUnwindSafe(|| self.evaluate(rows))).ok().flatten());
+    /// The fast way for the usual types. `None` for other types, and if a number is not finite.
+    fn copy_whole(&self, results: &dyn Array) -> Option<Column> {
+        let values = match results.data_type() {
+            DataType::Int64 => Values::Integers(or_default(results.as_primitive::<Int64Type>())),
+            DataType::Float64 => Values::Doubles(or_default(results.as_primitive::<Float64Type>())),
+            DataType::Boolean => Values::Booleans(or_default(results.as_boolean())),
+            DataType::Utf8 => Values::Texts(or_default(results.as_string::<i32>())),
+            _ => return None,
+        };
+        if matches!(&values, Values::Doubles(numbers) if !numbers.iter().all(|number| number.is_finite())) {
+            return None;
+        }
+        let present = results.nulls().map_or_else(|| Validity::all(results.len()), |nulls| nulls.iter().collect());
+        Some(Column { feature: self.result.ordinal, present, values })
+    }
+
+    /// Appends what [`Self::evaluate`] has returned for some rows, and returns the number of errors.
+    fn append(&self, rows: &RecordBatch, results: Option<ArrayRef>, column: &mut Column) -> u64 {
+        let count = rows.num_rows();
         if results.is_none() && count > 1 {
             // Copies, because some functions of lists also look at the elements outside of a slice.
             let half = |range: std::ops::Range<usize>| match rows.num_columns() {
@@ -93,7 +113,8 @@ impl Step {
                 _ => take_record_batch(rows, &range.map(|row| row as u64).collect::<UInt64Array>())
                     .expect("the rows exist"),
             };
-            return self.append(&half(0..count / 2), column) + self.append(&half(count / 2..count), column);
+            let halves = [0..count / 2, count / 2..count].into_iter().map(half);
+            return halves.map(|half| self.append(&half, self.evaluate(&half), column)).sum();
         }
         let mut errors = 0;
         for row in 0..count {
@@ -105,7 +126,12 @@ impl Step {
         errors
     }
 
+    /// `None` if any row fails.
     fn evaluate(&self, rows: &RecordBatch) -> Option<ArrayRef> {
+        catch_unwind(AssertUnwindSafe(|| self.evaluate_or_panic(rows))).ok().flatten()
+    }
+
+    fn evaluate_or_panic(&self, rows: &RecordBatch) -> Option<ArrayRef> {
         let results = self.planned.physical.evaluate(rows).ok()?.into_array(rows.num_rows()).ok()?;
         match results.data_type() {
             _ if results.len() != rows.num_rows() => None,
@@ -128,4 +154,8 @@ impl Step {
             elements.filter(|_| results.is_valid(row)).map(|elements| Packed::collection(self.result.kind, elements));
         packed.is_some_and(|packed| column.push(ValueRef::Packed(packed.view())))
     }
+}
+
+fn or_default<T: Default, All: FromIterator<T>>(values: impl IntoIterator<Item = Option<T>>) -> All {
+    values.into_iter().map(Option::unwrap_or_default).collect()
 }

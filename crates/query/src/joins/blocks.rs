@@ -26,8 +26,9 @@ use crate::sql::Session;
 const BLOCK_ROWS_MIN: usize = 1_024;
 /// Sorting a block's lookups cannot be cancelled, and takes about a second for this many rows.
 const BLOCK_ROWS_MAX: usize = 8 << 20;
-/// The estimated memory for a row's key, cut-off, lookup and candidates, without the features.
-const LOOKUP_BYTES: usize = 256;
+/// The estimated memory for a row's key, cut-off and lookup, and for its candidates in a stored group.
+const LOOKUP_BYTES: usize = 128;
+const CANDIDATE_BYTES: usize = 128;
 /// The estimated sizes of values that have no fixed size.
 const TEXT_BYTES: usize = 32;
 const LIST_BYTES: usize = 512;
@@ -51,12 +52,12 @@ impl<'a> BlockJoin<'a> {
         metrics: &ExecutionPlanMetricsSet,
     ) -> Result<Self, Error> {
         // While a group is joined, its features take up to twice their final size.
-        let widest = estimated_feature_bytes(&plan.histories)?.into_iter().max().unwrap_or(0);
-        // With as much again for the values that the windows keep.
-        let windows =
-            plan.histories.iter().filter_map(|it| it.view.as_ref()).map(|view| 2 * view.bytes_per_lookup()).max();
-        let block_rows =
-            plan.budget_bytes() / (LOOKUP_BYTES + estimated_row_bytes(spine) + 2 * widest + windows.unwrap_or(0));
+        let join_bytes = |(history, features): (&History, usize)| match &history.view {
+            Some(view) => view.estimated_bytes_per_lookup() + features,
+            None => CANDIDATE_BYTES + 2 * features,
+        };
+        let widest = plan.histories.iter().zip(estimated_feature_bytes(&plan.histories)?).map(join_bytes).max();
+        let block_rows = plan.budget_bytes() / (LOOKUP_BYTES + estimated_row_bytes(spine) + widest.unwrap_or(0));
         let memory = JoinMemory { reservation, budget_bytes: plan.budget_bytes(), peak_bytes: 0, may_spill: true };
         let [blocks, events] = ["blocks", "joined_events"].map(|name| MetricBuilder::new(metrics).counter(name, 0));
         Ok(Self { plan, block_rows, memory, blocks, events })

@@ -19,7 +19,7 @@ use super::key_index::KeyRange;
 use super::lookups::Lookups;
 use super::spine::{Spine, column_index};
 use super::view_join::{ViewJoin, narrowed};
-use super::view_scan::ViewScan;
+use super::view_scan::{Streams, ViewScan};
 use super::{HISTORY, JoinSpec, JoinedGroup, provenance};
 use crate::Error;
 use crate::expressions::Planner;
@@ -72,7 +72,13 @@ impl History {
         let features: Vec<_> =
             self.spec.features.iter().filter_map(|it| self.group.schema.by_name(&it.feature)).cloned().collect();
         let source = session.access().source_of(&self.group)?;
-        let scan = ViewScan::new(planner, session, (&source, Arc::clone(&self.table)), narrowed(view, &features))?;
+        let scan = ViewScan::new(
+            planner,
+            session,
+            (&source, Arc::clone(&self.table)),
+            narrowed(view, &features),
+            Streams::default(),
+        )?;
         self.view = Some(Arc::new(ViewJoin { group: Arc::clone(&self.group), scan, features }));
         Ok(())
     }

@@ -9,7 +9,7 @@ use granary_row::columns::Column;
 use granary_types::computed::{Aggregate, WindowView};
 use granary_types::{ApiError, EventTime, Feature, FeatureGroup, FeatureValue, Scalar};
 use granary_views::TableEvent;
-use granary_windows::{RangeAggregate, nanos_of};
+use granary_windows::{RangeAggregate, RangeAggregates, nanos_of};
 
 use super::JoinSpec;
 use super::group_join::{JoinedFeatures, check_updates};
@@ -45,14 +45,18 @@ pub(super) fn narrowed(view: &WindowView, features: &[Feature]) -> WindowView {
 }
 
 impl ViewJoin {
-    fn aggregates(&self) -> Range<usize> {
-        0..self.features.iter().filter(|feature| !self.group.is_key_or_event_time(feature.ordinal)).count()
+    fn has_aggregates(&self) -> bool {
+        self.features.iter().any(|feature| !self.group.is_key_or_event_time(feature.ordinal))
     }
 
     /// The least memory for a row of the spine.
-    pub(super) fn bytes_per_lookup(&self) -> usize {
-        size_of::<i64>()
-            + self.aggregates().map(|it| RangeAggregate::bytes_per_lookup(&self.scan.layout, it)).sum::<usize>()
+    fn bytes_per_lookup(&self) -> usize {
+        size_of::<i64>() + RangeAggregates::bytes_per_lookup(self.scan.layout())
+    }
+
+    /// The estimated memory for a row of the spine, with the values that the windows keep.
+    pub(super) fn estimated_bytes_per_lookup(&self) -> usize {
+        self.bytes_per_lookup() + RangeAggregates::estimated_heap_bytes(self.scan.layout())
     }
 
     /// Returns the features, the number of events that counted, and the number of errors of expressions. The scan takes
@@ -77,35 +81,31 @@ impl ViewJoin {
             (0..lookups.count()).map(|lookup| in_range(lookups.cut_off(lookup))).collect::<Result<Vec<_>, _>>()?;
         let fixed_bytes = lookups.memory_bytes() + lookups.count() * self.bytes_per_lookup();
         reserve(fixed_bytes)?;
-        let mut all: Vec<_> =
-            self.aggregates().map(|it| RangeAggregate::new(&self.scan.layout, it, lookups.count())).collect();
+        let mut all = RangeAggregates::new(self.scan.layout(), &cut_offs);
         let (mut events, mut errors) = (0, 0);
         if let Some(period) = self.period(spec, &cut_offs)? {
             let mut add = |TableEvent { entity, event, .. }: TableEvent<'_>, known: &Range<i64>| {
                 let Some(of_entity) = lookups.of_identifier(entity) else { return Ok(()) };
-                let mut data = Vec::with_capacity(all.len());
-                event.decode_values(&mut data).map_err(ApiError::from)?;
-                RangeAggregate::add_to_all(&mut all, &cut_offs, &of_entity, known, event.order, &data);
+                all.add(&of_entity, known, &event).map_err(ApiError::from)?;
                 events += 1;
                 if events % EVENTS_PER_RESERVATION == 0 {
-                    reserve(fixed_bytes + all.iter().map(RangeAggregate::heap_bytes).sum::<usize>())?;
+                    reserve(fixed_bytes + all.heap_bytes())?;
                 }
                 Ok(())
             };
             let wanted = if spec.only_written_by_cut_off { Wanted::EventsAsKnown } else { Wanted::Events };
             errors = self.scan.run(period, wanted, scan_bytes, &mut add).await?;
         }
-        Ok((self.finish(lookups, all).await?, events, errors))
+        Ok((self.finish(lookups, all.finish()).await?, events, errors))
     }
 
     /// The event times that some window has.
     fn period(&self, spec: &JoinSpec, cut_offs: &[i64]) -> Result<Option<Range<i64>>, ApiError> {
-        let (Some(&first), Some(&last), false) =
-            (cut_offs.iter().min(), cut_offs.iter().max(), self.aggregates().is_empty())
+        let (Some(&first), Some(&last), true) = (cut_offs.iter().min(), cut_offs.iter().max(), self.has_aggregates())
         else {
             return Ok(None);
         };
-        let tail = self.scan.layout.longest_window().tail(first);
+        let tail = self.scan.layout().longest_window().tail(first);
         if let Some((source, removed)) =
             spec.removed.as_ref().filter(|(_, removed)| removed.last_event_us >= tail.div_euclid(1_000))
         {

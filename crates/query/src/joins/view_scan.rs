@@ -4,38 +4,42 @@
 //! hashes of these two columns. If there are some, a second scan reads the stamps of their rows. The last scan
 //! evaluates the view's expressions. A period with too many rows is split, by time and then by hash.
 
+mod decoder;
 mod versions;
 
-use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
-use arrow::datatypes::{Int32Type, TimestampMicrosecondType};
+use arrow::array::RecordBatch;
 use datafusion::catalog::TableProvider;
 use datafusion::common::ScalarValue;
-use datafusion::execution::SendableRecordBatchStream;
+use datafusion::common::runtime::SpawnedTask;
+use datafusion::error::DataFusionError;
 use datafusion::prelude::{Expr, ident, lit};
-use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use granary_ingest::columns::scalar_at;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::STREAM;
 use granary_types::computed::WindowView;
-use granary_types::{ApiError, ErrorKind, FeatureGroup, NumberText, Scalar, ShardId};
-use granary_views::{EventColumns as ViewColumns, Offsets, TableEvent};
-use granary_windows::{EventOrder, Layout, nanos_of, record_hash};
+use granary_types::{ApiError, ErrorKind, FeatureGroup};
+use granary_views::{Offsets, TableEvent, is_after};
+use granary_windows::{EventOrder, Layout, record_hash};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use self::versions::{ALWAYS, Version, Versions, identity};
-use super::event::{EventColumns, Operation, Source, event_time};
-use super::provenance::{self, EVENT_NANOS, EVENT_TIME, REVERTED_STAMP, SEQUENCE};
+pub(super) use self::decoder::Streams;
+use self::decoder::{Decoder, EventBatch, RowKey, column, number_at};
+use self::versions::{ALWAYS, Identities, Version, Versions, identity};
+use super::event::{EventColumns, Operation, Source};
+use super::provenance::{self, EVENT_NANOS, EVENT_TIME, REVERTED_STAMP};
 use crate::error::Error;
 use crate::expressions::{Planner, SqlProgram};
 use crate::sql::Session;
 
-/// The memory for a row in the first scan, with room for its list to grow, and for a row in the second scan.
-const HASH_BYTES: usize = 16;
+/// The memory for a row in the second scan.
 const VERSION_BYTES: usize = 224;
+
+/// How many batches are decoded at a time, each in a task of its own. One visitor could not take more.
+const DECODERS: usize = 4;
 
 /// The most parts into which the rows of one microsecond are split.
 const SHARES_MAX: u64 = 1 << 16;
@@ -58,12 +62,7 @@ pub(super) enum Wanted<'a> {
 pub(super) struct ViewScan {
     session: Session,
     rows: Arc<dyn TableProvider>,
-    identifier: String,
-    view: WindowView,
-    pub(super) layout: Layout,
-    program: SqlProgram,
-    /// The shard of each change log. Without any, events have no positions.
-    pub(super) streams: HashMap<String, ShardId, ahash::RandomState>,
+    pub(super) decoder: Arc<Decoder>,
 }
 
 /// The rows of a period, in microseconds, whose identities leave the remainder `share` when they are divided by
@@ -105,18 +104,16 @@ impl ViewScan {
         session: &Session,
         (source, rows): (&FeatureGroup, Arc<dyn TableProvider>),
         view: WindowView,
+        streams: Streams,
     ) -> Result<Self, Error> {
         let program = SqlProgram::compile(planner, &view.expressions().cloned().collect::<Vec<_>>())?;
         let identifier = source.record_identifier_feature().name.clone();
-        Ok(Self {
-            session: session.clone(),
-            rows,
-            identifier,
-            layout: Layout::of(&view),
-            view,
-            program,
-            streams: HashMap::default(),
-        })
+        let decoder = Arc::new(Decoder { identifier, layout: Layout::of(&view), view, program, streams });
+        Ok(Self { session: session.clone(), rows, decoder })
+    }
+
+    pub(super) fn layout(&self) -> &Layout {
+        &self.decoder.layout
     }
 
     /// Visits the rows of a period, which is in nanoseconds and is widened to whole microseconds. The scan takes at
@@ -147,10 +144,12 @@ impl ViewScan {
                 if sample.is_empty() || (matches!(wanted, Wanted::RewrittenAfter(_)) && versions.standing.is_empty()) {
                     continue;
                 }
-                let features = self.program.variables.iter().map(|variable| variable.name.as_str());
-                let mut batches = self.scan(&part, features.chain(self.provenance(wanted)).collect()).await?;
+                let features = self.decoder.program.variables.iter().map(|variable| variable.name.as_str());
+                let names = features.chain(self.provenance(wanted)).collect();
+                let mut batches = self.scan(&part, names, Decoder::events).await?;
                 while let Some(batch) = batches.try_next().await? {
-                    errors += self.visit_batch(&batch, &part, wanted, &mut versions, visit)?;
+                    visit_batch(&batch, wanted, &mut versions, visit)?;
+                    errors += batch.errors;
                 }
             }
             Ok(errors)
@@ -158,49 +157,43 @@ impl ViewScan {
     }
 
     fn provenance<'a>(&self, wanted: Wanted<'_>) -> Vec<&'a str> {
-        let optional =
-            [(provenance::EFFECTIVE_STAMP, wanted == Wanted::EventsAsKnown), (STREAM, !self.streams.is_empty())];
+        let optional = [
+            (provenance::EFFECTIVE_STAMP, wanted == Wanted::EventsAsKnown),
+            (STREAM, !self.decoder.streams.is_empty()),
+        ];
         optional.into_iter().filter_map(|(name, is_read)| is_read.then_some(name)).chain(provenance::ALL).collect()
     }
 
-    async fn scan<'a>(&'a self, part: &Part, mut names: Vec<&'a str>) -> Result<SendableRecordBatchStream, Error> {
+    /// Reads some columns of a part. `decode` gets each batch with the keys of its rows that are in the part.
+    async fn scan<'a, T: Send + 'static>(
+        &'a self,
+        part: &Part,
+        mut names: Vec<&'a str>,
+        decode: fn(&Decoder, RecordBatch, Vec<RowKey>) -> Result<T, Error>,
+    ) -> Result<BoxStream<'static, Result<T, Error>>, Error> {
         let time = |micros| lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())));
         let is_in_part =
             ident(EVENT_TIME).gt_eq(time(part.micros.start)).and(ident(EVENT_TIME).lt(time(part.micros.end)));
-        names.extend([self.identifier.as_str(), EVENT_TIME, EVENT_NANOS]);
+        names.extend([self.decoder.identifier.as_str(), EVENT_TIME, EVENT_NANOS]);
         names.sort_unstable();
         names.dedup();
         // An imported row whose event time cannot be read must make the scan fail.
         let rows = self.session.read(Arc::clone(&self.rows))?.filter(is_in_part.or(ident(EVENT_TIME).is_null()))?;
-        Ok(rows.select(names.into_iter().map(ident).collect::<Vec<Expr>>())?.execute_stream().await?)
-    }
-
-    /// The index, the event time and the record's hash of each row of the part.
-    fn rows_of(&self, batch: &RecordBatch, part: &Part) -> Result<Vec<(usize, i64, u64)>, Error> {
-        let (micros, nanos) = (
-            column(batch, EVENT_TIME).as_primitive::<TimestampMicrosecondType>(),
-            column(batch, EVENT_NANOS).as_primitive::<Int32Type>(),
-        );
-        if micros.null_count() + nanos.null_count() > 0 {
-            return Err(super::Error::Damaged { reason: "an imported row has no valid event time".to_owned() }.into());
-        }
-        let (identifiers, mut text, mut rows) =
-            (column(batch, &self.identifier), NumberText::default(), Vec::with_capacity(micros.len()));
-        for row in 0..batch.num_rows() {
-            let (Some(time), Some(identifier)) =
-                (nanos_of(event_time(micros.value(row), nanos.value(row))?), scalar_at(identifiers, row))
-            else {
-                continue;
-            };
-            // The sum makes 0 of -0, which is the same record.
-            let identifier =
-                if let Scalar::Fractional(number) = identifier { Scalar::Fractional(number + 0.0) } else { identifier };
-            let record = record_hash(identifier.text_in(&mut text).as_bytes());
-            if identity(time, record) & (part.shares - 1) == part.share {
-                rows.push((row, time, record));
-            }
-        }
-        Ok(rows)
+        let batches = rows.select(names.into_iter().map(ident).collect::<Vec<Expr>>())?.execute_stream().await?;
+        let (decoder, &Part { share, shares, .. }) = (Arc::clone(&self.decoder), part);
+        let tasks = batches.map(move |batch| {
+            let decoder = Arc::clone(&decoder);
+            SpawnedTask::spawn(async move {
+                let batch = batch?;
+                let mut keys = decoder.keys(&batch)?;
+                keys.retain(|key| identity(key.time, key.record) & (shares - 1) == share);
+                decode(&decoder, batch, keys)
+            })
+        });
+        Ok(tasks
+            .buffered(DECODERS)
+            .map(|done| done.map_err(|it| DataFusionError::ExecutionJoin(Box::new(it)))?)
+            .boxed())
     }
 
     /// The first scan, which adds some event times to `sample`. `None` if the part is too large.
@@ -210,39 +203,34 @@ impl ViewScan {
         bytes_max: usize,
         sample: &mut Vec<i64>,
     ) -> Result<Option<Versions>, Error> {
-        let (mut batches, mut all) = (self.scan(part, Vec::new()).await?, Vec::new());
-        while let Some(batch) = batches.try_next().await? {
-            let rows = self.rows_of(&batch, part)?;
-            sample.extend(rows.iter().step_by(64).map(|(_, time, _)| time.div_euclid(1_000)));
-            all.extend(rows.into_iter().map(|(_, time, record)| identity(time, record)));
-            if all.len() * HASH_BYTES > bytes_max {
+        let (mut batches, mut all) = (self.scan(part, Vec::new(), |_, _, keys| Ok(keys)).await?, Identities::default());
+        while let Some(keys) = batches.try_next().await? {
+            sample.extend(keys.iter().step_by(64).map(|key| key.time.div_euclid(1_000)));
+            keys.iter().for_each(|key| all.push(identity(key.time, key.record)));
+            if all.memory_bytes() > bytes_max {
                 return Ok(None);
             }
         }
-        all.sort_unstable();
-        let repeats = || all.chunk_by(u64::eq).filter(|equal| equal.len() > 1);
-        let fits = repeats().map(<[u64]>::len).sum::<usize>() * VERSION_BYTES <= bytes_max;
-        Ok(fits.then(|| Versions { identities: repeats().map(|equal| equal[0]).collect(), ..Versions::default() }))
+        Ok(all.into_repeats(bytes_max / VERSION_BYTES))
     }
 
     /// The second scan.
     async fn read_versions(&self, part: &Part, wanted: Wanted<'_>, versions: &mut Versions) -> Result<(), Error> {
-        let (mut batches, mut found) =
-            (self.scan(part, [self.provenance(wanted), vec![REVERTED_STAMP]].concat()).await?, Vec::new());
+        let names = [self.provenance(wanted), vec![REVERTED_STAMP]].concat();
+        let (mut batches, mut found) = (self.scan(part, names, |_, batch, keys| Ok((batch, keys))).await?, Vec::new());
         let as_known = wanted == Wanted::EventsAsKnown;
-        while let Some(batch) = batches.try_next().await? {
+        while let Some((batch, mut keys)) = batches.try_next().await? {
             let (events, position, reverted) =
-                (EventColumns::of(&batch, as_known)?, self.positions(&batch), column(&batch, REVERTED_STAMP));
-            for (row, time, record) in
-                self.rows_of(&batch, part)?.into_iter().filter(|it| versions.identities.contains(&identity(it.1, it.2)))
-            {
+                (EventColumns::of(&batch, as_known)?, self.decoder.positions(&batch), column(&batch, REVERTED_STAMP));
+            keys.retain(|key| versions.identities.contains(&identity(key.time, key.record)));
+            for RowKey { row, time, record } in keys {
                 let (event, reverted) = (events.event(row)?, number_at(reverted, row));
                 if reverted.is_some() || (event.operation != Operation::Marker && event.source != Source::Restore) {
                     found.push(Version {
                         order: EventOrder { time, stamp: reverted.unwrap_or(event.version.stamp.0), record },
                         is_revert: reverted.is_some(),
                         known_from: if as_known { events.arrival(row, &event)?.0.cast_signed() } else { i64::MIN },
-                        is_new: matches!(wanted, Wanted::RewrittenAfter(offsets) if granary_views::is_after(position(row), offsets)),
+                        is_new: matches!(wanted, Wanted::RewrittenAfter(offsets) if is_after(position(row), offsets)),
                     });
                 }
             }
@@ -253,74 +241,26 @@ impl ViewScan {
         }
         Ok(())
     }
+}
 
-    /// Finds the place of a row in its change log.
-    pub(super) fn positions<'a>(&'a self, batch: &'a RecordBatch) -> impl Fn(usize) -> Option<(ShardId, u64)> + 'a {
-        let (streams, sequences) = (batch.column_by_name(STREAM), column(batch, SEQUENCE));
-        move |row| {
-            let Scalar::String(stream) = scalar_at(streams?, row)? else { return None };
-            Some((*self.streams.get(stream)?, number_at(sequences, row)?))
-        }
-    }
-
-    fn visit_batch(
-        &self,
-        batch: &RecordBatch,
-        part: &Part,
-        wanted: Wanted<'_>,
-        versions: &mut Versions,
-        visit: Visit<'_>,
-    ) -> Result<u64, Error> {
-        let inputs: Vec<_> =
-            self.program.variables.iter().map(|variable| Arc::clone(column(batch, &variable.name))).collect();
-        let evaluated = self.program.evaluate_arrays(&inputs, batch.num_rows())?;
-        let (computed, position, mut buffer) =
-            (ViewColumns::new(&self.view, &self.layout, &evaluated), self.positions(batch), Vec::new());
-        let events = EventColumns::of(batch, wanted == Wanted::EventsAsKnown)?;
-        for (row, time, record) in self.rows_of(batch, part)? {
-            let stored = events.event(row)?;
-            if stored.operation == Operation::Marker || stored.source == Source::Restore {
-                continue;
-            }
-            let (order, entity) = (EventOrder { time, stamp: stored.version.stamp.0, record }, computed.entity(row));
-            let event = granary_windows::Event { order, values: computed.values(row, &mut buffer) };
-            let found = entity.as_deref().filter(|_| stored.operation == Operation::Put).map(|entity| TableEvent {
-                entity,
-                event,
-                position: position(row),
-            });
-            let mut visit = |cut_offs: &Range<i64>| found.map_or(Ok(()), |found| visit(found, cut_offs));
-            match (
-                versions.identities.contains(&identity(time, record)).then(|| versions.standing.get_mut(&order)),
-                wanted,
-            ) {
-                (None, Wanted::Events) | (Some(Some(_)), Wanted::RewrittenAfter(_)) => visit(&ALWAYS)?,
-                (None, Wanted::EventsAsKnown) => visit(&(events.arrival(row, &stored)?.0.cast_signed()..i64::MAX))?,
-                (None, Wanted::RewrittenAfter(_)) | (Some(None), _) => {}
-                (Some(Some(standing)), _) => {
-                    let content =
-                        found.map_or(0, |it| xxh3_64_with_seed(it.event.values, record_hash(it.entity.as_bytes())));
-                    match standing.visited.replace(content) {
-                        None => standing.cut_offs.iter().try_for_each(visit)?,
-                        Some(other) if other == content => {}
-                        Some(_) => return Err(self.tie(batch, row, stored.version.event_time)),
-                    }
+fn visit_batch(batch: &EventBatch, wanted: Wanted<'_>, versions: &mut Versions, visit: Visit<'_>) -> Result<(), Error> {
+    for (row, found) in batch.rows() {
+        let mut visit = |cut_offs: &Range<i64>| found.map_or(Ok(()), |found| visit(found, cut_offs));
+        let is_repeated = versions.identities.contains(&identity(row.order.time, row.order.record));
+        match (is_repeated.then(|| versions.standing.get_mut(&row.order)), wanted) {
+            (None, Wanted::Events) | (Some(Some(_)), Wanted::RewrittenAfter(_)) => visit(&ALWAYS)?,
+            (None, Wanted::EventsAsKnown) => visit(&(row.known_from..i64::MAX))?,
+            (None, Wanted::RewrittenAfter(_)) | (Some(None), _) => {}
+            (Some(Some(standing)), _) => {
+                let content =
+                    found.map_or(0, |it| xxh3_64_with_seed(it.event.values, record_hash(it.entity.as_bytes())));
+                match standing.visited.replace(content) {
+                    None => standing.cut_offs.iter().try_for_each(visit)?,
+                    Some(other) if other == content => {}
+                    Some(_) => return Err(batch.tie(row)),
                 }
             }
         }
-        Ok(evaluated.errors)
     }
-
-    fn tie(&self, batch: &RecordBatch, row: usize, event_time: granary_types::EventTime) -> Error {
-        let identifier = scalar_at(column(batch, &self.identifier), row).map(Scalar::text).unwrap_or_default();
-        super::Error::Undecidable(granary_offline_store::Error::RowsTied { identifier, event_time }).into()
-    }
-}
-
-fn column<'a>(batch: &'a RecordBatch, name: &str) -> &'a ArrayRef {
-    batch.column_by_name(name).expect("the scan has selected the column")
-}
-
-fn number_at(numbers: &dyn Array, row: usize) -> Option<u64> {
-    if let Scalar::Integral(number) = scalar_at(numbers, row)? { Some(number.cast_unsigned()) } else { None }
+    Ok(())
 }

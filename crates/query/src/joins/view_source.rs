@@ -60,13 +60,13 @@ impl ViewTable {
                 state.fingerprint = table.fingerprint().await?;
                 state.removed_until = table.removed_history()?.map(|removed| nanos(removed.last_event_us) + 999);
             }
-            let mut scan = ViewScan::new(
+            let scan = ViewScan::new(
                 &environment.planner,
                 &session,
                 (&source, Arc::clone(&opened.provider)),
                 group.as_view()?.clone(),
+                shards.iter().map(|shard| (shard.stream.to_string(), shard.id)).collect(),
             )?;
-            scan.streams = shards.iter().map(|shard| (shard.stream.to_string(), shard.id)).collect();
             Ok(Self { session, opened, scan, state, seen, scan_bytes: environment.budget_bytes / 8 })
         })
     }
@@ -109,7 +109,7 @@ impl ViewTable {
         let mut batches = rows.execute_stream().await?;
         while let Some(batch) = batches.try_next().await? {
             let (times, position) =
-                (batch.column(0).as_primitive::<TimestampMicrosecondType>(), self.scan.positions(&batch));
+                (batch.column(0).as_primitive::<TimestampMicrosecondType>(), self.scan.decoder.positions(&batch));
             let new = times
                 .iter()
                 .enumerate()

@@ -1,6 +1,7 @@
 //! Reads features of many entities as columns, such as the input of a model.
 
 mod expressions;
+mod view_columns;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::read::computed::ServiceRead;
 use crate::read::record::expiry_of;
 use crate::read::tensor::{Tensor, TensorBuilder, TensorSelection, TensorType};
-use crate::read::views::CutOff;
+use crate::read::views::{CutOff, ViewReader};
 use crate::read::{BatchRead, GroupProjection, KeyResult, RequestedKey, resolve_features};
 use crate::{Consistency, Router, Session};
 
@@ -199,37 +200,56 @@ impl Router {
         let mut tensor = tensor.map(|number_type| new_tensor(number_type, keys, selected)).transpose()?;
         consistency.check_cluster(self)?;
         let mut batch = BatchRead::new(self, consistency);
-        let mut converted: Vec<((usize, &FeatureGroup), Vec<_>)> = Vec::new();
-        let mut builders = Vec::with_capacity(selected.len());
-        for (index, (selection, list)) in selected.iter().enumerate() {
-            let ResolvedSelection { projection, look_back_seconds, .. } = selection;
-            let missing = || Error::invalid("a selection refers to a list of keys that does not exist");
-            let (texts, group) = (keys.get(*list).ok_or_else(missing)?, &*projection.group);
-            let is_known =
-                |((of, other), _): &((usize, &FeatureGroup), _)| of == list && have_same_key_types(group, other);
-            let known = converted.iter().position(is_known).unwrap_or_else(|| {
-                converted.push(((*list, group), RequestedKey::all(texts, Some(group)).collect()));
-                converted.len() - 1
-            });
-            let list = &converted[known].1;
-            builders.push(FeatureColumnsBuilder::new(index, selection, tensor.is_none(), list.len()));
-            batch.add_entry(Some(projection.clone()));
-            batch.look_backs_seconds.push(*look_back_seconds);
-            batch.reserve(list.len());
-            for (entity, (key, text)) in list.iter().zip(texts).enumerate() {
-                if text.is_empty() { batch.add_null(index, entity) } else { batch.add(index, entity, key.clone()) }
-            }
-        }
+        add_keys(&mut batch, keys, selected)?;
         batch.run(self, timeout).await;
         let (now_nanos, session) = (self.context.runtime.now_nanos(), std::mem::take(&mut batch.session));
         let cut_off = at.unwrap_or(CutOff::now(now_nanos));
-        for (index, entity, result) in batch.results(cut_off) {
-            builders[index].add(entity, result, now_nanos, tensor.as_mut());
+        let (mut results, mut selections) = (batch.results(), Vec::with_capacity(selected.len()));
+        for (index, (selection, list)) in selected.iter().enumerate() {
+            let count = keys[*list].len();
+            let results = results.by_ref().take(count);
+            if let Some(reader) = ViewReader::of(&selection.projection.group, &selection.ordinals, cut_off) {
+                let mut read = view_columns::compute(selection, reader, count, results.map(|it| (it.2, it.3)));
+                if let Some(tensor) = &mut tensor {
+                    read.columns.drain(..).try_for_each(|column| tensor.push_column(index, &column))?;
+                }
+                selections.push(read);
+            } else {
+                let mut builder = FeatureColumnsBuilder::new(index, selection, tensor.is_none(), count);
+                results.for_each(|(_, entity, _, result)| builder.add(entity, result, now_nanos, tensor.as_mut()));
+                selections.push(builder.into_columns());
+            }
         }
         let tensor = tensor.map(TensorBuilder::finish).transpose()?;
-        let selections = builders.into_iter().map(FeatureColumnsBuilder::into_columns).collect();
         Ok((Features { selections, session, tensor }, cut_off))
     }
+}
+
+/// Adds the entities of one selection after the other.
+fn add_keys(
+    batch: &mut BatchRead,
+    keys: &[Vec<String>],
+    selected: &[(&ResolvedSelection, usize)],
+) -> Result<(), Error> {
+    let mut converted: Vec<((usize, &FeatureGroup), Vec<_>)> = Vec::new();
+    for (index, (selection, list)) in selected.iter().enumerate() {
+        let ResolvedSelection { projection, look_back_seconds, .. } = selection;
+        let missing = || Error::invalid("a selection refers to a list of keys that does not exist");
+        let (texts, group) = (keys.get(*list).ok_or_else(missing)?, &*projection.group);
+        let is_known = |((of, other), _): &((usize, &FeatureGroup), _)| of == list && have_same_key_types(group, other);
+        let known = converted.iter().position(is_known).unwrap_or_else(|| {
+            converted.push(((*list, group), RequestedKey::all(texts, Some(group)).collect()));
+            converted.len() - 1
+        });
+        let list = &converted[known].1;
+        batch.add_entry(Some(projection.clone()));
+        batch.look_backs_seconds.push(*look_back_seconds);
+        batch.reserve(list.len());
+        for (entity, (key, text)) in list.iter().zip(texts).enumerate() {
+            if text.is_empty() { batch.add_null(index, entity) } else { batch.add(index, entity, key.clone()) }
+        }
+    }
+    Ok(())
 }
 
 fn have_same_key_types(one: &FeatureGroup, other: &FeatureGroup) -> bool {
@@ -322,9 +342,9 @@ impl ResolvedSelection {
         for ignored in group.key_parts.iter().chain([&group.record_identifier, &group.event_time]) {
             seen[group.schema.index_of(*ignored)] = true;
         }
-        if seen.iter().all(|seen| *seen) && group.schema.dropped().is_empty() && group.view.is_none() {
+        if (seen.iter().all(|seen| *seen) && group.schema.dropped().is_empty()) || group.view.is_some() {
             // The nodes can send whole rows, which is cheaper than to project them. Other values have no column and are
-            // skipped.
+            // skipped. The cells of a view are always whole.
             projection.projection = None;
         }
         Ok(Self {

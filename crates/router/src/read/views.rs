@@ -1,27 +1,23 @@
-//! Computes the row of a view's entity from its cell. The router does that, so values age without any write, and nodes
+//! Computes the values of a view's entity from its cell. The router does that, so values age without any write, and nodes
 //! only copy bytes.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use granary_proto::internal::row_result::Status;
 use granary_proto::internal::{Projection, RowResult};
-use granary_types::computed::WindowView;
-use granary_types::{
-    Error, ErrorKind, EventTime, FeatureGroup, FeatureOrdinal, FeatureValue, RecordIdentifier, Scalar,
-};
-use granary_windows::{Cell, Layout, ReadError, nanos_of};
+use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, Scalar};
+use granary_windows::{Cell, CellReader, Layout, ReadError, nanos_of};
 
 /// The cut-off of a read, in nanoseconds since the Unix epoch. It is a whole microsecond, so a Timestamp can name it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct CutOff {
+pub(super) struct CutOff {
     pub(super) nanos: i64,
     /// Whether the caller has chosen it.
     is_fixed: bool,
 }
 
 impl CutOff {
-    pub(crate) fn now(now_nanos: u64) -> Self {
+    pub(super) fn now(now_nanos: u64) -> Self {
         Self { nanos: (now_nanos + 1).next_multiple_of(1_000).cast_signed(), is_fixed: false }
     }
 
@@ -36,67 +32,100 @@ impl CutOff {
     }
 }
 
-/// Reads some features of one view.
+/// Reads some features of one view, for one entity after the other.
 pub(super) struct ViewReader {
     group: Arc<FeatureGroup>,
-    view: Arc<WindowView>,
     layout: Layout,
-    /// The wanted features, ascending, and the indexes of the aggregates among them.
+    cells: CellReader,
+    cut_off: CutOff,
     features: Vec<FeatureOrdinal>,
-    aggregates: Vec<usize>,
+    /// The values of the last entity by their ordinals, and the ordinal of the first aggregate.
+    values: Vec<Option<FeatureValue>>,
+    first_aggregate: usize,
+    /// False if any text is a key, and the key is not wanted.
+    parses_keys: bool,
+    wants_time: bool,
 }
 
 impl ViewReader {
     /// `None` unless the group is a view.
-    pub(super) fn of(group: &Arc<FeatureGroup>, projection: Option<&Projection>) -> Option<Self> {
-        let view = Arc::clone(group.view.as_ref()?);
-        let all = group.schema.features().iter().map(|feature| feature.ordinal);
-        let features: Vec<_> = all
-            .filter(|it| projection.is_none_or(|wanted| wanted.ordinals.binary_search(&it.0.into()).is_ok()))
-            .collect();
-        let aggregates = features.iter().filter_map(|feature| view.aggregate_of(*feature)).collect();
-        Some(Self { group: Arc::clone(group), layout: Layout::of(&view), view, features, aggregates })
+    pub(super) fn of(group: &Arc<FeatureGroup>, features: &[FeatureOrdinal], cut_off: CutOff) -> Option<Self> {
+        let view = group.view.as_ref()?;
+        let layout = Layout::of(view);
+        let has_text_key = group.key_parts.is_empty() && group.record_identifier_feature().kind == FeatureType::String;
+        Some(Self {
+            cells: CellReader::new(&layout, features.iter().filter_map(|feature| view.aggregate_of(*feature))),
+            values: vec![None; group.schema.ordinal_count()],
+            first_aggregate: view.ordinal_of(0).0.into(),
+            parses_keys: !has_text_key || features.contains(&group.record_identifier),
+            wants_time: features.contains(&group.event_time),
+            group: Arc::clone(group),
+            features: features.to_vec(),
+            layout,
+            cut_off,
+        })
     }
 
-    /// The row of an entity, whose event time is the cut-off. An entity without a cell has no events, and a key of the
-    /// wrong type is not found.
-    pub(super) fn row(&self, entity: Bytes, found: &RowResult, cut_off: CutOff) -> Result<RowResult, Error> {
-        let Ok(mut values) = self.key_values(entity) else {
-            return Ok(RowResult { status: Status::NotFound.into(), ..RowResult::default() });
-        };
-        let cell = Cell::decode(&self.layout, &found.row)?;
-        let nanos = if cut_off.is_fixed { cut_off.nanos } else { cell.present_cut_off(cut_off.nanos) };
-        let time = EventTime::from_nanos(nanos.into())?;
-        values.reserve(self.aggregates.len() + 1);
-        values.push((self.group.event_time, Scalar::Timestamp(time.micros()).into()));
-        values.retain(|(feature, _)| self.features.binary_search(feature).is_ok());
-        let add = |aggregate, value| values.push((self.view.ordinal_of(aggregate), value));
-        cell.read(&self.aggregates, nanos, found.complete_from, add).map_err(|error| match error {
-            ReadError::Malformed(error) => error.into(),
-            ReadError::OutOfReach => Error::new(
+    /// A reader for [`Self::row`]. No projection means all features.
+    pub(super) fn of_rows(group: &Arc<FeatureGroup>, projection: Option<&Projection>, cut_off: CutOff) -> Option<Self> {
+        group.view.as_ref()?;
+        let is_wanted =
+            |it: &FeatureOrdinal| projection.is_none_or(|all| all.ordinals.binary_search(&it.0.into()).is_ok());
+        let features: Vec<_> = group.schema.features().iter().map(|it| it.ordinal).filter(is_wanted).collect();
+        Self::of(group, &features, cut_off)
+    }
+
+    /// Computes the [values](Self::value) of an entity, and returns their cut-off. An entity without a cell has no
+    /// events. `None` for a null key, and for a key of the wrong type.
+    pub(super) fn read(&mut self, entity: &[u8], found: &RowResult) -> Result<Option<EventTime>, Error> {
+        if entity.is_empty() || (self.parses_keys && self.set_keys(entity).is_err()) {
+            return Ok(None);
+        }
+        let (cell, CutOff { nanos, is_fixed }) = (Cell::decode(&self.layout, &found.row)?, self.cut_off);
+        let nanos = if is_fixed { nanos } else { cell.present_cut_off(nanos) };
+        let time = EventTime::from_micros(nanos / 1_000)?;
+        if self.wants_time {
+            self.values[usize::from(self.group.event_time.0)] = Some(Scalar::Timestamp(time.micros()).into());
+        }
+        match self.cells.read(&cell, nanos, found.complete_from, &mut self.values[self.first_aggregate..]) {
+            Ok(()) => Ok(Some(time)),
+            Err(ReadError::Malformed(error)) => Err(error.into()),
+            Err(error @ ReadError::OutOfReach) => Err(Error::new(
                 ErrorKind::Conflict,
                 format!("feature view {:?}: {error}, use a training set: cut_off={time}", self.group.name),
-            ),
-        })?;
-        values.sort_unstable_by_key(|(feature, _)| *feature);
-        let row = granary_row::encode_values(self.group.schema.version, None, &values);
+            )),
+        }
+    }
+
+    /// The value of one of the reader's features for the entity that was just read.
+    pub(super) fn value(&self, feature: FeatureOrdinal) -> Option<&FeatureValue> {
+        self.values[usize::from(feature.0)].as_ref()
+    }
+
+    /// The values of an entity as a row, whose event time is the cut-off.
+    pub(super) fn row(&mut self, entity: &[u8], found: &RowResult) -> Result<RowResult, Error> {
+        let Some(time) = self.read(entity, found)? else {
+            return Ok(RowResult { status: Status::NotFound.into(), ..RowResult::default() });
+        };
+        let values: Vec<_> =
+            self.features.iter().filter_map(|it| Some((*it, self.values[usize::from(it.0)].take()?))).collect();
         Ok(RowResult {
             status: Status::Found.into(),
-            row,
+            row: granary_row::encode_values(self.group.schema.version, None, &values),
             event_seconds: time.seconds(),
             event_nanos: time.subsec_nanos(),
             ..RowResult::default()
         })
     }
 
-    fn key_values(&self, entity: Bytes) -> Result<Vec<(FeatureOrdinal, FeatureValue)>, Error> {
-        let identifier = self.group.parse_identifier(RecordIdentifier::new(entity)?.text())?;
-        let mut values = self.group.key_part_values(&identifier)?;
-        values.push((
-            self.group.record_identifier,
-            FeatureValue::parse(self.group.record_identifier_feature(), identifier.text())?,
-        ));
-        Ok(values)
+    fn set_keys(&mut self, entity: &[u8]) -> Result<(), Error> {
+        let identifier = self.group.parse_identifier(String::from_utf8_lossy(entity).into_owned())?;
+        let whole = FeatureValue::parse(self.group.record_identifier_feature(), identifier.text())?;
+        let parts = self.group.key_part_values(&identifier)?;
+        for (feature, value) in parts.into_iter().chain([(self.group.record_identifier, whole)]) {
+            self.values[usize::from(feature.0)] = Some(value);
+        }
+        Ok(())
     }
 }
 

@@ -9,7 +9,6 @@ use granary_proto::internal::{OnlineRevert, Projection, RowResult};
 use granary_types::record::RawValue;
 use granary_types::{Error, EventTime, FeatureGroup, Targets, Ttl, Version, WriteId, WriteKind, WriteStamp};
 
-use crate::read::views::CutOff;
 use crate::read::{BatchRead, GroupProjection, RequestedKey};
 use crate::write::encoded_record::EncodedRecord;
 use crate::{Consistency, Router, WriteClass};
@@ -115,10 +114,7 @@ impl Router {
             batch.add(0, index, key);
         }
         batch.run(self, None).await;
-        batch
-            .results(CutOff::now(self.context.runtime.now_nanos()))
-            .map(|(_, _, read)| OnlineState::of(&read?))
-            .collect()
+        batch.results().map(|(.., read)| OnlineState::of(&read?)).collect()
     }
 
     /// Makes a write of a revert. Expectations do not apply to it.

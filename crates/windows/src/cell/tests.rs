@@ -1,11 +1,11 @@
 //! Cells and range aggregates against brute force, and the bytes of a cell.
 
 use granary_types::computed::{Aggregate, Expression, Function, WindowView};
-use granary_types::{FeatureGroupId, FeatureType, Scalar};
+use granary_types::{FeatureGroupId, FeatureType, FeatureValue, Scalar};
 use proptest::prelude::*;
 
 use super::*;
-use crate::{DAY, Datum, EventOrder, MINUTE, RangeAggregate, SECOND};
+use crate::{CellReader, DAY, EventOrder, MINUTE, RangeAggregates, ReadError, SECOND};
 
 const NOW: i64 = 20_000 * DAY + 77 * MINUTE + 123;
 /// The lengths and the hops.
@@ -56,8 +56,7 @@ fn cell_of(layout: &Layout, times: &[i64]) -> Vec<u8> {
 
 fn read(cell: &Cell<'_>, cut_off: i64) -> Result<Values, ReadError> {
     let mut values = vec![None; cell.layout.outputs.len()];
-    let all: Vec<_> = (0..values.len()).collect();
-    cell.read(&all, cut_off, i64::MIN, |index, value| values[index] = Some(value)).map(|()| values)
+    CellReader::new(cell.layout, 0..values.len()).read(cell, cut_off, i64::MIN, &mut values).map(|()| values)
 }
 
 fn brute_force(times: &[i64], cut_off: i64) -> Values {
@@ -96,18 +95,35 @@ proptest! {
     }
 
     #[test]
+    fn one_reader_of_some_aggregates_is_exact_for_many_cells_and_cut_offs(
+        cells in prop::collection::vec((prop::collection::vec(time(), 0..150), time()), 3),
+        wanted in prop::sample::subsequence(Vec::from_iter(0..12), 0..12).prop_shuffle(),
+    ) {
+        let (layout, mut values) = (layout(), vec![None; 12]);
+        let mut reader = CellReader::new(&layout, wanted.iter().copied());
+        for (times, cut_off) in cells {
+            let (bytes, cut_off) = (cell_of(&layout, &times), cut_off.max(NOW));
+            reader.read(&Cell::decode(&layout, &bytes)?, cut_off, i64::MIN, &mut values)?;
+            for (index, expected) in brute_force(&times, cut_off).into_iter().enumerate() {
+                prop_assert_eq!(&values[index], &expected.filter(|_| wanted.contains(&index)));
+            }
+        }
+    }
+
+    #[test]
     fn range_aggregates_are_exact_at_all_cut_offs(
         times in prop::collection::vec(time(), 0..200),
         mut cut_offs in prop::collection::vec(time(), 4..30),
     ) {
         let (layout, entity) = (layout(), 3..cut_offs.len());
         cut_offs.sort_unstable();
-        let mut all: Vec<_> = (0..layout.outputs.len()).map(|it| RangeAggregate::new(&layout, it, entity.end)).collect();
+        let mut all = RangeAggregates::new(&layout, &cut_offs);
         for (time, index) in times.iter().zip(0..) {
-            let data = [Datum::Omitted, Datum::Word(index)];
-            RangeAggregate::add_to_all(&mut all, &cut_offs, &entity, &(0..i64::MAX), order(*time, index), &data);
+            let mut values = Vec::new();
+            layout.encode_values(|_| Some(Scalar::Integral(index)), &mut values);
+            all.add(&entity, &(0..i64::MAX), &Event { order: order(*time, index), values: &values })?;
         }
-        let columns: Vec<_> = all.iter().map(|aggregate| aggregate.values(entity.clone())).collect();
+        let columns: Vec<_> = all.finish().iter().map(|aggregate| aggregate.values(entity.clone())).collect();
         for (row, cut_off) in cut_offs[entity].iter().enumerate() {
             let values: Values = columns.iter().map(|column| column[row].clone()).collect();
             prop_assert_eq!(values, brute_force(&times, *cut_off));
