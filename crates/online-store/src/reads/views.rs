@@ -153,7 +153,7 @@ impl ShardStore {
 }
 
 fn is_swept(view: &OpenView, key: &[u8], stored: &Bytes, ends_rebuild: bool) -> Result<bool, Error> {
-    let bytes = StoredCell::decode(key, stored)?.cell.live().cloned().unwrap_or_default();
-    let cell = view.cell(&bytes).map_err(|_| Error::corrupt("the cell of a view is malformed", key))?;
+    let stored = StoredCell::decode(key, stored)?;
+    let cell = view.cell(stored.windows()).map_err(|_| Error::corrupt("the cell of a view is malformed", key))?;
     Ok(view.is_idle(&cell, ends_rebuild) || (ends_rebuild && cell.has_unconfirmed_events()))
 }

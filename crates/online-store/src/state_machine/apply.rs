@@ -119,7 +119,8 @@ impl Apply<'_> {
         if owned != Some(write.epoch) {
             return Ok(outcome(Status::WrongShard, owned.map_or(0, |epoch| epoch.0), 0));
         }
-        if self.control.deleted_groups.contains(write.group.0) {
+        // A router from before views takes a view for a stored group.
+        if self.control.deleted_groups.contains(write.group.0) || self.control.views.open.contains_key(&write.group.0) {
             return Ok(outcome(Status::GroupDeleted, 0, 0));
         }
         let pressure = Pressure::of(self.control.change_log.bytes(), budget);

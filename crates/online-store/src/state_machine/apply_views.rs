@@ -10,8 +10,8 @@ use bytes::Bytes;
 use granary_proto::internal::view_command::Change;
 use granary_proto::internal::{Cut, ForwardedEvents, SweepCells, ViewCommand, ViewReply, ViewState};
 use granary_proto::v1;
+use granary_types::WriteStamp;
 use granary_types::mutants::{Mutant, is_planted};
-use granary_types::{EventTime, Version, WriteStamp};
 use granary_windows::Malformed;
 
 use super::control::Control;
@@ -141,14 +141,11 @@ impl ApplyViews<'_> {
         if old.changed_at() >= stamp && !is_planted(Mutant::CellIgnoresStamp) {
             return Ok(());
         }
-        let edited =
-            edited(view, old.cell.live().map_or(&[], |bytes| bytes), edit, stamp).map_err(|error| self.error(error))?;
+        let edited = edited(view, old.windows(), edit, stamp).map_err(|error| self.error(error))?;
         let hash = &mut self.control.rows.hash;
         stored.iter().for_each(|stored| hash.remove(cell::digest(stored)));
         if let Some(bytes) = edited {
-            let new = StoredCell::default()
-                .write(Version { event_time: EventTime::MIN, stamp }, Some(bytes.into()))
-                .encode(&key);
+            let new = StoredCell::of_windows(bytes.into(), stamp).encode(&key);
             hash.add(cell::digest(&new));
             self.rows.put(key, new);
         } else if stored.is_some() {

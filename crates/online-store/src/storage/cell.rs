@@ -157,6 +157,17 @@ pub(crate) struct StoredCell {
 }
 
 impl StoredCell {
+    /// The state of a view's entity, which has no event time.
+    pub(crate) fn of_windows(bytes: Bytes, stamp: WriteStamp) -> Self {
+        Self::default().write(Version { event_time: EventTime::MIN, stamp }, Some(bytes))
+    }
+
+    /// The inverse of [`Self::of_windows`]. Empty for a row that an older router has put before the view was opened.
+    pub(crate) fn windows(&self) -> &[u8] {
+        let latest = self.cell.latest.as_ref().filter(|latest| latest.version.event_time == EventTime::MIN);
+        latest.and_then(|latest| latest.value.as_deref()).unwrap_or_default()
+    }
+
     /// Merges a put or, without a row, a soft delete. The caller must have checked [`Cell::accepts`].
     pub(crate) fn write(self, version: Version, row: Option<Bytes>) -> Self {
         Self { cell: self.cell.merge(Cell::of(version, row)).drop_shadowed(), is_expired: false, origin: None, ..self }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use granary_proto::internal::row_result::Status;
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::view_command::Change;
-use granary_proto::internal::{AddEvents, ForwardedEvents, RecordKey, ViewCommand, Write};
+use granary_proto::internal::{AddEvents, ForwardedEvents, ListCells, RecordKey, SweepCells, ViewCommand, Write};
 use granary_proto::v1::{Expression, WindowAggregate, WindowView};
 
 use crate::commands::{apply, batch_within, encode, fresh, key, open_slots, put, snapshot};
@@ -62,4 +62,19 @@ fn a_full_outbox_gives_gaps_only_to_the_views_of_the_source_whose_events_it_drop
     apply(&store, 100, &command(0, Change::AddEvents(AddEvents { batches })));
     let status = |view| store.read(&RecordKey { is_view: true, feature_group: view, ..key("1") }, &[]).status();
     assert_eq!(views.map(|(view, _)| status(view)), [Status::ViewNotReady, Status::ViewNotReady, Status::NotFound]);
+}
+
+#[test]
+fn a_put_of_an_older_router_to_a_view_is_refused_or_swept() {
+    let (view, (_, store)) = (key("early").feature_group, fresh());
+    let put_of = |id, record| batch_within(0, 1, vec![put(id, record, 1)]);
+    for (entry, index) in [open_slots(), put_of(1, "early"), open_view(view, 99), put_of(2, "late")].iter().zip(1..) {
+        apply(&store, index, entry);
+    }
+    let statuses = || ["early", "late"].map(|record| store.read(&key(record), &[]).status());
+    assert_eq!(statuses(), [Status::Found, Status::NotFound]);
+    let sweep = SweepCells { cells: Vec::new(), ends_rebuild: true };
+    let listed = store.list_view_cells(view, ListCells { after: None, for_sweep: Some(sweep.clone()) });
+    apply(&store, 5, &command(view, Change::Sweep(SweepCells { cells: listed.expect("a list").cells, ..sweep })));
+    assert_eq!(statuses(), [Status::NotFound; 2]);
 }
