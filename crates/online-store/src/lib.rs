@@ -46,6 +46,7 @@ pub use state_digest::StateDigest;
 #[doc(hidden)]
 pub use state_machine::dedup::DedupWindow;
 pub use state_machine::deleted_groups::DeletedGroupsStatus;
+pub use state_machine::outbox::outbox_bytes_max;
 pub use state_machine::update::MergeResult;
 pub use state_machine::views::OpenView;
 pub use storage::checkpointer::Progress;

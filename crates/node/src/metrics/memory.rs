@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use granary_online_store::outbox_bytes_max;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::sync::Semaphore;
 
-use crate::memory::WRITE_ID_BYTES;
+use crate::memory::{WRITE_ID_BYTES, share};
 use crate::replica::Replica;
 use crate::{EngineKind, Settings};
 
@@ -33,9 +34,12 @@ impl MemoryParts {
     pub(crate) fn export(&self, settings: &Settings, replicas: &[Arc<Replica>], queued: &Semaphore) {
         let stores: Vec<_> = replicas.iter().map(|replica| replica.store().status()).collect();
         let change_logs = replicas.iter().map(|replica| replica.store().change_log().bytes).sum();
+        let outboxes = replicas.iter().map(|replica| replica.store().outbox().bytes).sum();
         let shard = &settings.shard;
+        let outbox_bytes_max = outbox_bytes_max(share(*shard, replicas.len()).change_log_budget_bytes);
         let parts = [
             ("change_logs", change_logs, shard.change_log_budget_bytes),
+            ("view_outboxes", outboxes, outbox_bytes_max * replicas.len() as u64),
             ("memtables", sum(&stores, |store| store.memtable_bytes), shard.memtable_bytes as u64),
             (
                 "recent_writes",

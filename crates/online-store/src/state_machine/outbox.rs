@@ -42,9 +42,7 @@ impl Outbox {
 
     /// Drops the oldest events while there are too many.
     pub(crate) fn limit(&mut self, change_log_budget: u64) {
-        let bytes_max =
-            if change_log_budget == 0 { BYTES_MAX } else { BYTES_MIN.max(change_log_budget / BUDGET_DIVISOR) };
-        while self.bytes > bytes_max
+        while self.bytes > outbox_bytes_max(change_log_budget)
             && let Some(event) = self.pop()
         {
             self.dropped.insert(event.feature_group, event.sequence);
@@ -89,6 +87,11 @@ impl Outbox {
     pub(crate) fn chunks(&self) -> impl ExactSizeIterator<Item = Vec<SourceEvent>> {
         self.chunks.iter().map(|chunk| chunk.iter().cloned().collect())
     }
+}
+
+/// The bound of a shard's outbox, for the budget of its change log in bytes.
+pub fn outbox_bytes_max(change_log_budget: u64) -> u64 {
+    if change_log_budget == 0 { BYTES_MAX } else { BYTES_MIN.max(change_log_budget / BUDGET_DIVISOR) }
 }
 
 /// The same on every platform, because it decides which events are dropped.
