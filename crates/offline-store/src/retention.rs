@@ -83,7 +83,12 @@ impl OfflineTable {
     /// # Errors
     /// Those of [`Self::removed_history`].
     pub fn ever_removed_history(&self) -> Result<Option<RemovedHistory>, Error> {
-        Ok(self.removed_history()?.into_iter().chain(self.history_in(RELOADED_PROPERTY)?).reduce(RemovedHistory::merge))
+        Ok(self.removed_history()?.into_iter().chain(self.reloaded_history()?).reduce(RemovedHistory::merge))
+    }
+
+    /// The rows that were removed and then loaded again.
+    pub(crate) fn reloaded_history(&self) -> Result<Option<RemovedHistory>, Error> {
+        self.history_in(RELOADED_PROPERTY)
     }
 
     fn history_in(&self, property: &str) -> Result<Option<RemovedHistory>, Error> {

@@ -91,15 +91,16 @@ impl OfflineTable {
         })
     }
 
-    /// A number that changes with each load, import, erasure, accepted loss and commit of another program, but not when
-    /// the retention removes rows.
+    /// A number that changes with each load, import, erasure, accepted loss, declared reload and commit of another
+    /// program, but not when the retention removes rows.
     ///
     /// # Errors
     /// [`Error::Table`].
     pub fn fingerprint(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move {
             let changed_at_us = self.transaction_version(ROWS_TRANSACTION).await?.unwrap_or(0);
-            Ok(changed_at_us.cast_unsigned() ^ self.loss_accepted_at_ms()?.unwrap_or(0))
+            let reloaded_us = self.reloaded_history()?.map_or(0, |reloaded| reloaded.last_write_us);
+            Ok(changed_at_us.wrapping_add(reloaded_us).cast_unsigned() ^ self.loss_accepted_at_ms()?.unwrap_or(0))
         })
     }
 

@@ -178,4 +178,6 @@ async fn loads_imports_and_erasures_change_the_fingerprint_but_flushes_and_the_r
     table.set_retention(Duration::from_hours(24)).await.expect("a retention");
     assert!(table.apply_retention().await.expect("is applied") > 0, "the rows are from 2024");
     assert!(!has_changed(&mut table).await, "the retention");
+    table.note_reload().await.expect("is noted");
+    assert!(has_changed(&mut table).await, "a declared reload");
 }
