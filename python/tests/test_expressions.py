@@ -92,6 +92,8 @@ def test_all_formats_have_the_order_of_the_statement(
     joined = store.sql(f"SELECT twice FROM point_in_time_join(({spine}), 't', feature_service('{name}'))")
     assert joined.dicts() == [{"twice": 8}]
 
+    with pytest.raises(granary.InvalidRequest, match="CREATE OR REPLACE"):
+        store.create_feature_service(name, [f"{users.name}:trips"])
     assert define(store, name, users, "u.rating * 3 AS twice").version == 2
     assert [store.features(it, KEYS, inputs=INPUTS).numpy()[0, 0] for it in (f"{name}@1", name)] == [8, 12]
     assert store.rebuild_training_set(name).arrow()["twice"].to_pylist() == [8, 0, None]

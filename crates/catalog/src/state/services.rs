@@ -112,6 +112,10 @@ impl CatalogState {
         if !request.selections.is_empty() {
             let selections = self.resolve_selections(&request.selections)?;
             if selections != service.newest().selections {
+                if service.newest().statement.is_some() {
+                    let advice = "is defined by a statement: change it with CREATE OR REPLACE FEATURE SERVICE";
+                    return Err(Error::invalid(format!("feature service {:?} {advice}", service.name)));
+                }
                 add_version(&mut service, selections, None, command.now_ms)?;
             }
         }
