@@ -393,3 +393,11 @@ def test_a_purge_removes_all_other_traces_and_then_names_the_views_that_it_canno
     for view in views:
         server.granary("feature-view", "delete", view)
     assert server.granary("purge", name, "--record", PERSON)["nodes"] == [1, 2, 3]
+
+
+def test_the_catalog_in_the_warehouse_has_the_statements_of_views(server, name):
+    create_group(server, name)
+    sql = f"""CREATE FEATURE VIEW copied AS SELECT n, count(*) OVER last ('1h') AS events FROM "{name}" GROUP BY n"""
+    server.granary("define", "--no-wait", sql)
+    catalog = lambda: server.granary("offline", "catalog", "--object-store", (server.data_dir / "offline").as_uri())
+    wait_until(lambda: sql in [group["sql"] for group in catalog()["feature_groups"]], 30, "the copy of the catalog")

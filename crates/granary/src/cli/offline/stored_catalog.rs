@@ -76,6 +76,7 @@ async fn describe(warehouse: &Warehouse, groups: Vec<&Arc<FeatureGroup>>) -> Vec
     for group in groups {
         let mut json = feature_group::to_json(&feature_group_to_wire(group));
         json["table_url"] = table_url(warehouse, group).into();
+        json["sql"] = group.view.as_ref().map(|view| view.sql.as_str()).into();
         // A damaged table must not hide the catalog.
         match imported_files(warehouse, group).await {
             Ok(files) => json["imported_files"] = files,
