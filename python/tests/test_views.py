@@ -204,6 +204,28 @@ def test_keys_can_be_composite_computed_and_filtered(store: granary.DevStore, ne
     store.delete_training_set(name)
 
 
+def test_for_gives_a_feature_for_each_value(store: granary.DevStore, new_name: NewName) -> None:
+    group, name = Payments(store, new_name).group, new_name("shops")
+    store.define(f"""CREATE FEATURE VIEW {name} AS SELECT card,
+                       sum(amount) FILTER (WHERE amount > 1) FOR shop IN (7, -1 AS own, 9) OVER last ('1h') AS total
+                     FROM {group.name} GROUP BY card""")
+    rows = [(7, 1.0), (7, 2.0), (7, 4.0), (-1, 8.0), (8, 16.0), (None, 32.0)]
+    group.put([dict(zip(TYPES, (str(it), now() - SECOND, "c", *it))) for it in rows], wait_for_views=True)
+    trained = store.training_set(pa.table({"card": ["c"], "t": [now()]}), [name], cut_off="t")
+    for table in (trained.drop_columns(["card", "t"]), store.features([name], {"card": ["c"]}).arrow()):
+        assert table.to_pylist() == [{"total_7_1h": 6, "total_own_1h": 8, "total_9_1h": 0}]
+
+
+def test_a_view_beside_a_stored_group_has_defaults_and_a_tensor(store: granary.DevStore, new_name: NewName) -> None:
+    payments = Payments(store, new_name)
+    mean, count, shop = f"{payments.define().name}:mean_24h", f"{payments.name}:n_10m", f"{payments.group.name}:shop"
+    payments.group.put(dict(zip(TYPES, ("p", now() - SECOND, "c", 7, 2.5))), wait_for_views=True)
+    defaults, expected = {mean: -1, count: -2}, [[2.5, 7, 1], [-1, 7, 0], [-1, 7, -2]]
+    service = store.create_feature_service(new_name("mixed"), [mean, shop, count], defaults=defaults)
+    served = store.features(service, {"card": ["c", "new", None], "id": ["p"] * 3})
+    assert served.numpy().tolist() == [list(row.values()) for row in served.arrow().to_pylist()] == expected
+
+
 def test_a_view_takes_no_writes_and_keeps_what_it_reads(store: granary.DevStore, new_name: NewName) -> None:
     payments = Payments(store, new_name)
     view, as_group = payments.define(), store.feature_group(payments.name)

@@ -2,6 +2,7 @@
 //! (`docs/internals/adr/0045-expressions.md`). They have the functions, the arithmetic and the workarounds of `granary
 //! sql`.
 
+mod growth;
 mod planner;
 mod program;
 

@@ -169,14 +169,16 @@ impl ViewBuilder<'_> {
         group_by.first().map_or(Ok(()), |surplus| Err(surplus.error("add this key to the list after SELECT")))
     }
 
-    /// `function(argument) [FILTER (WHERE condition)] OVER last (windows) AS name`.
+    /// `function(argument) [FILTER (WHERE condition)] [FOR category IN (values)] OVER last (windows) AS name`.
     fn add_aggregates(&mut self, item: Phrase<'_>) -> Result<(), Error> {
         let mut rest = item;
         let (function, argument) = self.call(&mut rest)?;
         let mut condition = rest.eat("FILTER").then(|| rest.parenthesized()).transpose()?;
         condition.as_mut().map_or(Ok(()), |condition| condition.expect("WHERE"))?;
         let argument = self.filtered(argument, condition)?;
-        let kind = function.result_type(&argument).map_err(|error| item.locate(error))?;
+        function.result_type(&argument).map_err(|error| item.locate(error))?;
+        let arguments =
+            if rest.eat("FOR") { self.by_category(&argument, &mut rest)? } else { vec![(String::new(), argument)] };
         if !rest.eat("OVER last") {
             return Err(rest.error(format!("expected OVER last and the windows, as in {EXAMPLE}")));
         }
@@ -184,6 +186,45 @@ impl ViewBuilder<'_> {
         if !rest.eat("AS") {
             return Err(rest.error("expected AS and a name; a feature service can compute further with the aggregate"));
         }
+        for (infix, argument) in arguments {
+            self.add_windows((rest, &(rest.only_name()? + &infix)), function, argument, windows)?;
+        }
+        Ok(())
+    }
+
+    /// Takes `category IN (value [AS name], ...)`. Returns for each value its part of the features' names, and the
+    /// argument in the events with that value.
+    fn by_category(&self, argument: &Expression, rest: &mut Phrase<'_>) -> Result<Vec<(String, Expression)>, Error> {
+        let (category, list) = rest.split_once("IN");
+        *rest =
+            list.ok_or_else(|| category.error("expected IN and a list, as in FOR status IN ('paid', 'declined')"))?;
+        let (category, values) = (self.expression(category)?, rest.parenthesized()?.split(","));
+        let of_value = |item: Phrase<'_>| {
+            let (value, alias) = item.split_once("AS");
+            let name = alias.map_or_else(|| Ok(value.sql().trim_matches('\'').to_owned()), Phrase::only_name)?;
+            if !self.expression(value)?.variables.is_empty() {
+                return Err(value.error("expected a constant, such as 'declined' or 404"));
+            }
+            if check_feature_name(&format!("n_{name}")).is_err() {
+                return Err(value.error("this value cannot be part of a feature's name: add AS and a name"));
+            }
+            let sql = format!("CASE WHEN ({}) = ({}) THEN {} END", category.sql, value.sql(), argument.sql);
+            let filtered = typed(self.planner, sql, [&category.variables[..], &argument.variables].concat());
+            Ok((format!("_{name}"), filtered.map_err(|error| value.locate(error))?))
+        };
+        // One more than fits, which is then refused.
+        values.into_iter().take(AGGREGATE_COUNT_MAX + 1).map(of_value).collect()
+    }
+
+    /// Adds a feature for each window. `place` is where the statement names them.
+    fn add_windows(
+        &mut self,
+        (place, name): (Phrase<'_>, &str),
+        function: Function,
+        argument: Expression,
+        windows: Phrase<'_>,
+    ) -> Result<(), Error> {
+        let kind = function.result_type(&argument)?;
         let known =
             self.view.arguments.iter().position(|known| *known == argument).unwrap_or(self.view.arguments.len());
         self.view.arguments.extend((known == self.view.arguments.len()).then_some(argument));
@@ -195,7 +236,7 @@ impl ViewBuilder<'_> {
             if self.view.aggregates.len() == AGGREGATE_COUNT_MAX {
                 return Err(window.error(format!("a view has at most {AGGREGATE_COUNT_MAX} features: split it")));
             }
-            self.add_feature(rest, format!("{}_{suffix}", rest.only_name()?), kind)?;
+            self.add_feature(place, format!("{name}_{suffix}"), kind)?;
             self.view.aggregates.push(Aggregate { function, argument: known, window_seconds });
         }
         Ok(())

@@ -4,8 +4,8 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::{CatalogProvider, MemoryCatalogProvider, MemorySchemaProvider, SchemaProvider};
+use datafusion::common::plan_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
-use datafusion::common::{ScalarValue, plan_err};
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::SessionState;
@@ -29,14 +29,6 @@ use crate::sql::rewrite::visitor::{Rewriter, rewrite_expression};
 use crate::sql::type_erased::TypeErased;
 use crate::sql::type_names::type_name;
 use crate::sql::{CATALOG, SCHEMA, expression_state, rewrite, workarounds};
-
-/// Functions whose result is as large as an argument says, with the indexes of such arguments. Routers and nodes have
-/// no memory limit for expressions, so these arguments must be small constants.
-const SIZE_ARGUMENTS: [(&[&str], &[usize]); 2] = [
-    (&["repeat", "lpad", "rpad", "array_repeat", "array_resize"], &[1]),
-    (&["range", "generate_series", "sequence"], &[0, 1]),
-];
-const SIZE_MAX: i64 = 1_000;
 
 const ONE_ROW: &str =
     "an expression sees one row at a time: aggregates, windows, unnest and subqueries are not allowed in it";
@@ -77,6 +69,7 @@ fn plan(state: &SessionState, sql: &str, variables: &[Variable]) -> Result<Plann
 
     let plan = rewrite::plan(state, statement(sql, variables)?).now_or_never().expect("the only table is in memory")?;
     only_expression(&plan)?.0.apply(check_node)?;
+    super::growth::check(only_expression(&plan)?.0)?;
     let plan = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})?;
     // Some functions, such as `coalesce`, exist only until they are simplified.
     let plan = Optimizer::with_rules(vec![Arc::new(SimplifyExpressions::new())]).optimize(plan, state, |_, _| {})?;
@@ -132,11 +125,6 @@ fn check_node(node: &Expr) -> Result<TreeNodeRecursion> {
         return plan_err!(
             "{name}() would differ between training and serving: a feature service has the time as request.time, and takes other values as request inputs"
         );
-    }
-    let sizes = SIZE_ARGUMENTS.iter().filter(|(names, _)| names.contains(&name)).flat_map(|(_, indexes)| *indexes);
-    let is_small = |size: &Expr| matches!(size, Expr::Literal(ScalarValue::Int64(Some(0..=SIZE_MAX)), _));
-    if !sizes.filter_map(|index| call.args.get(*index)).all(is_small) {
-        return plan_err!("the size in {name}() must be a constant from 0 to {SIZE_MAX}");
     }
     Ok(TreeNodeRecursion::Continue)
 }
