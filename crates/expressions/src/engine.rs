@@ -11,13 +11,30 @@ use granary_types::{Error, FeatureGroup};
 /// Finds a feature group by its name, without regard to case.
 pub type FindGroup<'a> = &'a dyn Fn(&str) -> Result<Arc<FeatureGroup>, Error>;
 
+/// What a statement creates, with its name.
+#[derive(Debug, Clone, Copy)]
+pub enum Created<'a> {
+    /// A feature view.
+    View(&'a str),
+    /// A feature service.
+    Service(&'a str),
+}
+
+/// Authorizes a statement before it is planned, because planning evaluates its constants.
+pub type MayCreate<'a> = &'a dyn Fn(Created<'_>) -> Result<(), Error>;
+
 /// Parses definitions and plans expressions. Both take milliseconds, so call them on a blocking thread.
 pub trait Engine: Debug + Send + Sync {
     /// Checks `CREATE FEATURE VIEW` and `CREATE FEATURE SERVICE` statements, and returns the command for the catalog.
     ///
     /// # Errors
-    /// `Invalid`, with the line and the column; those of `find_group`.
-    fn parse_definitions(&self, sql: &str, find_group: FindGroup<'_>) -> Result<Define, Error>;
+    /// `Invalid`, with the line and the column; those of `find_group` and of `may_create`.
+    fn parse_definitions(
+        &self,
+        sql: &str,
+        find_group: FindGroup<'_>,
+        may_create: MayCreate<'_>,
+    ) -> Result<Define, Error>;
 
     /// Plans expressions that [`Self::parse_definitions`] has returned.
     ///
@@ -59,7 +76,7 @@ const NO_ENGINE: &str =
     "this process evaluates no SQL: call a router, or give the settings a `granary_query::SqlEngine`";
 
 impl Engine for NoEngine {
-    fn parse_definitions(&self, _: &str, _: FindGroup<'_>) -> Result<Define, Error> {
+    fn parse_definitions(&self, _: &str, _: FindGroup<'_>, _: MayCreate<'_>) -> Result<Define, Error> {
         Err(Error::invalid(NO_ENGINE))
     }
 

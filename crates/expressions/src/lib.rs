@@ -6,5 +6,5 @@
 mod engine;
 mod service;
 
-pub use engine::{Engine, Evaluated, FindGroup, NoEngine, Program, variables_of};
+pub use engine::{Created, Engine, Evaluated, FindGroup, MayCreate, NoEngine, Program, variables_of};
 pub use service::{ComputedService, Source};

@@ -15,7 +15,7 @@ use granary_proto::v1::{
 };
 use granary_runtime::Backoff;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus};
-use granary_views::{Repair, RepairOutcome, Source, ViewClient};
+use granary_views::{CONCEALED_REPAIR_ERROR, Repair, RepairOutcome, Source, ViewClient};
 use prometheus::IntCounterVec;
 use serde_json::json;
 use tokio::sync::{Notify, Semaphore};
@@ -194,7 +194,12 @@ impl Context {
             } else {
                 self.catch_up(&view, false).await
             };
-            result.map(|()| RepairFeatureViewResponse {})
+            match result {
+                Err(error) if caller.may_read(Action::ReadHistory, &view)?.is_none() => {
+                    Err(Error::new(error.kind, CONCEALED_REPAIR_ERROR))
+                }
+                result => result.map(|()| RepairFeatureViewResponse {}),
+            }
         })
     }
 

@@ -10,13 +10,13 @@ mod view;
 
 use std::sync::Arc;
 
-use granary_expressions::{Engine, FindGroup, Program};
+use granary_expressions::{Created, Engine, FindGroup, MayCreate, Program};
 use granary_proto::convert::feature_group_to_wire;
 use granary_proto::internal::Define;
 use granary_types::computed::Expression;
 use granary_types::{Error, FeatureGroup};
 
-use self::text::Text;
+use self::text::{Phrase, Text};
 use crate::expressions::{Planner, SqlProgram};
 
 const TEXT_BYTES_MAX: usize = 256 << 10;
@@ -28,7 +28,12 @@ const STATEMENTS_MAX: usize = 100;
 pub struct SqlEngine(Planner);
 
 impl Engine for SqlEngine {
-    fn parse_definitions(&self, sql: &str, find_group: FindGroup<'_>) -> Result<Define, Error> {
+    fn parse_definitions(
+        &self,
+        sql: &str,
+        find_group: FindGroup<'_>,
+        may_create: MayCreate<'_>,
+    ) -> Result<Define, Error> {
         if sql.len() > TEXT_BYTES_MAX {
             return Err(Error::invalid(format!(
                 "definitions have at most {TEXT_BYTES_MAX} bytes: bytes={}",
@@ -49,6 +54,7 @@ impl Engine for SqlEngine {
             rest.expect("CREATE")?;
             let replaces = rest.eat("OR REPLACE");
             if rest.eat("FEATURE SERVICE") {
+                may_create(Created::Service(&first_name(rest)?))?;
                 let service = service::parse(&self.0, whole, rest, &find)?;
                 if define.services.iter().any(|other| other.name == service.name) {
                     return Err(rest.error("the feature service is defined twice"));
@@ -59,6 +65,7 @@ impl Engine for SqlEngine {
             } else if replaces {
                 return Err(whole.error("a view cannot be replaced: give the new definition a new name"));
             } else {
+                may_create(Created::View(&first_name(rest)?))?;
                 views.push(Arc::new(view::parse(&self.0, whole, rest, &find)?));
             }
         }
@@ -68,4 +75,8 @@ impl Engine for SqlEngine {
     fn compile(&self, expressions: &[Expression]) -> Result<Box<dyn Program>, Error> {
         Ok(Box::new(SqlProgram::compile(&self.0, expressions)?))
     }
+}
+
+fn first_name(mut phrase: Phrase<'_>) -> Result<String, Error> {
+    phrase.name()
 }

@@ -12,6 +12,6 @@ mod verify;
 
 pub use client::ViewClient;
 pub use events::{EventColumns, ViewProgram};
-pub use repair::{Repair, RepairOutcome, check_retention};
+pub use repair::{CONCEALED_REPAIR_ERROR, Repair, RepairOutcome, check_retention};
 pub use source::{Offsets, Source, SourceTable, TableEvent, TableState, Visitor, is_after};
 pub use verify::Verifier;

@@ -86,6 +86,10 @@ impl Dirty {
     }
 }
 
+/// What a caller without `ReadHistory` is told of a failed repair, whose error may name a record of the source.
+pub const CONCEALED_REPAIR_ERROR: &str =
+    "the repair has failed: a principal with ReadHistory on the view sees the reason";
+
 /// The generation and the cursors of each shard.
 type Cuts = BTreeMap<ShardId, ViewReply>;
 

@@ -65,7 +65,7 @@ GRPC = {
     "DescribeFeatureService": ("DescribeFeatureService", {"name": "pay"}),
     "ListFeatureServices": ("ListFeatureServices", {}),
     "DeleteFeatureService": ("DeleteFeatureService", {"name": "pay"}),
-    "Define": ("DescribeFeatureGroup", {"sql": "CREATE FEATURE SERVICE raised AS SELECT users.salary * 2 AS twice"}),
+    "Define": ("CreateFeatureService", {"sql": "CREATE FEATURE SERVICE raised AS SELECT users.salary * 2 AS twice"}),
     **dict.fromkeys(["GetFeatureViewStatus", "RepairFeatureView"], ("DescribeFeatureGroup", {"name": "cities"})),
     "VerifyFeatureView": ("ReadHistory", {"name": "cities"}),
     "WaitForViews": (IDENTITY, {}),

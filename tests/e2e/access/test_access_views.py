@@ -91,3 +91,12 @@ def test_a_hidden_feature_hides_what_is_computed_from_it(cluster):
 def test_a_closed_source_or_a_hidden_key_closes_the_view(cluster, resource):
     forbid(cluster, resource)
     assert_all_have(feature_reads(cluster.alice, "trips_1h") + service_reads(cluster.alice, "travel"), "not authorized")
+
+
+def test_a_read_at_another_cut_off_needs_the_right_to_the_history(cluster):
+    statement = 'forbid (principal, action == Action::"ReadHistory", resource == FeatureGroup::"users");'
+    cluster.root.call("PutPolicy", name="test", text=EVERYTHING + statement)
+    read = ["get-features", "--service=travel", "city=Lisbon", "--input=more=1"]
+    at = time.strftime("--at=%FT%TZ", time.gmtime(time.time() + 1))
+    assert_all_have([cluster.alice.granary(*read), cluster.root.granary(*read, at)], "1234568")
+    assert "ReadHistory" in cluster.alice.granary(*read, at, code=None)

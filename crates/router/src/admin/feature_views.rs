@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use granary_auth::{Action, AuditEntry, Caller, Resource};
 use granary_catalog::CatalogView;
+use granary_expressions::Created;
 use granary_proto::convert::{feature_group_from_wire, feature_group_to_wire};
 use granary_proto::internal::Define;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::v1;
 use granary_types::{Error, ErrorKind, FeatureGroup};
-use granary_views::{ViewClient, check_retention};
+use granary_views::{CONCEALED_REPAIR_ERROR, ViewClient, check_retention};
 use serde_json::json;
 
 use super::feature_services::done;
@@ -38,7 +39,8 @@ impl Router {
             (context.view(), self.caller.clone(), Arc::clone(&context.settings.expressions));
         let parsed = context.runtime.blocking(move || {
             let _permit = permit;
-            let define = engine.parse_definitions(&sql, &|name| describe(&caller, &catalog, name))?;
+            let define = engine
+                .parse_definitions(&sql, &|name| describe(&caller, &catalog, name), &|it| may_create(&caller, it))?;
             Ok::<_, Error>((authorize(&caller, &catalog, &define)?, define))
         });
         let (audits, define) =
@@ -70,7 +72,11 @@ impl Router {
         let (_permit, group) =
             (self.context.admit(1)?, self.authorized_group(Action::DescribeFeatureGroup, name).await?);
         group.as_view()?;
-        Ok(self.view_client(STATUS_TIMEOUT).status(group.id).await)
+        let mut status = self.view_client(STATUS_TIMEOUT).status(group.id).await;
+        if !status.repair_error.is_empty() && self.caller.may_read(Action::ReadHistory, &group)?.is_none() {
+            CONCEALED_REPAIR_ERROR.clone_into(&mut status.repair_error);
+        }
+        Ok(status)
     }
 
     /// Waits until linearizable reads of all views count the puts of a session, or without a session all puts that were
@@ -108,6 +114,13 @@ fn describe(caller: &Caller, catalog: &CatalogView, name: &str) -> Result<Arc<Fe
     let group =
         found.ok_or_else(|| caller.conceal_groups(Action::DescribeFeatureGroup, catalog.unknown_group(name)))?;
     caller.authorize(Action::DescribeFeatureGroup, Resource::Group(group)).map(|()| Arc::clone(group))
+}
+
+fn may_create(caller: &Caller, created: Created<'_>) -> Result<(), Error> {
+    match created {
+        Created::View(name) => caller.authorize(Action::CreateFeatureGroup, Resource::group_named(name)),
+        Created::Service(name) => caller.authorize(Action::CreateFeatureService, Resource::Service(name)),
+    }
 }
 
 /// The creator of a view must be permitted to read the history of its inputs. That history must also be long enough.

@@ -194,8 +194,12 @@ impl Router {
         ReadOptions { consistency, timeout, tensor, at }: ReadOptions,
     ) -> Result<(Features, CutOff), Error> {
         for (ResolvedSelection { projection, ordinals, .. }, _) in selected {
-            let hidden = self.caller.authorize_read(Action::GetRecord, &projection.group)?;
-            self.caller.authorize_features(&projection.group, &hidden, ordinals.iter().copied())?;
+            // Reads of a view at several cut-offs reveal its single events.
+            let history = (at.is_some() && projection.group.view.is_some()).then_some(Action::ReadHistory);
+            for action in [Action::GetRecord].into_iter().chain(history) {
+                let hidden = self.caller.authorize_read(action, &projection.group)?;
+                self.caller.authorize_features(&projection.group, &hidden, ordinals.iter().copied())?;
+            }
         }
         let mut tensor = tensor.map(|number_type| new_tensor(number_type, keys, selected)).transpose()?;
         consistency.check_cluster(self)?;
