@@ -164,6 +164,8 @@ tests:
         values: 0.1x5 60x25 0x20
       - series: granary_node_view_unready_shards{job="granary", feature_group="cards"}
         values: 0x5 2x25 0x20
+      - series: granary_router_refused_view_reads_total{job="granary"}
+        values: 0x5 1+1x25 26x20
       - series: granary_jobs_view_repairs_total{job="granary", outcome="failed"}
         values: 0x5 1+1x25 26x20
     promql_expr_test:
@@ -177,6 +179,11 @@ tests:
         exp_samples: []
       - {expr: *ViewNotReady, eval_time: 25m, exp_samples: [{value: 1}]}
       - {expr: *ViewNotReady, eval_time: 40m, exp_samples: []}
+      - expr: &ViewReadsRefused count(ALERTS{alertname="GranaryViewReadsRefused", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - {expr: *ViewReadsRefused, eval_time: 25m, exp_samples: [{value: 1}]}
+      - {expr: *ViewReadsRefused, eval_time: 45m, exp_samples: []}
       - expr: &ViewRepairFailing count(ALERTS{alertname="GranaryViewRepairFailing", alertstate="firing"})
         eval_time: 15m
         exp_samples: []

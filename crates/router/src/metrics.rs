@@ -24,6 +24,8 @@ pub(crate) struct Metrics {
     pub(crate) retries: IntCounterVec,
     /// Computed features that an error made null.
     pub(crate) expression_errors: IntCounter,
+    /// Entities of views that had no exact values at the present time.
+    pub(crate) refused_view_reads: IntCounter,
     /// Retries that had to wait for the retry budget.
     pub(crate) throttled_retries: IntCounter,
     /// Reads whose leader was checked by the votes in responses to other reads, by the result.
@@ -65,6 +67,10 @@ impl Metrics {
             "granary_router_expression_errors_total",
             "Served computed features that an error made null",
         );
+        let refused_view_reads = IntCounter::new(
+            "granary_router_refused_view_reads_total",
+            "Entities of views that had no exact values at the present time",
+        );
         let replicas = ReplicaMetrics {
             failed_attempts: vec("granary_router_failed_attempts_total", "Calls to a replica that failed", &["reason"]),
             hedged_reads: vec(
@@ -84,6 +90,7 @@ impl Metrics {
             ),
             throttled_retries: register(registry, throttled_retries.expect("the name is valid")),
             expression_errors: register(registry, expression_errors.expect("the name is valid")),
+            refused_view_reads: register(registry, refused_view_reads.expect("the name is valid")),
             leader_checks: vec(
                 "granary_router_leader_checks_total",
                 "Read requests whose leader the router checked by the votes in responses to other reads",

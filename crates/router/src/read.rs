@@ -36,6 +36,7 @@ use crate::batching::merged_reads::{AppliedRow, KeysToRead, ShardKey};
 use crate::batching::read_batcher::ReadResult;
 use crate::destination::Destination;
 use crate::leader_check::LogicalTime;
+use crate::metrics::Metrics;
 use crate::write::outcome::WRONG_SHARD;
 use crate::{Consistency, OnlineRecord, Router, Session};
 
@@ -142,7 +143,7 @@ impl Router {
         let _permit = self.context.admit_keys(count)?;
         let mut batch = BatchRead::of_batch(self, action, &command).await;
         batch.run(self, command.timeout).await;
-        let response = batch.into_response(self.context.runtime.now_nanos());
+        let response = batch.into_response(self.context.runtime.now_nanos(), &self.context.metrics);
         refuse_if_all_forbidden(count, response.failures.iter().map(|failure| &failure.error))?;
         Ok(response)
     }
@@ -481,11 +482,11 @@ impl BatchRead {
     }
 
     /// Decodes the rows that were found and drops records that have expired.
-    fn into_response(mut self, now_nanos: u64) -> BatchGetResponse {
+    fn into_response(mut self, now_nanos: u64, metrics: &Metrics) -> BatchGetResponse {
         let entries = std::mem::take(&mut self.entries);
         let reader = |(index, entry): (usize, &Option<GroupProjection>)| {
             let GroupProjection { group, projection } = entry.as_ref()?;
-            Some((index, ViewReader::of_rows(group, projection.as_deref(), CutOff::now(now_nanos))?))
+            Some((index, ViewReader::of_rows(group, projection.as_deref(), CutOff::now(now_nanos), metrics)?))
         };
         let mut views: BTreeMap<_, _> = entries.iter().enumerate().filter_map(reader).collect();
         let mut response = BatchGetResponse::default();

@@ -62,8 +62,8 @@ impl<'a> EventColumns<'a> {
         Self { layout, arguments: keys.split_off(view.keys.len()), keys }
     }
 
-    /// Appends the record identifier of a row's entity to `out`. Returns `false` and appends nothing if a key is null or
-    /// empty, or if the identifier is too long.
+    /// Appends the record identifier of a row's entity to `out`. Returns `false` and appends nothing if a key is null
+    /// or empty, or if the identifier is too long.
     #[inline]
     pub fn append_entity(&self, row: usize, out: &mut String) -> bool {
         let key = |column: &Vec<Option<Scalar<'a>>>| column[row].filter(|key| !matches!(key, Scalar::String("")));

@@ -126,7 +126,8 @@ impl<'a> Verifier<'a> {
         let (mut reader, mut values) = (CellReader::new(&self.layout, 0..count), vec![None; count]);
         let served = |it: &EntityCell| {
             let cell = Cell::decode(&self.layout, &it.cell)?;
-            let cut_off = cell.present_cut_off(self.now().min(newest.max(cell.newest().unwrap_or(newest)) + SECOND));
+            let cut_off =
+                cell.present_cut_off(self.now().min(newest.max(cell.newest().unwrap_or(newest)) + SECOND), i64::MAX);
             let values = match reader.read(&cell, cut_off, state.complete_from, &mut values) {
                 Ok(()) => values.iter().map(|value| text(value.as_ref())).collect(),
                 Err(error) => vec![format!("error: {error}"); count],

@@ -14,9 +14,6 @@ use crate::tiles::Tiles;
 /// The first byte. No row begins with it.
 const FORMAT: u8 = 0x81;
 
-/// The most events that are kept one by one, including those from a writer whose clock is ahead.
-const EVENTS_MAX: usize = 1_024;
-
 const SETTLED: usize = 0;
 const FRESH: usize = 1;
 
@@ -163,8 +160,8 @@ impl<'a> Cell<'a> {
     pub fn compact(&mut self, now: i64) -> Result<(), Malformed> {
         let Some(clock) = self.newest().map(|newest| newest.min(now) - CLOCK_SKEW_MAX) else { return Ok(()) };
         let aged = self.count_before(self.layout.longest_window().tail(clock));
-        let present = self.count_before(now + CLOCK_SKEW_MAX / 2);
-        let surplus = self.count_before(now).saturating_sub(RECENT_EVENTS_MAX).max(present.saturating_sub(EVENTS_MAX));
+        let present = self.count_before(now);
+        let surplus = present.saturating_sub(RECENT_EVENTS_MAX);
         // No cut-off can split a tile, so the events of the nearer future stay out of the tiles.
         let mut bytes = 0;
         let near_future = self.events[present..].iter().take_while(|(event, _)| {
@@ -190,16 +187,20 @@ impl<'a> Cell<'a> {
         self.events.partition_point(|(event, _)| event.order.time < time)
     }
 
-    /// The cut-off for a read at the present time `now`. That is `now`, unless a writer's clock is ahead and has put
-    /// later events into a tile: then it is the next whole microsecond after these events, up to a minute later.
-    pub fn present_cut_off(&self, now: i64) -> i64 {
+    /// The cut-off for a read at the present time `now`. That is `now`, unless a leader's clock is ahead, by which
+    /// later events have already happened. Then it is the next whole microsecond after these, up to a minute later.
+    /// `changed_at` is the time of the last [`Self::compact`].
+    pub fn present_cut_off(&self, now: i64, changed_at: i64) -> i64 {
         let levels = || self.layout.levels.iter().zip(&self.levels);
         let split_by = |cut_off| {
             levels().flat_map(|(level, parts)| parts.iter().filter_map(move |it| it.split_by(level, cut_off))).max()
         };
-        let mut cut_off = now;
-        while let Some(newest) = split_by(cut_off).filter(|newest| *newest < now + CLOCK_SKEW_MAX) {
-            cut_off = (newest.div_euclid(1_000) + 1) * 1_000;
+        let after = |time: i64| (time.div_euclid(1_000) + 1) * 1_000;
+        let later = self.events[self.count_before(now)..].iter().map(|(event, _)| event.order);
+        let near = later.take_while(|it| it.time < now + CLOCK_SKEW_MAX);
+        let mut cut_off = near.filter(|it| it.time <= it.stamp.cast_signed()).fold(now, |_, it| after(it.time));
+        while let Some(newest) = split_by(cut_off).filter(|newest| *newest < changed_at.min(now + CLOCK_SKEW_MAX)) {
+            cut_off = after(newest);
         }
         cut_off
     }

@@ -1,13 +1,13 @@
 //! Computes aggregates from cells.
 //!
-//! A window contains all shorter windows. So the reader walks a cell's events once, from the newest to the oldest, and
-//! takes the values of each window from the running states when it reaches that window's tail.
+//! A window contains all shorter windows. So the reader walks a cell's events once for each measure, from the newest to
+//! the oldest, and takes the value of each window from the running state when it reaches that window's tail.
 
 use granary_types::FeatureValue;
 
 use crate::cell::Cell;
 use crate::codec::Malformed;
-use crate::event::{Event, ValueCursor};
+use crate::event::ValueCursor;
 use crate::layout::{Layout, Output};
 use crate::state::{Measure, State};
 use crate::tiles::Tiles;
@@ -19,7 +19,7 @@ pub struct CellReader {
     /// The shortest window first.
     windows: Vec<WindowRead>,
     /// In the order of their values.
-    running: Vec<Running>,
+    measures: Vec<MeasureRead>,
     /// The cut-off for which the windows have their tails.
     cut_off: Option<i64>,
 }
@@ -29,17 +29,15 @@ struct WindowRead {
     window: Window,
     tail: i64,
     level: usize,
-    /// The index of each aggregate, and of its running state.
-    aggregates: Vec<(usize, usize)>,
+    /// The index of the window's oldest event in the cell that is being read.
+    first_event: usize,
 }
 
-/// The state of a measure for the events that were walked so far.
 #[derive(Debug)]
-struct Running {
+struct MeasureRead {
     measure: Measure,
-    state: State,
-    /// The index of the longest window that needs the state.
-    last_window: usize,
+    /// The index of each aggregate and of its window, the shortest window first.
+    aggregates: Vec<(usize, usize)>,
 }
 
 /// Why a cell has no values for a cut-off.
@@ -48,6 +46,9 @@ pub enum ReadError {
     /// Events of the window were dropped, or share a tile with events after the cut-off.
     #[error("the online store has no exact values, because the entity has events after the cut-off")]
     OutOfReach,
+    /// The window begins before the time from which the view has all events.
+    #[error("the online store has no exact values, because it lacks the oldest events of the window")]
+    Incomplete,
     /// The cell is damaged.
     #[error(transparent)]
     Malformed(#[from] Malformed),
@@ -56,24 +57,19 @@ pub enum ReadError {
 impl CellReader {
     /// A reader of the aggregates with these indexes.
     pub fn new(layout: &Layout, aggregates: impl IntoIterator<Item = usize>) -> Self {
-        let (by_window, mut running) = (layout.by_window(aggregates), Vec::<Running>::new());
-        let measure_of = |aggregate: &usize| layout.outputs[*aggregate].measure.shared();
-        for (last_window, (_, aggregates)) in by_window.iter().enumerate().rev() {
-            for measure in aggregates.iter().map(measure_of) {
-                if running.iter().all(|known| known.measure != measure) {
-                    running.push(Running { measure, state: measure.empty(), last_window });
+        let (mut windows, mut measures) = (Vec::new(), Vec::<MeasureRead>::new());
+        for (index, (window, aggregates)) in layout.by_window(aggregates).into_iter().enumerate() {
+            windows.push(WindowRead { window, tail: 0, level: layout.outputs[aggregates[0]].level, first_event: 0 });
+            for aggregate in aggregates {
+                let measure = layout.outputs[aggregate].measure.shared();
+                match measures.iter_mut().find(|known| known.measure == measure) {
+                    Some(known) => known.aggregates.push((aggregate, index)),
+                    None => measures.push(MeasureRead { measure, aggregates: vec![(aggregate, index)] }),
                 }
             }
         }
-        running.sort_by_key(|it| it.measure.value);
-        let with_state = |it: &usize| Some((*it, running.iter().position(|known| known.measure == measure_of(it))?));
-        let windows = by_window.iter().map(|(window, aggregates)| WindowRead {
-            window: *window,
-            tail: 0,
-            level: layout.outputs[aggregates[0]].level,
-            aggregates: aggregates.iter().filter_map(with_state).collect(),
-        });
-        Self { windows: windows.collect(), running, cut_off: None }
+        measures.sort_by_key(|it| it.measure.value);
+        Self { windows, measures, cut_off: None }
     }
 
     /// Sets `values[index]` for each of the reader's aggregates to its value at a cut-off; `None` is null. The view has
@@ -88,43 +84,43 @@ impl CellReader {
         complete_from: i64,
         values: &mut [Option<FeatureValue>],
     ) -> Result<(), ReadError> {
-        if self.cut_off.replace(cut_off) != Some(cut_off) {
-            self.windows.iter_mut().for_each(|it| it.tail = it.window.tail(cut_off));
-        }
-        self.running.iter_mut().for_each(|it| it.state = it.measure.empty());
-        let mut events = &cell.events[..cell.count_before(cut_off)];
-        for (index, &WindowRead { tail, level, ref aggregates, .. }) in self.windows.iter().enumerate() {
-            let (parts, level) = (&cell.levels[level], &cell.layout.levels[level]);
-            let is_inexact = |it: &Tiles<'_>| it.lacks_events(tail, cut_off) || it.split_by(level, cut_off).is_some();
-            if tail < complete_from || parts.iter().any(is_inexact) {
-                return Err(ReadError::OutOfReach);
-            }
-            while let [older @ .., (event, _)] = events
-                && event.order.time >= tail
-            {
-                add(&mut self.running, index, event)?;
-                events = older;
-            }
-            for &(aggregate, running) in aggregates {
-                let (output, state) = (&cell.layout.outputs[aggregate], &self.running[running].state);
+        let events = &cell.events[..self.place_windows(cell, cut_off, complete_from)?];
+        let mut cursors: Vec<_> = events.iter().map(|(event, _)| ValueCursor::of(event)).collect();
+        for MeasureRead { measure, aggregates } in &self.measures {
+            let (mut state, mut end) = (measure.empty(), events.len());
+            for &(aggregate, window) in aggregates {
+                let WindowRead { tail, level, first_event, .. } = self.windows[window];
+                let older =
+                    events[first_event..end].iter().map(|(event, _)| &event.order).zip(&mut cursors[first_event..end]);
+                measure.add_all(&mut state, older.rev())?;
+                end = first_event;
+                let (output, parts) = (&cell.layout.outputs[aggregate], &cell.levels[level]);
                 values[aggregate] = match parts.iter().all(Tiles::is_empty) {
-                    true => output.measure.finish(state),
+                    true => output.measure.finish(&state),
                     false => with_tiles(output, state.clone(), parts, (tail, cut_off))?,
                 };
             }
         }
         Ok(())
     }
-}
 
-/// Adds an event to the states that the window with this index or a longer window needs.
-#[inline]
-fn add(running: &mut [Running], window: usize, event: &Event<'_>) -> Result<(), Malformed> {
-    let mut values = ValueCursor::of(event);
-    for Running { measure, state, .. } in running.iter_mut().filter(|it| it.last_window >= window) {
-        measure.add(state, event.order, values.seek(measure.value)?);
+    /// Finds where each window begins, and returns the number of events before the cut-off.
+    fn place_windows(&mut self, cell: &Cell<'_>, cut_off: i64, complete_from: i64) -> Result<usize, ReadError> {
+        if self.cut_off.replace(cut_off) != Some(cut_off) {
+            self.windows.iter_mut().for_each(|it| it.tail = it.window.tail(cut_off));
+        }
+        for WindowRead { tail, level, first_event, .. } in &mut self.windows {
+            let (parts, level) = (&cell.levels[*level], &cell.layout.levels[*level]);
+            if *tail < complete_from {
+                return Err(ReadError::Incomplete);
+            }
+            if parts.iter().any(|it| it.lacks_events(*tail, cut_off) || it.split_by(level, cut_off).is_some()) {
+                return Err(ReadError::OutOfReach);
+            }
+            *first_event = cell.count_before(*tail);
+        }
+        Ok(cell.count_before(cut_off))
     }
-    Ok(())
 }
 
 fn with_tiles(

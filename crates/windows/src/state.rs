@@ -5,7 +5,7 @@ use granary_types::{FeatureType, FeatureValue, Packed, Scalar};
 
 use crate::codec::{Malformed, Reader, put_varint};
 use crate::distinct::{Distinct, REGISTERS};
-use crate::event::{Datum, EventOrder, TEXT_BYTES_MAX, double_of};
+use crate::event::{Datum, EventOrder, TEXT_BYTES_MAX, ValueCursor, double_of};
 use crate::exact::{Exact, Term};
 
 /// A function with the value of an event that it aggregates.
@@ -93,6 +93,36 @@ impl Measure {
         }
     }
 
+    /// Adds the measure's value of each event. Counts and sums have loops of their own, which are faster.
+    #[inline]
+    pub(crate) fn add_all<'a, 'b: 'a>(
+        self,
+        state: &mut State,
+        events: impl Iterator<Item = (&'a EventOrder, &'a mut ValueCursor<'b>)>,
+    ) -> Result<(), Malformed> {
+        match state {
+            State::Count(count) => {
+                for (_, values) in events {
+                    *count += i64::from(!matches!(values.seek(self.value)?, Datum::Null));
+                }
+            }
+            State::Sum(count, sum) => {
+                for (_, values) in events {
+                    if let Datum::Word(word) = values.seek(self.value)? {
+                        *count += 1;
+                        sum.add_term(self.term(word));
+                    }
+                }
+            }
+            _ => {
+                for (order, values) in events {
+                    self.add(state, *order, values.seek(self.value)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
     #[inline]
     fn extend(self, extreme: &mut Option<i64>, word: i64) {
         let old = extreme.unwrap_or(word);
@@ -153,6 +183,7 @@ impl Measure {
     }
 
     /// The value of the feature. `None` is null, also for a number that overflows.
+    #[inline]
     pub(crate) fn finish(self, state: &State) -> Option<FeatureValue> {
         let scalar = match (state, self.function) {
             (State::Count(count), _) => Scalar::Integral(*count),

@@ -212,7 +212,9 @@ impl Router {
         for (index, (selection, list)) in selected.iter().enumerate() {
             let count = keys[*list].len();
             let results = results.by_ref().take(count);
-            if let Some(reader) = ViewReader::of(&selection.projection.group, &selection.ordinals, cut_off) {
+            if let Some(reader) =
+                ViewReader::of(&selection.projection.group, &selection.ordinals, cut_off, &self.context.metrics)
+            {
                 let mut read = view_columns::compute(selection, reader, count, results.map(|it| (it.2, it.3)));
                 if let Some(tensor) = &mut tensor {
                     read.columns.drain(..).try_for_each(|column| tensor.push_column(index, &column))?;

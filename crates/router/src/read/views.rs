@@ -1,5 +1,5 @@
-//! Computes the values of a view's entity from its cell. The router does that, so values age without any write, and nodes
-//! only copy bytes.
+//! Computes the values of a view's entity from its cell. The router does that, so values age without any write, and
+//! nodes only copy bytes.
 
 use std::sync::Arc;
 
@@ -7,6 +7,8 @@ use granary_proto::internal::row_result::Status;
 use granary_proto::internal::{Projection, RowResult};
 use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, Scalar};
 use granary_windows::{Cell, CellReader, Layout, ReadError, nanos_of};
+
+use crate::metrics::Metrics;
 
 /// The cut-off of a read, in nanoseconds since the Unix epoch. It is a whole microsecond, so a Timestamp can name it.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +35,8 @@ impl CutOff {
 }
 
 /// Reads some features of one view, for one entity after the other.
-pub(super) struct ViewReader {
+pub(super) struct ViewReader<'a> {
+    metrics: &'a Metrics,
     group: Arc<FeatureGroup>,
     layout: Layout,
     cells: CellReader,
@@ -47,9 +50,14 @@ pub(super) struct ViewReader {
     wants_time: bool,
 }
 
-impl ViewReader {
+impl<'a> ViewReader<'a> {
     /// `None` unless the group is a view.
-    pub(super) fn of(group: &Arc<FeatureGroup>, features: &[FeatureOrdinal], cut_off: CutOff) -> Option<Self> {
+    pub(super) fn of(
+        group: &Arc<FeatureGroup>,
+        features: &[FeatureOrdinal],
+        cut_off: CutOff,
+        metrics: &'a Metrics,
+    ) -> Option<Self> {
         let view = group.view.as_ref()?;
         let layout = Layout::of(view);
         let has_text_key = group.key_parts.is_empty() && group.record_identifier_feature().kind == FeatureType::String;
@@ -63,16 +71,22 @@ impl ViewReader {
             features: features.to_vec(),
             layout,
             cut_off,
+            metrics,
         })
     }
 
     /// A reader for [`Self::row`]. No projection means all features.
-    pub(super) fn of_rows(group: &Arc<FeatureGroup>, projection: Option<&Projection>, cut_off: CutOff) -> Option<Self> {
+    pub(super) fn of_rows(
+        group: &Arc<FeatureGroup>,
+        projection: Option<&Projection>,
+        cut_off: CutOff,
+        metrics: &'a Metrics,
+    ) -> Option<Self> {
         group.view.as_ref()?;
         let is_wanted =
             |it: &FeatureOrdinal| projection.is_none_or(|all| all.ordinals.binary_search(&it.0.into()).is_ok());
         let features: Vec<_> = group.schema.features().iter().map(|it| it.ordinal).filter(is_wanted).collect();
-        Self::of(group, &features, cut_off)
+        Self::of(group, &features, cut_off, metrics)
     }
 
     /// Computes the [values](Self::value) of an entity, and returns their cut-off. An entity without a cell has no
@@ -82,7 +96,7 @@ impl ViewReader {
             return Ok(None);
         }
         let (cell, CutOff { nanos, is_fixed }) = (Cell::decode(&self.layout, &found.row)?, self.cut_off);
-        let nanos = if is_fixed { nanos } else { cell.present_cut_off(nanos) };
+        let nanos = if is_fixed { nanos } else { cell.present_cut_off(nanos, found.stamp.cast_signed()) };
         let time = EventTime::from_micros(nanos / 1_000)?;
         if self.wants_time {
             self.values[usize::from(self.group.event_time.0)] = Some(Scalar::Timestamp(time.micros()).into());
@@ -90,10 +104,12 @@ impl ViewReader {
         match self.cells.read(&cell, nanos, found.complete_from, &mut self.values[self.first_aggregate..]) {
             Ok(()) => Ok(Some(time)),
             Err(ReadError::Malformed(error)) => Err(error.into()),
-            Err(error @ ReadError::OutOfReach) => Err(Error::new(
-                ErrorKind::Conflict,
-                format!("feature view {:?}: {error}, use a training set: cut_off={time}", self.group.name),
-            )),
+            Err(error) => {
+                self.metrics.refused_view_reads.inc_by(u64::from(!is_fixed));
+                let advice = if is_fixed { "use a training set" } else { "see the runbook GranaryViewReadsRefused" };
+                let message = format!("feature view {:?}: {error}, {advice}: cut_off={time}", self.group.name);
+                Err(Error::new(ErrorKind::Conflict, message))
+            }
         }
     }
 

@@ -145,14 +145,36 @@ fn a_flood_of_future_events_is_bounded_and_gives_no_wrong_value() {
 }
 
 #[test]
+fn events_of_the_next_seconds_never_count_early() {
+    for (count, expected) in [(4_000, Ok(brute_force(&[], NOW))), (20_000, Err(ReadError::OutOfReach))] {
+        let layout = layout();
+        let bytes = cell_of(&layout, &(1..count).map(|millis| NOW + millis * 1_000_000).collect::<Vec<_>>());
+        let cell = Cell::decode(&layout, &bytes).expect("a cell");
+        assert_eq!(read(&cell, cell.present_cut_off(NOW, NOW)), expected);
+    }
+}
+
+#[test]
 fn the_cut_off_of_a_router_whose_clock_is_behind_moves_past_the_tiles() {
     let (layout, times) = (layout(), (1..=500).map(|millis| NOW - millis * 1_000_000).collect::<Vec<_>>());
     let bytes = cell_of(&layout, &times);
     let cell = Cell::decode(&layout, &bytes).expect("a cell");
-    let cut_off = cell.present_cut_off(times[300]);
+    let cut_off = cell.present_cut_off(times[300], NOW);
     assert_eq!(read(&cell, times[300]), Err(ReadError::OutOfReach));
     assert!((times[64]..times[63]).contains(&cut_off));
     assert_eq!(read(&cell, cut_off), Ok(brute_force(&times, cut_off)));
+}
+
+#[test]
+fn a_router_whose_clock_is_behind_counts_an_event_that_was_not_in_the_future_of_its_leader() {
+    let (layout, mut values, mut events) = (layout(), Vec::new(), Vec::new());
+    layout.encode_values(|_| Some(Scalar::Integral(1)), &mut values);
+    for (time, stamp) in [(NOW, NOW), (NOW + SECOND, NOW), (NOW + 2 * MINUTE, NOW + 2 * MINUTE)] {
+        Event { order: order(time, stamp), values: &values }.encode(&mut events);
+    }
+    let mut cell = Cell::decode(&layout, &[]).expect("a cell");
+    cell.add(&events).expect("events");
+    assert_eq!(cell.present_cut_off(NOW - SECOND, NOW), NOW - 123 + 1_000);
 }
 
 /// Replicas compare the hashes of their cells, so other bytes need a new cluster version.

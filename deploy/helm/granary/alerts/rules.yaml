@@ -297,6 +297,13 @@ groups:
         annotations:
           summary: "{{ $value }} shards refuse reads of the view {{ $labels.feature_group }}."
           runbook_url: docs/operations/runbooks/GranaryViewNotReady.md
+      - alert: GranaryViewReadsRefused
+        expr: sum by (job) (rate(granary_router_refused_view_reads_total{job="granary"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A feature view has no exact values for some entities."
+          runbook_url: docs/operations/runbooks/GranaryViewReadsRefused.md
       - alert: GranaryViewRepairFailing
         expr: sum by (job) (rate(granary_jobs_view_repairs_total{job="granary", outcome="failed"}[5m])) > 0
         for: 15m

@@ -13,7 +13,7 @@ use crate::read::views::ViewReader;
 /// defaults, as in a stored group.
 pub(super) fn compute(
     ResolvedSelection { projection, ordinals, outputs, .. }: &ResolvedSelection,
-    mut reader: ViewReader,
+    mut reader: ViewReader<'_>,
     count: usize,
     cells: impl Iterator<Item = (Bytes, KeyResult)>,
 ) -> FeatureColumns {
