@@ -18,7 +18,10 @@ use views::Views;
 /// The names and the values of one round. A name that starts with "bar" is a ratio.
 type Figures = Vec<(String, f64)>;
 
-/// Measures everything in each round, and returns a table of the medians.
+/// Each rate of puts is measured once, for the interval of checkpoints. A shorter time may miss their work.
+const PUT_DURATION: Duration = Duration::from_secs(30);
+
+/// Measures reads and latencies in each round, and returns a table of the medians.
 pub(crate) async fn run(
     options: &SystemOptions,
     program: &Path,
@@ -32,8 +35,10 @@ pub(crate) async fn run(
         all.push(reads(&views, &redis, &postgres, duration).await?);
     }
     // Writes come last, because the offline store and the repairs have work for a while afterwards.
+    let (puts, full_load) = puts(&views).await?;
     for figures in &mut all {
-        figures.extend(writes(&views, duration).await?);
+        figures.extend(latencies(&views, full_load / 5.0, duration).await?);
+        figures.extend(puts.iter().cloned());
     }
     let mut table = "| figure | median | least | most |\n|---|---|---|---|\n".to_owned();
     for (index, (name, _)) in all[0].iter().enumerate() {
@@ -73,19 +78,26 @@ async fn reads(views: &Views, redis: &SortedSets, postgres: &Postgres, duration:
     Ok(figures)
 }
 
-async fn writes(views: &Views, duration: Duration) -> anyhow::Result<Figures> {
+/// Also returns the rate of single puts with one view.
+async fn puts(views: &Views) -> anyhow::Result<(Figures, f64)> {
     let mut figures = Figures::new();
     let mut note = |name: &str, value| note(&mut figures, name, value);
     let mut rates = [0.0; 3];
     for (what, batch) in [("batches of 100", 100), ("single puts", 1)] {
         for (count, rate) in rates.iter_mut().enumerate() {
-            *rate = note(&format!("{what}, {count} views, records/s"), views.put(count, batch, duration).await?);
+            *rate = note(&format!("{what}, {count} views, records/s"), views.put(count, batch, PUT_DURATION).await?);
         }
         note(&format!("bar: {what} with one view, at least 0.55"), rates[1] / rates[0]);
         note(&format!("bar: {what} with two views, at least 0.4"), rates[2] / rates[0]);
     }
+    Ok((figures, rates[1]))
+}
+
+async fn latencies(views: &Views, per_second: f64, duration: Duration) -> anyhow::Result<Figures> {
+    let mut figures = Figures::new();
+    let mut note = |name, value| note(&mut figures, name, value);
     let p99_ms = |it: &Measurement| it.latencies.quantile(0.99).unwrap_or_default().as_secs_f64() * 1e3;
-    let latencies = views.put_and_wait(rates[1] / 5.0, duration).await?;
+    let latencies = views.put_and_wait(per_second, duration).await?;
     let put = note("put at a fifth of full load, p99 in ms", p99_ms(&latencies[0]));
     let readable = note("from put to readable, p99 in ms", p99_ms(&latencies[1]));
     note("bar: readable against put, at most 2.5", readable / put);

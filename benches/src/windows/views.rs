@@ -1,4 +1,4 @@
-//! A cluster with the chart's number of shards, whose groups `events0`, `events1` and `events2` have that many views.
+//! A cluster with the chart's shards and memory, whose groups `events0`, `events1` and `events2` have that many views.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -32,6 +32,8 @@ const SERVICES: &str = "
       cards.total_2592000s / cards.n_2592000s AS mean, ln(1 + cards.total_86400s) AS log_total,
       cards.n_3600s * 24 - cards.n_86400s AS surplus, cards.total_604800s / (cards.total_2592000s + 1) AS share,
       CASE WHEN cards.n_60s > 2 AND cards.total_3600s > 100 THEN 1 ELSE 0 END AS burst";
+/// Each of the three nodes gets a fifth of the process's memory, and so the chart's 2 GiB.
+const MEMORY: &str = "memory.limit=10GiB";
 /// The number of single calls in flight.
 const CALLERS: usize = 64;
 
@@ -45,7 +47,8 @@ pub(super) struct Views {
 impl Views {
     /// Starts the cluster, and puts the histories.
     pub(super) async fn start(options: &SystemOptions, program: &Path) -> anyhow::Result<Self> {
-        let settings = [&[format!("cluster.shards={}", default_shards())], &options.settings[..]].concat();
+        let settings =
+            [&[format!("cluster.shards={}", default_shards()), MEMORY.to_owned()], &options.settings[..]].concat();
         let deployment = Launcher { options, program, name: "granary", settings }.one_process().await?;
         let channels = Channels::connect_all(&deployment.routers, options.connections).await?;
         let next_id = Arc::new(AtomicU64::new(2 * LARGE_ENTITY));
