@@ -1,5 +1,6 @@
 """A random history and a server for it, for `joins`, `windows`, `tables` and `data-quality`."""
 
+import contextlib
 import pathlib
 import sys
 import threading
@@ -51,7 +52,8 @@ class Server(servers.Server):
 
     def watch(self):
         while not self.stopped.wait(0.05):
-            self.peak_mib = max(self.peak_mib, self.memory_mib())
+            with contextlib.suppress(OSError, IndexError):  # The process may be down for a restart.
+                self.peak_mib = max(self.peak_mib, self.memory_mib())
 
     def run(self, *arguments):
         return super().run(*arguments, seconds=86_400)

@@ -52,7 +52,7 @@ fn write(tree: &dyn Tree, rows: u64, round: u64) {
         let numbers = (first..rows.min(first + BATCH)).map(order);
         let mut pairs: Vec<_> = numbers.map(|number| (key(number), Some(value(number + round)))).collect();
         pairs.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
-        tree.write(&mut pairs.into_iter(), &first.to_be_bytes()).expect("writes");
+        tree.write(&mut pairs.into_iter()).expect("writes");
     }
 }
 
@@ -96,7 +96,8 @@ fn run(name: &str, rows: u64, open: &dyn Fn(&Path) -> OpenedEngine) {
     let size = engine.size_on_disk();
     let close = timed(|| engine.close().expect("closes"));
     let raw = rows * (24 + VALUE_LEN as u64);
-    let reopen = timed(|| assert!(open(&dir).engine.tree("bench").expect("opens").marker().expect("reads").is_some()));
+    let reopen =
+        timed(|| assert!(open(&dir).engine.tree("bench").expect("opens").get(&key(0)).expect("reads").is_some()));
     println!(
         "| {name} | {} | {} | {} | {} | {} | {:.1} x | {} ms | {} ms |",
         rate(rows, load),

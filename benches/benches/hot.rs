@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use granary_api::grpc::feature_columns;
-use granary_online_store::{Recovery, Settings, ShardStore};
+use granary_online_store::{Settings, ShardStore};
 use granary_placement::planner::initial_table;
 use granary_placement::slot_of;
 use granary_proto::convert::write_to_wire;
@@ -101,10 +101,12 @@ fn batch(first: u64, count: u64) -> Bytes {
 
 /// Creates a store that owns slot 1. It moves rows to the tree only on an explicit checkpoint or when the memtable is
 /// full.
-fn store() -> Arc<ShardStore> {
+fn store(dir: &std::path::Path) -> Arc<ShardStore> {
     let tree = MemoryEngine::new().tree("bench").expect("memory engine");
     let settings = Settings { checkpoint_age_ms: u64::from(u32::MAX), ..Settings::default() };
-    let store = ShardStore::open(tree, Recovery::Rebuild, settings).expect("opens");
+    let store = ShardStore::open(dir, settings).expect("opens");
+    store.attach_tree(tree);
+    store.wait_until_verified().expect("is empty");
     let stream = internal::StreamId { cluster: vec![1; 16].into(), shard: 1, incarnation: 1 };
     let open = internal::OpenSlots { slots: vec![1], epoch: 1, stream: Some(stream) };
     let open = internal::ShardCommand { command: Some(Command::OpenSlots(open)) };
@@ -113,7 +115,8 @@ fn store() -> Arc<ShardStore> {
 }
 
 fn apply(criterion: &mut Criterion) {
-    let store = store();
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = store(dir.path());
     let (mut index, mut first) = (1, 0);
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(256));
@@ -132,7 +135,8 @@ fn apply(criterion: &mut Criterion) {
 }
 
 fn reads(criterion: &mut Criterion) {
-    let store = store();
+    let dir = tempfile::tempdir().expect("temp dir");
+    let store = store(dir.path());
     store.apply(2, &batch(0, KEYS)).expect("applies");
     let keys: Vec<RecordKey> = (0..KEYS)
         .map(|key| RecordKey {
@@ -174,6 +178,9 @@ fn group_of_50() -> FeatureGroup {
         key_parts: Vec::new(),
         uses_write_time: false,
         view: None,
+        schedule: None,
+        view_version: None,
+        declared_retention_seconds: None,
         event_time: FeatureOrdinal(0),
         online: None,
         offline: None,

@@ -13,18 +13,28 @@ const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "Scan
 const RAW: [&str; 2] = ["PutRecordRequest", "BatchWriteRecordRequest"];
 
 /// Messages of `granary.v1` that the command line prints as JSON, field by field.
-const SERIALIZED: [&str; 11] = [
+const SERIALIZED: [&str; 21] = [
     "AcceptDataLossResponse",
+    "DefinitionChange",
+    "DefinitionPlan",
     "FeatureViewStatus",
+    "Lineage",
+    "LineageEdge",
+    "LineageNode",
+    "ListViewRunsResponse",
     "LostEvents",
     "OptimizeResponse",
     "PurgeReceipt",
     "RevertChange",
     "RevertResponse",
+    "RunRange",
+    "RunsResponse",
     "VacuumResponse",
     "ValueChange",
     "VerifyFeatureViewResponse",
     "ViewDifference",
+    "ViewRun",
+    "ViewVersion",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -55,6 +65,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut messages = tonic_prost_build::configure()
         .bytes(".")
         .btree_map(".feast")
+        .btree_map(".granary.v1.ViewRun")
         .btree_map(".granary.internal.v1.Catalog")
         .btree_map(".granary.internal.v1.SetWarehouse")
         .btree_map(".granary.internal.v1.StatisticsManifest")

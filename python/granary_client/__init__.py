@@ -13,6 +13,7 @@ from .access import Access, Decision, Identity, Policy
 from .aio import AsyncFeatureGroup, AsyncStore
 from .consistency import Session
 from .credentials import Credentials
+from .definition_files import Change, Plan, init
 from .definitions import Feature, FeatureGroupDefinition
 from .erasure import DeletedFeatureGroup, PurgeReceipt
 from .errors import (
@@ -41,6 +42,7 @@ from .group import FeatureGroup
 from .history import DataLoss
 from .ingest import MissingFeaturesWarning, PutResult, RefusedRowsWarning
 from .jobs import Job
+from .lineage import LineageNode
 from .load import EarlierLoad, LoadResult, RepeatedLoadWarning
 from .offline_status import ExternalFile, OfflineStatus
 from .profile import Distribution, Drift, ExpectationResult, FeatureProfile, Profile
@@ -51,7 +53,8 @@ from .services import FeatureService, ServiceFeature
 from .store import DevStore, Store, connect, dev
 from .table import Table
 from .training_matrix import TrainingMatrix
-from .views import Definitions, FeatureView, ViewStatus, ViewVerification
+from .view_runs import ViewRun, ViewRuns
+from .views import Definitions, FeatureView, ViewStatus, ViewVerification, ViewVersion
 
 __version__ = "0.1.0"
 
@@ -61,6 +64,7 @@ __all__ = [
     "AsyncFeatureGroup",
     "AsyncFeatureQuery",
     "AsyncStore",
+    "Change",
     "Conflict",
     "Credentials",
     "DataLoss",
@@ -89,6 +93,7 @@ __all__ = [
     "InvalidRequest",
     "Job",
     "LimitExceeded",
+    "LineageNode",
     "LoadResult",
     "MissingFeaturesWarning",
     "MissingPackage",
@@ -97,6 +102,7 @@ __all__ = [
     "OnlyNullsWarning",
     "Overloaded",
     "PermissionDenied",
+    "Plan",
     "Policy",
     "Profile",
     "PurgeReceipt",
@@ -117,8 +123,12 @@ __all__ = [
     "TrainingMatrix",
     "Unauthenticated",
     "Unavailable",
+    "ViewRun",
+    "ViewRuns",
     "ViewStatus",
     "ViewVerification",
+    "ViewVersion",
     "connect",
     "dev",
+    "init",
 ]

@@ -5,15 +5,14 @@ from __future__ import annotations
 import datetime as dt
 import json
 import os
-import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from .connection import Call, Connection, Method
 from .credentials import Credentials
-from .dev_server import find_binary
-from .errors import InvalidRequest, NotFound, warn
+from .dev_server import run_command
+from .errors import NotFound, warn
 from .notebook import Card, Listing
 from .times import from_millis
 from .wire import access as wire
@@ -111,7 +110,7 @@ class Access:
     ) -> Credentials:
         """Adds an access key to the file of `auth.access_keys` on this machine, and returns the key for `connect`."""
         flags = (f"--role={role}" for role in ([roles] if isinstance(roles, str) else roles))
-        key = _run_command("create-key", f"--file={os.fspath(file)}", *flags, "--", principal)
+        key = run_command("access create-key", f"--file={os.fspath(file)}", *flags, "--", principal)
         return Credentials(access_key_id=key["id"], secret_access_key=key["secret"])
 
     def translate_iam(
@@ -134,24 +133,15 @@ class Access:
         """
         flags = [f"--{name}={value}" for name, value in (("role", role), ("principal", principal)) if value is not None]
         flags += ["--everyone"] * everyone + ["--skip-unknown-actions"] * skip_unknown_actions
-        result = _run_command("import", "-", *flags, text=document if isinstance(document, str) else json.dumps(document))
+        text = document if isinstance(document, str) else json.dumps(document)
+        result = run_command("access import", "-", *flags, text=text)
         for note in result["notes"]:
             warn(note)
         return str(result["cedar"])
 
     def schema(self) -> str:
         """Returns the Cedar schema that policies must fit."""
-        return str(_run_command("schema")["schema"])
-
-
-def _run_command(command: str, *arguments: str, text: str = "") -> Any:
-    program = [find_binary(), "access", command, "--output=json", *arguments]
-    done = subprocess.run(program, input=text, capture_output=True, encoding="utf-8", check=False)
-    if done.returncode != 0:
-        # Errors in the arguments are not written as JSON.
-        error = done.stderr.partition("\n")[0]
-        raise InvalidRequest(json.loads(error)["error"]["message"] if error.startswith("{") else error)
-    return json.loads(done.stdout)
+        return str(run_command("access schema")["schema"])
 
 
 @dataclass(frozen=True)

@@ -103,10 +103,19 @@ class Retries:
         self._budget = min(self.BUDGET_MAX, self._budget + now - self._refilled_at)
         self._refilled_at = now
         pause = min(1.0, 0.05 * 2**attempt) * random.uniform(0.5, 1.0)
-        if self._budget < 1 or now + pause >= deadline:
+        # An attempt gets at least as much time as its pause. With less, it would only turn a refusal into a timeout.
+        if self._budget < 1 or now + 2 * pause >= deadline:
             return None
         self._budget -= 1
         return pause
+
+
+def _final_error(error: grpc.RpcError, refusal: str, endpoint: str) -> Exception:
+    """The last attempt may have had only a moment, so its timeout also says why the attempt before was refused."""
+    final = errors.from_rpc(error, endpoint)
+    if refusal and isinstance(final, errors.DeadlineExceeded):
+        return errors.DeadlineExceeded(f"{final}, after this refusal: {refusal}")
+    return final
 
 
 class _Channel:
@@ -213,7 +222,7 @@ class Connection(_ConnectionBase):
         # A query may take minutes, but a server that is away is reported after the connection's timeout.
         started = time.monotonic()
         deadline, retry_until = started + timeout, started + min(timeout, self.timeout)
-        attempt = 0
+        attempt, refusal = 0, ""
         while True:
             try:
                 result = self._attempt(call, timeout)
@@ -224,7 +233,8 @@ class Connection(_ConnectionBase):
                     raise call.request_failures[0] from None
                 delay = self._retries.delay(call.method, error, attempt, retry_until)
                 if delay is None:
-                    raise errors.from_rpc(error, self.endpoint) from None
+                    raise _final_error(error, refusal, self.endpoint) from None
+                refusal = error.details() or ""
             time.sleep(delay)
             attempt += 1
             timeout = deadline - time.monotonic()
@@ -270,7 +280,7 @@ class AsyncConnection(_ConnectionBase):
         timeout = self.timeout if call.timeout is None else call.timeout
         started = time.monotonic()
         deadline, retry_until = started + timeout, started + min(timeout, self.timeout)
-        attempt = 0
+        attempt, refusal = 0, ""
         while True:
             try:
                 response = await self._attempt(call, timeout)
@@ -279,7 +289,8 @@ class AsyncConnection(_ConnectionBase):
             except grpc.RpcError as error:
                 delay = self._retries.delay(call.method, error, attempt, retry_until)
                 if delay is None:
-                    raise errors.from_rpc(error, self.endpoint) from None
+                    raise _final_error(error, refusal, self.endpoint) from None
+                refusal = error.details() or ""
             await asyncio.sleep(delay)
             attempt += 1
             timeout = deadline - time.monotonic()

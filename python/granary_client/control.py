@@ -10,7 +10,7 @@ from .connection import Call, Connection, Method
 from .definitions import FeatureGroupDefinition, check_same, parse_definition, to_ttl
 from .errors import AlreadyExists, InvalidRequest, NotFound
 from .frames import to_arrow
-from .schema import feature_definition, infer_types
+from .schema import feature_definition, infer_types, without_version
 from .selection import ServiceVersion
 from .services import FeatureService, parse_feature_service
 from .wire import feature_store as wire
@@ -32,18 +32,22 @@ _UPDATE_TAGS = Method(_SERVICE + "UpdateTags", wire.FeatureGroup)
 _UPDATE_FEATURE = Method(_SERVICE + "UpdateFeatureMetadata", wire.FeatureGroup)
 
 
+def _group_call(method: Method, name: str, request: Any) -> Call[FeatureGroupDefinition]:
+    return Call(method, request, lambda group: parse_definition(group, name))
+
+
 def set_expectations(name: str, rules: Sequence[str]) -> Call[FeatureGroupDefinition]:
     """Replaces the expectations of a feature group. It can be repeated."""
     if not all(isinstance(rule, str) for rule in rules):
         raise InvalidRequest("each expectation is a text, and an argument of its own")
     request = wire.UpdateFeatureGroupRequest(name=name, expectations=wire.Expectations(rules=rules))
-    return Call(_UPDATE_GROUP, request, parse_definition)
+    return _group_call(_UPDATE_GROUP, name, request)
 
 
 def add_features(name: str, types: Mapping[str, str]) -> Call[FeatureGroupDefinition]:
     """Adds features at the end of a feature group."""
     additions = wire.FeatureAdditions(features=[feature_definition(feature, kind) for feature, kind in types.items()])
-    return Call(_CHANGE_FEATURES, wire.UpdateFeatureGroupRequest(name=name, additions=additions), parse_definition)
+    return _group_call(_CHANGE_FEATURES, name, wire.UpdateFeatureGroupRequest(name=name, additions=additions))
 
 
 def drop_features(name: str, features: Sequence[str]) -> Call[FeatureGroupDefinition]:
@@ -51,7 +55,7 @@ def drop_features(name: str, features: Sequence[str]) -> Call[FeatureGroupDefini
     if not all(isinstance(feature, str) for feature in features):
         raise InvalidRequest("give each name as an argument of its own: drop_features('a', 'b')")
     drops = wire.FeatureDrops(names=features)
-    return Call(_CHANGE_FEATURES, wire.UpdateFeatureGroupRequest(name=name, drops=drops), parse_definition)
+    return _group_call(_CHANGE_FEATURES, name, wire.UpdateFeatureGroupRequest(name=name, drops=drops))
 
 
 def choose_types(data: Any, keys: Sequence[str], event_time: str | None, given: Mapping[str, str]) -> dict[str, str]:
@@ -66,13 +70,13 @@ def choose_types(data: Any, keys: Sequence[str], event_time: str | None, given: 
 def set_ttl(name: str, ttl: dt.timedelta | None) -> Call[FeatureGroupDefinition]:
     """Sets or removes the default time to live."""
     change = wire.OnlineChange(ttl=wire.TtlChange(ttl=to_ttl(ttl)))
-    return Call(_UPDATE_GROUP, wire.UpdateFeatureGroupRequest(name=name, online=change), parse_definition)
+    return _group_call(_UPDATE_GROUP, name, wire.UpdateFeatureGroupRequest(name=name, online=change))
 
 
 def update_tags(name: str, tags: Mapping[str, str | None]) -> Call[FeatureGroupDefinition]:
     """Sets tags, and removes the tags whose value is None."""
     kept, removed = _split_changes(tags, "tags")
-    return Call(_UPDATE_TAGS, wire.UpdateTagsRequest(feature_group=name, set=kept, remove=removed), parse_definition)
+    return _group_call(_UPDATE_TAGS, name, wire.UpdateTagsRequest(feature_group=name, set=kept, remove=removed))
 
 
 def update_feature(
@@ -83,7 +87,7 @@ def update_feature(
     request = wire.UpdateFeatureMetadataRequest(
         feature_group=name, feature=feature, description=description, set_parameters=kept, remove_parameters=removed
     )
-    return Call(_UPDATE_FEATURE, request, parse_definition)
+    return _group_call(_UPDATE_FEATURE, name, request)
 
 
 def _split_changes(changes: Mapping[str, str | None], what: str) -> tuple[dict[str, str], list[str]]:
@@ -120,7 +124,7 @@ def create_feature_group(
 
 
 def describe_feature_group(name: str) -> Call[FeatureGroupDefinition]:
-    return Call(_DESCRIBE_GROUP, wire.DescribeFeatureGroupRequest(name=name), parse_definition)
+    return _group_call(_DESCRIBE_GROUP, name, wire.DescribeFeatureGroupRequest(name=name))
 
 
 def pages(connection: Connection, method: Method, request: Any) -> Iterator[Any]:
@@ -133,9 +137,9 @@ def pages(connection: Connection, method: Method, request: Any) -> Iterator[Any]
         request.page_token = page.next_page_token
 
 
-def list_feature_groups(connection: Connection, contains: str) -> list[str]:
+def listed_groups(connection: Connection, contains: str = "") -> list[wire.FeatureGroup]:
     found = pages(connection, _LIST_GROUPS, wire.ListFeatureGroupsRequest(name_contains=contains))
-    return [group.name for page in found for group in page.feature_groups]
+    return [group for page in found for group in page.feature_groups]
 
 
 def list_feature_services(connection: Connection, contains: str) -> list[str]:
@@ -170,3 +174,27 @@ def delete_feature_service(service: ServiceVersion) -> Call[None]:
 def describe_feature_service(service: ServiceVersion) -> Call[wire.FeatureService]:
     request = wire.DescribeFeatureServiceRequest(name=service.name, version=service.version)
     return Call(_DESCRIBE_SERVICE, request, lambda response: response)
+
+
+def describe_with_groups(
+    connection: Connection, service: ServiceVersion
+) -> tuple[wire.FeatureService, dict[str, FeatureGroupDefinition]]:
+    """Describes a version of a service, and its groups by their names in the selections. Each view is `name@version`.
+
+    The server leaves out the version of a view that is current, and another version can become current at any moment.
+    """
+    described = connection.run(describe_feature_service(service))
+    again = describe_feature_service(ServiceVersion(described.name, described.version))
+    names = {selection.feature_group for selection in described.selections}
+    found = {name: connection.run(describe_feature_group(name)) for name in names}
+    if any(group.view_version for group in found.values()):
+        # A name that has no version before and after has meant the same version in between.
+        described = connection.run(again)
+    groups = {}
+    for selection in described.selections:
+        name = selection.feature_group
+        group = found.get(name) or connection.run(describe_feature_group(name))
+        if group.view_version:
+            selection.feature_group = f"{without_version(name)}@{group.view_version}"
+        groups[selection.feature_group] = group
+    return described, groups

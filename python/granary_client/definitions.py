@@ -44,6 +44,7 @@ class FeatureGroupDefinition:
         expectations: The rules of `FeatureGroup.expect`.
         dropped_features: The earliest drop first.
         created_at: In UTC.
+        view_version: The number of the version, if the group is a view.
     """
 
     schema: Schema
@@ -59,6 +60,7 @@ class FeatureGroupDefinition:
     expectations: list[str]
     dropped_features: list[str]
     created_at: dt.datetime
+    view_version: int | None = None
 
     def _repr_html_(self) -> str:
         stores = " and ".join(["online"] * self.online + ["offline"] * self.offline)
@@ -95,12 +97,13 @@ class Feature:
         return f"{self.feature_group}:{self.name}"
 
 
-def parse_definition(group: wire.FeatureGroup) -> FeatureGroupDefinition:
-    """Converts the server's description of a group."""
+def parse_definition(group: wire.FeatureGroup, requested: str = "") -> FeatureGroupDefinition:
+    """Converts the server's description of a group. If the `requested` name has a version, the schema keeps it."""
+    schema = parse_group(group, requested if "@" in requested else "")
     return FeatureGroupDefinition(
-        schema=parse_group(group),
+        schema=schema,
         id=group.id,
-        features={feature.name: parse_feature(group.name, feature) for feature in group.features},
+        features={feature.name: parse_feature(schema.name, feature) for feature in group.features},
         description=group.description,
         tags=dict(sorted(group.tags.items())),
         online=group.HasField("online"),
@@ -111,6 +114,7 @@ def parse_definition(group: wire.FeatureGroup) -> FeatureGroupDefinition:
         expectations=list(group.expectations),
         dropped_features=[dropped.feature.name for dropped in group.dropped_features],
         created_at=from_millis(group.created_at_ms),
+        view_version=group.view_version.number or None,
     )
 
 

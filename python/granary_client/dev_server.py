@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import json
 import os
 import re
 import shutil
@@ -13,8 +14,9 @@ import time
 from collections.abc import Mapping
 from importlib import metadata
 from pathlib import Path
+from typing import Any
 
-from .errors import DevServerError
+from .errors import DevServerError, InvalidRequest
 
 _SUPERVISOR = Path(__file__).with_name("_supervisor.py")
 _START_TIMEOUT = 60.0
@@ -43,6 +45,17 @@ def _binary_of_wheel() -> str | None:
     except metadata.PackageNotFoundError:
         return None
     return next((shutil.which(str(file.locate())) for file in files if file.name == "granary"), None)
+
+
+def run_command(command: str, *arguments: str, text: str = "") -> Any:
+    """Runs a command of `granary` that needs no server, with `text` as its input. Returns its output in JSON."""
+    program = [find_binary(), *command.split(), "--output=json", *arguments]
+    done = subprocess.run(program, input=text, capture_output=True, encoding="utf-8", check=False)
+    if done.returncode != 0:
+        # Errors in the arguments are not written as JSON.
+        error = done.stderr.partition("\n")[0]
+        raise InvalidRequest(json.loads(error)["error"]["message"] if error.startswith("{") else error)
+    return json.loads(done.stdout)
 
 
 class DevServer:

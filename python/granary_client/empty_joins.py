@@ -16,7 +16,7 @@ from . import control, offline
 from .connection import Connection
 from .errors import GranaryError, OnlyNullsWarning, warn
 from .joins import to_join
-from .schema import Schema, join_parts
+from .schema import Schema, join_parts, without_version
 from .selection import ServiceVersion, identifiers, outputs_in_order
 from .table import require
 from .times import from_micros
@@ -81,16 +81,18 @@ class _Diagnosis:
         return self.connection.run(control.describe_feature_group(self.join.feature_group)).schema
 
     def _columns(self) -> dict[str, bool]:
-        """The columns of the join, and whether each has a default. The event time stands for a whole group."""
+        """The columns of the join, and whether each has a default. A joined event time stands for a whole group."""
         if not self.join.feature_names:
-            return {self._column_of(self._schema().event_time): False}
+            schema = self._schema()
+            features = schema.value_features if schema.is_scheduled else [schema.event_time]
+            return {self._column_of(feature): False for feature in features}
         outputs = outputs_in_order([self.join])
         return {it.alias or self._column_of(feature): it.HasField("default_value") for _, feature, it in outputs}
 
     def _column_of(self, feature: str) -> str:
         if self.join.role:
             return f"{self.join.role}__{feature}"
-        group = self.join.feature_group
+        group = without_version(self.join.feature_group)
         renamed = f"{group}__{self.join.spine_key_column}__{feature}", f"{group}__{feature}"
         return next((name for name in renamed if name in self.rows.column_names), feature)
 

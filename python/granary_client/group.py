@@ -260,6 +260,9 @@ class FeatureGroup(TableCalls):
         if limit is not None and (not isinstance(limit, int) or limit < 0):
             raise InvalidRequest(f"limit is a number of records, got {limit!r}")
         schema = self.schema
+        if not features and (schema.is_scheduled or schema.uses_write_time):
+            # A read of such a whole group lacks the event time.
+            features = self.get([""]).arrow().column_names
         names = features and list(dict.fromkeys([*schema.key_features, schema.event_time, *features]))
         # The empty key has no record, and gives the columns of an empty result.
         rows = self.get(list(islice(self.identifiers(), limit)) or [""], names).arrow()

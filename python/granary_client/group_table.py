@@ -40,6 +40,7 @@ class LoadOptions(TypedDict, total=False):
     """The options of `FeatureGroup.load` that do not change the type of its result."""
 
     online: bool
+    records_per_second: int | None
     merge: bool | Sequence[str]
     select: str | None
     where: str | None
@@ -91,6 +92,7 @@ class TableCalls:
         data: Any,
         *,
         online: bool = False,
+        records_per_second: int | None = None,
         merge: bool | Sequence[str] = False,
         select: str | None = None,
         where: str | None = None,
@@ -112,6 +114,7 @@ class TableCalls:
                 Arrow, CSV or JSON lines, or Delta tables. They may be `s3://` URLs, which are read with the credentials
                 of the environment. Features without a column are null in the new rows, with a `MissingFeaturesWarning`.
             online: Also makes the newest row of each record its online value, unless the record has a newer event time.
+            records_per_second: With `online`, the most records that the online store gets in a second.
             merge: The rows hold only these features, and get the others from the rows that stood at their event times.
                 True stands for the columns of a frame.
             select: A select list in SQL that computes the features from the columns of a row, such as
@@ -133,6 +136,7 @@ class TableCalls:
         options = load_options(
             self.schema,
             online=online,
+            records_per_second=records_per_second,
             again=again,
             load_id=id,
             time_zone=self._time_zone,

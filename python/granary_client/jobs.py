@@ -1,4 +1,4 @@
-"""Jobs: loads, purges, drops, reverts and the maintenance of tables, which the server runs on its own."""
+"""Jobs: loads, purges, drops, reverts, runs of views and maintenance, which the server runs on its own."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Job:
 
     Attributes:
         id: As in `granary job show`.
-        kind: `load`, `purge`, `drop`, `revert`, `optimize` or `vacuum`.
+        kind: `load`, `purge`, `drop`, `revert`, `optimize` or `vacuum`; for a scheduled view `run` or `backfill`.
         feature_group: The name of the group that it changes.
         state: `running`, `succeeded`, `failed` or `cancelled`.
         created_by: The principal; empty without authentication.

@@ -10,6 +10,7 @@ from .connection import Call, Method
 from .files import naming, without_views
 from .frames import is_frame, to_arrow, with_zone
 from .offline import AsOf, read_batches, set_version
+from .schema import without_version
 from .selection import ServiceVersion
 from .table import Table, ipc_parts, require, write_ipc
 from .times import Moment, from_micros, to_micros
@@ -63,10 +64,17 @@ def set_versions(joins: Sequence[wire.JoinedFeatureGroup], as_of: Moment | Mappi
     if not isinstance(as_of, Mapping):
         raise errors.InvalidRequest(f"as_of is a time, or versions by group such as {{'users': 3}}, got {as_of!r}")
     known = {name for join in joins for name in (join.feature_group, join.role) if name}
+    as_of = {_joined_name(name, known): version for name, version in as_of.items()}
     if unknown := [name for name in as_of if name not in known]:
         raise errors.InvalidRequest(f"as_of names {unknown[0]!r}, but no feature of that group or role is joined")
     for join in joins:
         set_version(join, as_of.get(join.role, as_of.get(join.feature_group)))
+
+
+def _joined_name(name: str, known: set[str]) -> str:
+    """The name of a view also means `name@version`, if only that version is joined."""
+    versions = [reference for reference in known if without_version(reference) == name]
+    return versions[0] if len(versions) == 1 else name
 
 
 def to_join(selected: FeatureSelection, ignore_ttl: bool = False) -> wire.JoinedFeatureGroup:

@@ -68,7 +68,7 @@ class LoadResult(Card):
     Attributes:
         id: The id of the load, which its rows have in `granary_stream` as `load-<id>`.
         rows: The number of rows that were loaded.
-        online_records: With `online`, the number of records whose newest row was put.
+        online_records: With `online`, the number of records that the online store has got a row for.
         already_loaded: Whether everything was loaded before, so that nothing has changed.
         skipped: The files that were left out, because they were loaded before.
         changed: The files that were loaded with all their rows, although their path was loaded before.
@@ -99,6 +99,7 @@ def load_options(
     schema: Schema,
     *,
     online: bool,
+    records_per_second: int | None,
     again: bool,
     time_zone: str | None,
     load_id: str | None,
@@ -110,10 +111,13 @@ def load_options(
     """Checks the arguments of `FeatureGroup.load`."""
     if csv_escape not in _CSV_ESCAPES:
         raise errors.InvalidRequest(f"csv_escape is 'quote', 'backslash' or None, got {csv_escape!r}")
+    if records_per_second is not None and not (isinstance(records_per_second, int) and 0 < records_per_second < 2**32):
+        raise errors.InvalidRequest(f"records_per_second is a positive integer or None, got {records_per_second!r}")
     return wire.LoadOptions(
         feature_group=schema.name,
         load_id=load_id or os.urandom(16).hex(),
         online=online,
+        records_per_second=records_per_second,
         again=again,
         time_zone=time_zone,
         csv_escape=_CSV_ESCAPES[csv_escape],

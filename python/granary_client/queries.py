@@ -12,6 +12,7 @@ from .connection import BULK_TIMEOUT, Call, Connection
 from .empty_joins import warn_of_nulls
 from .errors import InvalidRequest, PermissionDenied
 from .features import DType
+from .lineage import LineageNode, get_lineage
 from .offline import AsOf
 from .offline_status import OfflineStatus, offline_status
 from .result_files import Destination
@@ -146,7 +147,7 @@ class QueryCalls:
         wanted = service_or_features(chosen, SelectionOptions(roles, keys, look_back, defaults))
         result_files.check_options(to, rows_per_file)
         if as_of is not None and isinstance(wanted, ServiceVersion):
-            described = self._connection.run(control.describe_feature_service(wanted))
+            described, _ = control.describe_with_groups(self._connection, wanted)
             if described.statement.computed_features:
                 raise InvalidRequest("as_of cannot be used with a feature service that has expressions")
             wanted = list(described.selections)
@@ -183,9 +184,8 @@ class QueryCalls:
         Raises:
             InvalidRequest: For a feature of another type, and for an integer that the dtype cannot hold exactly.
         """
-        described = self._connection.run(control.describe_feature_service(parse_service(service)))
-        groups = {selection.feature_group for selection in described.selections}
-        types = {it: self._connection.run(control.describe_feature_group(it)).schema.types for it in groups}
+        described, groups = control.describe_with_groups(self._connection, parse_service(service))
+        types = {reference: group.schema.types for reference, group in groups.items()}
         features = [(shown, types[group][feature]) for group, feature, shown in in_model_order(described.selections)]
         for computed in described.statement.computed_features:
             features.insert(computed.position, (computed.name, computed.expression.type_name))
@@ -316,6 +316,19 @@ class QueryCalls:
         result_files.check_options(to, rows_per_file)
         call = offline.sql(statement, timeout)
         return self._query(call, wait) if to is None else self._write(call, wait, to, rows_per_file)
+
+    def lineage(self, name: str | None = None, *, kind: str | None = None) -> list[LineageNode]:
+        """Returns the groups, views, services and saved training sets that you may describe, each after what it reads.
+
+        Args:
+            name: Only the nodes with this name, and all that is upstream or downstream of them. `cards` means all
+                versions here, and `cards@2` one version.
+            kind: The `LineageNode.kind` that `name` means, if a group, a service or a training set share the name.
+
+        Raises:
+            NotFound: If nothing has the name.
+        """
+        return self._connection.run(get_lineage(name, kind))
 
     def offline_status(self, *, timeout: float = BULK_TIMEOUT) -> list[OfflineStatus]:
         """Returns the state of the table of each feature group that you may describe or read."""

@@ -51,6 +51,8 @@ class Schema:
     uses_write_time: bool = False
     #: Increases when features are added or dropped.
     version: int = 1
+    #: Whether the group is a scheduled view, whose runs set `period_end` and the event time `computed_at`.
+    is_scheduled: bool = False
 
     @property
     def key_features(self) -> tuple[str, ...]:
@@ -69,8 +71,10 @@ class Schema:
 
     @property
     def value_features(self) -> tuple[str, ...]:
-        """All features but the key and the event time."""
+        """All features but the key, the event time, and the `period_end` of a scheduled view."""
         others = {self.record_identifier, self.event_time, *self.key_parts}
+        if self.is_scheduled:
+            others.add("period_end")
         return tuple(name for name in self.types if name not in others)
 
     def lacks(self, features: Iterable[object]) -> bool:
@@ -87,6 +91,11 @@ class Schema:
         """Sorts features by their order of definition. Those that were added since the schema was read come last."""
         places = {name: place for place, name in enumerate(self.types)}
         return sorted(features, key=lambda name: places.get(name, len(places)))
+
+
+def without_version(reference: str) -> str:
+    """`cards` for both `cards` and `cards@2`."""
+    return reference.partition("@")[0]
 
 
 def join_parts(parts: Iterable[str]) -> str:
@@ -112,11 +121,12 @@ def _key_value(kind: str, text: str) -> str | int | float | None:
         return None
 
 
-def parse_group(group: wire.FeatureGroup) -> Schema:
-    """Reads the schema from the server's description of a group."""
+def parse_group(group: wire.FeatureGroup, reference: str = "") -> Schema:
+    """Reads the schema from the server's description of a group. Calls will name the group by `reference`, if set."""
     types = {feature.name: type_of(feature) for feature in group.features}
     names = (group.record_identifier_feature, group.event_time_feature)
-    return Schema(group.name, types, *names, tuple(group.key_features), group.uses_write_time, group.schema_version)
+    parts, version, is_scheduled = tuple(group.key_features), group.schema_version, group.HasField("schedule")
+    return Schema(reference or group.name, types, *names, parts, group.uses_write_time, version, is_scheduled)
 
 
 def type_of(feature: wire.Feature) -> str:

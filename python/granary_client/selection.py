@@ -16,7 +16,7 @@ import numpy as np
 from .errors import InvalidRequest
 from .frames import MAX_EXACT, MAX_EXACT_FLOAT32, is_missing
 from .records import untyped_value
-from .schema import Schema, join_parts
+from .schema import Schema, join_parts, without_version
 from .wire import feature_store as wire
 from .wire.query import JoinedFeatureGroup
 
@@ -45,7 +45,7 @@ class SelectionOptions:
 
 @dataclass(frozen=True, eq=False)
 class ServiceVersion:
-    """A feature service and its version; 0 means the newest."""
+    """A feature service and its version; 0 means the current version."""
 
     name: str
     version: int = 0
@@ -73,7 +73,7 @@ def service_or_features(
 
 
 def parse_service(text: str | ServiceVersion) -> ServiceVersion:
-    """Parses `fraud@3`, or `fraud` for the newest version."""
+    """Parses `fraud@3`, or `fraud` for the current version."""
     if isinstance(text, ServiceVersion):
         return text
     name, separator, version = text.partition("@")
@@ -161,7 +161,8 @@ def in_model_order(selections: Sequence[wire.FeatureSelection]) -> list[tuple[st
     """Returns the group, the feature and the name in a matrix of each feature that the selections name, by position."""
     columns = []
     for selection, feature, output in outputs_in_order(selections):
-        own = f"{selection.role}__{feature}" if selection.role else f"{selection.feature_group}:{feature}"
+        group = without_version(selection.feature_group)
+        own = f"{selection.role}__{feature}" if selection.role else f"{group}:{feature}"
         columns.append((selection.feature_group, feature, output.alias or own))
     return columns
 

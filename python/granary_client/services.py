@@ -22,6 +22,8 @@ class FeatureService(ServiceVersion):
         features: In the order of the model's columns.
         description: For people. All versions share the description.
         versions: All versions that could be read when this object was made, ascending.
+        current_version: The version that the name alone meant then: the newest whose views are all ready.
+        tags: Values by key. All versions share the tags.
         created_at: When this version was created, in UTC.
         sql: The statement that has defined the version, if there is one.
         expressions: The SQL of each computed feature, by name. These features are not among `features`.
@@ -30,12 +32,14 @@ class FeatureService(ServiceVersion):
     features: list[ServiceFeature] = field(repr=False)
     description: str = field(repr=False)
     versions: list[int] = field(repr=False)
+    current_version: int = field(repr=False)
+    tags: dict[str, str] = field(repr=False)
     created_at: dt.datetime = field(repr=False)
     sql: str | None = field(default=None, repr=False)
     expressions: dict[str, str] = field(default_factory=dict, repr=False)
 
     def _repr_html_(self) -> str:
-        facts = {name: getattr(self, name) for name in ("description", "versions", "created_at")}
+        facts = {name: getattr(self, name) for name in ("description", "tags", "versions", "created_at")}
         features = notebook.records([vars(feature) for feature in self.features])
         return notebook.heading(str(self), "feature service") + notebook.facts(facts) + features
 
@@ -45,7 +49,7 @@ class ServiceFeature:
     """A feature of a feature service. An option that is not set is None.
 
     Attributes:
-        feature_group: The group that the feature is read from.
+        feature_group: The group that the feature is read from; `cards@1` for a version of a view that is not current.
         feature: The name of the feature in that group.
         role: The role of the group.
         alias: The name of the column.
@@ -76,6 +80,8 @@ def parse_feature_service(service: wire.FeatureService) -> FeatureService:
         expressions={feature.name: feature.expression.sql for feature in statement.computed_features},
         description=service.description,
         versions=list(service.versions),
+        current_version=service.current_version,
+        tags=dict(sorted(service.tags.items())),
         created_at=from_millis(service.version_created_at_ms),
     )
 

@@ -14,6 +14,7 @@ from .access import Access
 from .connection import BULK_TIMEOUT, DEFAULT_TIMEOUT, Call, Connection, with_defaults
 from .consistency import Consistency, to_wire
 from .credentials import Credentials
+from .definition_files import DefinitionFileCalls
 from .definitions import Feature, FeatureGroupDefinition, Granularity
 from .dev_server import DevServer
 from .empty_reads import EmptyReads
@@ -75,7 +76,7 @@ class GroupOptions(TypedDict, total=False):
     exist_ok: bool
 
 
-class Store(QueryCalls):
+class Store(QueryCalls, DefinitionFileCalls):
     """A feature store. Safe for use by several threads, and after a fork.
 
     Make it with `connect` or `dev`. Every method raises a `GranaryError` of the type that says what to do.
@@ -207,7 +208,7 @@ class Store(QueryCalls):
 
     def feature_groups(self, contains: str = "") -> list[str]:
         """Returns the names of the feature groups that you may describe: all names, or those that contain a text."""
-        return control.list_feature_groups(self._connection, contains)
+        return [group.name for group in control.listed_groups(self._connection, contains)]
 
     def search_feature_groups(
         self, text: str = "", *, tags: Mapping[str, str] | None = None, where: Mapping[str, str] | None = None
@@ -343,10 +344,10 @@ class Store(QueryCalls):
         return jobs.parse(jobs.wait(self._connection, self._connection.run(jobs.cancel(id)), timeout))
 
     def define(self, sql: str, *, wait: bool = True) -> Definitions:
-        """Runs `CREATE FEATURE VIEW` and `CREATE FEATURE SERVICE` statements, all or none.
+        """Runs `CREATE FEATURE GROUP`, `CREATE FEATURE VIEW` and `CREATE FEATURE SERVICE` statements, all or none.
 
         Args:
-            sql: Up to 100 statements, separated by semicolons. A statement that equals the present definition changes
+            sql: Up to 5,000 statements, separated by semicolons. A statement that equals the present definition changes
                 nothing.
             wait: Returns only when the views have their history. Until then, online reads of a new view fail.
 
@@ -354,18 +355,18 @@ class Store(QueryCalls):
             InvalidRequest: With the line and the column of the mistake.
         """
         response = self._connection.run(define(sql))
-        views = {group.name: self._view(group) for group in response.feature_views}
+        views = {group.name: self._view(group.name, group) for group in response.feature_views}
         for view in views.values() if wait else ():
             view.wait()
         return Definitions(views, {it.name: parse_feature_service(it) for it in response.feature_services})
 
     def feature_view(self, name: str) -> FeatureView:
-        """An existing feature view. `feature_groups` lists the views too."""
+        """An existing feature view: `cards`, or `cards@2` for one version. `feature_groups` lists the views too."""
         call = control.describe_feature_group(name)
-        return self._connection.run(Call(call.method, call.request, self._view))
+        return self._connection.run(Call(call.method, call.request, partial(self._view, name)))
 
-    def _view(self, group: wire.FeatureGroup) -> FeatureView:
-        return FeatureView(self._connection, group, self._group(definitions.parse_definition(group)).get)
+    def _view(self, name: str, group: wire.FeatureGroup) -> FeatureView:
+        return FeatureView(self._connection, name, group, self._group(definitions.parse_definition(group, name)).get)
 
     def create_feature_service(
         self,
@@ -408,7 +409,7 @@ class Store(QueryCalls):
                 raise exists from None
 
     def feature_service(self, service: str | ServiceVersion) -> FeatureService:
-        """Returns a version of a feature service with its features: `fraud@3`, or `fraud` for the newest version.
+        """Returns a version of a feature service with its features: `fraud@3`, or `fraud` for the current version.
 
         Raises:
             NotFound: If there is no such service or version.
@@ -451,7 +452,7 @@ class Store(QueryCalls):
         """Reads the latest features of some entities for a model. Call `.numpy()` or `.pandas()` of the result.
 
         Args:
-            features: A feature service such as `fraud@3` (`fraud` for its newest version), or a list of features as in
+            features: A feature service such as `fraud@3` (`fraud` for its current version), or a list of features as in
                 `create_feature_service`.
             entities: Record identifiers by the name of the keys: `{"user_id": ["42", "43"]}`. Each group needs the list
                 that is named like its record identifier, or as `keys` says. All lists have the same length. A single

@@ -12,6 +12,11 @@ Moment = dt.datetime | dt.timedelta
 EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 
 
+def from_seconds(seconds: int) -> dt.datetime:
+    """Converts seconds since 1970 to a time in UTC."""
+    return EPOCH + dt.timedelta(seconds=seconds)
+
+
 def from_millis(milliseconds: int) -> dt.datetime:
     """Converts milliseconds since 1970 to a time in UTC."""
     return EPOCH + dt.timedelta(milliseconds=milliseconds)

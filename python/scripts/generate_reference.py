@@ -48,6 +48,12 @@ CLASSES = [
     granary.FeatureView,
     granary.ViewStatus,
     granary.ViewVerification,
+    granary.ViewVersion,
+    granary.ViewRuns,
+    granary.ViewRun,
+    granary.Plan,
+    granary.Change,
+    granary.LineageNode,
     granary.SavedTrainingSet,
     granary.FeatureGroupDefinition,
     granary.Feature,
@@ -68,6 +74,7 @@ CLASSES = [
 
 def page() -> str:
     parts = [INTRODUCTION, *function(granary.connect, "## "), *function(granary.dev, "## ")]
+    parts += function(granary.init, "## ")
     for kind in CLASSES:
         parts += documented_class(kind)
     parts += ["## Errors\n\n", *(item(text) + "\n" for text in documented_errors()), "\n"]

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -40,3 +41,17 @@ def users(store: granary.DevStore, new_name: Callable[[str], str]) -> granary.Fe
         "tags": "List[String]",
     }
     return store.create_feature_group(new_name("users"), types, record_identifier="user_id", event_time="updated")
+
+
+@pytest.fixture
+def empty_store() -> Iterator[granary.DevStore]:
+    """A server for one test, which may prune the store, and may leave views that keep running."""
+    with granary.dev() as started:
+        yield started
+
+
+def wait_until(condition: Callable[[], object], what: str) -> None:
+    deadline = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline, f"gave up: {what}"
+        time.sleep(0.1)

@@ -110,6 +110,7 @@ def test_a_wrong_definition_names_its_place_and_changes_nothing(
     name = new_name("unborn")
     view = f"CREATE FEATURE VIEW {name} AS SELECT country, {{}} FROM {users.name} GROUP BY country"
     service = f"CREATE FEATURE SERVICE {name} AS SELECT {{}} FROM {users.name} AS u"
+    good = view.format("count(*) OVER last ('1h') AS n").replace(name, f"{name}_good")
     for statement, part, advice in [
         (view, "sum(»trps) OVER last ('1h') AS n", "trips"),
         (view, "»sum(country) OVER last ('1h') AS n", "CAST"),
@@ -141,7 +142,7 @@ def test_a_wrong_definition_names_its_place_and_changes_nothing(
     ]:
         wrong = statement.format(part)
         with pytest.raises(granary.InvalidRequest, match=f"line 2, column {wrong.index('»') + 1}: .*{advice}"):
-            store.define(view.format("count(*) OVER last ('1h') AS n") + ";\n" + wrong.replace("»", ""))
-    with pytest.raises(granary.GranaryError, match="exists with another definition"):
+            store.define(good + ";\n" + wrong.replace("»", ""))
+    with pytest.raises(granary.GranaryError, match="is defined twice"):
         store.define(";".join(view.format(f"count(*) OVER last ('{window}') AS n") for window in ("1h", "2h")))
     assert store.feature_groups(name) == []

@@ -182,6 +182,11 @@ def test_a_merge_that_could_not_go_online_loads_nothing(store: granary.DevStore,
         group.put(frame(("c", 1, 7)), merge=["rank"])
     assert served(group, "a")["n"] == 2 and [row["score"] for row in joined(store, group, ("a", 1), ("b", 1))] == [None] * 2
 
+    delete = [os.environ["GRANARY"], "delete", group.name, "a", "--hard", f"--event-time={START:%Y-%m-%dT%H:%M:%SZ}"]
+    subprocess.run([*delete, "--target=online", "--endpoint", store.endpoint], check=True, capture_output=True)
+    with pytest.raises(granary.Conflict, match="only the online store has.*first=.a"):
+        group.put(frame(("a", 1, 7)), merge=True)
+
 
 def merge_around(store: granary.DevStore, group: granary.FeatureGroup, meanwhile: Callable[[], object]) -> None:
     """Merges a score, and calls `meanwhile` when the merge has begun."""

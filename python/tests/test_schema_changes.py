@@ -127,12 +127,12 @@ def test_loads_and_reverts_after_a_drop(store: granary.DevStore, group: granary.
     assert store.sql(f"SELECT count(score) AS scores FROM {group.name}").dicts() == [{"scores": 0}]
 
 
-def test_a_load_completes_its_puts_after_a_drop(store: granary.DevStore, group: granary.FeatureGroup) -> None:
-    count = 5_000
+def test_a_load_is_completed_after_a_drop(store: granary.DevStore, group: granary.FeatureGroup) -> None:
+    count = 300
     rows = pyarrow.table({"id": list(map(str, range(count))), "at": [START] * count, "score": range(count), "n": range(count)})
     with concurrent.futures.ThreadPoolExecutor(1) as thread:
-        load = thread.submit(group.load, rows, online=True)
-        while group.get("0") is None and not load.done():
+        load = thread.submit(group.load, rows, online=True, records_per_second=200)
+        while not any(job.step == "fill the online store" for job in store.jobs()) and not load.done():
             pass
         store.feature_group(group.name).drop_features("score")
         assert load.result().online_records == count

@@ -8,9 +8,7 @@ import pytest
 from cluster import wait_until
 from wide_rows import FEATURES, GROUP, TEXTS
 
-# The SageMaker API's status for requests that can be tried again.
-RETRYABLE = "status 503: "
-FULL = "the change log is full"
+HELD_BACK = [f'granary_node_bulk_wait_seconds_total{{reason="{reason}"}}' for reason in ("change_log", "memory")]
 # The queries read so many records, and return every ten thousandth row of their result.
 RECORDS = 10_000
 ROWS_PER_PLACE = 10_000
@@ -20,15 +18,10 @@ def memory_of(component, size):
     return {f"{component}.resources.{kind}.memory": size for kind in ("requests", "limits")}
 
 
-def change_logs_are_full(load, ingest):
+def is_held_back(granary, ingest):
     assert ingest.process.poll() is None, "granary ingest has ended"
-    return any(FULL in failure.reason for failure in load.failures)
-
-
-def serves_without_failure(load):
-    before = len(load.failures)
-    load.serve_more()
-    return len(load.failures) == before
+    nodes = map(granary.metrics, granary.pods("node"))
+    return sum(metrics.get(name, 0) for metrics in nodes for name in HELD_BACK) > 120
 
 
 @pytest.mark.parametrize("memory", ["384Mi", "800Mi"])
@@ -40,20 +33,19 @@ def test_ingest_without_object_store(deploy, memory):
         load.serve_more()
         granary.stop_object_store()
         with granary.ingest() as ingest:
-            wait_until(lambda: change_logs_are_full(load, ingest), 600, "the change logs are full")
-            print(f"{ingest.written} rows filled the change logs\n{granary.memory('node')}")
+            wait_until(lambda: is_held_back(granary, ingest), 600, "the ingest is held back")
+            print(f"the ingest waits after {ingest.written} rows\n{granary.memory('node')}")
             with granary.load(target_stores=["OnlineStore"]) as online:
                 online.serve_more()
             print(f"online only: {online}")
             granary.start_object_store()
             rows = ingest.finish(seconds=600)
-        wait_until(lambda: serves_without_failure(load), 300, "writes are accepted again")
+        load.serve_more()
         granary.finish(load)
     counts = granary.sql(f"SELECT count(*) AS rows, count(DISTINCT id) AS records FROM {GROUP}", "--wait", seconds=300)
     assert counts == [{"rows": rows, "records": rows}]
     assert not online.failures, "writes to the online store alone, and reads, need no change log"
-    assert all(failure.operation != "get" for failure in load.failures), "reads failed"
-    assert all(failure.reason.startswith(RETRYABLE) for failure in load.failures), "writes failed with another error"
+    assert not load.failures, "the ingest leaves room for puts"
 
 
 def copies(columns, count):

@@ -189,3 +189,27 @@ tests:
         exp_samples: []
       - {expr: *ViewRepairFailing, eval_time: 25m, exp_samples: [{value: 1}]}
       - {expr: *ViewRepairFailing, eval_time: 45m, exp_samples: []}
+
+  - name: a scheduled view that fails for 15 minutes, and two whose runs take 150 minutes
+    interval: 1m
+    input_series:
+      - series: granary_jobs_scheduled_view_failing{job="granary", view="broken@2"}
+        values: 1x15 0x145
+      - series: granary_jobs_scheduled_view_overdue_seconds{job="granary", view="often@1"}
+        values: 0+60x150 0x10
+      - series: granary_jobs_scheduled_view_period_seconds{job="granary", view="often@1"}
+        values: 60x160
+      - series: granary_jobs_scheduled_view_overdue_seconds{job="granary", view="daily@1"}
+        values: 0+60x150 0x10
+      - series: granary_jobs_scheduled_view_period_seconds{job="granary", view="daily@1"}
+        values: 86400x160
+    promql_expr_test:
+      - expr: &ScheduledViewLate count(ALERTS{alertname="GranaryScheduledViewLate", alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - {expr: *ScheduledViewLate, eval_time: 12m, exp_samples: [{value: 1}]}
+      - {expr: *ScheduledViewLate, eval_time: 24m, exp_samples: []}
+      - {expr: *ScheduledViewLate, eval_time: 28m, exp_samples: [{value: 1}]}
+      - {expr: *ScheduledViewLate, eval_time: 128m, exp_samples: [{value: 1}]}
+      - {expr: *ScheduledViewLate, eval_time: 133m, exp_samples: [{value: 2}]}
+      - {expr: *ScheduledViewLate, eval_time: 153m, exp_samples: []}

@@ -12,8 +12,9 @@ NEWEST = 'granary_compactor_newest_event_timestamp_seconds{feature_group="clicks
 
 @pytest.fixture(scope="module")
 def view(cluster, producer):
-    """A view of the producer's group. A new cluster refuses definitions until its version has risen."""
-    sql = "CREATE FEATURE VIEW visits AS SELECT id, count(*) OVER last ('1h') AS n FROM users GROUP BY id"
+    """Both kinds of views of the producer's group. A new cluster refuses definitions until its version has risen."""
+    sql = "CREATE FEATURE VIEW visits AS SELECT id, count(*) OVER last ('1h') AS n FROM users GROUP BY id;"
+    sql += "CREATE FEATURE VIEW totals EVERY '1d' AS SELECT id, count(*) AS n FROM users GROUP BY id"
     eventually(lambda: cluster.command("define", "--no-wait", sql))
 
 
@@ -37,6 +38,7 @@ def test_rules_are_evaluated_and_their_metrics_exist(view, prometheus):
         assert {rule["health"] for group in prometheus.get("rules")["groups"] for rule in group["rules"]} == {"ok"}
         assert prometheus.value('count(granary_jobs_view_repairs_total{outcome="failed"})') == 1
         assert prometheus.value('sum(granary_node_view_unready_shards{feature_group="visits"})') == 0
+        assert prometheus.value('max(granary_jobs_scheduled_view_period_seconds{view="totals@1"})') == 86400
         return True
 
     eventually(all_exist)

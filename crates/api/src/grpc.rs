@@ -79,7 +79,7 @@ pub(crate) async fn router_for<T: Sync>(router: &GuardedRouter, request: &Reques
 /// Waits for the client's schema if it is newer than the router's. Refuses a client that converts values by the type of a
 /// dropped feature, whose name a feature of another type has now.
 async fn check_known_schema(router: &Router, known: &str) -> Result<(), Error> {
-    let parsed = known.split_once('@').and_then(|(name, version)| Some((name, version.parse::<u32>().ok()?)));
+    let parsed = known.rsplit_once('@').and_then(|(name, version)| Some((name, version.parse::<u32>().ok()?)));
     let (name, version) = parsed.ok_or_else(|| Error::invalid(format!("{KNOWN_SCHEMA} must be GROUP@VERSION")))?;
     router.learn_schema(name, SchemaVersion(version)).await?;
     let catalog = router.catalog();
@@ -274,6 +274,30 @@ impl FeatureStore for FeatureStoreService {
     async fn define(&self, request: Request<v1::DefineRequest>) -> Result<Response<v1::DefineResponse>, Status> {
         let router = router_for(&self.router, &request).await?;
         self.run("Define", router.define(request.into_inner().sql)).await
+    }
+
+    async fn plan_definitions(
+        &self,
+        request: Request<v1::DefinitionsRequest>,
+    ) -> Result<Response<v1::DefinitionPlan>, Status> {
+        let router = router_for(&self.router, &request).await?;
+        self.run("PlanDefinitions", router.plan_definitions(request.into_inner())).await
+    }
+
+    async fn apply_definitions(
+        &self,
+        request: Request<v1::DefinitionsRequest>,
+    ) -> Result<Response<v1::DefinitionPlan>, Status> {
+        let router = router_for(&self.router, &request).await?;
+        self.run("ApplyDefinitions", router.apply_definitions(request.into_inner())).await
+    }
+
+    async fn export_definitions(
+        &self,
+        request: Request<v1::ExportDefinitionsRequest>,
+    ) -> Result<Response<v1::ExportDefinitionsResponse>, Status> {
+        let router = router_for(&self.router, &request).await?;
+        self.run("ExportDefinitions", router.export_definitions()).await
     }
 
     async fn get_feature_view_status(

@@ -79,6 +79,7 @@ actions! {
     CreateFeatureService = "granary:CreateFeatureService" on FeatureService in Manage,
     UpdateFeatureService = "granary:UpdateFeatureService" on FeatureService in Manage,
     DeleteFeatureService = "granary:DeleteFeatureService" on FeatureService in Manage,
+    PlanDefinitions = "granary:PlanDefinitions" on Cluster in Manage,
     ReadMetrics = "granary:ReadMetrics" on Cluster in Monitor,
     DescribeCluster = "granary:DescribeCluster" on Cluster in Monitor,
     ChangeCluster = "granary:ChangeCluster" on Cluster in Administer,

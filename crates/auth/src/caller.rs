@@ -87,7 +87,7 @@ impl Decision {
             Self::ByPolicies(Verdict::Permitted(id)) => format!("statement {id} permits it"),
             Self::ByPolicies(Verdict::Forbidden(id)) => format!("statement {id} forbids it"),
             Self::BySource(verdict) => format!(
-                "a view needs the same permission on its source and on its keys, and {}",
+                "a view needs the same permission on its source and on the features that it reads, and {}",
                 Self::ByPolicies(verdict.clone()).reason()
             ),
         }
@@ -316,15 +316,31 @@ impl Caller {
         let context = || entities::context(connection, authorizer.runtime.now_millis());
         let (verdict, mut hidden) = policies.decide(&credential.principal, action, resource, context);
         if let (Resource::Group(group), Verdict::Permitted(_)) = (resource, &verdict)
-            && let Some(view) = group.view.as_ref().filter(|_| action.group() == Action::ReadFeature.group())
+            && group.view_version.is_some()
+            && action.group() == Action::ReadFeature.group()
         {
-            let source =
-                authorizer.catalog.get().and_then(|catalog| catalog.borrow().group_by_id(view.source).cloned());
-            let source = source
-                .ok_or_else(|| Error::new(ErrorKind::Unavailable, "the catalog does not have the view's source yet"))?;
-            let of_source = policies.decide(&credential.principal, action, Resource::Group(&source), context);
-            if let Err(refusal) = hidden.inherit(view, of_source) {
+            let decide_input = |id| {
+                if authorizer.catalog.get().is_some_and(|catalog| catalog.borrow().is_dropped(id)) {
+                    return Ok((Verdict::NotPermitted, HiddenFeatures::default()));
+                }
+                let input = authorizer.catalog.get().and_then(|catalog| catalog.borrow().group_by_id(id).cloned());
+                let input = input.ok_or_else(|| {
+                    Error::new(ErrorKind::Unavailable, "the catalog does not have the view's source yet")
+                })?;
+                Ok::<_, Error>(policies.decide(&credential.principal, action, Resource::Group(&input), context))
+            };
+            if let Some(view) = &group.view
+                && let Err(refusal) = hidden.inherit(view, decide_input(view.source)?)
+            {
                 return plain(Decision::BySource(refusal));
+            }
+            for input in group.schedule.iter().flat_map(|view| &view.inputs) {
+                let (of_input, hidden) = decide_input(input.group)?;
+                let of_feature =
+                    input.features.iter().find_map(|it| hidden.forbidden_by(*it)).cloned().map(Verdict::Forbidden);
+                if let refusal @ (Verdict::Forbidden(_) | Verdict::NotPermitted) = of_feature.unwrap_or(of_input) {
+                    return plain(Decision::BySource(refusal));
+                }
             }
         }
         Ok((Decision::ByPolicies(verdict), hidden))

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use cedar_policy::{Context, Entities, Entity, EntityId, EntityTypeName, EntityUid, Request, RestrictedExpression};
 use chrono::{DateTime, SecondsFormat};
 use granary_tls::ConnectionInfo;
+use granary_types::computed::without_version;
 use granary_types::{Feature, FeatureGroup};
 
 use crate::action::Action;
@@ -33,10 +34,10 @@ pub enum Resource<'a> {
 }
 
 impl<'a> Resource<'a> {
-    /// A feature group of which only the name is known.
+    /// A feature group of which only the name is known. Policies do not see the version of a view.
     pub fn group_named(name: &'a str) -> Self {
         static NO_TAGS: BTreeMap<String, String> = BTreeMap::new();
-        Self::NewGroup(name, &NO_TAGS)
+        Self::NewGroup(without_version(name), &NO_TAGS)
     }
 
     pub(crate) fn uid(&self) -> EntityUid {

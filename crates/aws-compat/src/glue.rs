@@ -169,7 +169,7 @@ impl Glue {
         let catalog = Arc::clone(self.groups()?.visible());
         let mut names: Vec<String> =
             stored.iter().filter_map(|meta| meta.location.filename().map(str::to_owned)).collect();
-        names.extend(catalog.groups().filter_map(|group| Some(feature_groups::name(group)?.0)));
+        names.extend(catalog.groups_with_versions().filter_map(|group| Some(feature_groups::name(group)?.0)));
         names.extend([DEFAULT.to_owned(), FEATURE_STORE.to_owned()]);
         names.sort_unstable();
         names.dedup();
@@ -181,7 +181,10 @@ impl Glue {
             return Ok(true);
         }
         let catalog = self.query.catalog();
-        if catalog.groups().any(|group| feature_groups::name(group).is_some_and(|(database, _)| database == name)) {
+        if catalog
+            .groups_with_versions()
+            .any(|group| feature_groups::name(group).is_some_and(|(database, _)| database == name))
+        {
             return Ok(true);
         }
         Ok(self.user_database(name).await?.is_some())
@@ -204,7 +207,7 @@ impl Glue {
         // A user's table with the name of a group's is listed once, and cannot be read.
         names.retain(|name| self.group(database, name).is_none());
         let catalog = Arc::clone(self.groups()?.visible());
-        let groups = catalog.groups().filter_map(|group| feature_groups::name(group));
+        let groups = catalog.groups_with_versions().filter_map(|group| feature_groups::name(group));
         names.extend(groups.filter(|(of, _)| of == database).map(|(_, table)| table));
         names.sort_unstable();
         names.dedup();

@@ -27,7 +27,9 @@ pub mod watch;
 use granary_types::ErrorKind;
 
 pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
-pub use membership::{CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, Membership, RaftGroup, ReplicaMove};
+pub use membership::{
+    BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, Membership, RaftGroup, ReplicaMove,
+};
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};
 pub use services::{FeatureService, ServiceSelection, ServiceVersion};

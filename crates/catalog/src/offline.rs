@@ -119,9 +119,11 @@ fn resolve_data_catalog(
 /// `Invalid`.
 pub fn check_table_name(name: &str) -> Result<(), Error> {
     let folded = fold_case(name);
-    if folded.contains('@') || ["$history", "$raw", "$statistics"].iter().any(|suffix| folded.ends_with(suffix)) {
+    if folded.contains('@')
+        || ["$events", "$history", "$latest", "$raw", "$statistics"].iter().any(|suffix| folded.ends_with(suffix))
+    {
         return Err(Error::invalid(format!(
-            "a table's name has no @, and does not end in $history, $raw or $statistics: {name:?}"
+            "a table's name has no @, and does not end in $events, $history, $latest, $raw or $statistics: {name:?}"
         )));
     }
     Ok(())

@@ -3,6 +3,7 @@
 //! A version refers to groups and features by id and ordinal, which are never reused, and a group cannot be deleted
 //! while a version reads it. A version therefore always selects the same features.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use granary_proto::internal::{ServiceInfo, ServiceSelection as WireSelection, ServiceVersion as WireVersion};
@@ -21,6 +22,10 @@ pub struct FeatureService {
     pub created_at_ms: u64,
     /// Sorted and never empty; the last one is the newest.
     pub versions: Vec<ServiceVersion>,
+    /// The version that a read without a version gets: the newest whose views are all ready.
+    pub current: u32,
+    /// Free keys and values, for people. Policies do not see them.
+    pub tags: BTreeMap<String, String>,
 }
 
 /// One version of a feature service's list. It never changes.
@@ -66,14 +71,12 @@ impl FeatureService {
         self.versions.last().expect("a service has a version")
     }
 
-    /// The version with this number, or the newest for 0.
+    /// The version with this number, or the current version for 0.
     ///
     /// # Errors
     /// `NotFound`, listing the versions that exist.
     pub fn version(&self, number: u32) -> Result<&ServiceVersion, Error> {
-        if number == 0 {
-            return Ok(self.newest());
-        }
+        let number = if number == 0 { self.current } else { number };
         let place = self.versions.binary_search_by_key(&number, |version| version.version);
         place.map(|place| &self.versions[place]).map_err(|_| {
             let (name, there) = (&self.name, numbers(&self.versions));
@@ -91,7 +94,9 @@ impl FeatureService {
             name: self.name.clone(),
             description: self.description.clone(),
             version: version.version,
-            selections: version.describe(group_of),
+            selections: version.describe(group_of, FeatureGroup::short_reference),
+            current_version: self.current,
+            tags: self.tags.clone().into_iter().collect(),
             statement: version.statement.as_deref().cloned(),
             created_at_ms: self.created_at_ms,
             version_created_at_ms: version.created_at_ms,
@@ -119,6 +124,8 @@ impl FeatureService {
             description: self.description.clone(),
             created_at_ms: self.created_at_ms,
             versions: self.versions.iter().map(version_to_wire).collect(),
+            current_version: self.current,
+            tags: self.tags.clone().into_iter().collect(),
         }
     }
 
@@ -138,6 +145,12 @@ impl FeatureService {
             name: wire.name.clone(),
             description: wire.description.clone(),
             created_at_ms: wire.created_at_ms,
+            current: versions
+                .iter()
+                .find(|it| it.version == wire.current_version)
+                .unwrap_or(&versions[versions.len() - 1])
+                .version,
+            tags: wire.tags.clone().into_iter().collect(),
             versions,
         })
     }
@@ -154,12 +167,13 @@ impl ServiceVersion {
     pub(crate) fn describe<'a>(
         &self,
         group_of: impl Fn(FeatureGroupId) -> Option<&'a Arc<FeatureGroup>>,
+        name_of: fn(&FeatureGroup) -> String,
     ) -> Vec<v1::FeatureSelection> {
         let describe = |selection: &ServiceSelection| {
             let group = group_of(selection.group)?;
             let features = selection.features.iter().filter_map(|ordinal| group.schema.by_ordinal(*ordinal));
             Some(v1::FeatureSelection {
-                feature_group: group.name.clone(),
+                feature_group: name_of(group),
                 feature_names: features.map(|feature| feature.name.clone()).collect(),
                 keys: selection.keys.clone(),
                 look_back_seconds: selection.look_back_seconds,

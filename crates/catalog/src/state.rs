@@ -7,6 +7,7 @@
 //! Every rule in this module is part of the replicated history. If a rule changes, old and new builds give different
 //! results for the same entry, so a changed rule needs a command of its own.
 
+mod batch;
 mod feature_groups;
 mod moves;
 mod nodes;
@@ -28,7 +29,7 @@ use granary_proto::internal::meta_reply::Result as Outcome;
 use granary_proto::internal::{MetaCommand, MetaError, MetaReply};
 use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, ShardId, Subject};
 
-use crate::view::NextIds;
+use crate::view::{DefinitionsVersion, NextIds};
 use crate::{CatalogView, FeatureService, Membership, NodeEntry, Policies, ShardEntry, WarehouseEntry};
 
 pub use feature_groups::{CATALOG_BYTES_MAX, check_new};
@@ -37,7 +38,9 @@ pub use services::{SERVICE_FEATURE_COUNT_MAX, SERVICE_SELECTION_COUNT_MAX, SERVI
 
 /// A committed command that this build does not know. The replica must stop, because skipping it would make it diverge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the meta group's log has a command that this build does not know: index={index}")]
+#[error(
+    "the meta group's log has a command of a newer build, or of a format that is no longer supported: index={index}"
+)]
 pub struct UnknownCommand {
     /// The command's index in the meta group's Raft log.
     pub index: u64,
@@ -56,13 +59,14 @@ pub struct CatalogState {
     table: Option<Arc<SlotTable>>,
     /// All groups, including deleted ones until they are dropped.
     groups: BTreeMap<FeatureGroupId, Arc<FeatureGroup>>,
-    /// The ids of groups that are not deleted, by name; derived from `groups`.
+    /// The ids of the current groups that are not deleted, by name; derived from `groups`.
     names: BTreeMap<String, FeatureGroupId>,
     /// Encoded size of `groups`; derived from `groups`.
     groups_bytes: usize,
     services: BTreeMap<String, Arc<FeatureService>>,
     /// Encoded size of `services`; derived from `services`.
     services_bytes: usize,
+    definitions: DefinitionsVersion,
     policies: Arc<Policies>,
     warehouse: Option<WarehouseEntry>,
     /// Greater than the ids of founding nodes, which are not assigned here.
@@ -86,6 +90,7 @@ impl CatalogState {
             groups_bytes: 0,
             services: BTreeMap::new(),
             services_bytes: 0,
+            definitions: DefinitionsVersion::default(),
             policies: Arc::default(),
             warehouse: None,
             next_node: FOUNDING_NODE_MAX + 1,
@@ -110,7 +115,14 @@ impl CatalogState {
     /// `UnknownCommand` for a command that this build does not know; the state is unchanged.
     pub fn apply(&mut self, index: u64, command: &MetaCommand) -> Result<MetaReply, UnknownCommand> {
         debug_assert!(index > self.version, "index {index} comes after version {}", self.version);
-        let outcome = match command.command.as_ref().ok_or(UnknownCommand { index })? {
+        let outcome = self.execute(index, command)?;
+        self.version = index;
+        Ok(MetaReply { version: index, result: Some(outcome.unwrap_or_else(refusal)) })
+    }
+
+    fn execute(&mut self, index: u64, command: &MetaCommand) -> Result<Result<Outcome, Error>, UnknownCommand> {
+        let command = command.command.as_ref().ok_or(UnknownCommand { index })?;
+        let outcome = match command {
             Command::RegisterNode(register) => self.register_node(register).map(|node| Outcome::Node(node.0)),
             Command::CreateShards(create) => self.create_shards(create).map(|()| Outcome::Done(true)),
             Command::CreateFeatureGroup(create) => self.create_group(create).map(|group| group_of(&group)),
@@ -123,6 +135,9 @@ impl CatalogState {
             Command::UpdateFeatureService(update) => self.update_service(update).map(Outcome::FeatureService),
             Command::DeleteFeatureService(delete) => self.delete_service(delete).map(|()| Outcome::Done(true)),
             Command::Define(define) => self.define(define).map(|()| Outcome::Done(true)),
+            Command::Batch(batch) => self.apply_batch(index, batch)?.map(|()| Outcome::Done(true)),
+            Command::MarkViewReady(id) => self.mark_view_ready(FeatureGroupId(*id)).map(|()| Outcome::Done(true)),
+            Command::SetProperties(set) => self.set_properties(set).map(|group| group_of(&group)),
             Command::PutPolicy(policy) => {
                 Arc::make_mut(&mut self.policies).put(index, policy).map(|()| Outcome::Done(true))
             }
@@ -135,8 +150,10 @@ impl CatalogState {
                 self.change_membership(change.ok_or(UnknownCommand { index })?).map(|()| Outcome::Done(true))
             }
         };
-        self.version = index;
-        Ok(MetaReply { version: index, result: Some(outcome.unwrap_or_else(refusal)) })
+        if outcome.is_ok() && batch::changes_definitions(command) {
+            self.definitions.index = index;
+        }
+        Ok(outcome)
     }
 
     /// The view of this state for readers. Takes one pass over nodes, shards and groups; their entries are shared, not
@@ -156,6 +173,7 @@ impl CatalogState {
         .with_membership(self.membership.clone(), next_ids)
         .with_policies(Arc::clone(&self.policies))
         .with_warehouse(self.warehouse.clone())
+        .with_definitions(self.definitions.clone())
     }
 }
 

@@ -1,6 +1,6 @@
 //! An immutable copy of the catalog, for all readers outside the meta group.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use granary_placement::SlotTable;
@@ -33,13 +33,29 @@ pub struct CatalogView {
     membership: Membership,
     pub(crate) next_ids: NextIds,
     table: Option<Arc<SlotTable>>,
-    /// Sorted by name, without deleted groups.
+    pub(crate) definitions: DefinitionsVersion,
+    /// Sorted by name, without deleted groups, and with only the current version of each view.
     listed: Vec<Arc<FeatureGroup>>,
+    /// The other versions of the listed views, sorted by id.
+    other_versions: Vec<Arc<FeatureGroup>>,
+    /// By name, and the versions of views also by reference.
     by_name: HashMap<String, Arc<FeatureGroup>>,
     by_id: HashMap<FeatureGroupId, Arc<FeatureGroup>>,
     /// Sorted by name.
     services: Vec<Arc<FeatureService>>,
     policies: Arc<Policies>,
+}
+
+/// Identifies the state of all groups, views and services.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DefinitionsVersion {
+    /// The index of the last command that has changed a definition.
+    pub(crate) index: u64,
+    /// The id of the last batch that was applied.
+    pub(crate) last_batch: u64,
+    /// The last version of each service that a batch has deleted. A new service of that name goes on counting, because
+    /// a model may still name an old version.
+    pub(crate) pruned_services: Arc<BTreeMap<String, u32>>,
 }
 
 /// The lowest ids that are not assigned yet.
@@ -72,10 +88,8 @@ impl CatalogView {
         groups: Vec<Arc<FeatureGroup>>,
         services: Vec<Arc<FeatureService>>,
     ) -> Self {
-        let alive = |group: &&Arc<FeatureGroup>| group.status == FeatureGroupStatus::Created;
-        let mut listed: Vec<_> = groups.iter().filter(alive).cloned().collect();
-        listed.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        let by_name = listed.iter().map(|group| (group.name.clone(), group.clone())).collect();
+        let is_listed = |group: &&Arc<FeatureGroup>| group.status == FeatureGroupStatus::Created && group.is_current();
+        let listed = groups.iter().filter(is_listed).cloned().collect();
         let by_id = groups.into_iter().map(|group| (group.id, group)).collect();
         let (membership, next_ids, policies) = (Membership::default(), NextIds::default(), Arc::default());
         Self {
@@ -88,12 +102,48 @@ impl CatalogView {
             membership,
             next_ids,
             table,
-            listed,
-            by_name,
+            definitions: DefinitionsVersion::default(),
+            listed: Vec::new(),
+            other_versions: Vec::new(),
+            by_name: HashMap::new(),
             by_id,
             services,
             policies,
         }
+        .listing(listed)
+    }
+
+    fn listing(self, mut listed: Vec<Arc<FeatureGroup>>) -> Self {
+        listed.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+        let mut by_name: HashMap<_, _> = listed.iter().map(|group| (group.name.clone(), group.clone())).collect();
+        let is_other = |group: &&Arc<FeatureGroup>| {
+            group.status == FeatureGroupStatus::Created && !group.is_current() && by_name.contains_key(&group.name)
+        };
+        let mut other_versions: Vec<_> = self.by_id.values().filter(is_other).cloned().collect();
+        other_versions.sort_unstable_by_key(|group| group.id);
+        let versions = listed.iter().chain(&other_versions).filter(|group| group.view_version.is_some());
+        by_name.extend(versions.map(|group| (group.reference(), group.clone())));
+        Self { listed, other_versions, by_name, ..self }
+    }
+
+    pub(crate) fn with_definitions(self, definitions: DefinitionsVersion) -> Self {
+        Self { definitions, ..self }
+    }
+
+    /// The index of the last change of a group, a view or a service.
+    pub fn definitions_version(&self) -> u64 {
+        self.definitions.index
+    }
+
+    /// The retention that a group's table has or is about to get, where 0 is forever.
+    pub fn retention_seconds(&self, group: &FeatureGroup) -> u64 {
+        group.declared_retention_seconds.unwrap_or_else(|| self.table_retention_seconds(group.id))
+    }
+
+    /// The retention that a group's table is known to have, where 0 is forever.
+    pub fn table_retention_seconds(&self, group: FeatureGroupId) -> u64 {
+        let witness = self.warehouse.as_ref().and_then(|warehouse| warehouse.witnesses.get(&group));
+        witness.map_or(0, |witness| witness.retention_seconds)
     }
 
     pub(crate) fn with_membership(self, membership: Membership, next_ids: NextIds) -> Self {
@@ -129,10 +179,8 @@ impl CatalogView {
 
     /// A copy in which only these of the feature groups are listed and can be found by name.
     #[must_use]
-    pub fn with_only(&self, mut listed: Vec<Arc<FeatureGroup>>) -> Self {
-        listed.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        let by_name = listed.iter().map(|group| (group.name.clone(), group.clone())).collect();
-        Self { listed, by_name, ..self.clone() }
+    pub fn with_only(&self, listed: Vec<Arc<FeatureGroup>>) -> Self {
+        self.clone().listing(listed)
     }
 
     /// All feature groups in any order, including deleted ones, whose history is still in the offline store.
@@ -172,9 +220,15 @@ impl CatalogView {
             .map_or(id.0 < self.next_ids.feature_group, |group| group.status == FeatureGroupStatus::Dropping)
     }
 
-    /// The feature group called `name`, unless it is deleted.
+    /// The feature group with a name or a [reference](FeatureGroup::reference), unless it is deleted.
     pub fn group(&self, name: &str) -> Option<&Arc<FeatureGroup>> {
         self.by_name.get(name)
+    }
+
+    /// As [`Self::group`], but without regard to case, as in SQL.
+    pub fn group_in_any_case(&self, name: &str) -> Option<&Arc<FeatureGroup>> {
+        let search = || self.by_name.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+        self.group(name).or_else(|| Some(search()?.1))
     }
 
     /// The error for a feature group that does not exist, which names some that do.
@@ -190,14 +244,27 @@ impl CatalogView {
         self.by_id.get(&id)
     }
 
-    /// The feature groups that are not deleted, sorted by name.
+    /// The feature groups that are not deleted, sorted by name. Of each view, only the current version.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &Arc<FeatureGroup>> {
         self.listed.iter()
     }
 
-    /// Those of [`Self::groups`] that are views.
+    /// [`Self::groups`], and then the other versions of the views. All of these take writes and serve reads.
+    pub fn groups_with_versions(&self) -> impl Iterator<Item = &Arc<FeatureGroup>> {
+        self.listed.iter().chain(&self.other_versions)
+    }
+
+    /// All versions of the view with this name, the oldest first; for a group that is no view, only that group.
+    pub fn versions_of(&self, name: &str) -> Vec<&Arc<FeatureGroup>> {
+        let mut versions: Vec<_> =
+            self.other_versions.iter().filter(|it| it.name == name).chain(self.group(name)).collect();
+        versions.sort_unstable_by_key(|group| group.id);
+        versions
+    }
+
+    /// All versions of all window views.
     pub fn views(&self) -> impl Iterator<Item = &Arc<FeatureGroup>> {
-        self.groups().filter(|group| group.view.is_some())
+        self.groups_with_versions().filter(|group| group.view.is_some())
     }
 
     /// The feature services, sorted by name.
@@ -216,7 +283,7 @@ impl CatalogView {
             .map_err(|_| unknown_service(name, self.services.iter().map(|service| service.name.as_str())))
     }
 
-    /// Describes a feature service for users, at a version; 0 means the newest.
+    /// Describes a feature service for users, at a version; 0 means the current version.
     ///
     /// # Errors
     /// `NotFound` for a version that does not exist.
@@ -224,13 +291,14 @@ impl CatalogView {
         Ok(service.describe(service.version(version)?, |id| self.by_id.get(&id)))
     }
 
-    /// The number and the selections of a feature service's version; 0 means the newest.
+    /// The number and the selections of a feature service's version; 0 means the current version. The selections name
+    /// views by their [references](FeatureGroup::reference), and so mean the same in a later catalog.
     ///
     /// # Errors
     /// `NotFound` for an unknown service or version.
     pub fn selections(&self, service: &str, version: u32) -> Result<(u32, Vec<v1::FeatureSelection>), Error> {
         let version = self.service(service)?.version(version)?;
-        Ok((version.version, version.describe(|id| self.by_id.get(&id))))
+        Ok((version.version, version.describe(|id| self.by_id.get(&id), FeatureGroup::reference)))
     }
 
     /// The owner of `slot` and the epoch of that ownership; `None` until shards are created.

@@ -219,8 +219,8 @@ impl Client {
             .await
     }
 
-    /// Reads the features that a feature service selects, as columns. `version` 0 is the newest. The lists of `keys`
-    /// have the names that the service uses; a single list needs no name. The response is that of
+    /// Reads the features that a feature service selects, as columns. `version` 0 is the current version. The lists of
+    /// `keys` have the names that the service uses; a single list needs no name. The response is that of
     /// [`Self::get_features`], in the order of the service's selections.
     ///
     /// # Errors

@@ -99,6 +99,9 @@ impl Ingest {
     }
 
     /// Ends the stream with an error after this time without an outcome. The default is 60 seconds.
+    ///
+    /// The time does not run while the cluster holds the writes back to leave room for other writes. The stream returns
+    /// [empty](Outcomes::is_empty) outcomes every few seconds then.
     #[must_use]
     pub fn idle_timeout(mut self, idle_timeout: Duration) -> Self {
         self.idle_timeout = idle_timeout;
@@ -143,6 +146,7 @@ impl Ingest {
             connection: None,
             backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
             may_have_run: false,
+            repeated_before: 0,
             last_error: None,
         };
         Box::pin(stream::try_unfold(run, async |mut run| Ok(run.next().await?.map(|outcomes| (outcomes, run)))))
@@ -208,6 +212,8 @@ struct Run<S: Stream> {
     progress_at: Instant,
     backoff: Backoff,
     may_have_run: bool,
+    /// The writes before this number may have been applied through an earlier connection.
+    repeated_before: u64,
     /// Why the last connection ended, if no write has got its outcome since.
     last_error: Option<Error>,
 }
@@ -284,6 +290,11 @@ impl<S: Stream<Item: Into<Write>> + Unpin> Run<S> {
     }
 
     fn complete(&mut self, outcomes: Outcomes) -> Outcomes {
+        // Repeated writes must not wait without a limit: the cluster would forget their ids, and apply them twice.
+        if outcomes.is_empty() && self.open.first < self.repeated_before {
+            self.last_error = Some(Error::new(ErrorKind::Overloaded, "the cluster has no room for bulk writes"));
+            return outcomes;
+        }
         self.progress_at = self.ingest.runtime.instant();
         self.backoff.reset();
         self.last_error = None;
@@ -296,6 +307,9 @@ impl<S: Stream<Item: Into<Write>> + Unpin> Run<S> {
     /// Prepares to connect again after a pause, unless the error is not temporary or the idle timeout is too near.
     async fn reconnect(&mut self, closed: StreamClosed) -> Result<(), Error> {
         let StreamClosed { error, nothing_sent } = closed;
+        if !nothing_sent {
+            self.repeated_before = self.open.first + self.open.len() as u64;
+        }
         (self.connection, self.sent) = (None, 0);
         // Credentials are refused before the first message is read.
         self.may_have_run |= !nothing_sent && error.kind != ErrorKind::Forbidden;

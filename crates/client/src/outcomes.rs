@@ -21,6 +21,11 @@ pub struct Outcomes {
 }
 
 impl Outcomes {
+    /// Whether no write got its outcome, because the cluster holds them back to leave room for other writes.
+    pub fn is_empty(&self) -> bool {
+        self.written.is_empty() && self.refused.is_empty()
+    }
+
     /// The number of writes that were applied.
     pub fn written_count(&self) -> u64 {
         self.written.iter().map(|range| range.end() - range.start() + 1).sum()

@@ -11,6 +11,9 @@ use tokio::time::Instant;
 
 use crate::Error;
 
+/// Events are flushed when they take this part of their change log's budget. Nodes may slow an ingest from a quarter on.
+const BUDGET_DIVISOR: u64 = 5;
+
 /// The consumer of one stream. All of its state may be dropped at any time.
 #[derive(Debug)]
 pub(crate) struct ChangeLogConsumer {
@@ -22,6 +25,8 @@ pub(crate) struct ChangeLogConsumer {
     segments: VecDeque<Segment>,
     buffered_bytes: usize,
     buffered_since: Option<Instant>,
+    /// The budget of the change log, as a replica has reported it; 0 for no bound.
+    budget_bytes: u64,
     /// The size of the new events in a recent response. It decays with each response that has fewer.
     pub(crate) last_read_bytes: usize,
     /// The last sequence number that was acknowledged to the leader.
@@ -48,6 +53,7 @@ impl ChangeLogConsumer {
             segments: VecDeque::new(),
             buffered_bytes: 0,
             buffered_since: None,
+            budget_bytes: 0,
             last_read_bytes: 0,
             acknowledged: 0,
             read_backoff: backoff.clone(),
@@ -71,6 +77,11 @@ impl ChangeLogConsumer {
 
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
+    }
+
+    /// Whether the buffered events take so much of the nodes' memory that they must not wait for more.
+    pub(crate) fn is_urgent(&self) -> bool {
+        (1..=self.buffered_bytes as u64 * BUDGET_DIVISOR).contains(&self.budget_bytes)
     }
 
     /// When the oldest buffered event was read.
@@ -114,6 +125,7 @@ impl ChangeLogConsumer {
     pub(crate) fn receive(&mut self, response: ReadSegmentsResponse, now: Instant) -> Result<usize, Error> {
         self.read_backoff.reset();
         self.read_after = None;
+        self.budget_bytes = response.budget_bytes;
         let new_bytes = self.buffer(response, now)?;
         self.last_read_bytes = new_bytes.max(self.last_read_bytes / 8 * 7);
         Ok(new_bytes)
@@ -235,6 +247,7 @@ mod tests {
             sealed_sequence: 0,
             last_sequence: 100,
             trimmed_groups: Vec::new(),
+            budget_bytes: 100,
         }
     }
 
@@ -261,6 +274,15 @@ mod tests {
         consumer.restart(now, &Runtime::system());
         assert_eq!((consumer.committed(), consumer.buffered_bytes()), (0, 0));
         assert!(consumer.is_paused(now) && !consumer.is_paused(now + SECOND));
+    }
+
+    #[tokio::test]
+    async fn a_fifth_of_the_budget_is_flushed_at_once() {
+        let (now, mut consumer) = (Instant::now(), consumer());
+        consumer.receive(response(10, &[(11, 20)]), now).expect("dense");
+        assert!(!consumer.is_urgent());
+        consumer.receive(response(10, &[(21, 30)]), now).expect("dense");
+        assert!(consumer.is_urgent());
     }
 
     #[tokio::test]

@@ -69,8 +69,7 @@ impl DecodedEvents {
     fn add(&mut self, event: ChangeEvent, catalog: &CatalogView) -> Result<(), String> {
         let write = event.write.ok_or("it holds no write")?;
         let (reverted_stamp, merged_stamp) = (write.reverted_stamp.map(WriteStamp), write.merged_stamp.map(WriteStamp));
-        let is_restore = write.revert.is_some() && write.backdated_stamp.is_none();
-        let backdated_stamp = write.backdated_stamp.or(write.revert.map(|revert| revert.origin));
+        let restored_stamp = write.revert.map(|revert| revert.origin);
         let write = write_from_wire(write).map_err(|error| error.message)?;
         let blocked = BlockedEvent { sequence: event.sequence, group: write.group };
         if catalog.is_dropped(write.group) {
@@ -91,17 +90,17 @@ impl DecodedEvents {
         let row = OfflineRow {
             stream: self.stream,
             sequence: event.sequence,
-            stamp: WriteStamp(backdated_stamp.unwrap_or(event.stamp)),
+            stamp: WriteStamp(restored_stamp.unwrap_or(event.stamp)),
             invoked_at_us: write.invoked_at_us,
             event_time: write.event_time,
-            operation: if is_restore {
+            operation: if restored_stamp.is_some() {
                 Operation::restore(write.kind)
             } else {
                 Operation::of(write.kind, reverted_stamp)
             },
             merged_stamp,
-            is_online: write.targets.online || backdated_stamp.is_some(),
-            effective_stamp: backdated_stamp.and(Some(WriteStamp(event.stamp))),
+            is_online: write.targets.online,
+            effective_stamp: restored_stamp.and(Some(WriteStamp(event.stamp))),
             write_id: write.id,
             row: write.row,
             principal: write.principal,

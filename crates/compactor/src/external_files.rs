@@ -14,7 +14,7 @@ use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::{ImportSummary, OfflineTable, RejectedFiles, Warehouse};
 use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
-use granary_types::{ApiError, FeatureGroup, FeatureGroupId, FeatureGroupStatus, TableWitness, with_causes};
+use granary_types::{ApiError, FeatureGroup, FeatureGroupId, TableWitness, with_causes};
 use tokio::sync::watch;
 
 use crate::Error;
@@ -88,9 +88,9 @@ impl FileImporter {
         for round in 0_usize.. {
             self.runtime.sleep(self.interval).await;
             let catalog = self.catalog.borrow().clone();
-            let live =
-                |group: &&Arc<FeatureGroup>| group.offline.is_some() && group.status == FeatureGroupStatus::Created;
-            let groups: Vec<Arc<FeatureGroup>> = catalog.groups().filter(live).cloned().collect();
+            // Only its runs write to a scheduled view.
+            let takes_files = |group: &&Arc<FeatureGroup>| group.offline.is_some() && group.schedule.is_none();
+            let groups: Vec<Arc<FeatureGroup>> = catalog.groups().filter(takes_files).cloned().collect();
             state.retain(&groups.iter().map(|group| group.id).collect());
             for group in &groups {
                 let listed = state.rejected.get(&group.id).map_or(0, RejectedFiles::listed_objects);

@@ -92,10 +92,11 @@ impl TableMaintainer {
         // The retention also holds for the table of a deleted group, which gets no new files.
         let kept =
             catalog.deleted_groups().into_iter().filter(|it| vacuums && it.status == FeatureGroupStatus::Deleted);
-        let groups = catalog.groups().chain(kept).filter(|group| group.offline.is_some() && is_wanted(group));
+        let groups =
+            catalog.groups_with_versions().chain(kept).filter(|group| group.offline.is_some() && is_wanted(group));
         for group in groups.cloned().collect::<Vec<_>>() {
             if let Err(error) = self.runtime.run_outside_simulation(self.maintain(&group, &watermarks, vacuums)).await {
-                self.failed(&group.name, &error);
+                self.failed(&group.short_reference(), &error);
             }
         }
     }

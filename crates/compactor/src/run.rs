@@ -92,7 +92,14 @@ impl Compactor {
         let publisher = Arc::new(MetadataPublisher::new(&runtime, &settings, &metrics));
         let tables = Tables::new(publisher.clone(), &metrics, settings.tables_open_max);
         let rewrites = Arc::new(OptimizeTrigger::default());
-        let statistics = Some(StatisticsCollector::new(&runtime, &catalog, &warehouse, &settings, registry)?);
+        let statistics = Some(StatisticsCollector::new(
+            &runtime,
+            &catalog,
+            &warehouse,
+            &settings,
+            metrics.freshness.clone(),
+            registry,
+        )?);
         let writer = TableWriter {
             warehouse,
             runtime: runtime.clone(),
@@ -148,7 +155,8 @@ impl Compactor {
             let catalog = self.catalog.borrow_and_update().clone();
             self.update_consumers(&catalog);
             if catalog_version.replace(catalog.version) != Some(catalog.version) {
-                let groups = catalog.groups().filter(|group| group.offline.is_some());
+                // The runs of a scheduled view write to its table without the compactor.
+                let groups = catalog.groups().filter(|group| group.offline.is_some() && group.schedule.is_none());
                 self.metrics.freshness.set_groups(groups.map(|group| (group.id, group.name.clone())).collect());
                 self.metrics.deleted_groups.set(catalog.deleted_groups().len().try_into().unwrap_or(i64::MAX));
                 self.tables.remove_dropped(&catalog);
@@ -159,7 +167,8 @@ impl Compactor {
             let turns =
                 if in_turns { self.consumers.len().div_ceil(STREAMS_PER_POLL).clamp(1, POLL_TURNS_MAX) } else { 1 };
             let new_bytes = self.read_change_logs(round % turns, turns).await;
-            let has_filled = self.consumers.values().any(|one| one.buffered_bytes() >= self.buffer_share());
+            let has_filled =
+                self.consumers.values().any(|one| one.is_urgent() || one.buffered_bytes() >= self.buffer_share());
             is_busy = new_bytes * turns > self.settings.flush_bytes / 4;
             let age_max = if is_flush_requested { Duration::ZERO } else { self.settings.flush_interval };
             if self.is_flush_due(&catalog, age_max) {
@@ -259,7 +268,8 @@ impl Compactor {
             |consumer: &ChangeLogConsumer| consumer.buffered_since().is_some_and(|since| now >= since + age_max);
         let bytes: usize = ready().map(ChangeLogConsumer::buffered_bytes).sum();
         // A stream that has used up its share is not read any more, so its events are flushed.
-        bytes >= self.settings.flush_bytes || ready().any(|one| is_old(one) || one.buffered_bytes() >= share)
+        bytes >= self.settings.flush_bytes
+            || ready().any(|one| is_old(one) || one.is_urgent() || one.buffered_bytes() >= share)
     }
 
     async fn flush(&mut self, catalog: &Arc<CatalogView>) {

@@ -14,6 +14,7 @@ use prometheus::Registry;
 use tokio::sync::watch;
 
 use crate::Settings;
+use crate::metrics::Freshness;
 use crate::metrics::StatisticsMetrics;
 use crate::tables::refreshed;
 
@@ -35,6 +36,8 @@ pub(crate) struct StatisticsCollector {
     open_max: usize,
     groups: BTreeMap<FeatureGroupId, GroupState>,
     metrics: StatisticsMetrics,
+    freshness: Freshness,
+    began_at_ms: u64,
 }
 
 /// What is remembered of a group between rounds.
@@ -42,10 +45,12 @@ pub(crate) struct StatisticsCollector {
 struct GroupState {
     table: Option<OfflineTable>,
     fingerprint: u64,
+    /// The fingerprint of the table when its load history was last read.
+    loads_fingerprint: u64,
     /// Only with the expectations.
     profile: FeatureGroupProfile,
-    /// The labels and values of its series of drift.
-    drift: Vec<([String; 3], f64)>,
+    /// The feature, the source and the value of each series of drift.
+    drift: Vec<([String; 2], f64)>,
     drifted_features: usize,
     is_failing: bool,
 }
@@ -56,6 +61,7 @@ impl StatisticsCollector {
         catalog: &watch::Receiver<Arc<CatalogView>>,
         warehouse: &Arc<Warehouse>,
         settings: &Settings,
+        freshness: Freshness,
         registry: &Registry,
     ) -> Result<Self, prometheus::Error> {
         Ok(Self {
@@ -67,6 +73,8 @@ impl StatisticsCollector {
             open_max: settings.tables_open_max,
             groups: BTreeMap::new(),
             metrics: StatisticsMetrics::new(registry)?,
+            freshness,
+            began_at_ms: runtime.now_millis(),
         })
     }
 
@@ -77,7 +85,7 @@ impl StatisticsCollector {
             self.runtime.sleep(pause).await;
             let (catalog, began) = (Arc::clone(&self.catalog.borrow()), self.runtime.instant());
             let mut before = std::mem::take(&mut self.groups);
-            for group in catalog.groups() {
+            for group in catalog.groups_with_versions() {
                 let mut state = before.remove(&group.id).unwrap_or_default();
                 self.update(group, &mut state).await;
                 state.table.take_if(|_| self.groups.len() >= self.open_max);
@@ -96,6 +104,13 @@ impl StatisticsCollector {
                 None if group.offline.is_some() => self.warehouse.existing_table(group).await?,
                 table => table,
             };
+            if let Some(table) = &mut state.table {
+                let fingerprint = table.fingerprint().await?;
+                if fingerprint != state.loads_fingerprint {
+                    self.freshness.loaded(group.id, &table.load_history().await?.loads, self.began_at_ms);
+                    state.loads_fingerprint = fingerprint;
+                }
+            }
             self.profiler.profile_if_changed(group, state.table.clone(), &mut state.fingerprint).await
         };
         let result = profile.await;
@@ -109,7 +124,7 @@ impl StatisticsCollector {
                 self.metrics.failures.inc();
                 if !was_failing {
                     tracing::warn!(
-                        group = group.name,
+                        group = group.short_reference(),
                         error = with_causes(&error),
                         "update statistics, retrying later"
                     );
@@ -123,32 +138,35 @@ impl StatisticsCollector {
         self.metrics.drift.reset();
         self.metrics.failed_expectations.reset();
         self.metrics.findings.reset();
-        for group in catalog.groups() {
+        for group in catalog.groups_with_versions() {
             let Some(GroupState { profile, drift, drifted_features, .. }) = self.groups.get_mut(&group.id) else {
                 continue;
             };
-            drift.iter().for_each(|(labels, ratio)| self.metrics.drift.with_label_values(labels).set(*ratio));
+            let name = group.short_reference();
+            for ([feature, source], ratio) in &*drift {
+                self.metrics.drift.with_label_values(&[&name, feature, source]).set(*ratio);
+            }
             judge_freshness(group, profile, self.runtime.now_micros());
             for result in profile.expectations.iter().filter(|result| result.state() != ExpectationState::Unknown) {
                 let Some(rule) = group.expectations.list.iter().find(|it| it.text == result.expectation) else {
                     continue;
                 };
                 let feature = rule.rule.feature().and_then(|it| group.schema.by_ordinal(it)).map_or("", |it| &it.name);
-                let series = self.metrics.failed_expectations.with_label_values(&[&group.name, feature, &rule.text]);
+                let series = self.metrics.failed_expectations.with_label_values(&[&name, feature, &rule.text]);
                 series.set((result.state() == ExpectationState::Failed).into());
             }
             for (kind, count) in [("drift", *drifted_features), ("expectation", profile.failed_count())] {
-                self.metrics.findings.with_label_values(&[&group.name, kind]).set(count as f64);
+                self.metrics.findings.with_label_values(&[&name, kind]).set(count as f64);
             }
         }
     }
 }
 
-fn drift_series(profile: &FeatureGroupProfile) -> Vec<([String; 3], f64)> {
+fn drift_series(profile: &FeatureGroupProfile) -> Vec<([String; 2], f64)> {
     let mut series = Vec::new();
     for feature in &profile.features {
         for (source, drift) in feature.comparisons() {
-            series.push(([&profile.feature_group, &feature.name, source].map(str::to_owned), drift.ratio()));
+            series.push(([feature.name.as_str(), source].map(str::to_owned), drift.ratio()));
         }
     }
     series.sort_by(|one, other| other.1.total_cmp(&one.1));

@@ -3,10 +3,13 @@
 //! A follower cannot refuse a command that a majority has committed. So it reports its capacity with every response to
 //! the leader, and the leader lets the state grow only as far as every member has room. What the capacity covers is up
 //! to the state machine; for a shard it is the change log.
+//!
+//! Followers also report their load, by which the leader slows bulk writes down.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use granary_proto::internal::ReplicaLoad;
 use parking_lot::Mutex;
 
 /// Capacities are at least 1, because 0 stands for "unknown" in messages.
@@ -16,6 +19,8 @@ const UNKNOWN: u64 = 0;
 #[derive(Debug)]
 pub(crate) struct Capacities {
     own: AtomicU64,
+    /// How much of its memory limit this process uses.
+    pub(crate) memory_percent: AtomicU64,
     /// By replica.
     followers: Mutex<BTreeMap<u64, Reported>>,
 }
@@ -24,11 +29,12 @@ pub(crate) struct Capacities {
 struct Reported {
     last: u64,
     largest: u64,
+    load: Option<ReplicaLoad>,
 }
 
 impl Default for Capacities {
     fn default() -> Self {
-        Self { own: AtomicU64::new(UNKNOWN), followers: Mutex::default() }
+        Self { own: AtomicU64::new(UNKNOWN), memory_percent: AtomicU64::new(0), followers: Mutex::default() }
     }
 }
 
@@ -42,12 +48,16 @@ impl Capacities {
     }
 
     /// Records what a follower reported.
-    pub(crate) fn record(&self, follower: u64, bytes: u64) {
+    pub(crate) fn record(&self, follower: u64, bytes: u64, load: Option<ReplicaLoad>) {
         if bytes != UNKNOWN {
             let mut followers = self.followers.lock();
             let reported = followers.entry(follower).or_default();
-            *reported = Reported { last: bytes, largest: reported.largest.max(bytes) };
+            *reported = Reported { last: bytes, largest: reported.largest.max(bytes), load };
         }
+    }
+
+    pub(crate) fn load_of(&self, follower: u64) -> Option<ReplicaLoad> {
+        self.followers.lock().get(&follower)?.load
     }
 
     pub(crate) fn forget(&self, is_retired: impl Fn(u64) -> bool) {
@@ -75,11 +85,11 @@ mod tests {
         let capacities = Capacities::default();
         assert_eq!(capacities.smallest([1, 2].into_iter(), |_| true), None);
         capacities.set_own(500);
-        capacities.record(2, 400);
-        capacities.record(3, UNKNOWN);
-        capacities.record(4, 100);
+        capacities.record(2, 400, None);
+        capacities.record(3, UNKNOWN, None);
+        capacities.record(4, 100, None);
         assert_eq!(capacities.smallest([1, 2, 3].into_iter(), |_| true), Some(400), "4 is no longer a member");
-        capacities.record(2, 900);
+        capacities.record(2, 900, None);
         assert_eq!(capacities.smallest([1, 2, 3].into_iter(), |_| true), Some(500));
     }
 
@@ -87,8 +97,8 @@ mod tests {
     fn a_member_that_ended_without_memory_does_not_stop_writes() {
         let capacities = Capacities::default();
         capacities.set_own(500);
-        capacities.record(2, 400);
-        capacities.record(2, 1);
+        capacities.record(2, 400, None);
+        capacities.record(2, 1, None);
         assert_eq!(capacities.smallest(1..=2, |_| true), Some(1));
         assert_eq!(capacities.smallest(1..=2, |_| false), Some(400));
     }

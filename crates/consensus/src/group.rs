@@ -6,15 +6,16 @@
 mod compaction;
 mod membership;
 mod quiescence;
+mod restart;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use granary_proto::internal::LeaderVote;
+use granary_proto::internal::{LeaderVote, ReplicaLoad};
 use granary_runtime::Runtime;
 use granary_types::{NodeId, ReplicaId, ShardId};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -28,7 +29,6 @@ use tokio::time::Instant;
 use crate::capacity::Capacities;
 use crate::election::failure_detector::{LastHeartbeat, LeaderFailureDetector};
 use crate::election::leadership::{Leadership, LeadershipWatcher};
-use crate::log::gc::LogPurger;
 use crate::log::{LogStore, SharedLog};
 use crate::network::client::Network;
 use crate::network::commit_updates::FollowerReads;
@@ -38,6 +38,7 @@ use crate::reads::ReadQueue;
 use crate::reads::verify_leader::LeaderVerifier;
 use crate::rollback_protection::log_progress::{Participation, PeerProgress};
 use crate::rollback_protection::startup_check::{self, StartupHandshake};
+use crate::snapshot::policy::SnapshotPolicy;
 use crate::snapshot::{SnapshotError, SnapshotStore};
 use crate::spec::{GroupSpec, Member, Raft};
 use crate::state_machine::adapter::StateMachineAdapter;
@@ -134,7 +135,11 @@ struct Inner {
     acknowledged: AcknowledgedIndex,
     /// Only one snapshot is received at a time.
     snapshot_receive_slot: Semaphore,
-    snapshot_requested: Arc<AtomicBool>,
+    /// Held from when a snapshot is pinned until it is published.
+    snapshot_writing: Arc<tokio::sync::Mutex<()>>,
+    snapshot_policy: Arc<SnapshotPolicy>,
+    /// The index up to which no member needs entries, according to the last heartbeat of a leader.
+    replicated_index: AtomicU64,
     peer_progress: Arc<PeerProgress>,
     capacities: Arc<Capacities>,
     last_heartbeat: Arc<LastHeartbeat>,
@@ -189,16 +194,14 @@ impl Group {
             let background = runtime.background_thread();
             let storage = open_storage(shared_log, &spec, &settings, state_machine, &stats, &background);
             let (log, snapshots, adapter) = storage.await?;
-            let (applied, snapshot_requested) = (adapter.applied(), adapter.snapshot_requested());
-            let log_grown = adapter.log_grown();
+            let (applied, snapshot_policy) = (adapter.applied(), Arc::clone(&adapter.policy));
             let peer_progress = startup_check::record_start(&spec, &log, &runtime).await?;
-            let network = Network::new(&peers, &runtime, &spec, &stats, &peer_progress, &settings);
+            let network = Network::new(&peers, &runtime, &spec, &stats, &peer_progress, &snapshots, &settings);
             let raft = Raft::new(spec.replica.0, Arc::new(config), network.clone(), log.clone(), adapter);
             let raft = background.run(raft).await.map_err(|error| Error::Raft(error.to_string()))?;
 
             StartupHandshake::new(&raft, &peer_progress, Arc::clone(&peers), &spec, &runtime).start();
             let leadership = LeadershipWatcher::start(&raft, &runtime);
-            LogPurger::new(&raft, &log, log_grown, &settings, &runtime).start();
             let last_heartbeat = LastHeartbeat::new(runtime.instant());
             LeaderFailureDetector::new(&raft, &network, &last_heartbeat, &leadership, &settings, &runtime).start();
             let acknowledged = AcknowledgedIndex::default();
@@ -214,6 +217,8 @@ impl Group {
                 last_wake: tokio::sync::Mutex::default(),
                 sync_waiting_since: Mutex::default(),
                 snapshot_receive_slot: Semaphore::new(1),
+                snapshot_writing: Arc::default(),
+                replicated_index: AtomicU64::new(0),
                 spec,
                 settings,
                 runtime,
@@ -228,12 +233,15 @@ impl Group {
                 reads,
                 leader_verifier,
                 acknowledged,
-                snapshot_requested,
+                snapshot_policy,
                 peer_progress,
                 capacities,
                 last_heartbeat,
             };
-            Ok(Self { inner: Arc::new(inner) })
+            let group = Self { inner: Arc::new(inner) };
+            group.campaign_after_restart();
+            group.background().spawn_until_shutdown("raft log compaction", group.clone().run_compaction());
+            Ok(group)
         })
     }
 
@@ -530,24 +538,30 @@ impl Group {
         self.inner.capacities.smallest(members.filter(|_| leads), responds)
     }
 
+    /// Sets how much of its memory limit this process uses. The leader learns it with the next response.
+    pub fn set_memory_percent(&self, percent: u64) {
+        self.inner.capacities.memory_percent.store(percent, Ordering::Relaxed);
+    }
+
+    /// The last reports of the voters that respond to this leader.
+    pub fn follower_loads(&self) -> Vec<ReplicaLoad> {
+        let metrics = self.inner.metrics.borrow_watched();
+        let (contacts, voters) = (self.inner.contacts.lock(), metrics.membership_config.voter_ids());
+        let responding = voters.filter(|voter| contacts.has_responded(&metrics, *voter, self.response_age_max()));
+        responding.filter_map(|voter| self.inner.capacities.load_of(voter)).collect()
+    }
+
+    pub(crate) fn load(&self) -> ReplicaLoad {
+        let memory_percent = self.inner.capacities.memory_percent.load(Ordering::Relaxed);
+        ReplicaLoad { applied_index: self.applied_index(), memory_percent }
+    }
+
     pub(crate) fn capacities(&self) -> &Capacities {
         &self.inner.capacities
     }
 
     pub(crate) fn peer_progress(&self) -> &PeerProgress {
         &self.inner.peer_progress
-    }
-
-    /// Requests a snapshot without regard to the settings that say when one is due. It is complete when
-    /// [`GroupStatus::snapshot`] rises.
-    ///
-    /// # Errors
-    /// [`Error::Raft`] if the group is stopped.
-    pub fn trigger_snapshot(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async {
-            self.inner.snapshot_requested.store(true, Ordering::Relaxed);
-            self.inner.raft.trigger().snapshot().await.map_err(|error| Error::Raft(error.to_string()))
-        })
     }
 
     /// If this replica leads, transfers leadership to the voter with the longest log. Returns when another replica
@@ -639,8 +653,16 @@ impl Group {
                 "closing the raft log while an entry is still being applied"
             );
         }
-        let log = self.inner.log.clone();
-        let _ = self.inner.runtime.blocking(move || log.close()).await;
+        let (log, snapshots) = (self.inner.log.clone(), Arc::clone(&self.inner.snapshots));
+        let close = move || {
+            snapshots.close();
+            log.close();
+        };
+        let _ = self.inner.runtime.blocking(close).await;
+    }
+
+    pub(crate) fn peers(&self) -> &PeerPool {
+        &self.inner.peers
     }
 
     pub(crate) fn raft(&self) -> &Raft {
@@ -688,7 +710,7 @@ async fn open_storage(
     let blocking = runtime.clone();
     let opened = blocking.blocking(move || {
         let dir = spec.dir.join("snapshots");
-        let snapshots = SnapshotStore::open(&dir, spec.cluster, spec.group).map_err(|error| match error {
+        let mut snapshots = SnapshotStore::open(&dir, spec.cluster, spec.group).map_err(|error| match error {
             SnapshotError::Io { path, source } => Error::Io { action: "open snapshots", path, source },
             other => Error::Io { action: "open snapshots", path: dir.clone(), source: other.into() },
         })?;
@@ -698,22 +720,14 @@ async fn open_storage(
                 .map_err(Error::io("open raft log", &log_dir))?,
             None => LogStore::open(&log_dir, &settings)?,
         };
-        let snapshot = snapshots.newest().and_then(|newest| newest.meta().last_log_id);
         let purged = log.purged().map_err(Error::io("read raft log", log_dir))?;
-        if let Some(purged) = purged
-            && snapshot < Some(purged)
-        {
+        let is_restored = snapshots.restore(&state_machine, purged).map_err(Error::io("restore state machine", dir))?;
+        if let Some(purged) = purged.filter(|_| !is_restored) {
+            let snapshot = snapshots.newest().and_then(|newest| newest.meta().last_log_id);
             return Err(Error::SnapshotMissing { purged, snapshot });
         }
         let snapshots = Arc::new(snapshots);
-        let restored = StateMachineAdapter::restore_with_stats(
-            state_machine,
-            Arc::clone(&snapshots),
-            stats,
-            settings.clone(),
-            runtime,
-        );
-        let adapter = restored.map_err(Error::io("restore state machine", dir))?;
+        let adapter = StateMachineAdapter::with_stats(state_machine, Arc::clone(&snapshots), stats, settings, runtime);
         Ok((log, snapshots, adapter))
     });
     opened.await.map_err(|_| Error::Raft("opening the group panicked".to_owned()))?

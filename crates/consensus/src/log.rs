@@ -1,7 +1,6 @@
 //! Raft logs, the write-ahead logs of groups: entries, votes and positions, in files or on a simulated disk.
 
 mod files;
-pub(crate) mod gc;
 mod index;
 mod medium;
 mod memory;

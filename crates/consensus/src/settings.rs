@@ -25,14 +25,15 @@ pub struct Settings {
     /// waits until about as many bytes of commands were applied as the last one has, so that snapshots at most double
     /// the bytes written.
     pub snapshot_free_bytes: u64,
-    /// The number of entries that stay in the log although a snapshot covers them. A follower that was down briefly
-    /// then catches up without a snapshot, and the older snapshot and the log can replace a damaged newest snapshot.
+    /// The most entries that stay in the log although a snapshot covers them, for a member that lacks them or for the
+    /// fallback snapshot. A leader keeps more if its state is larger than `snapshot_free_bytes`.
     pub log_entries_kept: u64,
-    /// When this many bytes of commands were applied since the last snapshot, the next one is taken, whatever the
-    /// number of entries, and about as many bytes of entries stay in the log. A large snapshot is deferred as described
-    /// above.
+    /// The same limit in bytes.
+    pub log_bytes_kept: u64,
+    /// When this many bytes of commands were applied since the last snapshot, and twice as many as its file has, the next
+    /// one is taken, whatever the number of entries. This bounds what a start replays.
     pub log_bytes_max: u64,
-    /// The timeout for transferring and installing a snapshot, in milliseconds.
+    /// The timeout for transferring and installing a small snapshot, in milliseconds. It grows with the size.
     pub snapshot_timeout_ms: u64,
     /// The highest rate at which a leader sends one snapshot.
     pub snapshot_bytes_per_second: u64,
@@ -70,7 +71,8 @@ impl Default for Settings {
             snapshot_after_entries: 20_000,
             snapshot_free_bytes: 16 << 20,
             log_entries_kept: 25_000,
-            log_bytes_max: 256 << 20,
+            log_bytes_kept: 256 << 20,
+            log_bytes_max: 48 << 20,
             snapshot_timeout_ms: 600_000,
             snapshot_bytes_per_second: 64 << 20,
             append_timeout_ms: 5_000,
@@ -117,9 +119,9 @@ impl Settings {
             max_append_entries: Some(4_096),
             // Only determines when a new learner counts as caught up.
             replication_lag_threshold: self.snapshot_after_entries.max(1_000),
-            snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_after_entries.max(1)),
-            max_in_snapshot_log_to_keep: self.log_entries_kept,
-            purge_batch_size: (self.log_entries_kept / 8).max(1),
+            // `group::compaction` decides on snapshots and purges.
+            snapshot_policy: openraft::SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: u64::MAX,
             enable_pre_vote: Some(true),
             // openraft's default is true. A restarted leader must be elected again, because its state machine may be
             // behind what it acknowledged before.

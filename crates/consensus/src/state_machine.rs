@@ -12,9 +12,6 @@ use bytes::Bytes;
 /// Writes the body of one snapshot. It keeps the pinned state consistent while the state machine applies further
 /// commands.
 pub trait SnapshotSource: Send {
-    /// The index of the last entry in the snapshot.
-    fn index(&self) -> u64;
-
     /// Writes the body. Runs on a blocking thread, may take long, and never blocks `apply`.
     ///
     /// # Errors
@@ -46,10 +43,37 @@ pub trait StateMachine: Send + Sync + fmt::Debug + 'static {
 
     /// Replaces the state with the body of the snapshot at `index`, whose checksum is verified.
     ///
-    /// `local` is true when the process starts: the body is then the replica's own newest snapshot, and a state machine
-    /// that has kept a newer state which it can trust may keep that.
+    /// # Errors
+    /// If the body cannot be read or the state cannot be written. The replica stops then. At its start, `InvalidData`
+    /// means that this snapshot is unusable and the state is unchanged: an older snapshot or the log takes its place.
+    fn restore(&self, index: u64, body: &mut dyn Read) -> std::io::Result<()>;
+
+    /// The size of the files that a snapshot of the present state refers to. `None` if snapshots are self-contained.
+    fn file_bytes(&self) -> Option<u64> {
+        None
+    }
+
+    /// Converts the body of a snapshot into one that refers to no files, for another replica. Blocks. The same body must
+    /// always give the same bytes, so that an interrupted transfer can resume.
     ///
     /// # Errors
-    /// If the body cannot be read or the state cannot be written. The replica stops then.
-    fn restore(&self, index: u64, local: bool, body: &mut dyn Read) -> std::io::Result<()>;
+    /// If the files cannot be read, or `out` fails because the transfer has ended.
+    fn export(&self, body: &mut dyn Read, out: &mut dyn Write) -> std::io::Result<()> {
+        std::io::copy(body, out).map(drop)
+    }
+
+    /// Removes the files that neither the state, nor a snapshot that is being written, nor one of these bodies refers
+    /// to. Blocks.
+    ///
+    /// # Errors
+    /// If a body cannot be read or a file cannot be removed.
+    fn remove_unused_files(&self, _bodies: &mut [Box<dyn Read>]) -> std::io::Result<()> {
+        Ok(())
+    }
+
+    /// Whether a new snapshot should replace all others, even if nothing was applied since. Must be quick, because it is
+    /// polled.
+    fn wants_snapshot(&self) -> bool {
+        false
+    }
 }

@@ -58,6 +58,13 @@ pub(crate) fn duration(seconds: u64) -> String {
     format!("{} {name}", seconds / unit)
 }
 
+/// A length of time as a definition has it, such as `90m`.
+pub(crate) fn exact_duration(seconds: u32) -> String {
+    let divides = |(unit, _): &(u32, &str)| seconds > 0 && seconds.is_multiple_of(*unit);
+    let (unit, name) = [(86_400, "d"), (3_600, "h"), (60, "m")].into_iter().find(divides).unwrap_or((1, "s"));
+    format!("{}{name}", seconds / unit)
+}
+
 /// A time in UTC, from microseconds since the Unix epoch.
 pub(crate) fn time(micros: i64) -> String {
     EventTime::from_micros(micros).map(|time| time.to_string()).unwrap_or_default()

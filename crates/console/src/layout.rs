@@ -33,6 +33,7 @@ pub(crate) enum Section {
     Groups,
     Services,
     TrainingSets,
+    Lineage,
     Jobs,
     Sql,
     Cluster,
@@ -40,10 +41,11 @@ pub(crate) enum Section {
     None,
 }
 
-const SECTIONS: [(Section, &str, &str); 7] = [
+const SECTIONS: [(Section, &str, &str); 8] = [
     (Section::Groups, "", "Feature groups"),
     (Section::Services, "services", "Services"),
     (Section::TrainingSets, "training-sets", "Training sets"),
+    (Section::Lineage, "lineage", "Lineage"),
     (Section::Jobs, "jobs", "Jobs"),
     (Section::Sql, "sql", "SQL"),
     (Section::Cluster, "cluster", "Cluster"),
@@ -143,8 +145,24 @@ pub(crate) fn sql_url(sql: &str) -> String {
     url(&format!("sql?q={}", escape(sql)))
 }
 
+pub(crate) fn group_url(group: &str) -> String {
+    url(&format!("groups/{group}"))
+}
+
+pub(crate) fn service_url(service: &str, version: u32) -> String {
+    url(&format!("services/{service}?version={version}"))
+}
+
+pub(crate) fn training_set_url(name: &str) -> String {
+    url(&format!("training-sets?q={}", escape(name)))
+}
+
+pub(crate) fn lineage_url(name: &str, kind: &str) -> String {
+    url(&format!("lineage?name={}&kind={}", escape(name), escape(kind)))
+}
+
 pub(crate) fn group_link(group: &str) -> Markup {
-    html! { a href=(url(&format!("groups/{group}"))) { (group) } }
+    html! { a href=(group_url(group)) { (group) } }
 }
 
 pub(crate) fn feature_link(group: &str, feature: &str) -> Markup {
@@ -152,11 +170,15 @@ pub(crate) fn feature_link(group: &str, feature: &str) -> Markup {
 }
 
 pub(crate) fn training_set_link(name: &str) -> Markup {
-    html! { a href=(url(&format!("training-sets?q={}", escape(name)))) { (name) } }
+    html! { a href=(training_set_url(name)) { (name) } }
 }
 
 pub(crate) fn badge(is_good: bool, text: &str) -> Markup {
     html! { span.badge.good[is_good].bad[!is_good] { (text) } }
+}
+
+pub(crate) fn tag_badges<'a>(tags: impl IntoIterator<Item = (&'a String, &'a String)>) -> Markup {
+    html! { @for (key, value) in tags { " " span.badge { (key) "=" (value) } } }
 }
 
 pub(crate) fn with_commas(items: impl Iterator<Item = Markup>) -> Markup {

@@ -1,4 +1,4 @@
-//! The console: web pages about feature groups, records, training sets, jobs, the cluster and permissions
+//! The console: web pages about feature groups, views, records, lineage, training sets, jobs, the cluster and permissions
 //! (`docs/guides/console.md`).
 //!
 //! Pages are rendered on the server, charts included, and change nothing. They call the router and the query service
@@ -7,10 +7,13 @@
 //! * `session` finds out who the visitor is, and `token_seal` encrypts a token for the cookie.
 //! * `pages` has a function for each page, which `layout` puts into the frame of all pages.
 //! * `profiles` caches the stored statistics, and `charts` draws them.
+//! * `lineage_picture` draws the lineage, with the positions that `graph_layout` computes.
 
 mod charts;
 mod format;
+mod graph_layout;
 mod layout;
+mod lineage_picture;
 mod pages;
 mod profiles;
 mod session;
@@ -108,6 +111,8 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
 async fn show(console: Arc<Console>, caller: Caller, parts: &Parts, path: &str) -> Response {
     let parameters = Query::try_from_uri(&parts.uri).map(|Query(parameters)| parameters).unwrap_or_default();
     let visit = Visit { console, caller, parameters, is_cross_site: may_be_foreign_link(parts) };
+    // Some programs escape the `@` before a version when they pass a link on.
+    let path = path.replace("%40", "@");
     let page = match parts.method {
         Method::GET | Method::HEAD => page(&visit, &path.split('/').collect::<Vec<_>>()).await,
         _ => Err(Error::invalid("the console only shows pages")),
@@ -121,9 +126,11 @@ fn page<'a>(visit: &'a Visit, path: &'a [&'a str]) -> BoxFuture<'a, Result<Page,
         ["groups", group] => Box::pin(pages::group::show(visit, group)),
         ["groups", group, "features", feature] => Box::pin(pages::feature::show(visit, group, feature)),
         ["groups", group, "record"] => Box::pin(pages::record::show(visit, group)),
+        ["groups", group, "runs"] => Box::pin(pages::runs::show(visit, group)),
         ["services"] => Box::pin(async { pages::services::list(visit) }),
         ["services", service] => Box::pin(pages::services::show(visit, service)),
         ["training-sets"] => Box::pin(pages::training_sets::list(visit)),
+        ["lineage"] => Box::pin(pages::lineage::show(visit)),
         ["jobs"] => Box::pin(pages::jobs::list(visit)),
         ["cluster"] => Box::pin(pages::cluster::show(visit)),
         ["sql"] => Box::pin(pages::sql::show(visit)),

@@ -6,7 +6,9 @@ pub(crate) mod feature;
 pub(crate) mod group;
 pub(crate) mod groups;
 pub(crate) mod jobs;
+pub(crate) mod lineage;
 pub(crate) mod record;
+pub(crate) mod runs;
 pub(crate) mod services;
 pub(crate) mod sql;
 pub(crate) mod training_sets;
@@ -24,7 +26,7 @@ use granary_statistics::judge_freshness;
 use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
 
-use crate::layout::{badge, muted};
+use crate::layout::{badge, group_link, muted, tag_badges, with_commas};
 use crate::{Visit, of_status};
 
 /// How long a page waits for statistics that it has computed, in the format of gRPC.
@@ -43,7 +45,7 @@ impl Visit {
         let is_requested = self.parameters.contains_key("update") && !self.is_cross_site;
         let Some(mut profile) = stored.filter(|_| !is_requested) else {
             let mut request =
-                self.request(ProfileRequest { feature_group: group.name.clone(), ..ProfileRequest::default() });
+                self.request(ProfileRequest { feature_group: group.reference(), ..ProfileRequest::default() });
             request.metadata_mut().insert("grpc-timeout", tonic::metadata::MetadataValue::from_static(UPDATE_TIMEOUT));
             let profile = self.console.query.profile(request).await.map_err(of_status)?.into_inner();
             return self.console.profiles.read(group).await.map(|_| profile);
@@ -51,6 +53,30 @@ impl Visit {
         restrict_profile(&mut profile, group, &self.caller)?;
         judge_freshness(group, &mut profile, self.now_us());
         Ok(profile)
+    }
+}
+
+/// The top of the page of a group or a view: its name, kind, description and tags, and the versions of a view.
+fn heading(visit: &Visit, group: &FeatureGroup) -> Markup {
+    let catalog = visit.console.query.catalog();
+    let versions = catalog.versions_of(&group.name);
+    let version = |other: &FeatureGroup| {
+        html! {
+            @if other.id == group.id { strong { (other.reference()) } } @else { (group_link(&other.reference())) }
+            @if other.is_current() { " " (badge(true, "current")) }
+            @if !other.is_ready() { " " span.badge { "not ready" } }
+        }
+    };
+    html! {
+        h1 { (group.short_reference()) }
+        p.muted {
+            @if let Some(view) = &group.view { "Window view of " (group_link(&view.source_name)) }
+            @else if group.schedule.is_some() { "Scheduled view" }
+            @else { "Feature group" }
+            @if let Some(description) = &group.description { " · " (description) }
+            (tag_badges(&group.tags))
+        }
+        @if group.view_version.is_some() { p { "Versions: " (with_commas(versions.iter().map(|other| version(other)))) } }
     }
 }
 

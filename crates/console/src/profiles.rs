@@ -80,9 +80,9 @@ impl Profiles {
 
     async fn read_all(&self, groups: &[Arc<FeatureGroup>], _guard: impl Send) {
         let catalog = self.query.catalog();
-        self.entries
-            .lock()
-            .retain(|id, _| catalog.group_by_id(*id).is_some_and(|group| catalog.group(&group.name) == Some(group)));
+        self.entries.lock().retain(|id, _| {
+            catalog.group_by_id(*id).is_some_and(|group| catalog.group(&group.reference()) == Some(group))
+        });
         let outdated = self.older_than(FRESH_FOR, groups);
         let reads: Vec<_> = outdated.iter().map(|group| self.read(group)).collect();
         stream::iter(reads).buffer_unordered(READS_IN_FLIGHT).count().await;

@@ -1,6 +1,6 @@
 //! The controller's decisions, as a pure function of the observed [`State`].
 //!
-//! - A pod is removed only if its node is drained.
+//! - A pod is removed only if its node is drained, and is not cleaning its disk.
 //! - A node that responds is restarted only if all other pods are available and `can-stop` agrees.
 //! - No volume is ever deleted.
 
@@ -82,6 +82,8 @@ impl Plan {
         if let Some(node) = undrained.max_by_key(|node| node.ordinal) {
             self.drained_nodes.insert(node.id);
             self.set_draining = Some((node.id, true));
+        } else if cluster.nodes.iter().any(|node| node.ordinal == highest && node.is_cleaning_disk) {
+            self.pending.push(format!("pod {highest} is cleaning its disk"));
         } else if !cluster.nodes.iter().any(|node| node.ordinal == highest && node.has_replicas) {
             self.pod_count = highest;
         }

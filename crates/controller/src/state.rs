@@ -74,6 +74,8 @@ pub struct Node {
     pub is_draining: bool,
     /// Includes replicas that are being copied to it.
     pub has_replicas: bool,
+    /// Whether it is removing the data of its former replicas. False once it is lost, or has taken too long.
+    pub is_cleaning_disk: bool,
     /// The first objection of `can-stop`.
     pub reason_not_to_stop: Option<String>,
 }

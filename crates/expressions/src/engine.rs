@@ -1,42 +1,29 @@
 //! The traits of the SQL engine.
 
 use std::fmt::Debug;
-use std::sync::Arc;
 
-use granary_proto::internal::Define;
+use granary_proto::v1::{DefinitionFile, ExportDefinitionsResponse};
 use granary_row::columns::Column;
+use granary_types::Error;
 use granary_types::computed::{Expression, Variable};
-use granary_types::{Error, FeatureGroup};
 
-/// Finds a feature group by its name, without regard to case.
-pub type FindGroup<'a> = &'a dyn Fn(&str) -> Result<Arc<FeatureGroup>, Error>;
-
-/// What a statement creates, with its name.
-#[derive(Debug, Clone, Copy)]
-pub enum Created<'a> {
-    /// A feature view.
-    View(&'a str),
-    /// A feature service.
-    Service(&'a str),
-}
-
-/// Authorizes a statement before it is planned, because planning evaluates its constants.
-pub type MayCreate<'a> = &'a dyn Fn(Created<'_>) -> Result<(), Error>;
+use crate::plan::{Plan, Scope, Store};
 
 /// Parses definitions and plans expressions. Both take milliseconds, so call them on a blocking thread.
 pub trait Engine: Debug + Send + Sync {
-    /// Checks `CREATE FEATURE VIEW` and `CREATE FEATURE SERVICE` statements, and returns the command for the catalog.
+    /// Checks the statements in some files, and returns the commands that give their definitions to the store.
     ///
     /// # Errors
-    /// `Invalid`, with the line and the column; those of `find_group` and of `may_create`.
-    fn parse_definitions(
-        &self,
-        sql: &str,
-        find_group: FindGroup<'_>,
-        may_create: MayCreate<'_>,
-    ) -> Result<Define, Error>;
+    /// `Invalid`, `NotFound`, `InUse` and `LimitExceeded`, with file, line and column; those of the store's access.
+    fn plan(&self, store: &Store<'_>, files: &[DefinitionFile], scope: Scope) -> Result<Plan, Error>;
 
-    /// Plans expressions that [`Self::parse_definitions`] has returned.
+    /// Writes the statements of all definitions that the caller may describe.
+    ///
+    /// # Errors
+    /// Those of the store's access.
+    fn export(&self, store: &Store<'_>) -> Result<ExportDefinitionsResponse, Error>;
+
+    /// Plans expressions that [`Self::plan`] has returned.
     ///
     /// # Errors
     /// `Invalid` if this build does not know a function, or would give a result another type.
@@ -76,7 +63,11 @@ const NO_ENGINE: &str =
     "this process evaluates no SQL: call a router, or give the settings a `granary_query::SqlEngine`";
 
 impl Engine for NoEngine {
-    fn parse_definitions(&self, _: &str, _: FindGroup<'_>, _: MayCreate<'_>) -> Result<Define, Error> {
+    fn plan(&self, _: &Store<'_>, _: &[DefinitionFile], _: Scope) -> Result<Plan, Error> {
+        Err(Error::invalid(NO_ENGINE))
+    }
+
+    fn export(&self, _: &Store<'_>) -> Result<ExportDefinitionsResponse, Error> {
         Err(Error::invalid(NO_ENGINE))
     }
 

@@ -4,7 +4,9 @@
 //! they compile without DataFusion, and the binary gives them the engine (`docs/internals/adr/0045-expressions.md`).
 
 mod engine;
+mod plan;
 mod service;
 
-pub use engine::{Created, Engine, Evaluated, FindGroup, MayCreate, NoEngine, Program, variables_of};
+pub use engine::{Engine, Evaluated, NoEngine, Program, variables_of};
+pub use plan::{Access, Named, Plan, Scope, Store};
 pub use service::{ComputedService, Source};

@@ -20,6 +20,26 @@ static OPTIONS: &std::ffi::c_char = {
     unsafe { &*TEXT.as_ptr() }
 };
 
+/// The bytes of free pages that jemalloc has not returned to the kernel yet.
+#[expect(unsafe_code, reason = "jemalloc only has a C interface")]
+pub(crate) fn freed_bytes() -> usize {
+    use std::ptr::null_mut;
+
+    use tikv_jemalloc_sys::mallctl;
+
+    let mut epoch = 1_u64;
+    // SAFETY: `epoch` takes a number of this type. Writing it refreshes the statistics.
+    unsafe { mallctl(c"epoch".as_ptr(), null_mut(), null_mut(), (&raw mut epoch).cast(), size_of::<u64>()) };
+    // Arena 4096 stands for all arenas.
+    let [pages, page_bytes] = [c"stats.arenas.4096.pdirty", c"arenas.page"].map(|name| {
+        let (mut value, mut len) = (0_usize, size_of::<usize>());
+        // SAFETY: jemalloc writes at most `len` bytes to `value`.
+        unsafe { mallctl(name.as_ptr(), (&raw mut value).cast(), &raw mut len, null_mut(), 0) };
+        value
+    });
+    pages * page_bytes
+}
+
 /// Makes the kernel use pages of 4 KiB instead of 2 MiB. A cluster then needs an eighth to a quarter less memory, with
 /// the same throughput (docs/internals/performance/optimisations.md). Called at the start of the process.
 #[cfg(target_os = "linux")]

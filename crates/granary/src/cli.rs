@@ -9,6 +9,7 @@ mod cluster;
 mod confirm;
 mod consistency;
 mod credentials;
+mod definitions;
 mod delete;
 mod feature;
 mod feature_group;
@@ -20,14 +21,17 @@ mod get_features;
 mod global;
 mod help;
 mod hex;
+mod import;
 mod ingest;
 mod job;
 mod job_wait;
+mod lineage;
 mod load;
 mod offline;
 mod purge;
 mod put;
 mod quality;
+mod question;
 mod record;
 mod revert;
 mod role_args;
@@ -81,19 +85,31 @@ impl Context {
 
     fn with_timeout(global: &Global, least: Duration) -> anyhow::Result<Self> {
         let options = global.client.with_timeout(global.timeout.max(least));
-        Ok(Self { client: Client::new(&global.endpoint, &options)?, output: Output::new(global.output) })
+        let mut client = Client::new(&global.endpoint, &options)?;
+        if let Some(endpoint) = global.query_endpoint.as_ref().filter(|it| !it.is_empty()) {
+            client = client.with_query_service(Client::new(endpoint, &options)?);
+        }
+        Ok(Self { client, output: Output::new(global.output) })
     }
 }
 
 /// Runs the command of this process.
 pub(crate) fn main() -> ExitCode {
     // On a usage error the process exits here with code 2, after help and version with 0.
-    let cli = Cli::from_arg_matches(&help::command().get_matches()).unwrap_or_else(|error| error.exit());
+    let matches = help::command().get_matches();
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let is_flag = |name| matches.value_source(name) == Some(clap::parser::ValueSource::CommandLine);
+    if is_flag("endpoint") && !is_flag("query_endpoint") {
+        // The variable may belong to another cluster.
+        cli.global.query_endpoint = None;
+    }
     let json = cli.global.output == OutputFormat::Json;
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            print_error(&errors::render(&error, json));
+            if !error.is::<errors::StoreDiffers>() {
+                print_error(&errors::render(&error, json));
+            }
             errors::exit(&error)
         }
     }
@@ -199,9 +215,17 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Load(args) => {
             Box::pin(load::run(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, args, &config, &runtime)).await
         }
+        Command::Import(command) => import::run(command, Output::new(global.output)),
+        Command::Init(args) => definitions::init(Output::new(global.output), &args),
+        Command::Apply(args) => {
+            Box::pin(definitions::apply(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, args, &global)).await
+        }
+        Command::Backfill(args) => {
+            feature_view::runs::backfill(&Context::for_long_calls(&global)?, args, &runtime).await
+        }
         Command::Define(args) => feature_view::define(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, args).await,
         Command::FeatureView(command) => {
-            Box::pin(feature_view::run(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, command)).await
+            Box::pin(feature_view::run(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, command, &runtime)).await
         }
         Command::Job(command) => job::run(&Context::for_long_calls(&global)?, command).await,
         Command::Purge(args) => purge::run(&Context::for_long_calls(&global)?, args).await,
@@ -226,12 +250,15 @@ async fn client_command(context: &Context, command: Command) -> anyhow::Result<(
         Command::Access(command) => access::run(context, command).await,
         Command::FeatureGroup(command) => feature_group::run(context, command).await,
         Command::FeatureService(command) => feature_service::run(context, command).await,
+        Command::Plan(args) => definitions::plan(context, args).await,
+        Command::Export(args) => definitions::export(context, args).await,
         Command::Put(args) => put::run(context, args).await,
         Command::Get(args) => get::run(context, args).await,
         Command::BatchGet(args) => batch_get::run(context, args).await,
         Command::GetFeatures(args) => get_features::run(context, args).await,
         Command::Delete(args) => delete::run(context, args).await,
         Command::Update(args) => put::update(context, args).await,
+        Command::Lineage(args) => lineage::run(context, args).await,
         Command::Search(args) => search::run(context, args).await,
         _ => unreachable!("the other commands ran above"),
     }

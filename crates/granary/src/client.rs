@@ -47,6 +47,11 @@ impl Client {
         Ok(Self { endpoint: endpoint.to_owned(), store, access, query, jobs })
     }
 
+    /// Sends queries and jobs through another client.
+    pub(crate) fn with_query_service(self, Self { endpoint, query, jobs, .. }: Self) -> Self {
+        Self { endpoint: format!("{} or {endpoint}", self.endpoint), query, jobs, ..self }
+    }
+
     /// Converts a status to an error.
     pub(crate) fn error(&self, status: &Status) -> Error {
         errors::of_status(&self.endpoint, status)

@@ -2,7 +2,7 @@
 
 mod diagnosis;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use granary_proto::convert::cluster_from_wire;
@@ -96,9 +96,23 @@ impl ClusterState {
 
     /// Tables that the compactors cannot write, or into which they cannot import files, as they report them to the nodes.
     pub(crate) fn failing_tables(&self) -> BTreeSet<&str> {
-        let replicas = self.nodes.iter().flat_map(NodeStatus::replicas);
-        replicas.flat_map(|replica| replica.failing_tables.iter().map(String::as_str)).collect()
+        newest_failures(self.nodes.iter().flat_map(NodeStatus::replicas).collect())
     }
+}
+
+/// The lines of each table in the newest report that names it. Replicas hear of different attempts, whose errors differ in
+/// durations and request ids.
+fn newest_failures(mut replicas: Vec<&ReplicaStatus>) -> BTreeSet<&str> {
+    replicas.sort_by_key(|replica| replica.failing_tables_age_ms);
+    let (mut newest_report, mut lines) = (BTreeMap::new(), BTreeSet::new());
+    for (report, replica) in replicas.into_iter().enumerate() {
+        for line in &replica.failing_tables {
+            if *newest_report.entry(line.split(": ").next()).or_insert(report) == report {
+                lines.insert(line.as_str());
+            }
+        }
+    }
+    lines
 }
 
 /// Gets the catalog from the first seed that has one. With `at_once` it may lack the latest changes.
@@ -152,4 +166,20 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
 async fn meta_members(address: &str, options: &Options) -> Option<Vec<u64>> {
     let hello = client::meta(address, options).ok()?.hello(HelloRequest {}).await.ok()?.into_inner();
     Some(hello.founders.iter().map(|member| member.id).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failing_table_is_shown_with_its_newest_error_only() {
+        let report = |failing_tables_age_ms, lines: [&str; 2]| ReplicaStatus {
+            failing_tables: lines.map(str::to_owned).into(),
+            failing_tables_age_ms,
+            ..ReplicaStatus::default()
+        };
+        let (old, new) = (report(900, ["a: 403 in 2ms", "b: lost"]), report(5, ["a: 403 in 9ms", "a: not imported"]));
+        assert_eq!(newest_failures(vec![&old, &new]), ["a: 403 in 9ms", "a: not imported", "b: lost"].into());
+    }
 }

@@ -27,6 +27,21 @@ impl std::fmt::Display for CheckFailed {
 
 impl std::error::Error for CheckFailed {}
 
+/// The exit code of [`StoreDiffers`].
+const STORE_DIFFERS: u8 = 10;
+
+/// A plan has found that the store is not as the files describe it. The plan says so, and no error is printed.
+#[derive(Debug)]
+pub(crate) struct StoreDiffers;
+
+impl std::fmt::Display for StoreDiffers {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the store differs from the files")
+    }
+}
+
+impl std::error::Error for StoreDiffers {}
+
 /// The exit code of an error kind. Users rely on these codes, which `granary --help` lists.
 pub(crate) fn exit_code(kind: ErrorKind) -> u8 {
     match kind {
@@ -62,7 +77,7 @@ pub(crate) fn of_status(endpoint: &str, status: &Status) -> Error {
         Code::Unauthenticated => format!("{}; `granary --help` lists the variables for credentials", status.message()),
         Code::Unimplemented => {
             format!(
-                "{endpoint} does not serve this command: use a router, or a query service for commands on the history"
+                "{endpoint} does not serve this command: use a router as --endpoint, and a query service as --query-endpoint"
             )
         }
         _ if std::error::Error::source(status).is_some() => {
@@ -145,6 +160,9 @@ pub(crate) fn render(error: &anyhow::Error, json: bool) -> String {
 
 /// The exit code of the process for an error.
 pub(crate) fn exit(error: &anyhow::Error) -> ExitCode {
+    if error.is::<StoreDiffers>() {
+        return ExitCode::from(STORE_DIFFERS);
+    }
     ExitCode::from(if error.is::<CheckFailed>() { CHECK_FAILED } else { exit_code(kind_of(error)) })
 }
 

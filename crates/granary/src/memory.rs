@@ -12,7 +12,7 @@
 //! | | row caches | 10 |
 //! | | ids of recent writes | 10 |
 //! | | writes that wait for consensus | 8 |
-//! | | old rows that a snapshot needs | 5 |
+//! | | indexes of the SSTables | 5 |
 //! | | newest entries and index of the Raft log | 5 |
 //! | compactor | events that are collected for a flush | 10 |
 //! | query service | all queries | 50 |

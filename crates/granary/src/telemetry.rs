@@ -125,6 +125,9 @@ pub(crate) fn register_memory(registry: &Registry, memory: MemoryUse) -> anyhow:
     let limit = "Memory that the process may use: that of its container, of memory.limit, or of the machine";
     let used = IntGauge::new("granary_process_memory_bytes", used)?;
     let limit = IntGauge::new("granary_process_memory_limit_bytes", limit)?;
+    let help = "Memory that the process has freed, and returns to the kernel within about a second";
+    let freed = Box::new(|| crate::allocator::freed_bytes() as f64);
+    registry.register(Box::new(prometheus::PullingGauge::new("granary_process_freed_memory_bytes", help, freed)?))?;
     Ok(registry.register(Box::new(MemoryMetrics { memory, used, limit }))?)
 }
 

@@ -89,6 +89,18 @@ impl FeatureStore for Stub {
     async fn define(&self, _: Request<DefineRequest>) -> Result<Response<DefineResponse>, Status> {
         Err(Status::unimplemented(""))
     }
+    async fn plan_definitions(&self, _: Request<DefinitionsRequest>) -> Result<Response<DefinitionPlan>, Status> {
+        Err(Status::unimplemented(""))
+    }
+    async fn apply_definitions(&self, _: Request<DefinitionsRequest>) -> Result<Response<DefinitionPlan>, Status> {
+        Err(Status::unimplemented(""))
+    }
+    async fn export_definitions(
+        &self,
+        _: Request<ExportDefinitionsRequest>,
+    ) -> Result<Response<ExportDefinitionsResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
 
     async fn get_feature_view_status(
         &self,
@@ -453,7 +465,7 @@ fn servers_without_the_service_are_reported() {
     // A router without a query service.
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let output = run(&["sql", "SELECT 1", "--endpoint", &format!("http://{}", serve(&runtime))]);
-    assert!(text(&output.stderr).contains("a query service for commands on the history"), "{output:?}");
+    assert!(text(&output.stderr).contains("a query service as --query-endpoint"), "{output:?}");
 }
 
 #[test]

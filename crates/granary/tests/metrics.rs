@@ -126,6 +126,7 @@ fn exposed_metrics_follow_the_rules_of_promtool() {
     cluster.compare_with_a_training_set();
     cluster
         .run(&["define", "CREATE FEATURE VIEW v AS SELECT id, count(*) OVER last ('1h') AS n FROM users GROUP BY id"]);
+    cluster.run(&["define", "CREATE FEATURE VIEW s EVERY '1d' AS SELECT id, count(*) AS n FROM users GROUP BY id"]);
 
     let defined = defined_names();
     let deadline = Instant::now() + TIMEOUT;

@@ -34,7 +34,7 @@ pub struct Context {
     pub catalog: watch::Receiver<Arc<CatalogView>>,
     /// Their tables.
     pub warehouse: Arc<Warehouse>,
-    /// Writes for loads and reverts.
+    /// Writes for reverts, and changes the catalog.
     pub router: GuardedRouter,
     /// Reads the tables.
     pub query: QueryHandle,

@@ -15,6 +15,9 @@ pub(crate) enum Error {
     /// Rows could not be converted.
     #[error("convert rows")]
     Arrow(#[from] ArrowError),
+    /// A temporary file of a sort could not be read or encoded.
+    #[error("sort rows")]
+    Sort(#[from] std::io::Error),
 }
 
 impl From<granary_query::Error> for Error {
@@ -40,7 +43,7 @@ impl From<Error> for granary_types::Error {
         match error {
             Error::Refused(error) => error,
             Error::Table(error) => Self::new(error.kind(), with_causes(&error)),
-            Error::Arrow(_) => Self::new(ErrorKind::Internal, with_causes(&error)),
+            Error::Arrow(_) | Error::Sort(_) => Self::new(ErrorKind::Internal, with_causes(&error)),
         }
     }
 }

@@ -22,7 +22,9 @@ pub(crate) struct RunningJob {
     pub(crate) action: Action,
     pub(crate) groups: Vec<Arc<FeatureGroup>>,
     pub(crate) state: watch::Sender<Job>,
-    /// The stored decision, as soon as this process knows it.
+    /// Whether the job can be cancelled after it has begun its change.
+    pub(crate) may_stop_late: bool,
+    /// The stored decision, or such a cancellation, as soon as this process knows it.
     pub(crate) decision: watch::Sender<Option<Decision>>,
     /// The ids of the jobs that had ended at [`Self::watch_purges`].
     pub(crate) ended_earlier: OnceLock<HashSet<String>>,
@@ -78,8 +80,15 @@ impl RunningJob {
 
     /// Takes note of the stored decision.
     pub(crate) fn learn(&self, decision: Decision) {
-        self.state.send_modify(|job| job.is_cancellable = false);
+        let is_cancellable = self.may_stop_late && matches!(decision, Decision::Complete(_));
+        self.state.send_modify(|job| job.is_cancellable = is_cancellable);
         self.decision.send_replace(Some(decision));
+    }
+
+    /// Takes note of a cancellation after the decision, if there is one.
+    pub(crate) async fn learn_late_stop(&self) -> Result<(), ApiError> {
+        self.store.late_stop(&self.id).await?.into_iter().for_each(|stop| self.learn(stop));
+        Ok(())
     }
 
     /// # Errors

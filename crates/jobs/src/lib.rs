@@ -2,14 +2,17 @@
 //!
 //! * `service` has the gRPC service ([`JobService`]).
 //! * `load`, `purge`, `drop_group`, `revert`, `optimize` and `vacuum` each check a request, and return an `Operation`.
+//! * `bulk` brings the rows of loads and runs into the online store.
 //! * `retention` and `data_loss` have the calls that are one commit, and no job.
 //! * `views` backfills, repairs and verifies window views.
+//! * `runs` makes the runs of scheduled views, and `scheduler` starts a job when some are due.
 //! * `runner` runs an operation as a job, and `takeover` continues the jobs of processes that have died.
 //! * `job` is what an operation sees of its job: it reports progress there, and asks whether it may begin its change.
 //! * `store` keeps the jobs in the warehouse, so that every process knows all of them.
 //!
-//! Operations write through the router that they are given, and read through a handle of the query service.
+//! Reverts write through the router that they are given. Operations read through a handle of the query service.
 
+mod bulk;
 mod context;
 mod data_loss;
 mod drop_group;
@@ -26,6 +29,8 @@ mod retention;
 mod retry;
 mod revert;
 mod runner;
+mod runs;
+mod scheduler;
 mod service;
 mod settings;
 mod store;

@@ -1,13 +1,12 @@
 //! `Load`: writes the rows that a client sends directly into the offline table (`docs/guides/load.md`).
 //!
-//! The table's load history says which files were loaded before, and these are skipped. With `online`, the newest row of
-//! each record is put instead of written, after the files of all others are committed. Its write id follows from the
-//! load history, so a repeated call finds in the table which puts were made, and [`resume`] writes the other rows. The rows to
-//! put are stored with the job before the commit, so that another process can write them.
+//! The table's load history says which files were loaded before, and these are skipped. With `online`, the rows
+//! are also sorted, and [`online`] sends the newest row of each record to its shard after the commit. If that is
+//! interrupted, [`resume`] reads the rows back from the table.
 //!
 //! Each batch passes [`transform`] and [`check`]. Rows with only some features are then completed by [`merge`].
 
-mod check;
+pub(crate) mod check;
 mod merge;
 mod online;
 mod online_merge;
@@ -19,37 +18,36 @@ mod transform;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use granary_auth::{Action, Caller, Resource};
+use granary_auth::{Action, Caller};
 use granary_ingest::LocalZone;
 use granary_offline_store::{
     Load, LoadHistory, LoadOutcome, LoadRecord, LoadState, OfflineTable, PastLoad, merge_stamp,
 };
-use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::load_request::Part;
 use granary_proto::v1::{JobKind, KnownFileState, LoadOptions, LoadRequest, LoadResponse};
 use granary_query::MemoryReservation;
-use granary_types::{ApiError, ErrorKind, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, WriteStamp};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tonic::Streaming;
 
 use self::check::{RowChecker, merged_features};
 use self::merge::PartialRows;
-pub(crate) use self::online::write_ids;
-use self::online::{NewestRows, SplitRows};
+use self::online::{OnlineRows, incomplete};
 use self::plan::{ListedFile, Plan, plan};
 use self::receive::{Destination, Received, Receiver, next_part};
-use self::resume::Resumption;
-use crate::Context;
-use crate::Error;
+pub(crate) use self::resume::features_of;
+use self::resume::resumable;
+use crate::bulk::{BulkWriter, Sorter};
 use crate::error::unfinished;
-use crate::job::{RunningJob, reason_to_stop};
+use crate::job::RunningJob;
 use crate::operation::{Operation, Work, work};
+use crate::{Context, Error};
 use granary_types::names::check_path_name;
 
-/// The most memory for the files of a load. More would only make them larger than they should be.
+/// The most memory for a load. More would only make its files larger than they should be.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 
 /// A call whose options are checked.
@@ -59,7 +57,7 @@ struct Call {
     plan: Plan,
     checker: RowChecker,
     table: OfflineTable,
-    /// [`PastLoad::merged_at_us`], once a merge has begun.
+    /// The write time of the first row of a merge, once the merge has begun.
     merged_at_us: Option<i64>,
 }
 
@@ -93,41 +91,6 @@ impl Context {
         Ok((operation(options, group, work), released))
     }
 
-    /// Completes the load of a process that has died, if that process has committed it.
-    pub(crate) async fn resume_load(
-        self: Arc<Self>,
-        caller: &Caller,
-        options: LoadOptions,
-        decision: Option<Decision>,
-    ) -> Result<Operation, Error> {
-        let (group, id) = (self.group_to_load(caller, &options).await?, options.load_id.clone());
-        let work = work(move |job| async move {
-            let Some(Decision::Complete(response)) = decision else {
-                return Err(decision
-                    .as_ref()
-                    .and_then(reason_to_stop)
-                    .expect("a takeover decides about a load")
-                    .into());
-            };
-            let mut table = self.intact_table(&job.groups[0]).await?;
-            let Some(load) = table.load_history().await?.find(&id).cloned() else {
-                let message = "the job's process has stopped during the commit, which it may still make if it was only \
-                               paused: repeat the load, which skips the files that were loaded";
-                return Err(ApiError::new(ErrorKind::Unknown, message).into());
-            };
-            if load.state == LoadState::PutsPending {
-                let load = check_resumable(&mut table, &id, load.fingerprint).await?;
-                let rows = self.query.download_rows(&job.store.rows_path(&job.id)).await;
-                let rows = SplitRows::of_newest(&job.groups[0], rows.map_err(|error| unfinished("load", error))?)?;
-                let rows = rows.for_later_group(&job.groups[0], &load);
-                let resumption = Resumption { context: &self, job: &job, rows: &rows, earlier: &load };
-                complete(&mut table, &id, Box::pin(resumption.run()).await).await?;
-            }
-            Ok(Outcome::Load(response))
-        });
-        Ok(operation(options, group, work))
-    }
-
     async fn run_load(&self, job: &RunningJob, mut call: Call, messages: Messages) -> Result<LoadResponse, Error> {
         if call.has_nothing_to_load() {
             if call.files.is_empty() {
@@ -135,38 +98,17 @@ impl Context {
             }
             return Ok(call.into_plan());
         }
-        let response = match (call.plan.earlier.clone(), call.options.online) {
-            (Some(earlier), _) => Box::pin(self.repeat_load(job, &mut call, messages, &earlier)).await?,
-            (None, is_online) => {
-                let (load, _memory) = self.begin_load(job, &mut call).await?;
-                match is_online {
-                    false => Box::pin(self.load_offline(job, &mut call, messages, load)).await?,
-                    true => Box::pin(self.load_online(job, &mut call, messages, load)).await?,
-                }
-            }
+        let response = match (&call.plan.earlier, call.options.online) {
+            (Some(_), _) => Box::pin(self.repeat_load(job, &mut call, messages)).await?,
+            (None, false) => Box::pin(self.load_offline(job, &mut call, messages)).await?,
+            (None, true) => Box::pin(self.load_online(job, &mut call, messages)).await?,
         };
         Ok(LoadResponse { known_files: call.plan.known_files, ..response })
     }
 
-    /// Waits for memory, and returns a load with the reservation that must outlive it.
-    async fn begin_load(&self, job: &RunningJob, call: &mut Call) -> Result<(Load, MemoryReservation), Error> {
-        // Two loads leave some memory for the identifiers of their records, and for queries.
-        let memory = self.reserve_memory(job, MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3)).await?;
-        let principal = job.caller.principal().map(|it| Arc::clone(it.name()));
-        let mut load =
-            call.table.begin_load(&call.options.load_id, principal, call.options.online, memory.size()).await?;
-        if call.checker.merged.is_some() {
-            job.watch_purges().await?;
-            call.table.refresh().await?;
-            let files: Vec<_> = call.files.iter().map(|file| file.entry).collect();
-            if let Some(PastLoad { id, .. }) = call.table.load_history().await?.unfinished(&files) {
-                let message =
-                    format!("a merge would miss the remaining puts of load {id}: wait for that load, or repeat it");
-                return Err(ApiError::new(ErrorKind::InUse, message).into());
-            }
-            call.begin_merge(load.begin_merge());
-        }
-        Ok((load, memory))
+    /// Two loads leave some memory for queries.
+    async fn reserve_for_load(&self, job: &RunningJob) -> Result<MemoryReservation, ApiError> {
+        self.reserve_memory(job, MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3)).await
     }
 
     /// Receives and checks all rows, and passes them on unless some are invalid. The rows of a merge are completed first.
@@ -229,8 +171,9 @@ impl Context {
         group.check_not_view("loaded")?;
         check_path_name("the id of a load", &options.load_id)?;
         if options.online {
-            caller.authorize(Action::PutRecord, Resource::Group(&group))?;
-            caller.authorize(Action::BatchWriteRecord, Resource::Group(&group))?;
+            BulkWriter::authorize(caller, &group)?;
+        } else if options.records_per_second > 0 {
+            return Err(ApiError::invalid("only a load with `online` takes a limit of records per second").into());
         }
         let missing = match (&group.offline, &group.online) {
             (None, _) => "offline",
@@ -243,13 +186,9 @@ impl Context {
             .into())
     }
 
-    async fn load_offline(
-        &self,
-        job: &RunningJob,
-        call: &mut Call,
-        messages: Messages,
-        mut load: Load,
-    ) -> Result<LoadResponse, Error> {
+    async fn load_offline(&self, job: &RunningJob, call: &mut Call, messages: Messages) -> Result<LoadResponse, Error> {
+        let memory = self.reserve_for_load(job).await?;
+        let mut load = call.begin_load(job, &memory, WriteStamp::default()).await?;
         let received = async {
             let mut received = self.receive(job, call, messages, Destination::Files(&mut load)).await?;
             if received.response.invalid_rows == 0 {
@@ -274,61 +213,48 @@ impl Context {
         }
     }
 
-    async fn load_online(
-        &self,
-        job: &RunningJob,
-        call: &mut Call,
-        messages: Messages,
-        mut load: Load,
-    ) -> Result<LoadResponse, Error> {
-        let (Received { mut response, files }, rows) = self.receive_and_split(job, call, messages).await?;
-        let Some(rows) = rows else { return Ok(response) };
+    async fn load_online(&self, job: &RunningJob, call: &mut Call, messages: Messages) -> Result<LoadResponse, Error> {
+        let (memory, writer) = (self.reserve_for_load(job).await?, BulkWriter::new(self, job, &call.options));
+        let mut rows = OnlineRows::new(self, job, memory.split(Sorter::memory_bytes(&self.query)));
+        let stamps = writer.valid_stamps().await?;
+        let mut load = call.begin_load(job, &memory, *stamps.start()).await?;
+        if load.first_write_us() > stamps.end().micros() {
+            let message = "the query service or the table's write times are far ahead of a shard, so a clock is wrong";
+            return Err(ApiError::new(ErrorKind::Unavailable, message).into());
+        }
         let prepared = async {
-            job.watch_purges().await?;
-            if let Some(merged_at_us) = call.merged_at_us {
-                Box::pin(self.check_online_merge(job, &rows, merge_stamp(merged_at_us, &files))).await?;
+            let destination = Destination::BothStores { load: &mut load, rows: &mut rows };
+            let mut received = self.receive(job, call, messages, destination).await?;
+            if received.response.invalid_rows > 0 {
+                return Ok((received, None));
             }
+            job.watch_purges().await?;
             job.step("write the files");
-            rows.write_older(job, &mut load).await?;
-            response.files = load.flush().await? as u64;
-            self.begin_puts(job, &rows, &response).await?;
-            call.check_merge_is_current(job).await
+            let (rows, fingerprint) = rows.finish().await?;
+            let (files, rows) = tokio::join!(load.flush(), job.unless_stopped(rows.finish()));
+            let rows = rows?;
+            received.response.files = files? as u64;
+            job.begin_writes(received.response.clone()).await?;
+            call.check_merge_is_current(job).await.map(|()| (received, Some((rows, fingerprint))))
         };
-        if let Err(error) = prepared.await {
-            load.abort().await;
-            return Err(error);
-        }
-        let (state, fingerprint) = (LoadState::PutsPending, Some(rows.fingerprint));
-        let record = LoadRecord { state, files: files.clone(), fingerprint, again: call.loads_again() };
-        let (number, group) = (load.call(), Arc::clone(&rows.group));
-        if load.commit(record).await? == LoadOutcome::Overtaken {
-            return call.overtaken(&Received { response, files }).await;
-        }
-        let mut put = match call.merged_at_us {
-            None => Box::pin(self.put_newest(job, &rows, number)).await,
-            Some(_) => Box::pin(self.backdate_newest(job, call, rows.clone(), &group)).await,
+        let (received, rows, fingerprint) = match prepared.await {
+            Ok((received, Some((rows, fingerprint)))) => (received, rows, Some(fingerprint)),
+            not_loaded => {
+                load.abort().await;
+                return not_loaded.map(|(received, _)| received.response);
+            }
         };
-        // A repetition could not complete the load, because its files have a column that is no feature any more.
-        if put.is_err()
-            && let Some(group) = self.group_after_drop(&group).await
+        let (state, files) = (LoadState::OnlinePending, received.files.clone());
+        if load.commit(LoadRecord { state, files, fingerprint, again: call.loads_again() }).await?
+            == LoadOutcome::Overtaken
         {
-            put = Box::pin(self.backdate_newest(job, call, rows, &group)).await;
+            return call.overtaken(&received).await;
         }
-        complete(&mut call.table, &call.options.load_id, put).await?;
-        Ok(response)
-    }
-
-    /// Writes the newest rows that a load which was just committed has not put. For a merge these are all, because a put
-    /// would undo the writes since the merge has read.
-    async fn backdate_newest(
-        &self,
-        job: &RunningJob,
-        call: &mut Call,
-        rows: SplitRows,
-        group: &Arc<FeatureGroup>,
-    ) -> Result<(), Error> {
-        let earlier = &check_resumable(&mut call.table, &call.options.load_id, Some(rows.fingerprint)).await?;
-        Resumption { context: self, job, rows: &rows.for_later_group(group, earlier), earlier }.run().await
+        drop(memory);
+        let load =
+            resumable(&mut call.table, &call.options.load_id).await.map_err(|error| unfinished("load", error))?;
+        let filled = self.fill_online_store(job, &writer, &load, (&rows, None)).await;
+        Ok(LoadResponse { online_records: filled.map_err(|error| incomplete(&load, error))?, ..received.response })
     }
 
     /// The present version of a group, if it has dropped features since.
@@ -336,79 +262,6 @@ impl Context {
         let present = self.query.current_group(&Caller::trusted(), Action::WriteHistory, &group.name).await.ok()?;
         (present.id == group.id && present.schema.last_drop() > group.schema.last_drop()).then_some(present)
     }
-
-    /// Makes the remaining puts of a load whose files are committed.
-    async fn repeat_load(
-        &self,
-        job: &RunningJob,
-        call: &mut Call,
-        messages: Messages,
-        earlier: &PastLoad,
-    ) -> Result<LoadResponse, Error> {
-        let schema = &call.checker.group.schema;
-        if schema.dropped().iter().skip(earlier.dropped_features).any(|old| schema.by_name(&old.feature.name).is_some())
-        {
-            let message =
-                format!("load {} is older than a feature whose name it has used; `again` starts anew", earlier.id);
-            return Err(ApiError::new(ErrorKind::InUse, message).into());
-        }
-        if let Some(merged_at_us) = earlier.merged_at_us {
-            job.watch_purges().await?;
-            call.begin_merge(merged_at_us);
-        }
-        let (Received { response, .. }, rows) = self.receive_and_split(job, call, messages).await?;
-        let Some(rows) = rows else { return Ok(response) };
-        job.wait_for_same_load(&self.runtime, &earlier.id).await?;
-        job.watch_purges().await?;
-        check_resumable(&mut call.table, &earlier.id, Some(rows.fingerprint)).await?;
-        self.begin_puts(job, &rows, &response).await?;
-        job.check_no_same_load(&earlier.id).await?;
-        call.check_merge_is_current(job).await?;
-        // A revert marks the load, and then looks for its job. So at least one of the two sees the other.
-        let earlier = &check_resumable(&mut call.table, &earlier.id, Some(rows.fingerprint)).await?;
-        if earlier.state != LoadState::PutsPending {
-            return Ok(response);
-        }
-        let resumed = Box::pin(Resumption { context: self, job, rows: &rows, earlier }.run()).await;
-        complete(&mut call.table, &earlier.id, resumed).await?;
-        Ok(response)
-    }
-
-    /// Receives the rows of a load with `online`. Returns no rows if some are invalid.
-    async fn receive_and_split(
-        &self,
-        job: &RunningJob,
-        call: &Call,
-        messages: Messages,
-    ) -> Result<(Received, Option<SplitRows>), Error> {
-        let mut newest = NewestRows::new(&call.checker.group, call.merged_at_us.is_some(), &self.query)?;
-        let mut received = self.receive(job, call, messages, Destination::TemporaryFile(&mut newest)).await?;
-        if received.response.invalid_rows > 0 {
-            return Ok((received, None));
-        }
-        let rows = newest.finish(self.runtime.now_micros())?;
-        received.response.online_records = rows.newest_count() as u64;
-        Ok((received, Some(rows)))
-    }
-
-    /// Stores the newest rows for a takeover. After that the job cannot be cancelled.
-    async fn begin_puts(&self, job: &RunningJob, rows: &SplitRows, response: &LoadResponse) -> Result<(), Error> {
-        let begun = async {
-            rows.spool_newest(&self.query)?.upload(&*job.store.objects, &job.store.rows_path(&job.id)).await?;
-            Ok(job.begin_writes(response.clone()).await?)
-        };
-        match begun.await {
-            // A purge deletes the objects that a stalled job is writing.
-            Err(error) => Err(self.explain_failure(job, error).await),
-            begun => begun,
-        }
-    }
-}
-
-/// Records in the load history that the newest rows are online, if `written` says so.
-async fn complete(table: &mut OfflineTable, id: &str, written: Result<(), Error>) -> Result<(), Error> {
-    written.map_err(|error| unfinished("load", error))?;
-    table.complete_load(id).await.map_err(|error| unfinished("load", Error::from(error)))
 }
 
 fn operation(options: LoadOptions, group: Arc<FeatureGroup>, work: Work) -> Operation {
@@ -421,7 +274,7 @@ fn operation(options: LoadOptions, group: Arc<FeatureGroup>, work: Work) -> Oper
 impl Call {
     fn has_nothing_to_load(&self) -> bool {
         match &self.plan.earlier {
-            Some(earlier) => earlier.state != LoadState::PutsPending,
+            Some(earlier) => earlier.state != LoadState::OnlinePending,
             None => !self.files.is_empty() && !self.plan.is_loaded.contains(&true),
         }
     }
@@ -431,11 +284,33 @@ impl Call {
         self.options.again || self.files.is_empty()
     }
 
-    /// In a group that uses the write time, the rows of a merge get the time from which the merge counts.
-    fn begin_merge(&mut self, merged_at_us: i64) {
-        self.merged_at_us = Some(merged_at_us);
+    /// Begins a load whose rows have later stamps than `after`. `memory` must outlive it.
+    async fn begin_load(
+        &mut self,
+        job: &RunningJob,
+        memory: &MemoryReservation,
+        after: WriteStamp,
+    ) -> Result<Load, Error> {
+        let principal = job.caller.principal().map(|it| Arc::clone(it.name()));
+        let mut load =
+            self.table.begin_load(&self.options.load_id, principal, self.options.online, memory.size()).await?;
+        load.begin_after(after);
+        if self.options.records_per_second > 0 {
+            load.use_one_processor();
+        }
+        if self.checker.merged.is_some() {
+            job.watch_purges().await?;
+            load.begin_merge();
+            self.merged_at_us = Some(load.first_write_us());
+        }
+        self.set_write_time(load.first_write_us());
+        Ok(load)
+    }
+
+    /// In a group that uses the write time, all rows get the time from which the load counts as their event time.
+    fn set_write_time(&mut self, first_write_us: i64) {
         if self.checker.group.uses_write_time {
-            self.checker.now_us = merged_at_us;
+            self.checker.now_us = first_write_us;
         }
     }
 
@@ -477,21 +352,4 @@ impl Call {
         self.check_same_rows(received)?;
         Ok(LoadResponse { already_loaded: true, ..LoadResponse::default() })
     }
-}
-
-/// Returns the present state of an interrupted load, if a call may make its remaining puts.
-async fn check_resumable(table: &mut OfflineTable, id: &str, fingerprint: Option<u32>) -> Result<PastLoad, Error> {
-    table.refresh().await?;
-    let reason = match table.load_history().await?.find(id) {
-        None => "is no longer remembered",
-        Some(load) if load.fingerprint != fingerprint => {
-            "was begun with other rows, in another order, or with other options"
-        }
-        Some(load) if load.is_reverted => "was interrupted and then reverted, so leave its files out",
-        Some(load) if load.erased.is_overflown => {
-            "was interrupted before too many purges, and its remaining puts could bring an erased record back"
-        }
-        Some(load) => return Ok(load.clone()),
-    };
-    Err(ApiError::new(ErrorKind::InUse, format!("load {id} {reason}; `again` with a new id starts anew")).into())
 }

@@ -1,6 +1,6 @@
 //! The metrics of jobs, `granary_jobs_*`.
 
-use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 #[derive(Debug)]
 pub(crate) struct Metrics {
@@ -9,6 +9,8 @@ pub(crate) struct Metrics {
     pub(crate) takeovers: IntCounter,
     pub(crate) refused: IntCounter,
     pub(crate) view_repairs: IntCounterVec,
+    /// For each version of a scheduled view: how long it is overdue, its period, and whether it is failing.
+    pub(crate) scheduled_views: [IntGaugeVec; 3],
 }
 
 impl Metrics {
@@ -33,6 +35,18 @@ impl Metrics {
             view_repairs.with_label_values(&[outcome]);
         }
         registry.register(Box::new(view_repairs.clone()))?;
-        Ok(Self { running, ended, takeovers, refused, view_repairs })
+        let of_views = |name, help| {
+            let gauges = IntGaugeVec::new(Opts::new(name, help), &["view"])?;
+            registry.register(Box::new(gauges.clone())).map(|()| gauges)
+        };
+        let scheduled_views = [
+            of_views(
+                "granary_jobs_scheduled_view_overdue_seconds",
+                "Time since the oldest run that is not served was due",
+            )?,
+            of_views("granary_jobs_scheduled_view_period_seconds", "Time between two runs")?,
+            of_views("granary_jobs_scheduled_view_failing", "Whether the last attempt at a due run has failed")?,
+        ];
+        Ok(Self { running, ended, takeovers, refused, view_repairs, scheduled_views })
     }
 }

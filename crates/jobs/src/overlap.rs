@@ -36,7 +36,7 @@ impl RunningJob {
         Ok(())
     }
 
-    /// As [`Self::begin_commit_of_load`], for a job that writes through the router what it has read since
+    /// As [`Self::begin_commit_of_load`], for a job that writes to the shards what it has read since
     /// [`Self::watch_purges`]. No purge of the group erases anything from now until the end of this job.
     pub(crate) async fn begin_writes(&self, load: LoadResponse) -> Result<(), Error> {
         let has_begun = self.has_begun_change();
@@ -58,13 +58,21 @@ impl RunningJob {
         ids.extend(self.store.ended_ids().await?);
         ids.retain(|id| self.ended_earlier.get().is_none_or(|ended| !ended.contains(id)));
         for id in ids {
-            if self.other_job_of_group(&id).await?.is_some_and(|job| job.kind() == kind) {
+            if id != self.id
+                && self.store.job(&id).await?.is_some_and(|job| job.kind() == kind && self.uses(&job.feature_group))
+            {
                 let kind = kind.word();
                 let message = format!("a {kind} of the group ran at the same time: repeat this job after job {id}");
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
         }
         Ok(())
+    }
+
+    /// Whether the job changes a group of this name, or reads it for a scheduled view.
+    fn uses(&self, name: &str) -> bool {
+        let inputs = self.groups.iter().filter_map(|group| group.schedule.as_ref()).flat_map(|view| &view.inputs);
+        self.groups.iter().map(|it| &it.name).chain(inputs.map(|it| &it.name)).any(|own| own.eq_ignore_ascii_case(name))
     }
 
     /// Waits until no load or revert of the group writes, including those that wait for their takeover.
@@ -77,7 +85,7 @@ impl RunningJob {
         Ok(())
     }
 
-    /// Waits while another job makes the puts of this load. Two jobs would write some rows twice.
+    /// Waits while another job brings this load online, which saves the work of doing it twice.
     pub(crate) async fn wait_for_same_load(&self, runtime: &Runtime, load_id: &str) -> Result<(), Error> {
         while let Some(job) = with_retries(runtime, || self.job_of_load(load_id)).await? {
             self.step(&format!("wait for the load of job {}", job.id));
@@ -85,14 +93,6 @@ impl RunningJob {
             runtime.sleep(POLL_INTERVAL).await;
         }
         Ok(())
-    }
-
-    /// # Errors
-    /// `Conflict` if another job has begun the puts of this load.
-    pub(crate) async fn check_no_same_load(&self, load_id: &str) -> Result<(), Error> {
-        let Some(job) = self.job_of_load(load_id).await? else { return Ok(()) };
-        let message = format!("the same load was repeated at the same time: repeat this job after job {}", job.id);
-        Err(Error::new(ErrorKind::Conflict, message))
     }
 
     async fn job_of_load(&self, load_id: &str) -> Result<Option<Job>, Error> {
@@ -162,15 +162,21 @@ impl RunningJob {
 fn writes_rows(kind: JobKind) -> bool {
     match kind {
         // A kind that this build does not know may write.
-        JobKind::Load | JobKind::Revert | JobKind::Unspecified => true,
-        JobKind::Purge | JobKind::Drop | JobKind::Optimize | JobKind::Vacuum => false,
+        JobKind::Load | JobKind::Revert | JobKind::Run | JobKind::Unspecified => true,
+        // The commit of a backfill fails after an erasure.
+        JobKind::Backfill | JobKind::Purge | JobKind::Drop | JobKind::Optimize | JobKind::Vacuum => false,
     }
 }
 
 /// Whether a job of this kind writes files of a table, and a drop must therefore stop it.
 fn writes_files(kind: JobKind) -> bool {
     match kind {
-        JobKind::Load | JobKind::Revert | JobKind::Optimize | JobKind::Unspecified => true,
+        JobKind::Load
+        | JobKind::Revert
+        | JobKind::Optimize
+        | JobKind::Run
+        | JobKind::Backfill
+        | JobKind::Unspecified => true,
         JobKind::Purge | JobKind::Drop | JobKind::Vacuum => false,
     }
 }

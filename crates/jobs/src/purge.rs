@@ -1,7 +1,7 @@
 //! `Purge`: erases records from the shards, from the files of all nodes and from the offline tables
 //! (`docs/internals/adr/0030-erasure.md`). A purge that was interrupted is repeated from the beginning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -45,7 +45,7 @@ const NOT_REACHED: [&str; 11] = [
     "other feature groups, and the values of other records",
     "files and objects outside of the tables, such as the sources of loads",
     "uploads in parts over S3 that are not completed, which are deleted seven days after their last part",
-    "the ids of loads, and hashes: of loaded and imported files, of the identifiers until an interrupted load is completed, of recent writes on the nodes, and in the audit log",
+    "the ids of loads, and hashes: of loaded and imported files, of recent writes on the nodes, and in the audit log",
     "names, descriptions, tags, expectations and policies that people wrote",
     "backups, snapshots of volumes, and older versions of objects in a bucket with versioning",
     "disks of nodes that have left the cluster, and free blocks of file systems",
@@ -97,12 +97,12 @@ impl Context {
     /// The deleted groups that had the name, and last the group that has it. The caller must be permitted to purge all.
     async fn groups_to_purge(&self, caller: &Caller, name: &str) -> Result<Vec<Arc<FeatureGroup>>, Error> {
         self.find_restored_groups(caller, Action::PurgeRecord, name).await?;
-        let catalog = Arc::clone(&self.catalog.borrow());
-        let mut groups = catalog.deleted_groups_named(name);
-        if groups.is_empty() {
-            return Ok(vec![self.query.current_group(caller, Action::PurgeRecord, name).await?]);
+        let mut groups = self.catalog.borrow().deleted_groups_named(name);
+        if groups.is_empty() && self.query.current_group(caller, Action::PurgeRecord, name).await?.name != name {
+            return Err(ApiError::invalid("a purge reaches all versions of a view: leave out the version").into());
         }
-        groups.extend(catalog.groups().filter(|group| group.name.eq_ignore_ascii_case(name)).cloned());
+        let catalog = Arc::clone(&self.catalog.borrow());
+        groups.extend(catalog.groups_with_versions().filter(|group| group.name.eq_ignore_ascii_case(name)).cloned());
         groups.iter().try_for_each(|group| caller.authorize(Action::PurgeRecord, Resource::Group(group)))?;
         Ok(groups)
     }
@@ -133,6 +133,7 @@ impl Context {
         let ErasedDocuments { queries, not_reached } = self.documents.erase_queries(&mentions).await?;
         receipt.erased_queries += queries;
         receipt.not_reached.extend(not_reached);
+        receipt.not_reached.extend(self.erase_in_failed_runs(job, &before).await?);
         // A view that cannot be rebuilt fails the purge, but only after all other traces are gone.
         let rebuilt = self.rebuild_views(job).await;
         let deleted_groups = self.erase_in_views(job, &before, &mut erasures).await?;
@@ -156,6 +157,24 @@ impl Context {
         receipt.not_reached.extend(NOT_REACHED.map(str::to_owned));
         let nodes = before.nodes().iter().map(|node| node.id.0).collect();
         Ok(PurgeReceipt { nodes, completed_at_ms: self.runtime.now_millis(), ..receipt })
+    }
+
+    /// The error of a run may quote any value of its inputs. Returns a line for each scheduled view of the purged groups.
+    async fn erase_in_failed_runs(&self, job: &RunningJob, catalog: &CatalogView) -> Result<BTreeSet<String>, Error> {
+        let reads =
+            |view: &&Arc<FeatureGroup>| view.schedule.is_some() && job.groups.iter().any(|it| view.reads(it.id, None));
+        let (views, mut lines): (BTreeMap<_, _>, _) =
+            (catalog.groups_with_deleted().filter(reads).map(|it| (&it.name, it)).collect(), BTreeSet::new());
+        if !views.is_empty() {
+            job.store.erase_errors_of_runs(&views.keys().map(|name| name.as_str()).collect::<Vec<_>>()).await?;
+        }
+        for (name, view) in views {
+            lines.insert(match job.caller.may(Action::DescribeFeatureGroup, Resource::Group(view))? {
+                true => format!("the past runs of the scheduled view {name:?}, which can be purged by its own keys"),
+                false => "the past runs of scheduled views that the caller may not describe".to_owned(),
+            });
+        }
+        Ok(lines)
     }
 
     /// Tries every view, so that only those that the error names keep the records.
@@ -241,7 +260,7 @@ impl Context {
         Ok(Some(self.intact_table(group).await?))
     }
 
-    /// Removes what killed puts have left of private objects, such as the rows of a load or the text of a query. These files may
+    /// Removes what killed puts have left of private objects, such as the input of a job or the text of a query. These files may
     /// have any record. A put that has not written since the job began counts as killed.
     pub(crate) async fn remove_unfinished_puts(&self, job: &RunningJob) -> Result<(), Error> {
         let began = UNIX_EPOCH + Duration::from_millis(job.state.borrow().created_at_ms);
@@ -260,7 +279,7 @@ impl Context {
         }?)
     }
 
-    async fn erase_in_shard(
+    pub(crate) async fn erase_in_shard(
         &self,
         shard: ShardId,
         group: &FeatureGroup,

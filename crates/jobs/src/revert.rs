@@ -34,7 +34,6 @@ use crate::Context;
 use crate::Error;
 use crate::error::unfinished;
 use crate::job::RunningJob;
-use crate::load::write_ids;
 use crate::operation::{self, work};
 
 /// The most rounds that write. Records that are written to all the time may be left after them.
@@ -50,6 +49,7 @@ impl Context {
     ) -> Result<operation::Operation, Error> {
         let action = Action::WriteHistory;
         let group = self.query.current_group(caller, action, &request.feature_group).await?;
+        group.check_not_view("reverted")?;
         authorize_files(caller, &group)?;
         for action in [Action::PutRecord, Action::DeleteRecord] {
             caller.authorize(action, Resource::Group(&group))?;
@@ -89,9 +89,6 @@ impl Context {
         if !job.has_begun_change() {
             check_no_load(job).await?;
         }
-        if request.apply {
-            self.mark_interrupted_loads(job, group, request).await?;
-        }
         let first = self.revert_round(job, group, request, request.apply).await?;
         if !request.apply {
             return Ok(first);
@@ -117,31 +114,6 @@ impl Context {
         })
     }
 
-    /// Keeps a repetition of an interrupted load from writing the rest of what `request` takes back.
-    async fn mark_interrupted_loads(
-        &self,
-        job: &RunningJob,
-        group: &Arc<FeatureGroup>,
-        request: &RevertRequest,
-    ) -> Result<(), Error> {
-        let Some(mut table) = self.warehouse.existing_table(group).await? else { return Ok(()) };
-        let loads = table.load_history().await?.loads;
-        for load in loads.iter().filter(|load| load.state == LoadState::PutsPending && !load.is_reverted) {
-            self.query.wait_until_flushed().await?;
-            // The rows that are missing would get the write time of the commit.
-            let selects_missing_rows = (request.written_from_us..request.written_until_us)
-                .contains(&load.stamp().micros())
-                && (request.principal.is_empty() || load.principal.as_ref() == Some(&request.principal));
-            let (history, ids) = (self.query.history(group).await?, write_ids(group, load.call));
-            if selects_missing_rows || history.has_selected_row_of_load(request, load.stream(), ids).await? {
-                job.begin_writes(Default::default()).await?;
-                table.mark_load_reverted(&load.id).await?;
-                check_no_load(job).await?;
-            }
-        }
-        Ok(())
-    }
-
     async fn revert_round(
         &self,
         job: &RunningJob,
@@ -159,6 +131,10 @@ impl Context {
         let imports = table.as_ref().map(OfflineTable::stamps_of_imports).transpose()?.unwrap_or_default();
         let mut selected_imports = HashSet::new();
         if let Some(table) = &table {
+            if writes {
+                mark_interrupted_loads(job, table.clone(), request).await?;
+                self.fence_pieces(group).await?;
+            }
             table.check_imports().await?;
             if let Some(updates) = table.unaccepted_updates().await? {
                 updates.check_nothing_undone(&group.name)?;
@@ -195,6 +171,15 @@ impl Context {
         Ok(RevertResponse { may_miss_removed_events, ..response })
     }
 
+    /// Makes the shards refuse the delayed pieces of loads that have ended, by an erasure of no records.
+    async fn fence_pieces(&self, group: &FeatureGroup) -> Result<(), ApiError> {
+        let catalog = Arc::clone(&self.catalog.borrow());
+        for shard in catalog.shards() {
+            self.erase_in_shard(shard.id, group, &[]).await?;
+        }
+        Ok(())
+    }
+
     /// Markers name imported rows by the stamp of their file, which changes if the file is written again or another
     /// program compacts it. An optimization stores the stamp in the rows.
     async fn store_import_stamps(&self, group: &FeatureGroup, stamps: &HashSet<WriteStamp>) -> Result<(), Error> {
@@ -205,7 +190,27 @@ impl Context {
     }
 }
 
-/// A revert would miss the later puts of a load that is writing.
+/// Keeps the loads of this table version from bringing rows online that `request` takes back.
+async fn mark_interrupted_loads(
+    job: &RunningJob,
+    mut table: OfflineTable,
+    request: &RevertRequest,
+) -> Result<(), Error> {
+    for load in table.load_history().await?.loads {
+        let is_selected = request.written_from_us < load.write_times_us.end
+            && load.write_times_us.start < request.written_until_us
+            && (request.principal.is_empty() || load.principal.as_ref() == Some(&request.principal));
+        if is_selected && load.state == LoadState::OnlinePending {
+            check_no_load(job).await?;
+            job.begin_writes(Default::default()).await?;
+            table.mark_load_reverted(&load.id).await?;
+            check_no_load(job).await?;
+        }
+    }
+    Ok(())
+}
+
+/// A load that is writing could bring a row online after its revert.
 async fn check_no_load(job: &RunningJob) -> Result<(), ApiError> {
     let Some(load) = job.writing_job(|kind| kind == JobKind::Load).await? else { return Ok(()) };
     let message = format!("a load of the group is still writing: repeat the revert after job {}", load.id);

@@ -14,6 +14,7 @@ use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{Job, JobKind, JobState};
 use granary_runtime::{Runtime, TaskKind};
+use granary_types::computed::without_version;
 use granary_types::{Error, ErrorKind};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
@@ -23,7 +24,8 @@ use crate::job::RunningJob;
 use crate::metrics::Metrics;
 use crate::operation::{Operation, Work};
 use crate::retry::with_retries;
-use crate::store::JobStore;
+use crate::runs::Runs;
+use crate::store::{JobStore, may_stop_late};
 use crate::{Context, Settings};
 
 /// How often a job stores its state, and looks whether it was cancelled or taken over.
@@ -38,6 +40,7 @@ pub(crate) struct Runner {
     pub(crate) metrics: Metrics,
     /// Notified when a load or a revert has ended, which views must follow.
     pub(crate) history_changed: Arc<Notify>,
+    pub(crate) runs: Arc<Runs>,
     settings: Settings,
     permits: Arc<Semaphore>,
     own_jobs: Mutex<HashMap<String, Arc<RunningJob>>>,
@@ -46,8 +49,10 @@ pub(crate) struct Runner {
 impl Runner {
     pub(crate) fn new(context: Context, settings: Settings, metrics: Metrics) -> Self {
         let permits = Arc::new(Semaphore::new(settings.jobs_max));
+        let context = Arc::new(context);
         Self {
-            context: Arc::new(context),
+            runs: Arc::new(Runs::new(Arc::clone(&context))),
+            context,
             metrics,
             settings,
             permits,
@@ -81,7 +86,7 @@ impl Runner {
         let job = Job {
             id: format!("{now_ms:012x}{:08x}", runtime.random_id() as u32),
             kind: kind.into(),
-            feature_group: feature_group.to_owned(),
+            feature_group: without_version(feature_group).to_owned(),
             state: JobState::Running.into(),
             created_by: caller.principal().map(|principal| principal.name().to_string()).unwrap_or_default(),
             created_at_ms: now_ms,
@@ -106,10 +111,20 @@ impl Runner {
     /// Runs an attempt at a job that is stored.
     pub(crate) fn run(self: &Arc<Self>, attempt: Attempt, operation: Operation) -> Arc<RunningJob> {
         let (Attempt { job, decision, caller, store, audit, permit, leased_at }, runner) = (attempt, Arc::clone(self));
+        let may_stop_late = may_stop_late(&operation.request);
         let Operation { action, groups, work, .. } = operation;
         let (id, state, decision) = (job.id.clone(), watch::Sender::new(job), watch::Sender::new(decision));
-        let job =
-            Arc::new(RunningJob { id, caller, store, action, groups, state, decision, ended_earlier: OnceLock::new() });
+        let job = Arc::new(RunningJob {
+            id,
+            caller,
+            store,
+            action,
+            groups,
+            state,
+            may_stop_late,
+            decision,
+            ended_earlier: OnceLock::new(),
+        });
         self.own_jobs.lock().insert(job.id.clone(), Arc::clone(&job));
         self.metrics.running.inc();
         let own = Arc::clone(&job);
@@ -170,9 +185,9 @@ impl Runner {
         let (context, kind) = (&self.context, job.state.borrow().kind());
         let check = || async move {
             let checked = match kind {
-                JobKind::Load | JobKind::Purge => context.record_change(&job.groups).await,
+                JobKind::Load | JobKind::Purge | JobKind::Backfill => context.record_change(&job.groups).await,
                 JobKind::Drop => context.record_change(&[]).await,
-                // The shards know of a revert, and the other jobs change no rows.
+                // The shards know of a revert, a lost run is made again, and the other jobs change no rows.
                 _ => context.check_warehouse().await.map(drop),
             };
             checked.map_err(Error::from)
@@ -187,7 +202,9 @@ impl Runner {
         if !objects.has_state() || objects.attempts() > job.state.borrow().attempts {
             return Ok(false);
         }
-        if job.decision.borrow().is_none() {
+        if objects.has_late_stop() {
+            job.learn_late_stop().await?;
+        } else if job.decision.borrow().is_none() {
             if objects.has_decision() {
                 job.store.decision(&job.id).await?.into_iter().for_each(|decision| job.learn(decision));
             } else if let Err(refusal @ Error { kind: ErrorKind::Forbidden, .. }) = job.check_permission() {
@@ -255,6 +272,8 @@ fn kind_and_group(request: &Request) -> (JobKind, &str) {
         Request::Revert(request) => (JobKind::Revert, &request.feature_group),
         Request::Optimize(request) => (JobKind::Optimize, &request.feature_group),
         Request::Vacuum(request) => (JobKind::Vacuum, &request.feature_group),
+        Request::Run(view) => (JobKind::Run, view),
+        Request::Backfill(request) => (JobKind::Backfill, &request.name),
     }
 }
 
@@ -276,6 +295,7 @@ pub(crate) fn begin_audit(caller: &Caller, job: &Job, operation: &Operation) -> 
 fn finish_audit(entries: Vec<AuditEntry>, job: &Job) {
     let hide_rows = |error: Error| match (job.kind(), error.kind) {
         (JobKind::Load, ErrorKind::Invalid) => Error::invalid("the input of the load is invalid"),
+        (JobKind::Backfill, ErrorKind::Invalid) => Error::invalid("a run has failed"),
         _ => error,
     };
     for entry in entries {

@@ -10,10 +10,11 @@ use granary_proto::convert::status_of;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::v1::jobs_server::{Jobs, JobsServer};
 use granary_proto::v1::{
-    AcceptDataLossRequest, AcceptDataLossResponse, CancelJobRequest, DropFeatureGroupRequest, GetJobRequest, Job,
-    JobState, ListJobsRequest, ListJobsResponse, LoadOptions, LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest,
-    RepairFeatureViewRequest, RepairFeatureViewResponse, RevertRequest, SetRetentionRequest, SetRetentionResponse,
-    VacuumRequest, VerifyFeatureViewRequest, VerifyFeatureViewResponse,
+    AcceptDataLossRequest, AcceptDataLossResponse, BackfillRequest, CancelJobRequest, DropFeatureGroupRequest,
+    GetJobRequest, Job, JobState, ListJobsRequest, ListJobsResponse, ListViewRunsRequest, ListViewRunsResponse,
+    LoadOptions, LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest, RepairFeatureViewRequest,
+    RepairFeatureViewResponse, RevertRequest, SetRetentionRequest, SetRetentionResponse, VacuumRequest,
+    VerifyFeatureViewRequest, VerifyFeatureViewResponse,
 };
 use granary_runtime::TaskKind;
 use granary_types::{Error, ErrorKind};
@@ -23,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::metrics::Metrics;
 use crate::operation::Operation;
 use crate::runner::Runner;
+use crate::scheduler::schedule_views;
 use crate::store::ENDED_MAX;
 use crate::takeover::watch_jobs;
 use crate::{Context, Settings};
@@ -54,6 +56,12 @@ impl JobService {
         let repairs = Arc::clone(&runner.context)
             .maintain_views(Arc::clone(&runner.history_changed), runner.metrics.view_repairs.clone());
         runner.context.query.runtime().spawn_until_shutdown("view repairs", repairs);
+        runner.context.query.runtime().spawn_until_shutdown("scheduler", schedule_views(Arc::clone(&runner)));
+        runner
+            .context
+            .query
+            .runtime()
+            .spawn_until_shutdown("declared retentions", Arc::clone(&runner.context).maintain_retentions());
         Ok(Self { runner, calls: Arc::new(Semaphore::new(CALLS_MAX)) })
     }
 
@@ -176,7 +184,29 @@ impl Jobs for JobService {
         &self,
         request: Request<RepairFeatureViewRequest>,
     ) -> Result<Response<RepairFeatureViewResponse>, Status> {
-        self.call(request, |runner, caller, request| Arc::clone(&runner.context).repair_view(caller, request)).await
+        self.call(request, |runner, caller, request| async move {
+            let view = runner.context.awaited_view(&caller, &request.name).await?;
+            if view.schedule.is_some() && !request.rebuild {
+                return runner.runs.wait_until_served(&caller, &view).await.map(|()| RepairFeatureViewResponse {});
+            }
+            Arc::clone(&runner.context).repair_view(caller, view, request.rebuild).await
+        })
+        .await
+    }
+
+    async fn backfill(&self, request: Request<BackfillRequest>) -> Result<Response<Job>, Status> {
+        self.call(request, |runner, caller, request| async move {
+            let operation = Arc::clone(&runner.runs).backfill(caller.clone(), request).await?;
+            start(runner, caller, operation).await
+        })
+        .await
+    }
+
+    async fn list_view_runs(
+        &self,
+        request: Request<ListViewRunsRequest>,
+    ) -> Result<Response<ListViewRunsResponse>, Status> {
+        self.call(request, |runner, caller, request| async move { runner.runs.list(&caller, request).await }).await
     }
 
     async fn verify_feature_view(
@@ -226,6 +256,7 @@ async fn list_jobs(runner: Arc<Runner>, caller: Caller, request: ListJobsRequest
     let mut ids: Vec<String> = store.running().await?.into_keys().collect();
     if !request.only_running {
         ids.extend(store.ended_ids().await?);
+        ids.extend(store.ended_run_ids().await?);
     }
     ids.sort_unstable_by(|one, other| other.cmp(one));
     ids.dedup();
@@ -257,10 +288,15 @@ async fn cancel_job(runner: Arc<Runner>, caller: Caller, request: CancelJobReque
         ended => return Err(too_late(&format!("it has {}", ended.word()))),
     }
     let name = caller.principal().map(|principal| principal.name().to_string()).unwrap_or_default();
-    let decision = runner.store()?.decide(&job.id, Decision::CancelledBy(name.clone())).await?;
-    if let Decision::Complete(_) = decision {
-        return Err(too_late("it has begun a change that it must complete"));
-    }
+    let (store, cancellation) = (runner.store()?, Decision::CancelledBy(name.clone()));
+    let decision = match store.decide(&job.id, cancellation.clone()).await? {
+        Decision::Complete(_) if store.may_stop_late(&job.id).await? => {
+            store.stop_late(&job.id, cancellation.clone()).await?;
+            cancellation
+        }
+        Decision::Complete(_) => return Err(too_late("it has begun a change that it must complete")),
+        stop => stop,
+    };
     tracing::info!(target: "audit", principal = name, job = job.id, "a job was asked to stop");
     runner.own_job(&job.id).into_iter().for_each(|own| own.learn(decision.clone()));
     Ok(Job { is_cancellable: false, ..job })
@@ -286,7 +322,7 @@ async fn read_job(runner: &Runner, id: &str) -> Result<Option<Job>, Error> {
     let store = runner.store()?;
     let Some(job) = store.job(id).await? else { return Ok(None) };
     // The decision may be newer than the last heartbeat.
-    Ok(Some(Job { is_cancellable: job.is_cancellable && store.decision(id).await?.is_none(), ..job }))
+    Ok(Some(Job { is_cancellable: job.is_cancellable && store.is_cancellable(id).await?, ..job }))
 }
 
 fn may_see(caller: &Caller, job: Option<&Job>) -> Result<bool, Error> {

@@ -6,8 +6,10 @@
 //! | `running/<id>.state` | at each heartbeat | `Job` |
 //! | `running/<id>.decision` | once | `JobDecision` |
 //! | `running/<id>.attempt-<n>` | once, by the process that takes the job over | a random number |
-//! | `running/<id>.rows` | by a load, before its commit | the rows to put |
+//! | `running/<id>.stop` | once, to cancel an online load that has begun its commit | `JobDecision` |
 //! | `ended/<id>` | once | `Job` |
+//! | `ended-runs/<id>` | once, for the kind `run`, whose many jobs must not displace the others | `Job` |
+//! | `failed/<view id>` | while the runs of a scheduled view fail | the id of the last such job |
 //!
 //! Every race is decided by an object that can be created only once, which all object stores support.
 
@@ -18,10 +20,11 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use granary_offline_store::{Mentions, Warehouse};
 use granary_proto::internal::job_decision::Decision;
+use granary_proto::internal::job_input::Request;
 use granary_proto::internal::{JobDecision, JobInput};
-use granary_proto::v1::Job;
 use granary_proto::v1::job::Outcome;
-use granary_types::{Error, ErrorKind, FeatureGroup};
+use granary_proto::v1::{Job, JobKind, JobState};
+use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use prost::Message;
@@ -34,10 +37,12 @@ const ERASED: &str = "(erased by a purge or a drop)";
 /// Reads and writes the objects of jobs. All functions return the errors of the object store.
 #[derive(Debug, Clone)]
 pub(crate) struct JobStore {
-    pub(crate) objects: Arc<dyn ObjectStore>,
+    objects: Arc<dyn ObjectStore>,
     warehouse: Arc<Warehouse>,
     running: Path,
     ended: Path,
+    ended_runs: Path,
+    failed: Path,
 }
 
 /// The objects of a job below `running/`, by their extensions.
@@ -53,6 +58,10 @@ impl JobObjects {
         self.0.contains_key("decision")
     }
 
+    pub(crate) fn has_late_stop(&self) -> bool {
+        self.0.contains_key("stop")
+    }
+
     /// The number of the last attempt that a process has claimed.
     pub(crate) fn attempts(&self) -> u32 {
         self.0.keys().filter_map(|extension| extension.strip_prefix("attempt-")?.parse().ok()).max().unwrap_or(1)
@@ -62,8 +71,16 @@ impl JobObjects {
 impl JobStore {
     pub(crate) fn new(warehouse: &Arc<Warehouse>) -> Result<Self, Error> {
         let directory = warehouse.private_directory().map_err(crate::Error::from)?.join("jobs");
-        let (running, ended) = (directory.clone().join("running"), directory.join("ended"));
-        Ok(Self { objects: warehouse.object_store(), warehouse: Arc::clone(warehouse), running, ended })
+        let [running, ended, ended_runs, failed] =
+            ["running", "ended", "ended-runs", "failed"].map(|name| directory.clone().join(name));
+        Ok(Self {
+            objects: warehouse.object_store(),
+            warehouse: Arc::clone(warehouse),
+            running,
+            ended,
+            ended_runs,
+            failed,
+        })
     }
 
     /// Stores a new job. Its input comes first, so that every job that is listed can be taken over.
@@ -80,7 +97,12 @@ impl JobStore {
     pub(crate) async fn job(&self, id: &str) -> Result<Option<Job>, Error> {
         // In this order, because a job's end is stored before its state is deleted.
         let running = self.get(&self.path(id, "state")).await?;
-        Ok(self.get(&self.ended.clone().join(id)).await?.or(running))
+        for directory in [&self.ended, &self.ended_runs] {
+            if let Some(ended) = self.get(&directory.clone().join(id)).await? {
+                return Ok(Some(ended));
+            }
+        }
+        Ok(running)
     }
 
     pub(crate) async fn input(&self, id: &str) -> Result<Option<JobInput>, Error> {
@@ -102,14 +124,32 @@ impl JobStore {
         Ok(self.create_once(&self.path(id, &format!("attempt-{attempt}")), random).await? == random)
     }
 
-    /// Where a load keeps the rows that it has to put.
-    pub(crate) fn rows_path(&self, id: &str) -> Path {
-        self.path(id, "rows")
+    /// Asks a job to stop although it has begun its change. Its decision stays, so purges wait until it has stopped.
+    pub(crate) async fn stop_late(&self, id: &str, decision: Decision) -> Result<(), Error> {
+        self.create_once(&self.path(id, "stop"), JobDecision { decision: Some(decision) }).await.map(drop)
+    }
+
+    pub(crate) async fn late_stop(&self, id: &str) -> Result<Option<Decision>, Error> {
+        Ok(self.get::<JobDecision>(&self.path(id, "stop")).await?.and_then(|stored| stored.decision))
+    }
+
+    /// Whether a cancellation would stop a running job.
+    pub(crate) async fn is_cancellable(&self, id: &str) -> Result<bool, Error> {
+        Ok(match self.decision(id).await? {
+            None => true,
+            Some(Decision::Complete(_)) => self.may_stop_late(id).await? && self.late_stop(id).await?.is_none(),
+            Some(_) => false,
+        })
+    }
+
+    pub(crate) async fn may_stop_late(&self, id: &str) -> Result<bool, Error> {
+        Ok(self.input(id).await?.and_then(|input| input.request).is_some_and(|request| may_stop_late(&request)))
     }
 
     /// Stores the end of a job unless it has one, and returns the end that the job has then.
     pub(crate) async fn end(&self, job: Job) -> Result<Job, Error> {
-        self.create_once(&self.ended.clone().join(job.id.as_str()), job).await
+        let directory = if job.kind() == JobKind::Run { &self.ended_runs } else { &self.ended };
+        self.create_once(&directory.clone().join(job.id.as_str()), job).await
     }
 
     /// Deletes what a job has needed while it ran, and the oldest jobs beyond [`ENDED_MAX`].
@@ -121,8 +161,10 @@ impl JobStore {
         for object in self.running().await?.remove(id).unwrap_or_default().0.values() {
             self.delete(&object.location).await?;
         }
-        for id in self.ended_ids().await?.iter().skip(ENDED_MAX) {
-            self.delete(&self.ended.clone().join(id.as_str())).await?;
+        for directory in [&self.ended, &self.ended_runs] {
+            for old in self.ids_in(directory).await?.iter().skip(ENDED_MAX).filter(|old| *old != id) {
+                self.delete(&directory.clone().join(old.as_str())).await?;
+            }
         }
         Ok(())
     }
@@ -138,29 +180,78 @@ impl JobStore {
         Ok(jobs)
     }
 
-    /// The newest first.
+    /// Without the jobs of the kind `run`.
     pub(crate) async fn ended_ids(&self) -> Result<Vec<String>, Error> {
-        let listed = self.list(&self.ended).await?;
+        self.ids_in(&self.ended).await
+    }
+
+    pub(crate) async fn ended_run_ids(&self) -> Result<Vec<String>, Error> {
+        self.ids_in(&self.ended_runs).await
+    }
+
+    /// The newest first.
+    async fn ids_in(&self, directory: &Path) -> Result<Vec<String>, Error> {
+        let listed = self.list(directory).await?;
         let mut ids: Vec<String> =
             listed.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect();
         ids.sort_unstable_by(|one, other| other.cmp(one));
         Ok(ids)
     }
 
-    /// Erases the values of records from the jobs of a group: the rows that a load has yet to put, the examples of reverts,
+    /// The id of the job with which the runs of a scheduled view have last failed, unless a later job has succeeded.
+    pub(crate) async fn failed_run(&self, view: &FeatureGroup) -> Result<Option<String>, Error> {
+        self.get(&self.failed.clone().join(view.id.to_string())).await
+    }
+
+    pub(crate) async fn set_failed_run(&self, view: FeatureGroupId, job: Option<&String>) -> Result<(), Error> {
+        let path = self.failed.clone().join(view.to_string());
+        match job {
+            Some(id) => self.put(&path, id).await,
+            None => self.delete(&path).await,
+        }
+    }
+
+    /// The ids of the running jobs that make the due runs of a version of a scheduled view, the oldest first, each with
+    /// whether it has a decision.
+    pub(crate) async fn run_jobs(&self, view: &FeatureGroup) -> Result<Vec<(String, bool)>, Error> {
+        let (mut jobs, wanted) = (Vec::new(), Some(Request::Run(view.reference())));
+        for (id, objects) in self.running().await? {
+            if self.input(&id).await?.is_some_and(|input| input.request == wanted)
+                && self.job(&id).await?.is_some_and(|job| job.state() == JobState::Running)
+            {
+                jobs.push((id, objects.has_decision()));
+            }
+        }
+        Ok(jobs)
+    }
+
+    /// Erases the values of records from the jobs of a group: the examples of reverts,
     /// and the invalid rows of loads. Other texts are erased if `mentions` finds an identifier in them, or is `None`.
     pub(crate) async fn erase_records(&self, group: &FeatureGroup, mentions: Option<&Mentions>) -> Result<(), Error> {
         let is_of_group = |job: &Job| job.feature_group.eq_ignore_ascii_case(&group.name);
-        // A new group may have the name of a deleted group, and its loads need their rows.
-        let has_id = |input: JobInput| input.feature_group_ids.contains(&group.id.0);
-        for (id, objects) in self.running().await? {
-            if objects.0.contains_key("rows") && self.input(&id).await?.is_none_or(has_id) {
-                self.delete(&self.rows_path(&id)).await?;
-            }
+        self.erase_in_ended(group.schedule.is_some(), &is_of_group, mentions).await
+    }
+
+    /// Erases the errors of the runs and the backfills of some scheduled views, which may quote any value of an input.
+    pub(crate) async fn erase_errors_of_runs(&self, views: &[&str]) -> Result<(), Error> {
+        let is_selected = |job: &Job| {
+            matches!(job.kind(), JobKind::Run | JobKind::Backfill) && views.contains(&job.feature_group.as_str())
+        };
+        self.erase_in_ended(true, &is_selected, None).await
+    }
+
+    async fn erase_in_ended(
+        &self,
+        with_runs: bool,
+        is_selected: &(dyn Fn(&Job) -> bool + Sync),
+        mentions: Option<&Mentions>,
+    ) -> Result<(), Error> {
+        let mut objects = self.list(&self.ended).await?;
+        if with_runs {
+            objects.extend(self.list(&self.ended_runs).await?);
         }
-        for id in self.ended_ids().await? {
-            let path = self.ended.clone().join(id);
-            let Some(job) = self.get(&path).await?.filter(is_of_group) else { continue };
+        for ObjectMeta { location: path, .. } in objects {
+            let Some(job) = self.get::<Job>(&path).await?.filter(is_selected) else { continue };
             let erased = without_records(job.clone(), mentions);
             if erased != job {
                 self.put(&path, &erased).await?;
@@ -210,6 +301,11 @@ impl JobStore {
     }
 }
 
+/// Whether a job can be cancelled after it has begun its change. A repetition completes such a load.
+pub(crate) fn may_stop_late(request: &Request) -> bool {
+    matches!(request, Request::Load(options) if options.online)
+}
+
 fn without_records(mut job: Job, mentions: Option<&Mentions>) -> Job {
     let mut texts: Vec<&mut String> = job.error.iter_mut().map(|error| &mut error.message).collect();
     match &mut job.outcome {
@@ -220,7 +316,7 @@ fn without_records(mut job: Job, mentions: Option<&Mentions>) -> Job {
             revert.examples_beyond_retention.clear();
         }
         Some(Outcome::Purge(receipt)) => texts.extend(&mut receipt.not_reached),
-        Some(Outcome::Drop(_) | Outcome::Optimize(_) | Outcome::Vacuum(_)) | None => {}
+        Some(Outcome::Drop(_) | Outcome::Optimize(_) | Outcome::Vacuum(_) | Outcome::Runs(_)) | None => {}
     }
     for text in texts.into_iter().filter(|text| mentions.is_none_or(|mentions| mentions.are_in(text))) {
         ERASED.clone_into(text);

@@ -13,7 +13,7 @@ use granary_proto::internal::JobInput;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::{Job, JobKind, JobState};
-use granary_types::{Error, ErrorKind, with_causes};
+use granary_types::{Error, ErrorKind, FeatureGroupId, with_causes};
 use serde_json::json;
 
 use crate::Context;
@@ -29,7 +29,7 @@ const LEASE: Duration = Duration::from_secs(15);
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// A job that ends its process, by using all memory for example, must not end all processes in turn for ever.
-const ATTEMPTS_MAX: u32 = 10;
+pub(crate) const ATTEMPTS_MAX: u32 = 10;
 
 /// Watches the jobs of other processes until this process stops.
 pub(crate) async fn watch_jobs(runner: Arc<Runner>) {
@@ -72,7 +72,7 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
         tracing::warn!(job = id, error = with_causes(&error), "cannot delete the files that the process was writing");
     }
     let decision = decision_of(&store, id, &input).await?;
-    let job = Job { attempts, is_cancellable: decision.is_none(), progress: None, ..job };
+    let job = Job { attempts, is_cancellable: store.is_cancellable(id).await?, progress: None, ..job };
     let prepared = with_retries(runtime, || async {
         let (caller, operation) = prepare(runner, &job, &input, decision.as_ref()).await?;
         Ok((begin_audit(&caller, &job, &operation)?, caller, operation))
@@ -85,6 +85,9 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
             let message = format!("the job's process has died, and the job must be repeated: {}", error.message);
             let error = decision.as_ref().and_then(reason_to_stop).unwrap_or(Error { message, ..error });
             audit_failure(runner, &job, &input, &error);
+            if let (JobKind::Run, Some(view)) = (job.kind(), input.feature_group_ids.first()) {
+                store.set_failed_run(FeatureGroupId(*view), Some(&job.id)).await?;
+            }
             runner.end(&store, ended(job, Err(error), decision.as_ref())).await;
         }
     }
@@ -109,7 +112,12 @@ fn audit_failure(runner: &Runner, job: &Job, input: &JobInput, error: &Error) {
     let action = match job.kind() {
         JobKind::Purge | JobKind::Vacuum => Action::PurgeRecord,
         JobKind::Drop => Action::DropFeatureGroup,
-        JobKind::Load | JobKind::Revert | JobKind::Optimize | JobKind::Unspecified => Action::WriteHistory,
+        JobKind::Load
+        | JobKind::Revert
+        | JobKind::Optimize
+        | JobKind::Run
+        | JobKind::Backfill
+        | JobKind::Unspecified => Action::WriteHistory,
     };
     let details = json!({ "job": job.id, "job_kind": job.kind().word() });
     let group = Resource::group_named(&job.feature_group);
@@ -134,7 +142,8 @@ async fn prepare(
         return Err(Error::new(ErrorKind::Internal, format!("{ATTEMPTS_MAX} processes have died while they ran it")));
     }
     let (context, ids) = (Arc::clone(&runner.context), &input.feature_group_ids);
-    let caller = context.access.restore_caller(&input.caller)?;
+    let caller =
+        if job.kind() == JobKind::Run { Caller::trusted() } else { context.access.restore_caller(&input.caller)? };
     let request = input.request.clone().ok_or_else(|| Error::new(ErrorKind::Corrupt, "it has no request"))?;
     let operation = match request {
         Request::Load(options) => context.resume_load(&caller, options, decision.cloned()).await?,
@@ -142,6 +151,10 @@ async fn prepare(
         Request::Drop(request) => context.resume_drop(request, ids),
         Request::Revert(request) => context.revert(&caller, request).await?,
         Request::Optimize(request) => context.optimize(&caller, request).await?,
+        Request::Run(view) => {
+            Arc::clone(&runner.runs).due_runs(context.query.current_group(&caller, Action::WriteHistory, &view).await?)
+        }
+        Request::Backfill(request) => Arc::clone(&runner.runs).backfill(caller.clone(), request).await?,
         Request::Vacuum(request) => context.vacuum(&caller, request).await?,
     };
     if !operation.groups.iter().all(|group| ids.contains(&group.id.0)) {

@@ -10,9 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use granary_auth::{Action, Caller, Resource};
-use granary_proto::v1::{
-    RepairFeatureViewRequest, RepairFeatureViewResponse, VerifyFeatureViewRequest, VerifyFeatureViewResponse,
-};
+use granary_proto::v1::{RepairFeatureViewResponse, VerifyFeatureViewRequest, VerifyFeatureViewResponse};
 use granary_runtime::Backoff;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus};
 use granary_views::{CONCEALED_REPAIR_ERROR, Repair, RepairOutcome, Source, ViewClient};
@@ -129,8 +127,8 @@ impl Context {
         }
     }
 
-    fn check_exists(&self, view: &FeatureGroup) -> Result<(), Error> {
-        let exists = self.catalog.borrow().group(&view.name).is_some_and(|group| group.id == view.id);
+    pub(crate) fn check_exists(&self, view: &FeatureGroup) -> Result<(), Error> {
+        let exists = self.catalog.borrow().group(&view.reference()).is_some_and(|group| group.id == view.id);
         if exists {
             Ok(())
         } else {
@@ -153,10 +151,21 @@ impl Context {
                     "queries have the memory that the repair of a view needs",
                 ));
             }
-            Repair::new(self.view_client(), view.id, view.as_view()?, source, memory.size())
+            let outcome = Repair::new(self.view_client(), view.id, view.as_view()?, source, memory.size())
                 .round_with_lease(rebuild)
-                .await
+                .await?;
+            if !matches!(outcome, RepairOutcome::Busy)
+                && !self.is_ready(view)
+                && self.view_client().has_whole_windows(view.id, view.as_view()?).await
+            {
+                self.router.for_caller(Caller::trusted()).mark_view_ready(view).await?;
+            }
+            Ok(outcome)
         })
+    }
+
+    fn is_ready(&self, view: &FeatureGroup) -> bool {
+        self.catalog.borrow().group_by_id(view.id).is_some_and(|it| it.is_ready())
     }
 
     /// Returns when a view has everything that was acknowledged before.
@@ -178,18 +187,24 @@ impl Context {
         }
     }
 
+    /// Finds the version of a view that a caller waits for, which is the newest if the name has no version.
+    pub(crate) async fn awaited_view(&self, caller: &Caller, name: &str) -> Result<Arc<FeatureGroup>, Error> {
+        let named = self.query.current_group(caller, Action::DescribeFeatureGroup, name).await?;
+        Ok(self.catalog.borrow().versions_of(name).pop().cloned().unwrap_or(named))
+    }
+
     pub(crate) fn repair_view(
         self: Arc<Self>,
         caller: Caller,
-        request: RepairFeatureViewRequest,
+        view: Arc<FeatureGroup>,
+        rebuild: bool,
     ) -> BoxFuture<'static, Result<RepairFeatureViewResponse, Error>> {
         Box::pin(async move {
-            let view = self.query.current_group(&caller, Action::DescribeFeatureGroup, &request.name).await?;
             view.as_view()?;
             let audit = || {
                 caller.authorize_change(Action::UpdateFeatureGroup, Resource::Group(&view), json!({ "rebuild": true }))
             };
-            let result = if request.rebuild {
+            let result = if rebuild {
                 audit()?.finish(self.catch_up(&view, true).await)
             } else {
                 self.catch_up(&view, false).await
@@ -198,6 +213,14 @@ impl Context {
                 Err(error) if caller.may_read(Action::ReadHistory, &view)?.is_none() => {
                     Err(Error::new(error.kind, CONCEALED_REPAIR_ERROR))
                 }
+                Ok(()) if !view.is_current() && !self.is_ready(&view) => Err(Error::new(
+                    ErrorKind::Conflict,
+                    format!(
+                        "{} is not served while its windows reach history that a retention has removed: \
+                         wait, or reload and rebuild",
+                        view.reference()
+                    ),
+                )),
                 result => result.map(|()| RepairFeatureViewResponse {}),
             }
         })

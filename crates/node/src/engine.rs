@@ -1,189 +1,236 @@
-//! Opens the node's storage engine, and replaces it when the settings name another one.
+//! The node's storage engine, which is opened and reset while the replicas serve from their SSTables.
 //!
-//! The rows in an engine are a copy that every replica can rebuild from its own snapshot and Raft log. That is also how
-//! a node changes its engine: the new engine starts empty. The directory of the previous engine is removed first,
-//! because the new copy needs the space.
+//! Only this module attaches trees to stores and drops trees, always under one lock. So a tree has at most one store,
+//! and the engine is never closed under a store. The supervisor starts and stops replicas without that lock, and a loop
+//! here follows it.
 
-use std::path::Path;
+mod directory;
+mod high_water_mark;
+
+use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use granary_online_store::Recovery;
+use granary_online_store::{EngineState, ShardStore};
+use granary_runtime::Runtime;
 use granary_store::Engine;
-use granary_store::disk::{self, OpenState};
-use granary_store::memory::MemoryEngine;
+use granary_types::{ReplicaId, ShardId, with_causes};
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 
-use crate::{EngineKind, Settings};
+use crate::engine::high_water_mark::HighWaterMark;
+use crate::membership::identity::Identity;
+use crate::replica::Replica;
+use crate::replica::registry::Replicas;
+use crate::{Metrics, Settings};
 
-/// The engines that store rows on disk. Each has a directory of this name in the data directory.
-const ON_DISK: [&str; 2] = ["sled", "fjall"];
+/// How often trees are attached and dropped, and how many of these rounds pass between two checks of the space.
+const INTERVAL: Duration = Duration::from_millis(500);
+const ROUNDS_PER_SPACE_CHECK: u64 = 10;
+/// The longest time for which the engine stays closed, to leave processors and disk to replicas that catch up.
+const OPEN_DELAY_MAX: Duration = Duration::from_secs(10);
+/// How long a node that stops waits for an engine that is being opened.
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(2);
 
-/// An open engine, and how its trees may be opened.
+/// Why the engine cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Directory(#[from] granary_store::disk::Error),
+    #[error(transparent)]
+    Engine(#[from] granary_store::Error),
+    #[error("run a thread")]
+    Thread(#[from] io::Error),
+    #[error("the node stops while its engine is busy")]
+    Stopped,
+}
+
+/// The engine of a node, open or not.
 #[derive(Debug)]
-pub(crate) struct Opened {
-    pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) recovery: Recovery,
-    /// Why the replicas must be rebuilt, for `status`.
-    pub(crate) rebuilt_because: Option<String>,
+pub(crate) struct NodeEngine {
+    pub(crate) settings: Arc<Settings>,
+    /// Of the background, whose priority the engine's threads inherit.
+    pub(crate) runtime: Runtime,
+    pub(crate) identity: Arc<parking_lot::Mutex<Identity>>,
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// The thread that does the work holds this lock, also if its caller has gone.
+    pub(crate) open: Arc<Mutex<Option<OpenEngine>>>,
 }
 
-/// Opens the node's engine. Blocks during recovery, and while the directory of another engine is removed.
-///
-/// # Errors
-/// When the directory is already in use, or the file system returns an error.
-pub(crate) fn open(settings: &Settings) -> Result<Opened, disk::Error> {
-    if let Some(simulated) = &settings.simulated {
-        let (engine, recovery) = (Arc::clone(&simulated.engine), simulated.recovery);
-        return Ok(Opened { engine, recovery, rebuilt_because: None });
-    }
-    let opened = match settings.engine {
-        EngineKind::Memory => return open_memory(&settings.data_dir),
-        EngineKind::Sled => {
-            let cache_capacity_bytes = settings.sled_cache_bytes;
-            let sled = granary_store_sled::Settings { cache_capacity_bytes, ..Default::default() };
-            granary_store_sled::open(&settings.data_dir.join("sled"), &sled)?
-        }
-        EngineKind::Fjall => {
-            // fjall has a memtable for each replica, and no limit for their sum.
-            let cache_capacity_bytes = settings.fjall_cache_bytes / 2;
-            let memtable_bytes = (cache_capacity_bytes / u64::from(settings.shards.max(1))).clamp(128 << 10, 32 << 20);
-            let fjall = granary_store_fjall::Settings { cache_capacity_bytes, memtable_bytes, ..Default::default() };
-            granary_store_fjall::open(&settings.data_dir.join("fjall"), &fjall)?
-        }
-    };
-    let replaced = remove_others(&settings.data_dir, opened.engine.name())?;
-    let (recovery, rebuilt_because) = match opened.state {
-        OpenState::CleanShutdown => (Recovery::Clean, None),
-        // The engine survives this power loss. The snapshot and the Raft log contain whatever it has lost.
-        OpenState::ProcessCrash | OpenState::PowerLoss => (Recovery::Unclean, None),
-        OpenState::New => (Recovery::Rebuild, replaced.or_else(|| missing_directory(&settings.data_dir))),
-        OpenState::Quarantined { reason: why } => {
-            tracing::warn!(%why, "the engine's directory was quarantined, rebuilding the replicas");
-            (Recovery::Rebuild, Some(why))
-        }
-    };
-    Ok(Opened { engine: opened.engine, recovery, rebuilt_because })
+/// An open engine, and the stores that use it.
+#[derive(Debug)]
+pub(crate) struct OpenEngine {
+    engine: Arc<dyn Engine>,
+    /// By the names of their trees.
+    attached: BTreeMap<String, Arc<ShardStore>>,
+    is_marked_readable: bool,
+    high_water_mark: HighWaterMark,
 }
 
-/// Frees the space of a rewrite that was interrupted. The Raft log needs some to be opened.
-pub(crate) fn remove_incomplete_copies(data_dir: &Path) -> Result<(), disk::Error> {
-    ON_DISK.into_iter().try_for_each(|engine| disk::remove_incomplete_copy(&data_dir.join(engine)))
-}
-
-/// The reason for a rebuild if the engine is new but there are replicas: its directory was removed.
-fn missing_directory(data_dir: &Path) -> Option<String> {
-    let has_replicas = std::fs::read_dir(data_dir.join("shards")).is_ok_and(|mut dirs| dirs.next().is_some());
-    has_replicas.then(|| {
-        let why = "the engine's directory was missing";
-        tracing::warn!(why, "rebuilding the replicas from snapshot and Raft log");
-        why.to_owned()
-    })
-}
-
-fn open_memory(data_dir: &Path) -> Result<Opened, disk::Error> {
-    let engine = Arc::new(MemoryEngine::new());
-    let rebuilt_because = remove_others(data_dir, engine.name())?;
-    Ok(Opened { engine, recovery: Recovery::Rebuild, rebuilt_because })
-}
-
-/// Removes the directories of engines other than `used`. Returns the reason for a rebuild if there was one.
-fn remove_others(data_dir: &Path, used: &str) -> Result<Option<String>, disk::Error> {
-    let mut reason = None;
-    for other in ON_DISK.into_iter().filter(|other| *other != used) {
-        if disk::remove(&data_dir.join(other))? {
-            let why = format!("the engine was changed from {other} to {used}");
-            tracing::info!(why, "removed the previous engine's copy of the rows, rebuilding the replicas");
-            reason = Some(why);
+impl NodeEngine {
+    /// Keeps the engine open and its trees attached, until shutdown. A failure ends the process.
+    pub(crate) async fn run(self: &Arc<Self>) {
+        let shutdown = self.runtime.shutdown_token();
+        if let Some(Err(error)) = shutdown.run_until_cancelled(self.follow_replicas()).await {
+            self.runtime.fail(format!("the engine failed under all replicas: {}", with_causes(&error)));
         }
     }
-    Ok(reason)
-}
 
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use granary_online_store::ShardStore;
-    use granary_proto::internal::{self, shard_command::Command};
-    use prost::Message;
+    /// Deletes all data of the engine. The replicas then fill an empty engine, while they serve. Waits for an engine
+    /// that is being opened.
+    pub(crate) async fn reset(self: &Arc<Self>) -> Result<(), Error> {
+        self.locked(Self::reset_locked).await
+    }
 
-    use super::*;
+    /// Closes the engine after [`Self::run`] has ended.
+    pub(crate) async fn close(self: &Arc<Self>) -> Result<(), Error> {
+        self.locked(|_, open| open.take().map_or(Ok(()), |open| Ok(open.detach_all().close()?))).await
+    }
 
-    const SLOT: u32 = 3;
-    const EPOCH: u64 = 1;
+    async fn follow_replicas(self: &Arc<Self>) -> Result<(), Error> {
+        let (earlier, deadline) = (self.identity.lock().shard_replicas(), self.runtime.instant() + OPEN_DELAY_MAX);
+        let has_caught_up = |(shard, _): &(ShardId, _)| self.replicas.get(*shard).is_some_and(|it| it.has_caught_up());
+        while !earlier.iter().all(has_caught_up) && self.runtime.instant() < deadline {
+            self.runtime.sleep(INTERVAL).await;
+        }
+        if let Some(why) = self.open_if_closed().await?.filter(|_| !earlier.is_empty()) {
+            self.report_empty_engine(&earlier, &why);
+        }
+        for round in 0_u64.. {
+            self.open_if_closed().await?;
+            self.locked(move |this, open| this.update(open, round.is_multiple_of(ROUNDS_PER_SPACE_CHECK))).await?;
+            self.runtime.sleep(INTERVAL).await;
+        }
+        Ok(())
+    }
 
-    fn entry(index: u64) -> Bytes {
-        let command = if index == 1 {
-            let stream = internal::StreamId { cluster: vec![1; 16].into(), shard: 1, incarnation: 1 };
-            Command::OpenSlots(internal::OpenSlots { slots: vec![SLOT], epoch: EPOCH, stream: Some(stream) })
-        } else {
-            let write = internal::Write {
-                id: Bytes::copy_from_slice(&u128::from(index).to_be_bytes()),
-                slot: SLOT,
-                epoch: EPOCH,
-                feature_group: 1,
-                record: Bytes::from(format!("record {}", index % 7)),
-                event_seconds: 1,
-                online: true,
-                offline: true,
-                row: Bytes::from(format!("row {index}")),
-                ..internal::Write::default()
-            };
-            Command::Write(internal::WriteBatch { stamp: index, writes: vec![write], change_log_budget: 0 })
+    fn report_empty_engine(&self, replicas: &[(ShardId, ReplicaId)], why: &str) {
+        tracing::warn!(why, "the engine is empty, filling it from the sstables");
+        for (shard, _) in replicas.iter().filter(|(shard, _)| self.replicas.get(*shard).is_some()) {
+            self.metrics.rebuilds.with_label_values(&[&shard.to_string(), "engine_replaced"]).inc();
+            self.replicas.set_note(*shard, why.to_owned());
+        }
+    }
+
+    /// Returns why the engine is empty, if it was opened and is.
+    #[expect(clippy::disallowed_methods, reason = "the simulation uses the engine in memory")]
+    async fn open_if_closed(&self) -> Result<Option<String>, Error> {
+        let (mut open, settings) = (self.lock().await?, Arc::clone(&self.settings));
+        if open.is_some() {
+            return Ok(None);
+        }
+        let mut work = move || {
+            let directory::Opened { engine, empty_because } = directory::open(&settings)?;
+            let high_water_mark = HighWaterMark::of_files(engine.size_on_disk());
+            *open = Some(OpenEngine { engine, attached: BTreeMap::new(), is_marked_readable: false, high_water_mark });
+            Ok::<_, Error>(empty_because)
         };
-        internal::ShardCommand { command: Some(command) }.encode_to_vec().into()
-    }
-
-    /// Starts a replica as the supervisor does: restores its own snapshot, then applies the entries after it.
-    fn start(opened: &Opened, snapshot: Option<&(u64, Vec<u8>)>, until: u64) -> Arc<ShardStore> {
-        let tree = opened.engine.tree("shard-1-replica-1").expect("opens");
-        let store = ShardStore::open(tree, opened.recovery, granary_online_store::Settings::default()).expect("opens");
-        if let Some((index, body)) = snapshot {
-            store.restore(*index, true, &mut &body[..]).expect("is restored");
+        if !directory::is_on_disk(&self.settings) {
+            return self.runtime.blocking(work).await?;
         }
-        for index in snapshot.map_or(1, |(index, _)| index + 1)..=until {
-            store.apply(index, &entry(index)).expect("is applied");
+        // Not on a thread of tokio, because the process would wait for that thread before it exits.
+        let ((sender, result), thread) =
+            (oneshot::channel(), std::thread::Builder::new().name("engine-open".to_owned()));
+        self.runtime.blocking(move || thread.spawn(move || drop(sender.send(work())))).await??;
+        result.await.map_err(io::Error::other)?
+    }
+
+    fn update(&self, state: &mut Option<OpenEngine>, checks_space: bool) -> Result<(), Error> {
+        let Some(open) = state else { return Ok(()) };
+        open.attach_only(&self.replicas.all())?;
+        let recorded = self.identity.lock().shard_replicas();
+        open.drop_trees_except(&recorded)?;
+        open.mark_readable_if_verified()?;
+        if !checks_space {
+            return Ok(());
         }
-        store
+        let file_bytes = open.engine.size_on_disk();
+        self.metrics.engine_bytes.set(file_bytes.cast_signed());
+        let row_bytes =
+            open.attached.values().map(|store| store.status()).map(|it| it.row_bytes - it.loaded_bytes).sum();
+        // The rows of a replica that does not run would count as freed.
+        if open.attached.len() == recorded.len() && open.high_water_mark.is_reset_due(row_bytes) {
+            tracing::info!(file_bytes, row_bytes, "resetting the engine to free its space");
+            self.reset_locked(state)?;
+        }
+        Ok(())
     }
 
-    fn open_as(data_dir: &Path, engine: EngineKind) -> Opened {
-        let settings = Settings { engine, ..Settings::new(data_dir.to_owned(), String::new(), Vec::new()) };
-        open(&settings).expect("opens")
+    fn reset_locked(&self, open: &mut Option<OpenEngine>) -> Result<(), Error> {
+        let engine = open.take().map(OpenEngine::detach_all);
+        if directory::is_on_disk(&self.settings) {
+            // The files are deleted, so it does not matter whether they were closed cleanly.
+            drop(engine.map(|engine| engine.close()));
+            directory::reset(&self.settings)?;
+        } else if let Some(engine) = engine {
+            engine.tree_names()?.iter().try_for_each(|name| engine.drop_tree(name))?;
+        }
+        Ok(())
     }
 
-    #[test]
-    fn replica_reaches_the_same_state_after_an_engine_change() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let mut snapshot = None;
-        let (mut until, mut expected) = (0, None);
-        for (engine, change) in [
-            (EngineKind::Sled, None),
-            (EngineKind::Fjall, Some("from sled to fjall")),
-            (EngineKind::Fjall, None),
-            (EngineKind::Sled, Some("from fjall to sled")),
-            (EngineKind::Memory, Some("from sled to memory")),
-        ] {
-            let opened = open_as(dir.path(), engine);
-            assert_eq!(opened.rebuilt_because.is_some(), change.is_some(), "{:?}", opened.rebuilt_because);
-            assert!(opened.rebuilt_because.as_deref().unwrap_or_default().contains(change.unwrap_or_default()));
-            let others = ON_DISK.into_iter().filter(|other| *other != opened.engine.name());
-            others.for_each(|other| assert!(!dir.path().join(other).exists(), "{other} was left behind"));
+    async fn locked(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self, &mut Option<OpenEngine>) -> Result<(), Error> + Send + 'static,
+    ) -> Result<(), Error> {
+        let (mut open, this) = (self.lock().await?, Arc::clone(self));
+        self.runtime.blocking(move || work(&this, &mut open)).await?
+    }
 
-            let store = start(&opened, snapshot.as_ref(), until);
-            assert_eq!(store.status().state_hash, expected.or(store.status().state_hash));
-            for index in until + 1..=until + 20 {
-                store.apply(index, &entry(index)).expect("is applied");
-                if index == until + 10 {
-                    let mut body = Vec::new();
-                    store.pin_snapshot().and_then(|pinned| pinned.write_to(&mut body)).expect("is written");
-                    snapshot = Some((index, body));
-                }
+    async fn lock(&self) -> Result<OwnedMutexGuard<Option<OpenEngine>>, Error> {
+        let too_late = async {
+            self.runtime.shutdown_begun().await;
+            self.runtime.sleep(SHUTDOWN_WAIT).await;
+        };
+        tokio::select! {
+            biased;
+            open = Arc::clone(&self.open).lock_owned() => Ok(open),
+            () = too_late => Err(Error::Stopped),
+        }
+    }
+}
+
+impl OpenEngine {
+    /// Gives each of these replicas its tree, after it has taken the trees from all other stores.
+    fn attach_only(&mut self, replicas: &[Arc<Replica>]) -> Result<(), Error> {
+        let mut wanted: BTreeMap<_, _> =
+            replicas.iter().map(|it| (tree_name(it.shard(), it.group().spec().replica), it.store())).collect();
+        let others =
+            self.attached.extract_if(.., |name, store| wanted.get(name).is_none_or(|it| !Arc::ptr_eq(it, store)));
+        others.for_each(|(_, store)| store.detach_tree());
+        wanted.retain(|name, _| !self.attached.contains_key(name));
+        for (name, store) in wanted {
+            store.attach_tree(self.engine.tree(&name)?);
+            self.attached.insert(name, Arc::clone(store));
+        }
+        Ok(())
+    }
+
+    /// Drops the trees of replicas that were deleted.
+    fn drop_trees_except(&self, kept: &[(ShardId, ReplicaId)]) -> Result<(), Error> {
+        for name in self.engine.tree_names()?.iter().filter(|name| !self.attached.contains_key(*name)) {
+            if kept.iter().all(|(shard, replica)| tree_name(*shard, *replica) != *name) {
+                self.engine.drop_tree(name)?;
             }
-            until += 20;
-            expected = store.status().state_hash;
-            assert!(expected.is_some());
-            store.close().expect("closes");
-            drop(store);
-            opened.engine.close().expect("closes");
         }
+        Ok(())
     }
+
+    fn mark_readable_if_verified(&mut self) -> Result<(), Error> {
+        let is_due = !self.is_marked_readable && !self.attached.is_empty();
+        if is_due && self.attached.values().all(|store| store.engine_state() == EngineState::Verified) {
+            self.engine.mark_readable()?;
+            self.is_marked_readable = true;
+        }
+        Ok(())
+    }
+
+    fn detach_all(self) -> Arc<dyn Engine> {
+        self.attached.values().for_each(|store| store.detach_tree());
+        self.engine
+    }
+}
+
+fn tree_name(shard: ShardId, replica: ReplicaId) -> String {
+    format!("shard-{shard}-replica-{replica}")
 }

@@ -4,7 +4,7 @@
 pub(crate) mod balancer;
 pub(crate) mod consistency_checker;
 pub(crate) mod deleted_groups;
-pub(crate) mod expiry;
+mod expiry;
 pub(crate) mod forwarder;
 pub(crate) mod membership_changer;
 pub(crate) mod segment_sealer;
@@ -24,6 +24,7 @@ use crate::replica::Replica;
 use crate::{Metrics, Settings};
 use balancer::LeaderBalancer;
 use consistency_checker::ConsistencyChecker;
+use expiry::Sweeper;
 use segment_sealer::SegmentSealer;
 use stall_detector::StallMonitor;
 
@@ -33,6 +34,7 @@ pub(crate) struct Context<'a> {
     pub(crate) catalog: &'a Arc<LocalCatalog>,
     pub(crate) settings: &'a Settings,
     pub(crate) seal_permits: &'a Arc<Semaphore>,
+    pub(crate) sweep_turn: &'a Arc<Semaphore>,
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -40,7 +42,7 @@ pub(crate) struct Context<'a> {
 /// Starts the tasks of one replica, which end when the replica stops. `slots` are those that the catalog assigns to the
 /// shard.
 pub(crate) fn start(replica: &Arc<Replica>, slots: Vec<u32>, context: Context<'_>) {
-    let Context { node, catalog, settings, seal_permits, peers, metrics } = context;
+    let Context { node, catalog, settings, seal_permits, sweep_turn, peers, metrics } = context;
     let runtime = replica.runtime();
     let sealer = SegmentSealer::new(Arc::clone(replica), slots, catalog.view().replicas_on(node).count(), settings);
     runtime.spawn_until_shutdown("segment-sealer", sealer.run(Arc::clone(seal_permits)));
@@ -51,6 +53,16 @@ pub(crate) fn start(replica: &Arc<Replica>, slots: Vec<u32>, context: Context<'_
     runtime.spawn(TaskKind::Request, "leader-balancer", balancer.run());
     write_id_limiter::start(Arc::clone(replica), node, Arc::clone(catalog), settings);
     membership_changer::start(replica.group(), catalog.watch());
+    let sweeper = Sweeper {
+        replica: Arc::clone(replica),
+        node,
+        catalog: Arc::clone(catalog),
+        settings: settings.sweep,
+        interval: settings.expiry_interval,
+        turn: Arc::clone(sweep_turn),
+        metrics: Arc::clone(&metrics),
+    };
+    runtime.spawn_until_shutdown("sweeper", sweeper.run());
     let checker = ConsistencyChecker {
         replica: Arc::clone(replica),
         peers,

@@ -12,7 +12,8 @@
 //! | [`services`] | the gRPC services of the peer port |
 //! | `readiness` | whether the node's replicas run, have caught up and have leaders |
 //! | `raft_log` | opens the Raft log that the replicas share |
-//! | `engine` | opens the storage engine, and replaces it when the settings name another one |
+//! | `engine` | opens and resets the storage engine in the background, and gives the replicas their trees |
+//! | `scrubber` | looks for damage in the SSTables, once a day |
 //!
 //! A put goes through [`services::shard`], [`replica::write_queue`] (group commit), consensus and the shard's `apply`.
 //! A get goes through [`services::shard`], [`replica::staleness`] and the shard's `read`. Invariants kept here: WR-1
@@ -33,6 +34,7 @@ mod orchestrator;
 mod raft_log;
 mod reclaim;
 pub mod replica;
+mod scrubber;
 mod served_sample;
 pub mod services;
 mod settings;

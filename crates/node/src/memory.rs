@@ -17,8 +17,9 @@ const GROW_STEP: usize = 1;
 pub(crate) const WRITE_ID_BYTES: usize = 40;
 /// Up to this many replicas may each have a Raft log as long as the settings say. More replicas share that length.
 const FULL_LOGS: u64 = 4;
-/// The share is never less than this many entries between two snapshots.
+/// The share is never less than this many entries and bytes between two snapshots.
 const SNAPSHOT_ENTRIES_MIN: u64 = 200;
+const SNAPSHOT_BYTES_MIN: u64 = 512 << 10;
 const APPEND_BYTES_MIN: usize = 64 << 10;
 
 /// The memory of the replicas of a node.
@@ -58,7 +59,7 @@ pub(crate) fn share(all: StoreSettings, replicas: usize) -> StoreSettings {
     StoreSettings {
         memtable_bytes: all.memtable_bytes / replicas,
         checkpoint_bytes: all.checkpoint_bytes / replicas,
-        snapshot_overlay_bytes: all.snapshot_overlay_bytes / replicas,
+        index_cache_bytes: all.index_cache_bytes / replicas,
         row_cache_bytes: all.row_cache_bytes / replicas,
         change_log_budget_bytes: all.change_log_budget_bytes.div_ceil(replicas as u64),
         ..all
@@ -74,7 +75,9 @@ pub(crate) fn log_share(all: &RaftSettings, replicas: usize) -> RaftSettings {
         log_entries_kept: entries(all.log_entries_kept),
         // All groups may catch up at once.
         append_bytes_max: (all.append_bytes_max / parts as usize).max(APPEND_BYTES_MIN),
-        log_bytes_max: all.log_bytes_max / parts,
+        log_bytes_kept: all.log_bytes_kept / parts,
+        // A start replays this much of every replica.
+        log_bytes_max: (all.log_bytes_max / replicas.max(1) as u64).max(all.log_bytes_max.min(SNAPSHOT_BYTES_MIN)),
         snapshot_free_bytes: all.snapshot_free_bytes / parts,
         ..all.clone()
     }
@@ -105,5 +108,7 @@ mod tests {
         let entries =
             [1, 4, 64, 1_000].map(|replicas| log_share(&RaftSettings::default(), replicas).snapshot_after_entries);
         assert_eq!(entries, [20_000, 20_000, 1_250, 200]);
+        let bytes = [1, 12, 1_000].map(|replicas| log_share(&RaftSettings::default(), replicas).log_bytes_max);
+        assert_eq!(bytes, [48 << 20, 4 << 20, 512 << 10]);
     }
 }

@@ -53,10 +53,10 @@ impl StateMachine for MetaMachine {
 
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>> {
         let catalog = self.state.lock().to_wire();
-        Ok(Box::new(CatalogSnapshot { index: catalog.version, bytes: catalog.encode_to_vec() }))
+        Ok(Box::new(CatalogSnapshot(catalog.encode_to_vec())))
     }
 
-    fn restore(&self, _index: u64, _local: bool, body: &mut dyn Read) -> io::Result<()> {
+    fn restore(&self, _index: u64, body: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         body.read_to_end(&mut bytes)?;
         let catalog = internal::Catalog::decode(Bytes::from(bytes)).map_err(io::Error::other)?;
@@ -68,17 +68,10 @@ impl StateMachine for MetaMachine {
     }
 }
 
-struct CatalogSnapshot {
-    index: u64,
-    bytes: Vec<u8>,
-}
+struct CatalogSnapshot(Vec<u8>);
 
 impl SnapshotSource for CatalogSnapshot {
-    fn index(&self) -> u64 {
-        self.index
-    }
-
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(&self.bytes)
+        out.write_all(&self.0)
     }
 }

@@ -15,7 +15,7 @@ use memory::MemoryParts;
 use parking_lot::Mutex;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
-use prometheus::{Histogram, HistogramOpts, IntCounterVec, IntGaugeVec, Opts, Registry};
+use prometheus::{CounterVec, Histogram, HistogramOpts, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 use self::views::ViewMetrics;
 
@@ -31,6 +31,7 @@ pub struct Metrics {
     pub(crate) reads: IntCounterVec,
     pub(crate) applied_index: IntGaugeVec,
     pub(crate) cells: IntGaugeVec,
+    dead_cells: IntGaugeVec,
     pub(crate) memtable_bytes: IntGaugeVec,
     pub(crate) change_log_bytes: IntGaugeVec,
     pub(crate) change_log_events: IntGaugeVec,
@@ -41,12 +42,22 @@ pub struct Metrics {
     pub(crate) change_log_pressure: IntGaugeVec,
     pub(crate) writes_refused: IntCounterVec,
     pub(crate) throttled_entries: IntCounterVec,
+    pub(crate) bulk_wait_seconds: CounterVec,
     pub(crate) expired: IntCounterVec,
+    pub(crate) loaded_records: IntCounterVec,
+    pub(crate) forgotten: IntCounterVec,
     pub(crate) deleted_groups_pending: IntGaugeVec,
     pub(crate) diverged_replicas: IntGaugeVec,
     pub(crate) cluster: ClusterMetrics,
     pub(crate) views: ViewMetrics,
     pub(crate) memory: MemoryParts,
+    pub(crate) engine_bytes: IntGauge,
+    engine_verified: IntGaugeVec,
+    repaired_cells: IntCounterVec,
+    row_bytes: IntGaugeVec,
+    sstables: IntGaugeVec,
+    sstable_bytes: IntGaugeVec,
+    sstable_written_bytes: IntCounterVec,
     missing_replicas: IntGaugeVec,
     catching_up: IntGaugeVec,
     has_leader: IntGaugeVec,
@@ -80,8 +91,28 @@ impl Metrics {
             HistogramOpts::new("granary_node_writes_per_entry", "Client writes in one Raft entry").buckets(buckets),
         )?;
         registry.register(Box::new(writes_per_entry.clone()))?;
+        let engine_bytes = IntGauge::new("granary_node_engine_bytes", "Size of the storage engine's files")?;
+        registry.register(Box::new(engine_bytes.clone()))?;
         Ok(Self {
             writes_per_entry,
+            engine_bytes,
+            engine_verified: by_shard(
+                "granary_node_engine_is_verified",
+                "1 once the replica has compared the storage engine with its SSTables, and reads use the engine",
+            )?,
+            repaired_cells: counter(
+                "granary_node_engine_repaired_cells_total",
+                "Cells that were missing, wrong or surplus in the storage engine after a start or a reset",
+                &["shard"],
+            )?,
+            row_bytes: by_shard("granary_node_row_bytes", "Bytes of the replica's keys and cells")?,
+            sstables: by_shard("granary_node_sstables", "SSTables that hold the replica's rows")?,
+            sstable_bytes: by_shard("granary_node_sstable_bytes", "Size of the SSTables, obsolete ones included")?,
+            sstable_written_bytes: counter(
+                "granary_node_sstable_written_bytes_total",
+                "Bytes that checkpoints and merges wrote to SSTables",
+                &["shard"],
+            )?,
             rebuilds: counter(
                 "granary_node_replica_rebuilds_total",
                 "Replicas whose state was rebuilt from snapshot and Raft log",
@@ -109,6 +140,7 @@ impl Metrics {
             reads: counter("granary_node_reads_total", "Keys read", &["shard", "consistency"])?,
             applied_index: by_shard("granary_node_applied_index", "Index of the last Raft entry that was applied")?,
             cells: by_shard("granary_node_cells", "Records in the online store, marks of deleted ones included")?,
+            dead_cells: by_shard("granary_node_dead_cells", "Cells of deleted and expired records, which have no row")?,
             memtable_bytes: by_shard("granary_node_memtable_bytes", "Bytes in the memtable")?,
             change_log_bytes: by_shard("granary_node_change_log_bytes", "Bytes of events not yet committed offline")?,
             change_log_events: by_shard("granary_node_change_log_events", "Events not yet committed offline")?,
@@ -136,10 +168,26 @@ impl Metrics {
                 "Raft entries that the leader delayed",
                 &["shard", "reason"],
             )?,
+            bulk_wait_seconds: {
+                let help = "Time for which leaders held back ingests, large batches and loads, summed over shards";
+                let counter = CounterVec::new(Opts::new("granary_node_bulk_wait_seconds_total", help), &["reason"])?;
+                registry.register(Box::new(counter.clone()))?;
+                counter
+            },
             views: ViewMetrics::register(registry)?,
+            loaded_records: counter(
+                "granary_node_loaded_records_total",
+                "Rows of bulk loads that the leader has stored, or found superseded",
+                &["shard", "outcome"],
+            )?,
             expired: counter(
                 "granary_node_expired_records_total",
                 "Expired records that the leader removed from the online store",
+                &["shard"],
+            )?,
+            forgotten: counter(
+                "granary_node_forgotten_cells_total",
+                "Cells of deleted and expired records that the leader told the shard to forget",
                 &["shard"],
             )?,
             deleted_groups_pending: by_shard(

@@ -28,7 +28,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
-use crate::leader_tasks::expiry::ExpirySweeper;
+use crate::engine::NodeEngine;
 use crate::leader_tasks::segment_sealer::CONCURRENT_SEALS;
 use crate::leader_tasks::{deleted_groups, forwarder};
 use crate::local_catalog::LocalCatalog;
@@ -48,7 +48,7 @@ use crate::services::replica::ReplicaService;
 use crate::services::shard::ShardService;
 use crate::services::views::ViewService;
 use crate::supervisor::Supervisor;
-use crate::{Metrics, Settings, engine, raft_log};
+use crate::{Metrics, Settings, raft_log, scrubber};
 use granary_proto::internal::erasure_server::ErasureServer;
 use granary_proto::internal::served_sample_server::ServedSampleServer;
 
@@ -76,9 +76,6 @@ pub enum Error {
         #[source]
         source: crate::membership::identity::Error,
     },
-    /// The storage engine cannot be opened.
-    #[error("open engine")]
-    Engine(#[from] granary_store::disk::Error),
     /// The Raft log cannot be opened.
     #[error("open raft log")]
     RaftLog(#[from] raft_log::Error),
@@ -135,7 +132,6 @@ struct Opened {
     identity: Arc<Mutex<Identity>>,
     logs: SharedLog,
     checkpointers: Vec<CheckpointerThread>,
-    engine: engine::Opened,
 }
 
 impl Node {
@@ -189,15 +185,7 @@ impl Node {
                 replicas,
                 peers: Arc::clone(&peers),
             };
-            let reclaimer = Arc::new(Reclaimer {
-                runtime: runtime.clone(),
-                replicas: Arc::clone(&meta.replicas),
-                engine: Arc::clone(&opened.engine.engine),
-                logs: opened.logs.clone(),
-                data_dir: settings.data_dir.clone(),
-                served: Arc::clone(&shards.served),
-                rewriting: Arc::default(),
-            });
+            let reclaimer = Arc::new(reclaimer(&meta, &shards, opened.logs.clone()));
             let erasure = ErasureService::new(&meta, Arc::clone(&reclaimer));
             let routes = routes(&runtime, meta.clone(), shards.clone(), consensus.clone(), erasure).await;
             let server = serve(&runtime, port, routes);
@@ -207,16 +195,16 @@ impl Node {
             let (cluster, node) = bootstrap.run().await.ok_or(Error::Stopped)?;
             let start = Start { cluster, node, meta, metrics };
             start.assign_identities(bootstrap);
-            let supervisor = start.supervisor(opened, consensus);
+            let supervisor = start.supervisor(opened, consensus, Arc::clone(&reclaimer));
             let meta_replica = Box::pin(supervisor.start_recorded_meta()).await;
             start.join(&supervisor);
             runtime.spawn(TaskKind::Request, "catch-up-check", CatchUpCheck { runtime: runtime.clone(), shards }.run());
             let supervisor = runtime.spawn(TaskKind::Service, "supervisor", supervisor.run(meta_replica));
             let (catalog, replicas) = (start.meta.catalog.watch(), Arc::clone(&start.meta.replicas));
+            scrubber::start(&runtime, Arc::clone(&replicas), start.meta.settings.scrub_interval);
             deleted_groups::start(&runtime, Arc::clone(&replicas), catalog.clone());
             forwarder::start(&runtime, Arc::clone(&replicas), catalog.clone(), &start.meta.settings, &start.metrics);
-            runtime.spawn_until_shutdown("reclaimer", reclaimer.run(node, catalog.clone(), Arc::clone(&start.metrics)));
-            ExpirySweeper::start(&start.meta.settings, &runtime, Arc::clone(&replicas), catalog.clone(), start.metrics);
+            runtime.spawn_until_shutdown("reclaimer", reclaimer.run(catalog.clone(), Arc::clone(&start.metrics)));
             let tasks = Mutex::new(vec![supervisor, server]);
             Ok(Self { runtime, catalog, replicas, meta_service: start.meta, cluster, node, tasks })
         })
@@ -300,18 +288,31 @@ impl Node {
 async fn open(settings: &Settings, runtime: &Runtime) -> Result<Opened, Error> {
     let identity = Identity::open(&settings.data_dir, runtime.random_id())
         .map_err(|source| Error::Identity { path: settings.data_dir.clone(), source })?;
-    engine::remove_incomplete_copies(&settings.data_dir)?;
     let own = settings.clone();
     let logs = runtime.blocking(move || raft_log::open(&own)).await.map_err(Error::Thread)??;
     let processors =
         if runtime.is_simulated() { 0 } else { std::thread::available_parallelism().map_or(1, usize::from) };
-    let (own, background) = (settings.clone(), runtime.background());
+    let background = runtime.background();
     let opened = background.blocking(move || {
         let checkpointers = (0..processors.div_ceil(PROCESSORS_PER_CHECKPOINTER)).map(|_| CheckpointerThread::start());
         let checkpointers = checkpointers.collect::<Result<_, _>>().map_err(Error::Thread)?;
-        Ok(Opened { identity: Arc::new(Mutex::new(identity)), logs, checkpointers, engine: engine::open(&own)? })
+        Ok(Opened { identity: Arc::new(Mutex::new(identity)), logs, checkpointers })
     });
     opened.await.map_err(Error::Thread)?
+}
+
+fn reclaimer(meta: &MetaService, shards: &ShardService, logs: SharedLog) -> Reclaimer {
+    let MetaService { identity, settings, runtime, replicas, .. } = meta.clone();
+    let (data_dir, served) = (settings.data_dir.clone(), Arc::clone(&shards.served));
+    let engine = Arc::new(NodeEngine {
+        settings,
+        runtime: runtime.background(),
+        identity,
+        replicas: Arc::clone(&replicas),
+        metrics: Arc::clone(&shards.metrics),
+        open: Arc::default(),
+    });
+    Reclaimer { runtime, replicas, engine, logs, data_dir, served, rewriting: Arc::default() }
 }
 
 async fn routes(
@@ -393,19 +394,19 @@ impl Start {
         });
     }
 
-    fn supervisor(&self, opened: Opened, consensus: ConsensusService) -> Supervisor {
-        let Opened { logs, checkpointers, engine, .. } = opened;
+    fn supervisor(&self, opened: Opened, consensus: ConsensusService, reclaimer: Arc<Reclaimer>) -> Supervisor {
+        let Opened { logs, checkpointers, .. } = opened;
         let MetaService { identity, settings, runtime, catalog, replicas, peers, .. } = self.meta.clone();
         Supervisor {
             orchestrator: Arc::new(Orchestrator::new(self.node, &settings, &runtime, &catalog, &peers, &self.metrics)),
             seal_permits: Arc::new(Semaphore::new(CONCURRENT_SEALS)),
+            sweep_turn: Arc::new(Semaphore::new(1)),
             queued_bytes: Arc::new(Semaphore::new(settings.queued_bytes_max)),
             settings: Settings::clone(&settings),
             cluster: self.cluster,
             node: self.node,
-            engine: engine.engine,
-            recovery: engine.recovery,
-            rebuilt_because: engine.rebuilt_because,
+            engine: Arc::clone(&reclaimer.engine),
+            reclaimer,
             metrics: Arc::clone(&self.metrics),
             runtime,
             identity,
@@ -424,7 +425,7 @@ impl Start {
         let (cluster, node, registered_at) = (self.cluster, self.node, watch::Sender::new(0));
         let wait_until = runtime.instant() + CATALOG_WAIT_MAX;
         let minimum_version = MinimumVersion { registered_at: registered_at.subscribe(), wait_until };
-        let (orchestrator, engine) = (Arc::clone(&supervisor.orchestrator), supervisor.engine.name());
+        let (orchestrator, engine) = (Arc::clone(&supervisor.orchestrator), settings.engine.name());
         context.set(ClusterContext { node, cluster, orchestrator, engine, minimum_version }).expect("set once, here");
         supervisor.consensus.start_heartbeats(cluster, Arc::clone(&peers), &settings.consensus, &runtime);
         let registration = Registration {

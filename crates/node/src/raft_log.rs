@@ -53,7 +53,7 @@ fn log_settings(settings: &Settings) -> granary_consensus::Settings {
     granary_consensus::Settings { log_chunk_bytes, log_cache_bytes: 2 * log_chunk_bytes, ..consensus }
 }
 
-/// The directory with the snapshots of a replica.
+/// The directory with the snapshots and SSTables of a replica.
 pub(crate) fn replica_dir(data_dir: &Path, shard: ShardId, replica: ReplicaId) -> PathBuf {
     if shard == ShardId::META && replica.0 <= FOUNDING_NODE_MAX {
         return data_dir.join("meta");

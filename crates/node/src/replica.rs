@@ -1,5 +1,6 @@
 //! The replica of one shard: its store, its Raft group and its write queue.
 
+pub(crate) mod bulk_admission;
 pub mod error;
 pub(crate) mod merge_updates;
 pub mod registry;
@@ -71,18 +72,34 @@ impl StateMachine for ShardMachine {
         Ok(Box::new(ShardSnapshot(self.0.pin_snapshot().map_err(io::Error::other)?)))
     }
 
-    fn restore(&self, index: u64, local: bool, body: &mut dyn Read) -> io::Result<()> {
-        self.0.restore(index, local, body).map_err(io::Error::other)
+    fn restore(&self, index: u64, body: &mut dyn Read) -> io::Result<()> {
+        self.0.restore(index, body).map_err(|error| {
+            // A store that has failed refuses even an intact snapshot.
+            let is_unusable = error.kind() == ErrorKind::Corrupt && self.0.failure().is_none();
+            io::Error::new(if is_unusable { io::ErrorKind::InvalidData } else { io::ErrorKind::Other }, error)
+        })
+    }
+
+    fn file_bytes(&self) -> Option<u64> {
+        Some(self.0.status().sstable_bytes)
+    }
+
+    fn export(&self, body: &mut dyn Read, out: &mut dyn Write) -> io::Result<()> {
+        self.0.export_snapshot(body, out).map_err(io::Error::other)
+    }
+
+    fn remove_unused_files(&self, bodies: &mut [Box<dyn Read>]) -> io::Result<()> {
+        self.0.remove_unused_files(bodies).map_err(io::Error::other)
+    }
+
+    fn wants_snapshot(&self) -> bool {
+        self.0.wants_snapshot()
     }
 }
 
 struct ShardSnapshot(PinnedSnapshot);
 
 impl SnapshotSource for ShardSnapshot {
-    fn index(&self) -> u64 {
-        self.0.index()
-    }
-
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
         self.0.write_to(out).map_err(io::Error::other)
     }
@@ -218,7 +235,7 @@ impl Replica {
         self.store.set_settings(granary_online_store::Settings { change_log_budget_bytes, ..share });
     }
 
-    /// The directory of the replica's snapshots.
+    /// The directory of the replica's snapshots and SSTables.
     pub fn dir(&self) -> &PathBuf {
         &self.dir
     }
@@ -234,6 +251,12 @@ impl Replica {
         }
         // Boxed, because the future is large.
         Box::pin(self.write_with_updates(writes)).await
+    }
+
+    /// Like [`Self::write`], for puts and deletes that yield to other writes.
+    pub(crate) async fn write_bulk(&self, writes: Vec<internal::Write>) -> Result<AppliedWrites, ReplicaError> {
+        self.check_running()?;
+        self.queue.submit_bulk(writes).await
     }
 
     /// The index that this replica must have applied before it answers a read, by the read's consistency level.
@@ -326,7 +349,7 @@ impl Replica {
         self.store.read_all(&wanted.collect::<Vec<_>>(), tree_reads_max, rows);
     }
 
-    /// Lists records of the current state; the caller has waited for the index that the listing needs. Reads the tree.
+    /// Lists records of the current state; the caller has waited for the index that the listing needs. Reads the disk.
     ///
     /// # Errors
     /// `Unavailable` once the store has failed (ST-1).
@@ -383,12 +406,11 @@ impl Replica {
         *self.failing_tables.lock() = (!tables.is_empty()).then(|| (self.runtime.instant(), tables));
     }
 
-    /// The tables that a compactor has recently reported as failing.
-    pub(crate) fn failing_tables(&self) -> Vec<String> {
-        let reported = self.failing_tables.lock();
-        let recent =
-            reported.as_ref().filter(|(at, _)| self.runtime.instant().duration_since(*at) < FAILING_TABLES_KEPT);
-        recent.map(|(_, tables)| tables.clone()).unwrap_or_default()
+    /// The tables that a compactor has recently reported as failing, and the age of that report.
+    pub(crate) fn failing_tables(&self) -> (Vec<String>, Duration) {
+        let reported = self.failing_tables.lock().clone();
+        let reported = reported.map(|(at, tables)| (tables, self.runtime.instant().duration_since(at)));
+        reported.filter(|(_, age)| *age < FAILING_TABLES_KEPT).unwrap_or_default()
     }
 
     /// The age of the oldest put to `source` that is not delivered to its views, in nanoseconds. Only a leader knows
@@ -414,22 +436,14 @@ impl Replica {
         self.leads() || self.group.leadership().wait_for(is_own).await.is_ok()
     }
 
-    /// Stops the replica. Returns whether its store was closed cleanly: only then may its tree be opened as clean.
-    pub async fn stop(&self) -> bool {
+    /// Stops the replica and closes its store.
+    pub async fn stop(&self) {
         self.is_stopped.store(true, Ordering::SeqCst);
         self.runtime.begin_shutdown();
         self.group.shutdown().await;
         let store = Arc::clone(&self.store);
-        match self.runtime.blocking(move || store.close()).await {
-            Ok(Ok(())) => true,
-            Ok(Err(error)) => {
-                tracing::warn!(shard = %self.shard, %error, "store could not be closed");
-                false
-            }
-            Err(error) => {
-                tracing::error!(shard = %self.shard, %error, "store could not be closed");
-                false
-            }
+        if let Err(error) = self.runtime.blocking(move || store.close()).await {
+            tracing::error!(shard = %self.shard, %error, "store could not be closed");
         }
     }
 

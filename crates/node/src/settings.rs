@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use granary_consensus::MemoryDisk;
-use granary_online_store::Recovery;
 use granary_runtime::MemoryUse;
 use granary_store::Engine;
 
@@ -17,8 +16,19 @@ pub enum EngineKind {
     Sled,
     /// fjall, on disk.
     Fjall,
-    /// In memory, for simulation and tests. Rows are rebuilt from snapshot and Raft log at every start.
+    /// In memory, for simulation and tests. It is filled from the SSTables at every start.
     Memory,
+}
+
+impl EngineKind {
+    /// The name in the configuration, and of the engine's directory.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Sled => "sled",
+            Self::Fjall => "fjall",
+            Self::Memory => "memory",
+        }
+    }
 }
 
 /// The storage of a simulated node, instead of files. It outlives the node and loses in a crash what was not synced.
@@ -26,8 +36,6 @@ pub enum EngineKind {
 pub struct Simulated {
     /// The storage engine, instead of the one that [`Settings::engine`] names.
     pub engine: Arc<dyn Engine>,
-    /// How its trees may be opened.
-    pub recovery: Recovery,
     /// The disk of the Raft log.
     pub logs: MemoryDisk,
 }
@@ -85,16 +93,16 @@ pub struct Settings {
     pub queued_bytes_max: usize,
     /// How often a leader scans its rows for expired records.
     pub expiry_interval: Duration,
-    /// How long an expired record is kept at least. Must be longer than the clocks of the cluster differ.
-    pub expiry_grace: Duration,
+    /// When expired records and dead cells are removed.
+    pub sweep: granary_online_store::SweepSettings,
     /// The percentage of read keys whose records are kept as a sample of what was served.
     pub served_sample_percent: u32,
     /// Evaluates the keys and the arguments of views.
     pub expressions: Arc<dyn granary_expressions::Engine>,
-    /// How many scans a leader skips after one that found no record with a time to live.
-    pub expiry_idle_rounds: u32,
     /// How often a leader checks that the other replicas have the same state (RG-2).
     pub compare_interval: Duration,
+    /// How often each replica reads all its SSTables, to find damage.
+    pub scrub_interval: Duration,
     /// A leader transfers leadership when its disk has synced nothing, or it has applied nothing, for this time.
     pub stall_timeout: Duration,
     /// How long the preferred leader of a shard must have kept up before leadership is transferred back to it.
@@ -133,11 +141,11 @@ impl Settings {
             queued_writes_max: 65_536,
             queued_bytes_max: 64 << 20,
             expiry_interval: Duration::from_secs(60),
-            expiry_grace: Duration::from_secs(60),
+            sweep: granary_online_store::SweepSettings::default(),
             served_sample_percent: 1,
             expressions: Arc::new(granary_expressions::NoEngine),
-            expiry_idle_rounds: 10,
             compare_interval: Duration::from_secs(10),
+            scrub_interval: Duration::from_hours(24),
             // Longer than a sync takes on a busy disk, and as long as followers wait for a dead leader.
             stall_timeout: Duration::from_secs(3),
             // Longer than a restarted node takes to warm its caches.

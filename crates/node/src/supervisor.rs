@@ -2,8 +2,8 @@
 //! (ST-1), and deletes those that were moved away.
 //!
 //! A replica runs, waits for the next attempt to start, or stays stopped until it is replaced. A failure
-//! of the engine as a whole (damage found while running, a full disk) ends the process: the next start quarantines the
-//! engine's directory and rebuilds every replica from its snapshot and Raft log.
+//! of the disk or of the engine as a whole ends the process. A replica with a damaged SSTable is started again, from an
+//! older snapshot or from the snapshot of a peer.
 
 mod meta_replica;
 
@@ -13,21 +13,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::join_all;
 use granary_catalog::{CatalogView, RaftGroup};
 use granary_consensus::{ConsensusService, GroupSpec, Member, PeerPool, SharedLog};
-use granary_online_store::{CheckpointerThread, Progress, Recovery, ShardStore};
+use granary_online_store::{CheckpointerThread, Progress, ShardStore};
 use granary_runtime::{Runtime, TaskKind};
-use granary_store::{Engine, Tree};
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId, with_causes};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::engine::NodeEngine;
 use crate::local_catalog::{LocalCatalog, raft_member};
 use crate::membership::identity::{self, Identity};
 use crate::memory::{self, ReplicaMemory};
 use crate::orchestrator::Orchestrator;
+use crate::reclaim::Reclaimer;
 use crate::replica::registry::{ReplicaState, Replicas};
 use crate::replica::{Replica, ReplicaContext};
 use crate::{Metrics, Settings, leader_tasks, raft_log};
@@ -41,12 +43,11 @@ const SKIPPED_EXPORTS_MAX: usize = 9;
 const REBUILDS_MAX: u32 = 3;
 /// The pause before the next attempt to start a replica.
 const RETRY: Duration = Duration::from_secs(3);
-/// Replicas that stop together share their syncs.
+/// Replicas that start or stop together share their syncs.
+const CONCURRENT_STARTS: usize = 16;
 const CONCURRENT_STOPS: usize = 8;
 /// The simulated time between two steps of the checkpointer.
 const CHECKPOINT_STEP: Duration = Duration::from_millis(5);
-/// How long one peer may take to send a snapshot.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why a replica could not start.
 #[derive(Debug, thiserror::Error)]
@@ -54,9 +55,9 @@ pub enum Error {
     /// Its Raft log is missing, or the identity could not be written.
     #[error(transparent)]
     Identity(#[from] identity::Error),
-    /// The engine or the tree failed.
+    /// A thread has panicked.
     #[error(transparent)]
-    Engine(#[from] granary_store::Error),
+    Thread(#[from] io::Error),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] granary_online_store::Error),
@@ -83,22 +84,20 @@ impl Error {
         match self {
             Self::Identity(identity::Error::LogMissing { .. }) => "log_missing",
             Self::Consensus(error) => error.reason(),
-            Self::Identity(_) | Self::Engine(_) | Self::Store(_) | Self::MemberUnknown => "other",
-        }
-    }
-
-    /// Whether the storage engine failed, and with it every replica of the node.
-    fn is_storage_error(&self) -> bool {
-        match self {
-            Self::Engine(_) => true,
-            Self::Store(error) => is_storage_error(error),
-            _ => false,
+            Self::Identity(_) | Self::Thread(_) | Self::Store(_) | Self::MemberUnknown => "other",
         }
     }
 }
 
-fn is_storage_error(error: &granary_online_store::Error) -> bool {
-    matches!(error, granary_online_store::Error::Engine(_) | granary_online_store::Error::EnginePanicked(_))
+/// Why the process must end, if the store of `shard` has failed in a part that all replicas of the node share.
+fn storage_failure(shard: ShardId, error: &granary_online_store::Error) -> Option<String> {
+    let part = match error {
+        granary_online_store::Error::Engine(_) | granary_online_store::Error::EnginePanicked(_) => "engine",
+        // An unreadable sector would end the process after every start. Its replica is replaced instead.
+        granary_online_store::Error::File { action, .. } if *action != "read" => "disk",
+        _ => return None,
+    };
+    Some(format!("the {part} failed under shard {shard}: {}", with_causes(error)))
 }
 
 /// Starts and restarts replicas.
@@ -111,11 +110,8 @@ pub(crate) struct Supervisor {
     pub(crate) logs: SharedLog,
     /// Empty in a simulation.
     pub(crate) checkpointers: Vec<CheckpointerThread>,
-    pub(crate) engine: Arc<dyn Engine>,
-    /// How the engine's trees may be opened after the previous run.
-    pub(crate) recovery: Recovery,
-    /// Why they must be rebuilt, for `status`.
-    pub(crate) rebuilt_because: Option<String>,
+    pub(crate) engine: Arc<NodeEngine>,
+    pub(crate) reclaimer: Arc<Reclaimer>,
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) consensus: ConsensusService,
     pub(crate) replicas: Arc<Replicas>,
@@ -125,6 +121,7 @@ pub(crate) struct Supervisor {
     /// The budget for writes that are queued at the leaders of this node.
     pub(crate) queued_bytes: Arc<Semaphore>,
     pub(crate) seal_permits: Arc<Semaphore>,
+    pub(crate) sweep_turn: Arc<Semaphore>,
 }
 
 /// What this process has done with the replicas of shards.
@@ -132,8 +129,6 @@ pub(crate) struct Supervisor {
 struct History {
     /// The replica of each shard that it has tried to start.
     hosted: BTreeMap<ShardId, ReplicaId>,
-    /// The replicas whose trees are as the previous process left them.
-    unopened: Vec<(ShardId, ReplicaId)>,
     rebuilds: HashMap<ShardId, u32>,
 }
 
@@ -141,20 +136,30 @@ impl Supervisor {
     /// Follows the catalog until shutdown, then stops every replica and closes the engine. `meta` is the replica of the
     /// meta group that the node has started with.
     pub(crate) async fn run(self, meta: Option<ReplicaId>) {
-        // Separate loops, because a large replica takes minutes to start.
-        tokio::join!(Box::pin(self.supervise_shards()), Box::pin(self.supervise_meta(meta)), self.account());
+        // Separate loops, because it takes minutes to fetch a large snapshot or to open a large engine. The engine comes
+        // first, so that it sees which replicas were here before this process.
+        let (engine, shards) = (Box::pin(self.engine.run()), Box::pin(self.supervise_shards()));
+        tokio::join!(engine, shards, Box::pin(self.supervise_meta(meta)), self.account());
+        if self.runtime.failed().now_or_never().is_none() {
+            // A drained node may be stopped as soon as its last replica is retired.
+            self.delete_retired(&self.catalog.view(), |_| true).await;
+            match self.engine.close().await {
+                Ok(()) => tracing::info!("stopped cleanly"),
+                Err(error) => tracing::warn!(why = with_causes(&error), "the engine was not closed"),
+            }
+        }
         drop(self.runtime.blocking(move || self.logs.close()).await);
     }
 
     async fn supervise_shards(&self) {
-        let mut history = History { unopened: self.identity.lock().replicas(), ..History::default() };
+        let mut history = History::default();
         while !self.runtime.is_shutting_down() {
             let view = self.catalog.view();
             if !is_planted(Mutant::KeepsRetiredReplica) {
                 self.stop_unassigned(&view, &mut history).await;
                 self.delete_retired(&view, |shard| shard != ShardId::META).await;
             }
-            self.rebuild_failed(&view, &mut history.rebuilds).await;
+            self.stop_failed(&mut history.rebuilds).await;
             self.start_missing(&view, &mut history).await;
             // Replicas at rest would not notice this.
             if let Some(failure) = self.logs.failure() {
@@ -175,6 +180,7 @@ impl Supervisor {
             let share = memory.share(self.assigned(&view).count());
             for replica in &replicas {
                 replica.set_memory(share, self.settings.memory.pressure());
+                replica.queue().bulk.update(replicas.len());
             }
             if skipped_exports < (replicas.len() / REPLICAS_PER_EXPORT).min(SKIPPED_EXPORTS_MAX) {
                 skipped_exports += 1;
@@ -182,7 +188,7 @@ impl Supervisor {
             }
             skipped_exports = 0;
             self.metrics.export(&replicas);
-            self.metrics.memory.export(&self.settings, &replicas, &self.queued_bytes);
+            self.metrics.memory.export(&self.settings, &replicas, &self.queued_bytes, &self.logs);
             self.metrics.cluster.export(&view);
             if let Some(meta) = self.replicas.meta() {
                 self.metrics.export_group(ShardId::META, &meta.status());
@@ -217,41 +223,57 @@ impl Supervisor {
         let mut retired = self.identity.lock().replicas();
         retired.retain(|(shard, replica)| is_selected(*shard) && view.is_retired(*shard, *replica));
         for (shard, replica) in retired {
-            let (engine, identity, logs) = (Arc::clone(&self.engine), Arc::clone(&self.identity), self.logs.clone());
-            let (dir, version, background) =
-                (self.replica_dir(shard, replica), view.version, self.runtime.background());
-            // The identity comes last, so that a crash leaves the rest of the work to the next start.
-            let deleted = background.blocking(move || {
-                logs.remove(shard, replica)?;
-                // An erasure takes a replica without a directory for gone.
-                engine.drop_tree(&tree_name(shard, replica)).map_err(io::Error::other)?;
-                raft_log::remove_dir(&dir)?;
-                identity.lock().forget_replica(shard, replica, version).map_err(io::Error::other)
-            });
-            match deleted.await.flatten() {
+            match self.delete(view, shard, replica).await {
                 Ok(()) => tracing::info!(%shard, %replica, "deleted a replica that was moved away"),
                 Err(error) => tracing::warn!(%shard, %replica, %error, "could not delete a replica, will retry"),
             }
         }
     }
 
+    async fn delete(&self, view: &CatalogView, shard: ShardId, replica: ReplicaId) -> io::Result<()> {
+        let (logs, dir, version) = (self.logs.clone(), self.replica_dir(shard, replica), view.version);
+        let remove = move || logs.remove(shard, replica).and_then(|()| raft_log::remove_dir(&dir));
+        self.runtime.background().blocking(remove).await??;
+        // Without replicas, no later write would replace the records in the files that replicas share.
+        let is_last = self.identity.lock().shard_replicas() == [(shard, replica)];
+        if is_last && self.assigned(view).next().is_none() {
+            self.reclaimer.rewrite_files().await.map_err(io::Error::other)?;
+        }
+        // The identity comes last, so that a crash leaves the rest of the work to the next start, and so that
+        // heartbeats report a clean disk only now.
+        self.write_identity(move |identity| identity.forget_replica(shard, replica, version))
+            .await
+            .map_err(io::Error::other)
+    }
+
     async fn start_missing(&self, view: &CatalogView, history: &mut History) {
-        for (group, replica) in self.assigned(view).collect::<Vec<_>>() {
-            if !self.replicas.is_start_due(group.id, self.runtime.instant()) || self.runtime.is_shutting_down() {
-                continue;
-            }
+        let (permits, now) = (Semaphore::new(CONCURRENT_STARTS), self.runtime.instant());
+        let mut starts = Vec::new();
+        for (group, replica) in self.assigned(view).filter(|(group, _)| self.replicas.is_start_due(group.id, now)) {
             history.hosted.insert(group.id, replica);
-            let is_unopened = history.unopened.extract_if(.., |it| *it == (group.id, replica)).count() > 0;
-            let recovery = match self.identity.lock().has_replica(group.id, replica) {
-                true if is_unopened => self.recovery,
-                true => after_attempt(self.recovery),
-                false => Recovery::Rebuild,
-            };
-            match self.start(view, group, replica, recovery).await {
-                Ok(()) if is_unopened => self.record_rebuild(group.id),
-                Ok(()) => {}
-                Err(error) => self.handle_start_error(group.id, replica, &error),
+            // Before the first start, because a start keeps the identity locked during a sync.
+            let may_start = self.identity.lock().may_start(view.version, group, replica);
+            match may_start {
+                Ok(true) => starts.push(Box::pin(self.start_with_permit(&permits, view, group, replica))),
+                Ok(false) => {}
+                Err(error) => self.handle_start_error(group.id, replica, &error.into()),
             }
+        }
+        join_all(starts).await;
+    }
+
+    async fn start_with_permit(
+        &self,
+        permits: &Semaphore,
+        view: &CatalogView,
+        group: RaftGroup<'_>,
+        replica: ReplicaId,
+    ) {
+        let _permit = permits.acquire().await;
+        if !self.runtime.is_shutting_down()
+            && let Err(error) = self.start(view, group, replica).await
+        {
+            self.handle_start_error(group.id, replica, &error);
         }
     }
 
@@ -260,20 +282,9 @@ impl Supervisor {
         view.replicas_on(self.node).filter(|(group, _)| group.id != ShardId::META)
     }
 
-    /// Starts the replica of a shard, unless the catalog is too old for that.
-    async fn start(
-        &self,
-        view: &CatalogView,
-        group: RaftGroup<'_>,
-        replica: ReplicaId,
-        recovery: Recovery,
-    ) -> Result<(), Error> {
-        if !self.identity.lock().may_start(view.version, group, replica)? {
-            return Ok(());
-        }
+    async fn start(&self, view: &CatalogView, group: RaftGroup<'_>, replica: ReplicaId) -> Result<(), Error> {
         let (shard, spec) = (group.id, self.register(group.id, replica).await?);
         let replicas = self.assigned(view).count();
-        let store = self.open_store(shard, replica, recovery, memory::share(self.settings.shard, replicas)).await?;
         let members: Option<Vec<_>> = group.replicas.iter().map(|entry| raft_member(view, *entry)).collect();
         let members = members.ok_or(Error::MemberUnknown)?;
         let first_members = match group.learner().filter(|learner| learner.replica == replica) {
@@ -281,24 +292,30 @@ impl Supervisor {
             None if group.has_first_voters => Some(members.clone()),
             _ => None,
         };
+        let store = self.open_store(&spec, memory::share(self.settings.shard, replicas)).await?;
         let context = ReplicaContext {
             spec,
             stream: view.shard(shard).expect("the group is a shard of this view").stream,
             first_members,
-            store,
+            store: Arc::clone(&store),
             logs: self.logs.clone(),
             consensus: memory::log_share(&self.settings.consensus, replicas),
             queued_bytes: Arc::clone(&self.queued_bytes),
         };
-        let started = self.start_or_fetch(context, &members).await?;
+        let started = self.start_or_fetch(context, &members).await;
+        if started.is_err() {
+            // The store of the next attempt must have the directory to itself.
+            self.runtime.blocking(move || store.close()).await?;
+        }
+        let started = started?;
         let marked = self.write_identity(move |identity| identity.mark_started(shard, replica)).await;
         if let Err(error) = marked {
             started.stop().await;
             return Err(error.into());
         }
-        let Self { catalog, settings, seal_permits, .. } = self;
+        let Self { catalog, settings, seal_permits, sweep_turn, .. } = self;
         let (node, peers, metrics) = (self.node, Arc::clone(&self.peers), Arc::clone(&self.metrics));
-        let context = leader_tasks::Context { node, catalog, settings, seal_permits, peers, metrics };
+        let context = leader_tasks::Context { node, catalog, settings, seal_permits, sweep_turn, peers, metrics };
         leader_tasks::start(&started, slots_of(view, shard), context);
         self.consensus.register(started.group().clone());
         self.replicas.set(shard, ReplicaState::Running(started));
@@ -324,39 +341,19 @@ impl Supervisor {
         self.runtime.background().blocking(move || write(&mut identity.lock())).await?
     }
 
-    /// Opens the store on its tree. A tree that turns out to be damaged is cleared, and its rows are rebuilt.
+    /// Opens a store without a tree. [`NodeEngine`] attaches one when the replica runs.
     async fn open_store(
         &self,
-        shard: ShardId,
-        replica: ReplicaId,
-        recovery: Recovery,
+        spec: &GroupSpec,
         settings: granary_online_store::Settings,
     ) -> Result<Arc<ShardStore>, Error> {
-        let engine = Arc::clone(&self.engine);
-        let position = (shard.0 as usize).checked_rem(self.checkpointers.len());
-        let thread = position.map(|position| self.checkpointers[position].clone());
-        let open = move |tree, recovery, settings| match &thread {
-            Some(thread) => ShardStore::open_with(tree, recovery, settings, thread),
-            None => ShardStore::open_stepped(tree, recovery, settings),
+        let position = (spec.group.0 as usize).checked_rem(self.checkpointers.len());
+        let (thread, dir) = (position.map(|position| self.checkpointers[position].clone()), spec.dir.join("sstables"));
+        let open = move || match &thread {
+            Some(thread) => ShardStore::open_with(&dir, settings, thread),
+            None => ShardStore::open_stepped(&dir, settings),
         };
-        let background = self.runtime.background();
-        let opened = background.blocking(move || {
-            let tree: Arc<dyn Tree> = engine.tree(&tree_name(shard, replica))?;
-            match open(Arc::clone(&tree), recovery, settings) {
-                Err(error @ granary_online_store::Error::Corrupt { .. }) => {
-                    tree.clear()?;
-                    Ok((open(tree, Recovery::Rebuild, settings)?, Some(error)))
-                }
-                other => Ok::<_, Error>((other?, None)),
-            }
-        });
-        let opened = opened.await.map_err(|error| granary_store::Error::Io(error.to_string()))?;
-        let (store, damage) = opened?;
-        if let Some(why) = damage {
-            tracing::warn!(%shard, %why, "the stored rows are damaged, rebuilding them from snapshot and Raft log");
-            self.metrics.rebuilds.with_label_values(&[&shard.to_string(), "corrupt_data"]).inc();
-            self.replicas.set_note(shard, why.to_string());
-        }
+        let store = self.runtime.background().blocking(open).await??;
         if self.runtime.is_simulated() {
             self.step_in_simulated_time(Arc::clone(&store));
         }
@@ -388,13 +385,9 @@ impl Supervisor {
         self.metrics.rebuilds.with_label_values(&[&shard.to_string(), "snapshot_missing"]).inc();
         for peer in members.iter().filter(|member| member.replica != context.spec.replica) {
             let fetched = granary_consensus::fetch_snapshot(&context.spec, &self.peers, peer, &self.runtime);
-            match tokio::time::timeout(FETCH_TIMEOUT, fetched).await {
-                Ok(Ok(())) => {}
-                Ok(Err(error)) => {
-                    tracing::warn!(%shard, %error, "could not fetch a snapshot from this peer");
-                    continue;
-                }
-                Err(_) => continue,
+            if let Err(error) = fetched.await {
+                tracing::warn!(%shard, %error, "could not fetch a snapshot from this peer");
+                continue;
             }
             match start(context.clone()).await {
                 // This peer's snapshot is too old as well.
@@ -408,7 +401,8 @@ impl Supervisor {
         Err(missing.into())
     }
 
-    async fn rebuild_failed(&self, view: &CatalogView, rebuilds: &mut HashMap<ShardId, u32>) {
+    /// Stops the replicas that have failed. Those that a restart can heal are due to start afterwards.
+    async fn stop_failed(&self, rebuilds: &mut HashMap<ShardId, u32>) {
         for replica in self.replicas.all() {
             let shard = replica.shard();
             let Some(failure) = replica.store().failure() else {
@@ -419,10 +413,9 @@ impl Supervisor {
             };
             tracing::error!(%shard, %failure, "replica failed, stopping it");
             self.remove(&replica).await;
-            drop(replica);
-            if is_storage_error(&failure) {
+            if let Some(why) = storage_failure(shard, &failure) {
                 self.replicas.set(shard, ReplicaState::Stopped);
-                self.runtime.fail(format!("the engine failed under shard {shard}: {}", with_causes(&failure)));
+                self.runtime.fail(why);
                 return;
             }
             // Another version wrote the entry, and this one would not understand it after a rebuild either.
@@ -432,16 +425,12 @@ impl Supervisor {
             }
             let count = rebuilds.entry(shard).or_default();
             *count += 1;
-            let Some((entry, own)) = self.assigned(view).find(|(entry, _)| entry.id == shard) else { continue };
             if *count > REBUILDS_MAX {
-                self.mark_damaged(shard, own, "repeated_failures", &failure.to_string());
+                self.mark_damaged(shard, replica.group().spec().replica, "repeated_failures", &failure.to_string());
                 continue;
             }
             self.metrics.rebuilds.with_label_values(&[&shard.to_string(), "store_failed"]).inc();
-            match self.start(view, entry, own, Recovery::Rebuild).await {
-                Ok(()) => self.replicas.set_note(shard, failure.to_string()),
-                Err(error) => self.handle_start_error(shard, own, &error),
-            }
+            self.replicas.set_note(shard, failure.to_string());
         }
     }
 
@@ -467,17 +456,12 @@ impl Supervisor {
         self.metrics.remove_replica(replica.shard());
     }
 
-    fn record_rebuild(&self, shard: ShardId) {
-        if let Some(why) = &self.rebuilt_because {
-            self.metrics.rebuilds.with_label_values(&[&shard.to_string(), "engine_replaced"]).inc();
-            self.replicas.set_note(shard, why.clone());
-        }
-    }
-
     fn handle_start_error(&self, shard: ShardId, replica: ReplicaId, error: &Error) {
-        if error.is_storage_error() {
+        if let Error::Store(error) = error
+            && let Some(why) = storage_failure(shard, error)
+        {
             self.replicas.set(shard, ReplicaState::Stopped);
-            self.runtime.fail(format!("the engine failed under shard {shard}: {}", with_causes(error)));
+            self.runtime.fail(why);
         } else if error.is_final() {
             self.mark_damaged(shard, replica, error.reason(), &error.to_string());
         } else {
@@ -506,27 +490,11 @@ impl Supervisor {
         self.replicas.set_note(shard, format!("stopped: {why}"));
     }
 
-    /// Stops every replica, and closes the engine if every tree of this node is known to be complete. A tree that a
-    /// crash left and that was never opened, or whose store failed, must not count as clean at the next start.
     async fn stop_all(&self) {
-        let runs = |(shard, replica): (ShardId, ReplicaId)| {
-            shard == ShardId::META || self.replicas.get(shard).is_some_and(|it| it.group().spec().replica == replica)
-        };
-        let mut clean = self.identity.lock().replicas().into_iter().all(runs);
         for replicas in self.replicas.all().chunks(CONCURRENT_STOPS) {
-            clean &= !join_all(replicas.iter().map(|replica| replica.stop())).await.contains(&false);
+            join_all(replicas.iter().map(|replica| replica.stop())).await;
         }
         self.replicas.clear();
-        if !clean {
-            tracing::warn!("the engine is not closed cleanly: its trees are verified at the next start");
-            return;
-        }
-        let engine = Arc::clone(&self.engine);
-        match self.runtime.blocking(move || engine.close()).await {
-            Ok(Ok(())) => tracing::info!("stopped cleanly"),
-            Ok(Err(error)) => tracing::error!(%error, "engine could not be closed: the next start rebuilds its trees"),
-            Err(error) => tracing::error!(%error, "engine could not be closed"),
-        }
     }
 
     fn replica_dir(&self, shard: ShardId, replica: ReplicaId) -> PathBuf {
@@ -534,18 +502,6 @@ impl Supervisor {
     }
 }
 
-/// How a tree may be opened again after an attempt to start had it open: at best as after a crash.
-fn after_attempt(recovery: Recovery) -> Recovery {
-    match recovery {
-        Recovery::Clean | Recovery::Unclean => Recovery::Unclean,
-        Recovery::Rebuild => Recovery::Rebuild,
-    }
-}
-
 fn slots_of(view: &CatalogView, shard: ShardId) -> Vec<u32> {
     view.slot_table().map(|table| table.slots_of(shard).map(|slot| u32::from(slot.0)).collect()).unwrap_or_default()
-}
-
-fn tree_name(shard: ShardId, replica: ReplicaId) -> String {
-    format!("shard-{shard}-replica-{replica}")
 }

@@ -84,9 +84,7 @@ impl OfflineTable {
         records: &'a [(String, WriteStamp)],
     ) -> BoxFuture<'a, Result<ErasureSummary, Error>> {
         Box::pin(async move {
-            let identifiers: Vec<&str> = records.iter().map(|(record, _)| record.as_str()).collect();
-            self.exclude_from_pending_loads(&identifiers).await?;
-            let mentions = Mentions::of(identifiers);
+            let mentions = Mentions::of(records.iter().map(|(record, _)| record.as_str()));
             let (records, mut summary) =
                 (Arc::new(ErasedRecords::new(&self.group, records)), ErasureSummary::default());
             let began = UNIX_EPOCH + Duration::from_nanos(self.warehouse.runtime().now_nanos());

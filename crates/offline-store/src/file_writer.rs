@@ -34,6 +34,8 @@ pub(crate) struct FileWriter {
     buffered_bytes_max: usize,
     /// Those of a load, for which more rows are taken while the previous ones are written.
     constants: Option<Constants>,
+    /// Whether nothing is done in parallel.
+    pub(crate) is_serial: bool,
     flushing: Option<RemoteHandle<Flushed>>,
     pub(crate) files: Vec<WrittenFile>,
 }
@@ -47,6 +49,7 @@ impl FileWriter {
             buffered_bytes: 0,
             buffered_bytes_max: memory_bytes / 2,
             constants: None,
+            is_serial: false,
             flushing: None,
             files: Vec::new(),
         }
@@ -61,7 +64,7 @@ impl FileWriter {
     pub(crate) async fn write(&mut self, rows: RecordBatch) -> Result<(), Error> {
         let has_other_columns = self.buffered.first().is_some_and(|first| first.schema() != rows.schema());
         if has_other_columns || self.buffered_bytes >= self.buffered_bytes_max {
-            if self.constants.is_some() { self.start_flush().await? } else { self.flush().await? }
+            if self.constants.is_some() && !self.is_serial { self.start_flush().await? } else { self.flush().await? }
         }
         let rows = if self.constants.is_some() { presort(self.table.group(), &rows)? } else { rows };
         self.buffered_bytes += used_bytes(&rows);
@@ -78,8 +81,8 @@ impl FileWriter {
     async fn start_flush(&mut self) -> Result<(), Error> {
         self.finish_flush().await?;
         let (table, batches, bytes) = (self.table.clone(), take(&mut self.buffered), take(&mut self.buffered_bytes));
-        self.flushing =
-            Some(spawn(write_files(table, Arc::new(Rows { batches, constants: self.constants.clone() }), bytes)));
+        let rows = Rows { batches, constants: self.constants.clone(), is_serial: self.is_serial };
+        self.flushing = Some(spawn(write_files(table, Arc::new(rows), bytes)));
         Ok(())
     }
 
@@ -106,7 +109,8 @@ async fn write_files(table: OfflineTable, rows: Arc<Rows>, bytes: usize) -> Flus
             writes.push(table.write_sorted(directory.clone(), Arc::clone(&rows), keys.to_vec()));
         }
     }
-    stream::iter(writes).buffer_unordered(table.warehouse.settings().files_in_flight.max(1)).collect().await
+    let in_flight = if rows.is_serial { 1 } else { table.warehouse.settings().files_in_flight.max(1) };
+    stream::iter(writes).buffer_unordered(in_flight).collect().await
 }
 
 fn keys_by_directory(group: &FeatureGroup, batches: &[RecordBatch]) -> Result<Vec<(String, Vec<RowKey>)>, Error> {

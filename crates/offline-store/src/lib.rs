@@ -62,7 +62,8 @@ pub use iceberg::is_proposed_metadata;
 pub use import::{
     ImportReport, ImportSummary, ImportedContent, ImportedFile, OutsideFile, RejectedFiles, is_data_file,
 };
-pub use load::history::{ErasedSinceLoad, LoadHistory, LoadState, LoadedFile, PastLoad, merge_stamp};
+pub use load::history::{LoadHistory, LoadStage, LoadState, LoadedFile, PastLoad, merge_stamp};
+pub use load::runs::{PastRun, RunLog, Unpublished};
 pub use load::{Load, LoadOutcome, LoadRecord, LoadRows, MergedFrom};
 pub use markers::Markers;
 pub use mentions::Mentions;

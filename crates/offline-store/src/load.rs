@@ -4,6 +4,7 @@
 //! table completely or not at all, and at most once.
 
 pub(crate) mod history;
+pub(crate) mod runs;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,12 +19,13 @@ use deltalake_core::kernel::Action;
 use futures::future::BoxFuture;
 use granary_types::{EventTime, WriteStamp};
 
-use self::history::{ErasedSinceLoad, LoadHistory, LoadState, LoadedFile, PastLoad, has_any};
+use self::history::{LoadHistory, LoadStage, LoadState, LoadedFile, PastLoad, has_any};
+use self::runs::{RunLog, Unpublished};
 use crate::file_writer::FileWriter;
 use crate::parquet_file::BATCH_ROWS;
 use crate::sorted_file::Constants;
 use crate::table::schema::{
-    IS_DELETED, IS_ONLINE, NOT_SERVED, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
+    EFFECTIVE_STAMP, IS_DELETED, IS_ONLINE, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
 };
 use crate::table_file::{event_time_columns, expiry_column, expiry_micros};
 use crate::vacuum::ORPHAN_AGE_MIN;
@@ -44,14 +46,19 @@ pub struct Load {
     /// The columns that differ between rows.
     varying: SchemaRef,
     writer: FileWriter,
+    rows: u64,
+    newest_event_us: Option<i64>,
+    first_write_us: i64,
     /// Later than the write time of every row so far, in microseconds.
     next_write_us: i64,
     began_at_ms: u64,
     last_erasure: Option<u64>,
     /// The [`PastLoad::call`] of the last load before this load began.
     last_load: Option<u64>,
-    merged_at_us: Option<i64>,
+    is_merge: bool,
     call: u64,
+    /// The log when this load began, with the runs that this load adds.
+    runs: RunLog,
 }
 
 /// Valid rows for a load.
@@ -77,7 +84,7 @@ pub struct MergedFrom {
 /// What the load history shall say about a load.
 #[derive(Debug, Clone)]
 pub struct LoadRecord {
-    /// [`LoadState::PutsPending`] or [`LoadState::CompleteOffline`].
+    /// [`LoadState::OnlinePending`] or [`LoadState::CompleteOffline`].
     pub state: LoadState,
     /// At least one, and at most [`LoadHistory::FILES_MAX`].
     pub files: Vec<LoadedFile>,
@@ -98,7 +105,7 @@ pub enum LoadOutcome {
 
 impl OfflineTable {
     /// Begins a load that needs about `memory_bytes`. Its rows win over those in the table that have the same event time,
-    /// and get the time to live of the group. `is_online` says whether the load also puts the newest row of each record.
+    /// and get the time to live of the group. `is_online` says whether the rows are meant for the online store too.
     ///
     /// # Errors
     /// [`Error::Table`], [`Error::ObjectStore`].
@@ -111,7 +118,8 @@ impl OfflineTable {
     ) -> BoxFuture<'a, Result<Load, Error>> {
         Box::pin(async move {
             let (mut table, runtime) = (self.clone(), self.warehouse.runtime());
-            let last_load = table.load_history().await?.loads.last().map(|load| load.call);
+            let LoadHistory { loads, runs, .. } = table.load_history().await?;
+            let last_load = loads.last().map(|load| load.call);
             let first = table.latest_stamp().await?.next(WriteStamp(runtime.now_nanos()));
             let (began_at_ms, last_erasure, schema) =
                 (runtime.now_millis(), table.last_erasure().await?, table.schema());
@@ -124,47 +132,67 @@ impl OfflineTable {
                 principal,
                 varying,
                 writer,
+                rows: 0,
+                newest_event_us: None,
+                first_write_us: first.micros(),
                 next_write_us: first.micros(),
                 began_at_ms,
                 last_erasure,
                 last_load,
-                merged_at_us: None,
+                is_merge: false,
+                runs,
                 call: runtime.random_id() as u64,
                 table,
             })
         })
     }
 
-    /// Records that the puts of a load were made.
+    /// Adds the stages that a load has reached. `is_complete` says that the last stage has all slots.
     ///
     /// # Errors
     /// [`Error::Table`], [`Error::ObjectStore`], [`Error::Busy`].
-    pub fn complete_load<'a>(&'a mut self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.change_load_history(|history| {
+    pub fn advance_load<'a>(
+        &'a mut self,
+        id: &'a str,
+        stages: &'a [LoadStage],
+        is_complete: bool,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.change_load_history(move |history| {
+            let added_after = history.number;
             let Some(load) = history.pending(id) else { return false };
-            (load.state, load.erased) = (LoadState::CompleteOnline, ErasedSinceLoad::default());
-            true
+            let before = load.progress();
+            let new = stages.iter().filter(|stage| stage.end_slot > before.end_slot);
+            load.stages.extend(new.map(|stage| LoadStage { added_after, ..*stage }));
+            if is_complete {
+                load.state = LoadState::CompleteOnline;
+            }
+            is_complete || load.progress() != before
         }))
     }
 
-    /// Sets [`PastLoad::is_reverted`], if the puts of the load are pending.
+    /// Records that the online store has the rows of some runs, unless a later commit has added to these rows.
     ///
     /// # Errors
-    /// Those of [`Self::complete_load`].
+    /// Those of [`Self::advance_load`].
+    pub fn mark_runs_published(&mut self, published: Unpublished) -> BoxFuture<'_, Result<(), Error>> {
+        let now_ms = self.warehouse.runtime().now_millis();
+        Box::pin(self.change_load_history(move |history| {
+            // The clock of the process that has committed the rows may be ahead.
+            let now_ms = history.loads.last().map_or(now_ms, |load| load.loaded_at_ms.max(now_ms));
+            history.runs.mark_published(published, now_ms, history.number)
+        }))
+    }
+
+    /// Sets [`PastLoad::is_reverted`], unless the load is complete.
+    ///
+    /// # Errors
+    /// Those of [`Self::advance_load`].
     pub fn mark_load_reverted<'a>(&'a mut self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(self.change_load_history(|history| {
             let Some(load) = history.pending(id).filter(|load| !load.is_reverted) else { return false };
-            (load.is_reverted, load.erased) = (true, ErasedSinceLoad::default());
+            load.is_reverted = true;
             true
         }))
-    }
-
-    /// Keeps interrupted loads from putting the records with these canonical identifiers.
-    pub(crate) async fn exclude_from_pending_loads(&mut self, identifiers: &[&str]) -> Result<(), Error> {
-        self.change_load_history(|history| {
-            history.loads.iter_mut().fold(false, |has_changed, load| load.add_erased(identifiers) | has_changed)
-        })
-        .await
     }
 
     /// Commits until `change` returns false, because it finds nothing to change.
@@ -183,32 +211,47 @@ impl OfflineTable {
 }
 
 impl Load {
-    /// Makes this load a merge, whose rows copy values from the history. Call it before the first row. Returns
-    /// [`PastLoad::merged_at_us`].
-    pub fn begin_merge(&mut self) -> i64 {
-        *self.merged_at_us.insert(self.next_write_us)
+    /// The run log that this load commits. If the log has any run, then any other load that comes first overtakes this one.
+    pub fn runs(&mut self) -> &mut RunLog {
+        &mut self.runs
     }
 
-    /// Adds rows.
+    /// Makes this load a merge, whose rows copy values from the history. Call it before the first row.
+    pub fn begin_merge(&mut self) {
+        self.is_merge = true;
+    }
+
+    /// Gives all rows later stamps than `stamp`. Call it before the first row.
+    pub fn begin_after(&mut self, stamp: WriteStamp) {
+        self.first_write_us = self.first_write_us.max(stamp.micros() + 1);
+        self.next_write_us = self.first_write_us;
+    }
+
+    /// The write time of the first row, in microseconds since the Unix epoch.
+    pub fn first_write_us(&self) -> i64 {
+        self.first_write_us
+    }
+
+    /// Adds rows, and returns their write stamps.
     ///
     /// # Errors
     /// [`Error::Arrow`] for other columns than the table's, [`Error::ObjectStore`], [`Error::Parquet`].
-    pub fn write(&mut self, rows: &LoadRows) -> BoxFuture<'_, Result<(), Error>> {
-        self.write_older(rows, &vec![false; rows.event_times.len()])
+    pub fn write(&mut self, rows: &LoadRows) -> BoxFuture<'_, Result<Int64Array, Error>> {
+        self.rows += rows.event_times.len() as u64;
+        self.newest_event_us = self.newest_event_us.max(rows.event_times.iter().max().map(|time| time.micros()));
+        let rows = self.with_provenance(rows);
+        Box::pin(async move {
+            let (rows, stamps) = rows?;
+            self.writer.write(rows).await.map(|()| stamps)
+        })
     }
 
-    /// As [`Self::write`], for a load that puts a newer row of each record. The rows that this put supersedes at once are
-    /// marked as [`NOT_SERVED`].
-    ///
-    /// # Errors
-    /// Those of [`Self::write`].
-    pub fn write_older(&mut self, rows: &LoadRows, is_superseded: &[bool]) -> BoxFuture<'_, Result<(), Error>> {
-        let effective_stamps = is_superseded.iter().map(|it| it.then_some(NOT_SERVED)).collect();
-        let rows = self.with_provenance(rows, effective_stamps);
-        Box::pin(async move { self.writer.write(rows?).await })
+    /// Makes the load use one processor at a time: it encodes one row group after the other, while its caller waits.
+    pub fn use_one_processor(&mut self) {
+        self.writer.is_serial = true;
     }
 
-    fn with_provenance(&mut self, rows: &LoadRows, effective_stamps: Int64Array) -> Result<RecordBatch, Error> {
+    fn with_provenance(&mut self, rows: &LoadRows) -> Result<(RecordBatch, Int64Array), Error> {
         let LoadRows { features, event_times, merged } = rows;
         let write_times = self
             .write_times(&features[self.table.group.schema.index_of(self.table.group.record_identifier)], event_times);
@@ -223,17 +266,17 @@ impl Load {
                 (Arc::new(expiries.with_timezone("UTC")), stamps.clone())
             }
         };
-        let provenance: [ArrayRef; 8] = [
+        let provenance: [ArrayRef; 7] = [
             Arc::clone(&write_times),
             write_times,
             micros,
             nanos,
-            Arc::new(stamps),
+            Arc::new(stamps.clone()),
             expiries,
             Arc::new(merged_stamps),
-            Arc::new(effective_stamps),
         ];
-        Ok(RecordBatch::try_new(Arc::clone(&self.varying), features.iter().cloned().chain(provenance).collect())?)
+        let columns = features.iter().cloned().chain(provenance).collect();
+        Ok((RecordBatch::try_new(Arc::clone(&self.varying), columns)?, stamps))
     }
 
     /// Gives a row a later write time than all earlier rows of its record and event time, so that `write_time` orders
@@ -244,7 +287,7 @@ impl Load {
         let (first, hasher) = (self.next_write_us, ahash::RandomState::new());
         let mut counts: HashMap<u64, i64, _> = HashMap::with_capacity_and_hasher(event_times.len(), hasher.clone());
         let write_times = event_times.iter().enumerate().map(|(row, time)| {
-            let time = self.merged_at_us.is_none().then_some(time);
+            let time = (!self.is_merge).then_some(time);
             let hash = match identifiers.data_type() {
                 DataType::Int64 => hasher.hash_one((time, identifiers.as_primitive::<Int64Type>().value(row))),
                 // Adding zero turns -0 into 0.
@@ -292,7 +335,11 @@ impl Load {
                 if history.find(&self.id).is_some_and(|load| load.call == call) {
                     return Ok(LoadOutcome::Committed);
                 }
-                if history.find(&self.id).is_some() || (!record.again && has_any(&history.loads, &record.files)) {
+                let has_other_runs = !self.runs.is_empty() && !history.after(self.last_load).is_empty();
+                if has_other_runs
+                    || history.find(&self.id).is_some()
+                    || (!record.again && has_any(&history.loads, &record.files))
+                {
                     self.abort().await;
                     return Ok(LoadOutcome::Overtaken);
                 }
@@ -302,18 +349,23 @@ impl Load {
                 }
                 let LoadRecord { state, files, fingerprint, .. } = record.clone();
                 let loaded_at_ms = runtime.now_millis().max(self.next_write_us.cast_unsigned().div_ceil(1_000));
+                history.runs.clone_from(&self.runs);
                 history.push(PastLoad {
                     id: self.id.clone(),
                     loaded_at_ms,
-                    merged_at_us: self.merged_at_us,
+                    write_times_us: self.first_write_us..self.next_write_us,
+                    is_merge: self.is_merge,
+                    rows: self.rows,
+                    newest_event_us: self.newest_event_us,
                     state,
+                    stages: Vec::new(),
                     is_reverted: false,
                     principal: self.principal.as_deref().map(str::to_owned),
                     features: group.schema.ordinal_count(),
                     dropped_features: group.schema.dropped().len(),
                     files,
                     fingerprint,
-                    erased: ErasedSinceLoad::default(),
+                    last_erasure: self.last_erasure,
                     call,
                 });
                 self.table.commit_with_history(history, &actions).await?;
@@ -354,7 +406,7 @@ impl Load {
         if self.table.check_knows_drops().is_err() {
             return Ok(Some("a feature was dropped meanwhile"));
         }
-        if history.after(self.last_load).iter().any(|other| other.merged_at_us.or(self.merged_at_us).is_some()) {
+        if history.after(self.last_load).iter().any(|other| other.is_merge || self.is_merge) {
             return Ok(Some("another load of the group was committed meanwhile, and one of the two is a merge"));
         }
         if self.table.last_erasure().await? != self.last_erasure {
@@ -380,6 +432,7 @@ fn constant_columns(id: &str, principal: Option<&str>, is_online: bool) -> Resul
         (SEQUENCE, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (PRINCIPAL, text(principal)),
         (REVERTED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
+        (EFFECTIVE_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (IS_ONLINE, Arc::new(BooleanArray::from(vec![is_online; BATCH_ROWS]))),
     ])?)
 }

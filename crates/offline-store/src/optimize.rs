@@ -78,7 +78,8 @@ impl OfflineTable {
         if old.len() < 2 {
             return Ok(None);
         }
-        let (batches, features) = (Arc::new(Rows { batches, constants: None }), Arc::clone(&self.group));
+        let (batches, features) =
+            (Arc::new(Rows { batches, constants: None, is_serial: false }), Arc::clone(&self.group));
         let own = Arc::clone(&batches);
         let keys = run_blocking(move || row_keys(&features, &own.batches)).await?;
         let new = vec![self.write_sorted(directory.clone(), batches, keys).await?];

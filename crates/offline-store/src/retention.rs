@@ -166,7 +166,7 @@ impl OfflineTable {
     /// [`Error::WritesUndone`].
     pub fn apply_retention(&mut self) -> BoxFuture<'_, Result<usize, Error>> {
         Box::pin(async move {
-            if self.retention()?.is_none() {
+            if self.retention()?.is_none() || self.needs_expired_run().await? {
                 return Ok(0);
             }
             self.warehouse.check_witness(&self.group, Some(self)).await?;
@@ -185,6 +185,19 @@ impl OfflineTable {
             let removal = Replacement { old, new: Vec::new(), written_at_ms, version };
             Ok(self.commit_replacements(vec![removal]).await?.iter().map(|removed| removed.old.len()).sum())
         })
+    }
+
+    /// A scheduled view that is further behind than its retention still needs its last runs, to learn which keys leave.
+    async fn needs_expired_run(&mut self) -> Result<bool, Error> {
+        let Some((view, horizon)) = self.group.schedule.clone().zip(self.retention_horizon()?) else {
+            return Ok(false);
+        };
+        let runs = self.load_history().await?.runs;
+        Ok(runs
+            .unpublished
+            .map(|it| it.first_end)
+            .or(runs.last())
+            .is_some_and(|end| view.due_at(end) <= horizon.seconds()))
     }
 
     /// Extends the table's [`RemovedHistory`] by files that are about to be removed.

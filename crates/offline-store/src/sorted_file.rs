@@ -47,6 +47,8 @@ pub(crate) struct Rows {
     /// At least one. All have the same columns: the group's, and perhaps others after them, but for those of `constants`.
     pub(crate) batches: Vec<RecordBatch>,
     pub(crate) constants: Option<Constants>,
+    /// Whether only one row group is encoded at a time.
+    pub(crate) is_serial: bool,
 }
 
 /// The columns that have the same value in all rows, and need no sorting.
@@ -166,7 +168,8 @@ pub(crate) async fn encode_sorted(
             encode_row_group(&rows, keys, &schema, columns?)
         })
     };
-    let mut encoded = stream::iter(0..keys.len().div_ceil(ROW_GROUP_ROWS)).map(encode).buffered(ROW_GROUPS_IN_FLIGHT);
+    let in_flight = if rows.is_serial { 1 } else { ROW_GROUPS_IN_FLIGHT };
+    let mut encoded = stream::iter(0..keys.len().div_ceil(ROW_GROUP_ROWS)).map(encode).buffered(in_flight);
     let mut markers = Markers::default();
     while let Some((chunks, of_row_group)) = encoded.try_next().await? {
         markers = markers.merge(of_row_group);

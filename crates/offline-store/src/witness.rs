@@ -44,8 +44,11 @@ impl OfflineTable {
     ) -> Result<(), Error> {
         let previous = self.changed_at_us().await?.max(self.warehouse.recorded_witness(self.group.id).changed_at_us);
         let changed_at_us = self.warehouse.runtime().now_micros().max(previous + 1);
+        // The progress of a load must not make the views of the table start over.
+        let is_progress = matches!(&actions[..], [Action::Txn(it)] if it.app_id == crate::load::history::TRANSACTION)
+            && !self.has_unwitnessed_commit().await?;
         actions.push(Action::Txn(Transaction::new(TRANSACTION, changed_at_us)));
-        if !matches!(operation, DeltaOperation::SetTableProperties { .. }) {
+        if !is_progress && !matches!(operation, DeltaOperation::SetTableProperties { .. }) {
             actions.push(Action::Txn(Transaction::new(ROWS_TRANSACTION, changed_at_us)));
         }
         self.try_commit(actions, operation).await?;

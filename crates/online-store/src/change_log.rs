@@ -308,7 +308,7 @@ impl ChangeLog {
             trimmed_sequence: self.trimmed_sequence,
             sealed_sequence: self.sealed_sequence(),
             last_sequence: self.last_sequence(),
-            trimmed_groups: Vec::new(),
+            ..ReadSegmentsResponse::default()
         }
     }
 

@@ -1,5 +1,6 @@
 //! Errors of a shard's store.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use granary_types::ErrorKind;
@@ -7,12 +8,12 @@ use granary_types::ErrorKind;
 /// Why an operation of the store failed. Cheap to clone, because every later call returns a failure of the store.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// A stored cell or marker fails its checksum. The tree must be rebuilt.
+    /// A stored cell fails its checksum, or the cells do not match the state hash.
     #[error("stored bytes are corrupt: {what} key={key}")]
     Corrupt {
         /// What is wrong with them.
         what: &'static str,
-        /// The key in hex, empty for the marker.
+        /// The key in hex, if the error is about one cell.
         key: String,
     },
     /// The engine failed.
@@ -30,12 +31,32 @@ pub enum Error {
         /// What is not understood.
         detail: String,
     },
-    /// During a replay, the rows are so far ahead of the entry that the original outcome of a hard delete is no longer
-    /// known. The store clears its tree, so that it is rebuilt from the newest snapshot when it is opened again.
-    #[error("rows are ahead of the raft entry and must be rebuilt: index={index}")]
-    RowsAhead {
-        /// The entry's index.
-        index: u64,
+    /// An SSTable is missing or damaged, and so is every snapshot that refers to it.
+    #[error("sstable {what}: path={}", path.display())]
+    Sstable {
+        /// What is wrong with the file.
+        what: &'static str,
+        /// The file.
+        path: PathBuf,
+    },
+    /// The disk failed under an SSTable or its directory.
+    #[error("{action} sstables: path={}", path.display())]
+    File {
+        /// The operation, as a verb.
+        action: &'static str,
+        /// The file or the directory.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: Arc<std::io::Error>,
+    },
+    /// A merge of SSTables did not begin, because it could have filled the disk.
+    #[error("the disk has no room for a copy of the rows: free={free} needed={needed}")]
+    NoSpace {
+        /// The free bytes.
+        free: u64,
+        /// The bytes that the merge needs.
+        needed: u64,
     },
     /// The body of a snapshot is malformed.
     #[error("snapshot body is not usable: {0}")]
@@ -52,19 +73,8 @@ pub enum Error {
     /// A change-log segment fails its checksums or is not dense.
     #[error("change-log segment is corrupt: {0}")]
     Segment(String),
-    /// During a replay, some rows are or may be ahead of the applied entries, so no snapshot of that state is possible.
-    #[error("rows are ahead of the applied entries, a snapshot must wait: applied={applied} ahead_to={ahead_to}")]
-    Replaying {
-        /// The last entry applied.
-        applied: u64,
-        /// The entry to which the rows are ahead.
-        ahead_to: u64,
-    },
-    /// A snapshot is already pinned. There can be only one at a time.
-    #[error("a snapshot is already pinned")]
-    SnapshotPinned,
-    /// The state was replaced by a restore while this snapshot was written.
-    #[error("the state was replaced while the snapshot was written")]
+    /// The state was replaced by a restore during a snapshot or a merge.
+    #[error("the state was replaced by a restore in the meantime")]
     SnapshotReplaced,
     /// The store is closed.
     #[error("store is closed")]
@@ -75,22 +85,19 @@ impl Error {
     /// The kind of the error, which determines what the caller should do.
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Corrupt { .. } | Self::RowsAhead { .. } | Self::Snapshot(_) | Self::Segment(_) => ErrorKind::Corrupt,
+            Self::Corrupt { .. } | Self::Sstable { .. } | Self::Snapshot(_) | Self::Segment(_) => ErrorKind::Corrupt,
             Self::Engine(error) => match **error {
                 granary_store::Error::Corrupt(_) => ErrorKind::Corrupt,
                 granary_store::Error::Io(_) => ErrorKind::Internal,
             },
             Self::EnginePanicked(_) => ErrorKind::Corrupt,
-            Self::Entry { .. } | Self::SnapshotIo { .. } => ErrorKind::Internal,
-            Self::Replaying { .. } | Self::SnapshotPinned | Self::SnapshotReplaced | Self::Closed => {
-                ErrorKind::Unavailable
-            }
+            Self::Entry { .. } | Self::File { .. } | Self::SnapshotIo { .. } => ErrorKind::Internal,
+            Self::NoSpace { .. } | Self::SnapshotReplaced | Self::Closed => ErrorKind::Unavailable,
         }
     }
 
-    /// Whether the rows must be rebuilt: open the store again with [`crate::Recovery::Rebuild`].
-    pub fn wants_rebuild(&self) -> bool {
-        self.kind() == ErrorKind::Corrupt
+    pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self {
+        move |source| Self::File { action, path: path.to_owned(), source: Arc::new(source) }
     }
 
     pub(crate) fn corrupt(what: &'static str, key: &[u8]) -> Self {

@@ -1,22 +1,20 @@
 //! The state that a store shares with its checkpointer and its pinned snapshot, and how the store fails.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use granary_store::Tree;
 use parking_lot::{Condvar, Mutex, RwLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
-use crate::snapshot::overlay::SnapshotOverlay;
 use crate::state_digest::DigestHistory;
 use crate::state_machine::control::Control;
 use crate::state_machine::dedup::DedupWindow;
 use crate::state_machine::slots::Slots;
 use crate::state_machine::views::OpenViews;
-use crate::storage::checkpointer::state::{CheckpointerState, Driver, Stop, Worker};
-use crate::storage::recovery::{Recovery, open_rows};
-use crate::storage::row_cache::RowCache;
+use crate::storage::checkpointer::state::{CheckpointerState, Driver, Worker};
 use crate::storage::rows::Rows;
+use crate::storage::sstable::set::SstableSet;
 use crate::{Error, Settings};
 
 /// The shared state. The checkpointer adds the functions that drive it.
@@ -41,16 +39,18 @@ pub(crate) struct Inner {
     pub(crate) rows: Rows,
     pub(crate) checkpointer: Mutex<CheckpointerState>,
     pub(crate) driver: Driver,
-    /// Held while the tree is written.
+    /// Held while the tree or the current SSTables change.
     pub(crate) worker: Mutex<Worker>,
-    /// Old values of cells for the pinned snapshot.
-    pub(crate) overlay: Mutex<Option<SnapshotOverlay>>,
+    /// One permit for all stores of a thread, because a large merge needs space for a copy of its replica.
+    pub(crate) large_merges: Arc<Semaphore>,
+    /// Keeps the files of the snapshot that was written last, which may not be in its directory yet.
+    pub(crate) last_snapshot: Mutex<Arc<SstableSet>>,
+    /// Whether no snapshot was written since an exported snapshot was restored.
+    pub(crate) is_imported: AtomicBool,
     /// Notified when the checkpointer's state, the failure or the memtable has changed.
     pub(crate) changed: Condvar,
     /// Notified when there may be capacity in the memtable again.
     pub(crate) capacity: Notify,
-    /// Counts the snapshots that were pinned.
-    pub(crate) pins: AtomicU64,
     /// Counts how many times all rows were replaced.
     pub(crate) replaced: AtomicU64,
     /// The cells of deleted groups that were removed before the snapshot with which the store began.
@@ -63,33 +63,32 @@ pub(crate) struct Inner {
 
 impl Inner {
     pub(crate) fn open(
-        tree: Arc<dyn Tree>,
-        recovery: Recovery,
+        dir: &Path,
         settings: Settings,
         window: DedupWindow,
         driver: Driver,
+        large_merges: Arc<Semaphore>,
     ) -> Result<Self, Error> {
-        let (marker, keys) = open_rows(tree.as_ref(), recovery)?;
-        let control = Control { rows: marker, ..Control::default() };
         Ok(Self {
             settings: RwLock::new(settings),
             window,
-            seen_index: AtomicU64::new(control.rows_ahead_to()),
-            control: Mutex::new(control),
+            seen_index: AtomicU64::new(0),
+            control: Mutex::default(),
             digests: Mutex::default(),
             slots: RwLock::default(),
             views: RwLock::default(),
             outbox_end: AtomicU64::new(0),
             outbox_listener: OnceLock::new(),
             change_log_bytes: AtomicU64::new(0),
-            rows: Rows { memory: RwLock::default(), cache: RowCache::new(settings.row_cache_bytes), keys, tree },
-            checkpointer: Mutex::new(CheckpointerState { written_index: marker.index, ..CheckpointerState::default() }),
+            rows: Rows::open(dir, &settings)?,
+            checkpointer: Mutex::default(),
             driver,
-            worker: Mutex::new(Worker::new(marker)),
-            overlay: Mutex::new(None),
+            worker: Mutex::default(),
+            large_merges,
+            last_snapshot: Mutex::default(),
+            is_imported: AtomicBool::new(false),
             changed: Condvar::new(),
             capacity: Notify::new(),
-            pins: AtomicU64::new(0),
             replaced: AtomicU64::new(0),
             removed_before: AtomicU64::new(0),
             failure: Mutex::new(None),
@@ -121,6 +120,7 @@ impl Inner {
 
     pub(crate) fn set_settings(&self, settings: Settings) {
         let previous = std::mem::replace(&mut *self.settings.write(), settings);
+        self.rows.directory.usage.index_bytes_max.store(settings.index_cache_bytes, Ordering::Relaxed);
         if previous.row_cache_bytes != settings.row_cache_bytes {
             self.rows.cache.resize(settings.row_cache_bytes);
         }
@@ -173,6 +173,7 @@ impl Inner {
         if self.has_failed() {
             return self.failure().map_or(Ok(()), Err);
         }
-        if self.checkpointer.lock().stop == Stop::No { Ok(()) } else { Err(Error::Closed) }
+        let state = self.checkpointer.lock();
+        if state.stop || state.stopped { Err(Error::Closed) } else { Ok(()) }
     }
 }

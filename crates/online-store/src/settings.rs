@@ -13,9 +13,8 @@ pub struct Settings {
     pub checkpoint_age_ms: u64,
     /// Cells written to the tree in one step of the checkpointer.
     pub checkpoint_step_cells: usize,
-    /// The most bytes of overwritten rows that are kept in memory for the snapshot being written. More are moved into
-    /// the tree.
-    pub snapshot_overlay_bytes: usize,
+    /// The most bytes of the SSTables' indexes and Bloom filters that are kept in memory. Others are read for each lookup.
+    pub index_cache_bytes: usize,
     /// The size of the row cache in bytes.
     pub row_cache_bytes: usize,
     /// The budget of the change log in bytes of framed events; 0 for no bound. A leader writes it into its entries, and
@@ -31,7 +30,7 @@ impl Default for Settings {
             checkpoint_bytes: 16 << 20,
             checkpoint_age_ms: 30_000,
             checkpoint_step_cells: 1_024,
-            snapshot_overlay_bytes: 32 << 20,
+            index_cache_bytes: 32 << 20,
             row_cache_bytes: 64 << 20,
             change_log_budget_bytes: 256 << 20,
         }

@@ -31,16 +31,16 @@ pub struct StateDigest {
 
 impl StateDigest {
     /// The digest of the current state at `index`; no entry may have been applied between the applied index and
-    /// `index`. `None` while the state is not comparable.
-    fn of(control: &Control, index: u64) -> Option<Self> {
-        control.is_comparable().then(|| Self {
+    /// `index`.
+    fn of(control: &Control, index: u64) -> Self {
+        Self {
             index,
-            state_hash: control.rows.hash.value(),
+            state_hash: control.hash.sum,
             change_log_digest: control.change_log.digest(),
             next_sequence: control.change_log.last_sequence() + 1,
             last_stamp: control.last_stamp.0,
             recent_writes: control.recent.len() as u64,
-        })
+        }
     }
 
     /// What differs between two digests of the same index; `None` when nothing does, or when the indexes differ.
@@ -72,11 +72,9 @@ impl DigestHistory {
         if at < control.applied_index || at == 0 || self.newest.back().is_some_and(|last| last.index >= at) {
             return;
         }
-        if let Some(digest) = StateDigest::of(control, at) {
-            self.newest.push_back(digest);
-            if self.newest.len() > DIGESTS_KEPT {
-                self.newest.pop_front();
-            }
+        self.newest.push_back(StateDigest::of(control, at));
+        if self.newest.len() > DIGESTS_KEPT {
+            self.newest.pop_front();
         }
     }
 
@@ -89,6 +87,6 @@ impl DigestHistory {
     pub(crate) fn with_current(&self, control: &Control) -> Vec<StateDigest> {
         let current = StateDigest::of(control, control.applied_index);
         let before = self.newest.iter().filter(|digest| digest.index < control.applied_index);
-        before.copied().chain(current).collect()
+        before.copied().chain([current]).collect()
     }
 }

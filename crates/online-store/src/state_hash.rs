@@ -4,42 +4,47 @@
 //! and be recomputed by a scan. Replicas at the same applied index have the same state hash (RG-2). It detects
 //! accidental damage, not an attacker's, because xxh3 is not a cryptographic hash.
 
-/// The sum of the digests of a set of cells, and their number.
+use granary_types::invariants::{Invariant, check};
+
+use crate::error::Error;
+use crate::storage::cell;
+
+/// The sum of the digests of a set of cells, with their number and size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct StateHash {
-    sum: u128,
-    cells: u64,
+    pub(crate) sum: u128,
+    pub(crate) cells: u64,
+    /// The length of all keys and cells, and of those that came from bulk loads.
+    pub(crate) bytes: u64,
+    pub(crate) loaded_bytes: u64,
 }
 
 impl StateHash {
-    pub(crate) fn from_parts(sum: u128, cells: u64) -> Self {
-        Self { sum, cells }
+    pub(crate) fn add(&mut self, key: &[u8], cell: &[u8]) {
+        self.sum = self.sum.wrapping_add(cell::digest(cell));
+        self.count(key, cell, u64::wrapping_add);
     }
 
-    /// The hash.
-    pub(crate) fn value(self) -> u128 {
-        self.sum
+    pub(crate) fn remove(&mut self, key: &[u8], cell: &[u8]) {
+        self.sum = self.sum.wrapping_sub(cell::digest(cell));
+        self.count(key, cell, u64::wrapping_sub);
     }
 
-    /// The number of cells.
-    pub(crate) fn cells(self) -> u64 {
-        self.cells
+    fn count(&mut self, key: &[u8], cell: &[u8], change: impl Fn(u64, u64) -> u64) {
+        let len = (key.len() + cell.len()) as u64;
+        (self.cells, self.bytes) = (change(self.cells, 1), change(self.bytes, len));
+        self.loaded_bytes = change(self.loaded_bytes, if cell::is_loaded(cell) { len } else { 0 });
     }
 
-    /// Adds a cell.
-    pub(crate) fn add(&mut self, digest: u128) {
-        self.sum = self.sum.wrapping_add(digest);
-        self.cells = self.cells.wrapping_add(1);
-    }
-
-    /// Removes a cell.
-    pub(crate) fn remove(&mut self, digest: u128) {
-        self.sum = self.sum.wrapping_sub(digest);
-        self.cells = self.cells.wrapping_sub(1);
-    }
-
-    /// Replaces one cell by another.
-    pub(crate) fn replace(&mut self, old: u128, new: u128) {
-        self.sum = self.sum.wrapping_sub(old).wrapping_add(new);
+    /// Compares what apply has computed with what a scan has `found`.
+    ///
+    /// # Errors
+    /// `Corrupt`.
+    pub(crate) fn verify(self, found: Self) -> Result<(), Error> {
+        match check(Invariant::EqualReplicas, self == found, || format!("rows have {found:?}, apply computed {self:?}"))
+        {
+            true => Ok(()),
+            false => Err(Error::corrupt("rows do not match the state hash", &[])),
+        }
     }
 }

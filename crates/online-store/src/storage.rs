@@ -1,11 +1,12 @@
-//! Storage of the rows: memtable, row cache and the engine's tree, with the checkpointer that writes the tree.
+//! Storage of the rows: memtable, row cache, the engine's tree and SSTables, with the checkpointer that writes them.
 
-pub(crate) mod bloom_filter;
+mod bloom_filter;
 pub(crate) mod cell;
 pub(crate) mod checkpointer;
-pub(crate) mod marker;
+pub(crate) mod engine_rows;
 pub(crate) mod memtable;
-pub(crate) mod recovery;
+mod merge;
 pub(crate) mod row_cache;
 pub(crate) mod rows;
+pub(crate) mod sstable;
 pub(crate) mod yielding;

@@ -1,5 +1,6 @@
 //! [`ShardStore`], the store of one replica, and how it is opened, closed and fails.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -8,20 +9,19 @@ use bytes::Bytes;
 use granary_proto::internal::{ReadSegmentsResponse, ShardCommand, ShardReply, TrimmedGroup};
 use granary_store::Tree;
 use granary_types::{FeatureGroupId, WriteStamp};
-use parking_lot::MutexGuard;
 use prost::Message;
+use tokio::sync::Semaphore;
 
 use crate::change_log::{ChangeLogStatus, OpenSegment, Pressure};
 use crate::inner::Inner;
-use crate::snapshot::overlay::SnapshotOverlay;
 use crate::state_digest::StateDigest;
 use crate::state_machine::apply::Apply;
 use crate::state_machine::dedup::DedupWindow;
 use crate::state_machine::deleted_groups::DeletedGroupsStatus;
 use crate::storage::checkpointer::Progress;
-use crate::storage::checkpointer::state::{Driver, Stop};
+use crate::storage::checkpointer::state::{CheckpointerState, Driver};
 use crate::storage::checkpointer::thread::CheckpointerThread;
-use crate::storage::recovery::Recovery;
+use crate::storage::engine_rows::EngineRows;
 use crate::{Error, Settings};
 
 /// The status of a replica's store.
@@ -29,78 +29,97 @@ use crate::{Error, Settings};
 pub struct Status {
     /// The last entry applied.
     pub applied_index: u64,
-    /// The tree contains every entry up to this one.
+    /// The SSTables and the tree contain every entry up to this one.
     pub written_index: u64,
     /// The number of cells: live, soft-deleted and reset records.
     pub cells: u64,
-    /// The state hash (RG-2); `None` during a replay while the rows are ahead, because it does not belong to the
-    /// applied index.
-    pub state_hash: Option<u128>,
+    /// How many of them have no row.
+    pub dead_cells: u64,
+    /// The length of their keys and cells, in bytes.
+    pub row_bytes: u64,
+    /// The part of `row_bytes` that came from bulk loads, and is not in the engine.
+    pub loaded_bytes: u64,
+    /// The last entry at which a bulk load changed a row, or 0. An earlier snapshot and the change log lack that row.
+    pub last_load_index: u64,
+    /// The state hash (RG-2).
+    pub state_hash: u128,
     /// The last write stamp that was assigned.
     pub last_stamp: WriteStamp,
     /// How many slots are owned.
     pub slots: usize,
     /// How many write ids are remembered.
     pub recent_writes: usize,
-    /// Bytes of rows that are not yet in the tree.
+    /// Bytes of rows that wait for a checkpoint.
     pub memtable_bytes: usize,
     /// The bound of `memtable_bytes`.
     pub memtable_bytes_max: usize,
-    /// Bytes of overwritten rows kept in memory for the snapshot being written.
-    pub snapshot_overlay_bytes: usize,
+    /// The number of SSTables that hold the rows.
+    pub sstables: usize,
+    /// The bytes of their files, and of obsolete files that a snapshot may still refer to.
+    pub sstable_bytes: u64,
+    /// Bytes written to SSTables since the store was opened.
+    pub sstable_bytes_written: u64,
+    /// Bytes of the SSTables' indexes in memory.
+    pub index_cache_bytes: usize,
+    /// Whether reads use the engine.
+    pub engine: EngineState,
+    /// The cells that were missing, wrong or surplus in attached trees since the store was opened.
+    pub repaired_cells: u64,
     /// Bytes of rows cached for reads.
     pub row_cache_bytes: usize,
     /// Why the store has failed, if it has. The replica must stop.
     pub failure: Option<Error>,
 }
 
+/// The state of a replica's tree in the storage engine. Reads are correct in every state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EngineState {
+    /// The store has no tree.
+    Detached,
+    /// The tree is being compared with the SSTables and repaired, and is not read yet.
+    Verifying,
+    /// Reads use the tree.
+    Verified,
+}
+
 /// The store of one replica of a shard. See the crate's documentation.
 ///
-/// Only one task may apply entries; reads are possible at any time. [`Self::close`] is a clean stop. A store that is
-/// dropped instead stops as in a crash, after the current write to the tree has finished.
+/// Only one task may apply entries; reads are possible at any time. A store that is dropped is closed.
 #[derive(Debug)]
 pub struct ShardStore {
     pub(crate) inner: Arc<Inner>,
 }
 
 impl ShardStore {
-    /// Opens the store on a tree that nothing else writes to, and starts its checkpointer. The control state is that of
-    /// a shard that has never applied anything: the caller must restore the newest snapshot, if there is one, and
-    /// replay the Raft log.
-    ///
-    /// Scans the whole tree to verify that its rows are those of the marker.
+    /// Opens the store with its SSTables in `dir`, which nothing else may use, and starts its checkpointer. The state is
+    /// that of a shard that has never applied anything: the caller must restore the newest snapshot, if there is one,
+    /// replay the Raft log, and [attach](Self::attach_tree) a tree.
     ///
     /// # Errors
-    /// `Corrupt` when the scan finds damage: open the tree again with [`Recovery::Rebuild`]. `Engine`.
-    pub fn open(tree: Arc<dyn Tree>, recovery: Recovery, settings: Settings) -> Result<Arc<Self>, Error> {
+    /// `File` if the directory cannot be created or listed.
+    pub fn open(dir: &Path, settings: Settings) -> Result<Arc<Self>, Error> {
         let thread = CheckpointerThread::start().map_err(|error| granary_store::Error::Io(error.to_string()))?;
-        Self::open_with(tree, recovery, settings, &thread)
+        Self::open_with(dir, settings, &thread)
     }
 
     /// Like [`Self::open`], but the checkpointer runs on a thread that stores share.
     ///
     /// # Errors
     /// Those of `open`.
-    pub fn open_with(
-        tree: Arc<dyn Tree>,
-        recovery: Recovery,
-        settings: Settings,
-        thread: &CheckpointerThread,
-    ) -> Result<Arc<Self>, Error> {
-        Self::open_with_window(tree, recovery, settings, thread, DedupWindow::OF_FORMAT)
+    pub fn open_with(dir: &Path, settings: Settings, thread: &CheckpointerThread) -> Result<Arc<Self>, Error> {
+        Self::open_with_window(dir, settings, thread, DedupWindow::OF_FORMAT)
     }
 
     /// Like [`Self::open_with`], but with another window of remembered ids, which makes it a different state machine.
     /// Only for this crate's tests, which could not fill the real window.
     #[doc(hidden)]
     pub fn open_with_window(
-        tree: Arc<dyn Tree>,
-        recovery: Recovery,
+        dir: &Path,
         settings: Settings,
         thread: &CheckpointerThread,
         window: DedupWindow,
     ) -> Result<Arc<Self>, Error> {
-        let inner = Arc::new(Inner::open(tree, recovery, settings, window, thread.driver())?);
+        let inner = Arc::new(Inner::open(dir, settings, window, thread.driver(), Arc::clone(&thread.large_merges))?);
         thread.add(Arc::clone(&inner));
         Ok(Arc::new(Self { inner }))
     }
@@ -110,9 +129,44 @@ impl ShardStore {
     ///
     /// # Errors
     /// Those of `open`.
-    pub fn open_stepped(tree: Arc<dyn Tree>, recovery: Recovery, settings: Settings) -> Result<Arc<Self>, Error> {
-        let inner = Inner::open(tree, recovery, settings, DedupWindow::OF_FORMAT, Driver::Steps)?;
+    pub fn open_stepped(dir: &Path, settings: Settings) -> Result<Arc<Self>, Error> {
+        let inner = Inner::open(dir, settings, DedupWindow::OF_FORMAT, Driver::Steps, Arc::new(Semaphore::new(1)))?;
         Ok(Arc::new(Self { inner: Arc::new(inner) }))
+    }
+
+    /// Gives the store a tree that nothing else writes to, whatever pairs the tree has. The checkpointer makes the tree
+    /// equal to the rows while the store serves, and only then do reads use it (ST-1). Blocks for a step of the checkpointer.
+    pub fn attach_tree(&self, tree: Arc<dyn Tree>) {
+        self.set_engine(Some(EngineRows::unverified(tree)));
+    }
+
+    /// Stops using the tree. Blocks until no call into the tree is running.
+    pub fn detach_tree(&self) {
+        self.set_engine(None);
+    }
+
+    fn set_engine(&self, engine: Option<EngineRows>) {
+        let worker = self.inner.worker.lock();
+        *self.inner.rows.engine.write() = engine;
+        drop(worker);
+        self.inner.notify(&mut self.inner.checkpointer.lock());
+    }
+
+    /// Whether reads use the engine.
+    pub fn engine_state(&self) -> EngineState {
+        match &*self.inner.rows.engine.read() {
+            None => EngineState::Detached,
+            Some(engine) if engine.is_verified() => EngineState::Verified,
+            Some(_) => EngineState::Verifying,
+        }
+    }
+
+    /// Blocks while a tree is being verified.
+    ///
+    /// # Errors
+    /// `Closed` or the store's failure.
+    pub fn wait_until_verified(&self) -> Result<(), Error> {
+        self.inner.wait_while(|_| self.engine_state() == EngineState::Verifying)
     }
 
     /// Runs one step of the checkpointer of a store that was opened with [`Self::open_stepped`]. `now` decides whether
@@ -124,21 +178,17 @@ impl ShardStore {
     /// Applies a committed entry, an encoded `ShardCommand`, and returns the encoded `ShardReply`. An entry at or
     /// below the applied index is skipped.
     ///
-    /// A pure function of state and entry. It may read the tree but never waits for a write to it: call
+    /// A pure function of state and entry. It may read the disk but never waits for a write to it: call
     /// [`Self::wait_for_capacity`] first.
     ///
     /// # Errors
     /// Any error means that the store has failed and the replica must stop, because it must never skip an entry.
-    /// `Entry`: this version does not understand the entry. `Corrupt`, `Engine`, `RowsAhead`: the rows must be rebuilt.
-    /// `Closed`.
+    /// `Entry`: this version does not understand the entry. `Corrupt`, `Sstable`: stored rows are damaged.
+    /// `Engine`, `File`, `Closed`.
     pub fn apply(&self, index: u64, command: &Bytes) -> Result<Bytes, Error> {
         let inner = &*self.inner;
         let mut control = inner.control.lock();
         inner.check_usable()?;
-        if control.has_later_erasure() {
-            // No snapshot was restored, which would have replaced such rows. So the replay begins at the first entry.
-            MutexGuard::unlocked(&mut control, || inner.clear_rows())?;
-        }
         if index <= control.applied_index {
             return Ok(ShardReply::default().encode_to_vec().into());
         }
@@ -197,7 +247,7 @@ impl ShardStore {
     }
 
     /// Digests of the state at recent indexes, which are the same on every replica, and of the current state, in
-    /// ascending order of index. Without states that cannot be compared with those of other replicas.
+    /// ascending order of index.
     pub fn digests(&self) -> Vec<StateDigest> {
         let control = self.inner.control.lock();
         self.inner.digests.lock().with_current(&control)
@@ -240,26 +290,51 @@ impl ShardStore {
     /// How full the change log is, according to this replica's setting. Does not wait for apply, because every write
     /// calls it.
     pub fn pressure(&self) -> Pressure {
-        let bytes = self.inner.change_log_bytes.load(Ordering::Relaxed);
-        Pressure::of(bytes, self.change_log_budget())
+        Pressure::of(self.change_log_bytes(), self.change_log_budget())
+    }
+
+    /// The present settings.
+    pub fn settings(&self) -> Settings {
+        self.inner.settings()
+    }
+
+    /// The bytes in the memtable. Does not wait for apply.
+    pub fn memtable_bytes(&self) -> usize {
+        self.inner.rows.memory.read().bytes()
+    }
+
+    /// The bytes in the change log. Does not wait for apply.
+    pub fn change_log_bytes(&self) -> u64 {
+        self.inner.change_log_bytes.load(Ordering::Relaxed)
     }
 
     /// The status of the store.
     pub fn status(&self) -> Status {
         let inner = &*self.inner;
+        let (sstables, directory) = (inner.rows.sstables(), &inner.rows.directory);
+        let (engine, sstable_bytes) = (self.engine_state(), sstables.file_bytes() + directory.obsolete_bytes());
         let control = inner.control.lock();
-        let written_index = inner.checkpointer.lock().written_index;
+        let CheckpointerState { written_index, repaired_cells, .. } = *inner.checkpointer.lock();
         Status {
             applied_index: control.applied_index,
             written_index,
-            cells: control.rows.hash.cells(),
-            state_hash: control.is_comparable().then(|| control.rows.hash.value()),
+            cells: control.hash.cells,
+            dead_cells: control.groups.iter().map(|group| group.dead).sum(),
+            row_bytes: control.hash.bytes,
+            loaded_bytes: control.hash.loaded_bytes,
+            last_load_index: control.last_load_index,
+            state_hash: control.hash.sum,
             last_stamp: control.last_stamp,
             slots: control.slots.count(),
             recent_writes: control.recent.len(),
             memtable_bytes: inner.rows.memory.read().bytes(),
             memtable_bytes_max: inner.settings().memtable_bytes,
-            snapshot_overlay_bytes: inner.overlay.lock().as_ref().map_or(0, SnapshotOverlay::bytes),
+            sstables: sstables.tables.len(),
+            sstable_bytes,
+            sstable_bytes_written: directory.usage.written_bytes.load(Ordering::Relaxed),
+            index_cache_bytes: directory.usage.index_bytes.load(Ordering::Relaxed),
+            engine,
+            repaired_cells,
             row_cache_bytes: inner.rows.cache.bytes(),
             failure: inner.failure(),
         }
@@ -282,49 +357,54 @@ impl ShardStore {
         }
     }
 
-    /// Writes everything that was applied so far to the tree.
+    /// Writes everything that was applied so far to the SSTables and the tree.
     ///
     /// # Errors
     /// `Closed` or the store's failure.
     pub fn checkpoint(&self) -> Result<(), Error> {
-        let wanted = self.inner.control.lock().applied_index;
-        self.inner.request_checkpoint();
+        let wanted = self.pin_snapshot()?.index();
         let unwritten = || !self.inner.rows.memory.read().is_empty();
-        let state = self.inner.wait_while(|state| !state.stopped && state.written_index < wanted && unwritten());
-        let stopped = state.stopped;
-        drop(state);
-        self.inner.check_usable()?;
-        if stopped { Err(Error::Closed) } else { Ok(()) }
+        self.inner.wait_while(|state| state.written_index < wanted && unwritten())
     }
 
-    /// Removes the old cells that earlier snapshots have left in the tree, without waiting for the checkpointer.
+    /// Merges everything that was applied so far into one SSTable, and returns the number of its file. No file from that
+    /// number on has a trace of a cell that was replaced or removed before this call. Blocks, while writes continue.
     ///
     /// # Errors
-    /// `SnapshotPinned` if there are some while a snapshot is written; the engine's.
-    pub fn remove_spilled_cells(&self) -> Result<(), Error> {
-        let mut worker = self.inner.worker.lock();
-        while worker.has_spilled_cells {
-            if self.inner.overlay.lock().is_some() {
-                return Err(Error::SnapshotPinned);
+    /// `NoSpace`, `SnapshotReplaced`, `Closed` or the store's failure.
+    pub fn merge_all(&self) -> Result<u64, Error> {
+        self.checkpoint()?;
+        let replaced = self.inner.replaced.load(Ordering::SeqCst);
+        let number = self.inner.begin_full_merge().inspect_err(|error| {
+            if matches!(error, Error::Sstable { .. } | Error::File { .. }) {
+                self.inner.fail(error.clone());
             }
-            self.inner.clean_up_spilled(&mut worker)?;
-        }
-        Ok(())
+        })?;
+        // A restore ends the merge.
+        let is_replaced = || self.inner.replaced.load(Ordering::SeqCst) != replaced;
+        let is_merging = || self.inner.rows.sstables().tables.iter().any(|table| table.number() < number);
+        self.inner.wait_while(|_| is_merging() && !is_replaced())?;
+        if is_replaced() { Err(Error::SnapshotReplaced) } else { Ok(number) }
     }
 
-    /// Stops cleanly: writes everything to the tree and ends the checkpointer. A pinned snapshot is abandoned. Only if
-    /// this succeeds may the tree be opened with [`Recovery::Clean`].
+    /// Whether the directory still has a file from before a call of [`Self::merge_all`], which has returned `number`.
     ///
     /// # Errors
-    /// The store's failure.
-    pub fn close(&self) -> Result<(), Error> {
-        self.inner.stop(Stop::Drain);
-        self.inner.failure().map_or(Ok(()), Err)
+    /// `File`.
+    pub fn has_files_before(&self, number: u64) -> Result<bool, Error> {
+        Ok(self.inner.rows.directory.list()?.iter().any(|(found, _)| *found < number))
+    }
+
+    /// Ends the checkpointer after its current step, and detaches the tree. The memtable is not written, because the next
+    /// start begins with a snapshot anyway.
+    pub fn close(&self) {
+        self.inner.stop();
+        self.detach_tree();
     }
 }
 
 impl Drop for ShardStore {
     fn drop(&mut self) {
-        self.inner.stop(Stop::Immediate);
+        self.close();
     }
 }

@@ -4,6 +4,7 @@
 mod computed;
 mod error;
 mod feature_group;
+mod schedule;
 mod value;
 mod write;
 
@@ -13,6 +14,7 @@ pub use feature_group::{
     feature_group_from_wire, feature_group_to_wire, features_from_wire, ttl_from_wire, ttl_to_wire, type_from_wire,
     type_to_wire,
 };
+pub use schedule::{schedule_to_wire, view_version_to_wire};
 pub use value::{floats_from_wire, packed_to_wire, value_from_wire, value_to_wire};
 pub use write::{
     cluster_from_wire, cluster_to_wire, idempotency_from_wire, stream_from_wire, stream_to_wire, u128_from_wire,

@@ -16,6 +16,8 @@ impl JobKind {
             Self::Revert => "revert",
             Self::Optimize => "optimize",
             Self::Vacuum => "vacuum",
+            Self::Run => "run",
+            Self::Backfill => "backfill",
         }
     }
 }

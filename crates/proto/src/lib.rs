@@ -8,6 +8,7 @@ mod codec;
 pub mod convert;
 mod encoded_message;
 mod job;
+mod lineage;
 mod packed_fixed64;
 mod profile;
 mod raw_message;
@@ -16,6 +17,7 @@ mod view_status;
 
 pub use codec::{codec, decoder};
 pub use encoded_message::{EncodedMessage, MessageWriter};
+pub use lineage::Neighbours;
 pub use packed_fixed64::{Fixed64, PackedFixed64};
 pub use raw_message::{Put, RawMessage};
 

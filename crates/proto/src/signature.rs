@@ -2,7 +2,7 @@
 //!
 //! Feature services, online reads and training sets all [`resolve`] their selections here, so that they cannot differ.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use granary_types::computed::Variable;
 use granary_types::feature_group::{check_feature_name, check_name};
@@ -97,6 +97,7 @@ pub fn outputs_for_each(
 /// is no value of its feature.
 pub fn resolve(selections: &[Selected<'_>]) -> Result<Vec<Vec<Output>>, Error> {
     check_roles(selections)?;
+    check_versions(selections.iter().filter(|selected| selected.role.is_empty()).map(|selected| selected.group))?;
     let (none, mut resolved, mut order) = (FeatureOutput::default(), Vec::new(), Vec::new());
     for (selection, selected) in selections.iter().enumerate() {
         selected.check_distinct()?;
@@ -141,6 +142,22 @@ impl Selected<'_> {
         let twice = self.each_feature().find(|feature| !seen.insert(feature.ordinal));
         twice.map_or(Ok(()), |feature| Err(Error::invalid(format!("feature {:?} is named twice", feature.name))))
     }
+}
+
+/// Checks the groups of the selections that have no role. Columns and expressions name a view without its version.
+///
+/// # Errors
+/// `Invalid` for two versions of one view.
+pub fn check_versions<'a>(groups: impl Iterator<Item = &'a FeatureGroup>) -> Result<(), Error> {
+    let mut seen = HashMap::new();
+    for FeatureGroup { name, id, .. } in groups.filter(|group| group.view_version.is_some()) {
+        if seen.insert(name, id).is_some_and(|other| other != id) {
+            return Err(Error::invalid(format!(
+                "two versions of feature view {name:?} are selected: give each version a role"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn check_roles(selections: &[Selected<'_>]) -> Result<(), Error> {

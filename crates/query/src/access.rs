@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::CatalogView;
+use granary_types::computed::without_version;
 use granary_types::{Error, FeatureGroup};
 
 /// One version of the catalog as a caller sees it: with the groups that it may describe, or whose history it may read.
@@ -62,7 +63,7 @@ impl GroupAccess {
         if let Some(group) = self.visible.group(name) {
             return Ok(group);
         }
-        self.check_concealed(action, |group| group.name == name)?;
+        self.check_concealed(action, |group| group.name == without_version(name))?;
         self.caller.authorize(action, Resource::group_named(name))?;
         Err(self.visible.unknown_group(name))
     }

@@ -1,26 +1,29 @@
-//! The statements `CREATE FEATURE VIEW` and `CREATE FEATURE SERVICE` (`docs/reference/definitions.md`).
+//! The statements that define feature groups, views and services (`docs/reference/definitions.md`).
 //!
-//! `text` splits a statement at its keywords and commas, `scope` checks its expressions, and `view` and `service` make
-//! the command for the catalog. Expressions are stored as they were written.
+//! * `text` splits a file at its keywords and commas, and `statement` and `options` parse what all statements share.
+//! * `group`, `view`, `scheduled_view` and `service` check one kind each. Expressions are stored as they were written.
+//! * `plan` compares the definitions with the catalog, and `export` writes the catalog as statements.
 
+mod export;
+mod group;
+mod options;
+mod plan;
+mod scheduled_view;
 mod scope;
 mod service;
+mod statement;
 mod text;
 mod view;
 
-use std::sync::Arc;
-
-use granary_expressions::{Created, Engine, FindGroup, MayCreate, Program};
-use granary_proto::convert::feature_group_to_wire;
-use granary_proto::internal::Define;
+use granary_expressions::{Engine, Plan, Program, Scope, Store};
+use granary_proto::v1::{DefinitionFile, ExportDefinitionsResponse};
 use granary_types::computed::Expression;
-use granary_types::{Error, FeatureGroup};
+use granary_types::{Error, ErrorKind};
 
-use self::text::{Phrase, Text};
+pub use self::export::name as identifier;
+pub use self::text::{duration_literal, string_literal};
 use crate::expressions::{Planner, SqlProgram};
-
-const TEXT_BYTES_MAX: usize = 256 << 10;
-const STATEMENTS_MAX: usize = 100;
+use crate::settings::STACK_BYTES;
 
 /// Parses definitions and evaluates expressions with the scalar functions of Granary's SQL, for routers, nodes and the
 /// Rust client.
@@ -28,48 +31,12 @@ const STATEMENTS_MAX: usize = 100;
 pub struct SqlEngine(Planner);
 
 impl Engine for SqlEngine {
-    fn parse_definitions(
-        &self,
-        sql: &str,
-        find_group: FindGroup<'_>,
-        may_create: MayCreate<'_>,
-    ) -> Result<Define, Error> {
-        if sql.len() > TEXT_BYTES_MAX {
-            return Err(Error::invalid(format!(
-                "definitions have at most {TEXT_BYTES_MAX} bytes: bytes={}",
-                sql.len()
-            )));
-        }
-        let text = Text::new(sql)?;
-        let statements: Vec<_> = text.all().split(";").into_iter().filter(|statement| !statement.is_empty()).collect();
-        if !(1..=STATEMENTS_MAX).contains(&statements.len()) {
-            return Err(Error::invalid(format!("give 1 to {STATEMENTS_MAX} statements: count={}", statements.len())));
-        }
-        let (mut views, mut define) = (Vec::<Arc<FeatureGroup>>::new(), Define::default());
-        for whole in statements {
-            let find = |name: &str| {
-                views.iter().find(|it| it.name.eq_ignore_ascii_case(name)).cloned().map_or_else(|| find_group(name), Ok)
-            };
-            let mut rest = whole;
-            rest.expect("CREATE")?;
-            let replaces = rest.eat("OR REPLACE");
-            if rest.eat("FEATURE SERVICE") {
-                may_create(Created::Service(&first_name(rest)?))?;
-                let service = service::parse(&self.0, whole, rest, &find)?;
-                if define.services.iter().any(|other| other.name == service.name) {
-                    return Err(rest.error("the feature service is defined twice"));
-                }
-                define.services.push(granary_proto::internal::DefineService { replaces, ..service });
-            } else if !rest.eat("FEATURE VIEW") {
-                return Err(rest.error("expected FEATURE VIEW or FEATURE SERVICE"));
-            } else if replaces {
-                return Err(whole.error("a view cannot be replaced: give the new definition a new name"));
-            } else {
-                may_create(Created::View(&first_name(rest)?))?;
-                views.push(Arc::new(view::parse(&self.0, whole, rest, &find)?));
-            }
-        }
-        Ok(Define { views: views.iter().map(|view| feature_group_to_wire(view)).collect(), ..define })
+    fn plan(&self, store: &Store<'_>, files: &[DefinitionFile], scope: Scope) -> Result<Plan, Error> {
+        with_large_stack(|| plan::plan(&self.0, store, files, scope))
+    }
+
+    fn export(&self, store: &Store<'_>) -> Result<ExportDefinitionsResponse, Error> {
+        with_large_stack(|| export::export(&self.0, store))
     }
 
     fn compile(&self, expressions: &[Expression]) -> Result<Box<dyn Program>, Error> {
@@ -77,6 +44,12 @@ impl Engine for SqlEngine {
     }
 }
 
-fn first_name(mut phrase: Phrase<'_>) -> Result<String, Error> {
-    phrase.name()
+/// The query of a scheduled view may be as deep as any query, and the threads of a router have small stacks.
+fn with_large_stack<T: Send>(work: impl FnOnce() -> Result<T, Error> + Send) -> Result<T, Error> {
+    std::thread::scope(|scope| {
+        let thread =
+            std::thread::Builder::new().name("plan".to_owned()).stack_size(STACK_BYTES).spawn_scoped(scope, work);
+        let thread = thread.map_err(|error| Error::new(ErrorKind::Overloaded, format!("start a thread: {error}")))?;
+        thread.join().unwrap_or_else(|_| Err(Error::new(ErrorKind::Internal, "the plan ended early, which is a bug")))
+    })
 }

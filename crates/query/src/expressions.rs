@@ -6,5 +6,5 @@ mod growth;
 mod planner;
 mod program;
 
-pub(crate) use planner::{Planner, visit_names};
+pub(crate) use planner::{Planner, feature_type, visit_names};
 pub(crate) use program::SqlProgram;

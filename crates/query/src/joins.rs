@@ -43,6 +43,7 @@ use granary_proto::v1::FeatureOutput;
 use granary_types::{EventTime, FeatureGroup};
 use thiserror::Error as ThisError;
 
+pub(crate) mod arrivals;
 mod baselines;
 mod blocks;
 mod candidates;

@@ -19,9 +19,9 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::{Query, QueryServer};
 use granary_proto::v1::{
-    FeatureGroupProfile, ListTrainingSetsRequest, ListTrainingSetsResponse, OfflineStatusRequest,
-    OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest, SavedTrainingSet, SqlRequest,
-    TrainingSetName, TrainingSetRequest, WaitForOfflineRequest, WaitForOfflineResponse,
+    FeatureGroupProfile, GetLineageRequest, Lineage, ListTrainingSetsRequest, ListTrainingSetsResponse,
+    OfflineStatusRequest, OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest,
+    SavedTrainingSet, SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest, WaitForOfflineResponse,
 };
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
 use granary_statistics::{Profiler, StatisticsStore};
@@ -46,6 +46,7 @@ use response_sender::{Disconnected, ResponseItem, ResponseSender};
 
 mod flight;
 mod handle;
+mod lineage;
 mod missing_file;
 mod offline_status;
 mod offline_wait;
@@ -566,6 +567,11 @@ impl Query for QueryService {
     async fn profile(&self, request: Request<ProfileRequest>) -> Result<Response<FeatureGroupProfile>, Status> {
         let (metadata, caller, request) = parts(request)?;
         self.inner.call("profile", &metadata, Arc::clone(&self.inner).profile(caller, request)).await
+    }
+
+    async fn get_lineage(&self, request: Request<GetLineageRequest>) -> Result<Response<Lineage>, Status> {
+        let (metadata, caller, request) = parts(request)?;
+        self.inner.call("get_lineage", &metadata, Arc::clone(&self.inner).lineage(caller, request)).await
     }
 
     async fn wait_for_offline(

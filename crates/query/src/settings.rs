@@ -8,6 +8,10 @@ use granary_runtime::MemoryUse;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+/// The stack size of a query thread. In a debug build, the deepest statement that is accepted needs about 15 KiB for
+/// each of its operators.
+pub const STACK_BYTES: usize = 256 << 20;
+
 /// Settings of a query service.
 #[derive(Debug, Clone)]
 pub struct Settings {

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
+use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use granary_proto::convert::kind_of_status;
 use granary_types::{ApiError, ErrorKind};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::Streaming;
 
@@ -127,7 +129,7 @@ impl SpooledRows {
     ///
     /// # Errors
     /// Those of the object store.
-    pub async fn upload(&self, store: &dyn ObjectStore, path: &Path) -> Result<(), Error> {
+    pub(crate) async fn upload(&self, store: &dyn ObjectStore, path: &Path) -> Result<(), Error> {
         let mut upload = WriteMultipart::new_with_chunk_size(store.put_multipart(path).await?, PART_BYTES);
         let (mut file, mut part) = (self.open()?, vec![0; PART_BYTES]);
         while let len @ 1.. = file.read(&mut part).map_err(ArrowError::from)? {
@@ -155,6 +157,43 @@ impl SpooledRows {
         let schema = self.read()?.schema();
         let partition = Arc::new(ReceivedPartition { rows: self.clone(), schema: Arc::clone(&schema) });
         Ok(Arc::new(StreamingTableExec::try_new(schema, vec![partition], None, [], false, None)?))
+    }
+}
+
+/// A temporary file of any format, within the same limit as spools. It is removed when this is dropped.
+pub struct TemporaryFile {
+    /// The lock only makes the file `Sync`.
+    writer: Mutex<Box<dyn SpillWriter>>,
+    reader: File,
+    _file: Arc<dyn SpillFile>,
+}
+
+impl TemporaryFile {
+    pub(crate) fn create(file: Arc<dyn SpillFile>) -> Result<Self, Error> {
+        Ok(Self { writer: Mutex::new(file.open_writer()?), reader: open_temporary_file(file.as_ref())?, _file: file })
+    }
+
+    /// Adds bytes at the end.
+    ///
+    /// # Errors
+    /// `Overloaded` if the space for temporary files is used up.
+    pub fn append(&mut self, bytes: &[u8]) -> Result<(), ApiError> {
+        let writer = self.writer.get_mut();
+        writer.write_all(bytes).and_then(|()| writer.flush()).map_err(|error| no_space(&error.into()))
+    }
+
+    /// Fills `bytes` from a position.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or ends early.
+    pub fn read_at(&self, bytes: &mut [u8], position: u64) -> std::io::Result<()> {
+        self.reader.read_exact_at(bytes, position)
+    }
+}
+
+impl fmt::Debug for TemporaryFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TemporaryFile").finish_non_exhaustive()
     }
 }
 
@@ -279,7 +318,7 @@ fn plain(column: &ArrayRef, field: &Field) -> Result<ArrayRef, Error> {
 }
 
 fn no_space(error: &ArrowError) -> ApiError {
-    tracing::warn!(%error, "cannot write a spine to its temporary file");
+    tracing::warn!(%error, "cannot write rows to their temporary file");
     let message = "the rows do not fit in the space for temporary files of all queries (query.spill_limit)";
     ApiError::new(ErrorKind::Overloaded, message)
 }

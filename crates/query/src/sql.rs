@@ -8,6 +8,7 @@
 //!   they expect.
 //! * `workarounds` repairs wrong answers of DataFusion and delta-rs, until a later version is right.
 //! * `functions` has the arithmetic operators and the comparison of floats.
+//! * `scheduled_query` plans the query of a scheduled view, and `scheduled_runs` runs it.
 //! * `limits` refuses statements that are too large to plan.
 //! * `local_times` refuses the expressions of a load that would take a local time as UTC.
 //! * `scan_conditions` removes the repeated conditions of a scan.
@@ -27,8 +28,11 @@ mod memory_pool;
 pub(crate) mod parser_dialect;
 pub(crate) mod rewrite;
 mod scan_conditions;
+pub(crate) mod scheduled_query;
+pub(crate) mod scheduled_runs;
 mod session;
 mod spill_directory;
+mod statements;
 pub(crate) mod tables;
 pub(crate) mod type_erased;
 pub(crate) mod type_names;

@@ -2,6 +2,8 @@
 //! described from the catalog as this router knows it.
 
 pub(crate) mod catalog_changes;
+mod definition_access;
+mod definitions;
 pub(crate) mod feature_groups;
 pub(crate) mod feature_services;
 mod feature_views;

@@ -15,7 +15,7 @@ use granary_shard_client::Deadline;
 use granary_types::{Error, ErrorKind, ShardId, Slot};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
-use crate::Context;
+use crate::{Context, WriteClass};
 
 /// A read counts as one request in flight per this many keys.
 const KEYS_PER_PERMIT: usize = 100;
@@ -38,6 +38,8 @@ pub(crate) struct Admission {
     stuck_reads: AtomicUsize,
     /// How many permits of `requests` the writes to each shard hold.
     shard_writes: Box<[AtomicUsize]>,
+    /// The same for large batches, which must not use up the share of other writes while nodes hold them back.
+    bulk_writes: Box<[AtomicUsize]>,
 }
 
 /// Counts permits towards a share until it is dropped.
@@ -60,6 +62,7 @@ impl Admission {
             slow_reads: AtomicUsize::new(0),
             stuck_reads: AtomicUsize::new(0),
             shard_writes: (0..WRITE_SHARES).map(|_| AtomicUsize::new(0)).collect(),
+            bulk_writes: (0..WRITE_SHARES).map(|_| AtomicUsize::new(0)).collect(),
         }
     }
 
@@ -106,6 +109,17 @@ impl Context {
             .map_err(|_| Error::new(ErrorKind::Overloaded, "too many requests are in flight in the router"))
     }
 
+    /// Admits one put of a batch. Large batches leave a sixteenth of the capacity to other requests.
+    ///
+    /// # Errors
+    /// As [`Self::admit`].
+    pub(crate) fn admit_batched(&self, is_large: bool) -> Result<OwnedSemaphorePermit, Error> {
+        if is_large && self.admission.requests.available_permits() < self.settings.requests_in_flight_max / 16 {
+            return Err(Error::new(ErrorKind::Overloaded, "too many large batches are in flight in the router"));
+        }
+        self.admit(1)
+    }
+
     /// Admits a read of `count` keys.
     ///
     /// # Errors
@@ -139,10 +153,16 @@ impl Context {
     ///
     /// # Errors
     /// `Overloaded` if too many writes wait for that shard.
-    pub(crate) fn admit_to_shard(&self, shard: Option<ShardId>, writes: usize) -> Result<ShareGuard<'_>, Error> {
+    pub(crate) fn admit_to_shard(
+        &self,
+        shard: Option<ShardId>,
+        class: WriteClass,
+        writes: usize,
+    ) -> Result<ShareGuard<'_>, Error> {
         let shard = shard.map_or(0, |shard| shard.0);
         let full = || Error::new(ErrorKind::Overloaded, format!("too many writes wait for their shard: shard={shard}"));
-        let share = &self.admission.shard_writes[shard as usize % WRITE_SHARES];
+        let shares = if class == WriteClass::Bulk { &self.admission.bulk_writes } else { &self.admission.shard_writes };
+        let share = &shares[shard as usize % WRITE_SHARES];
         self.admission.add_to_share(share, writes).ok_or_else(full)
     }
 }

@@ -29,6 +29,33 @@ impl Router {
         if current.version == view.version { Err(error) } else { find(&current) }
     }
 
+    /// Replaces the names of views by their [references](FeatureGroup::reference) in one catalog, so that the steps of a
+    /// read agree when another version becomes current. `names_of` returns the group and the features of a selection.
+    ///
+    /// # Errors
+    /// `Unavailable` if a current version cannot serve its selection, and the catalog could not be brought up to date.
+    pub(crate) async fn pin_versions<T>(
+        &self,
+        selections: &mut [T],
+        names_of: fn(&mut T) -> (&mut String, &[String]),
+    ) -> Result<(), Error> {
+        let mut catalog = self.context.view();
+        let may_be_stale = selections.iter_mut().any(|selection| {
+            let (name, features) = names_of(selection);
+            unpinned_view(&catalog, name).is_some_and(|view| !view.can_serve(features))
+        });
+        if may_be_stale {
+            self.sync_catalog(None).await?;
+            catalog = self.context.view();
+        }
+        for (name, _) in selections.iter_mut().map(names_of) {
+            if let Some(view) = unpinned_view(&catalog, name) {
+                *name = view.reference();
+            }
+        }
+        Ok(())
+    }
+
     /// Brings the catalog up to date if it lacks a name in these puts.
     ///
     /// # Errors
@@ -67,6 +94,11 @@ impl Router {
         // Boxed, because it is rarely needed, and would make the futures of all requests larger.
         Box::pin(context.catalog_sync.run(limit)).await
     }
+}
+
+/// The current version of a view, if `name` has no version.
+fn unpinned_view<'a>(catalog: &'a CatalogView, name: &str) -> Option<&'a Arc<FeatureGroup>> {
+    catalog.group(name).filter(|group| group.view_version.is_some() && group.name == name)
 }
 
 fn knows_names<T: AsRef<str>>(view: &CatalogView, command: &PutCommand<T>) -> bool {

@@ -75,8 +75,8 @@ enum WriteClass {
     Plain,
     /// Updates. A record that is updated often takes one of them for each commit, and puts must not wait for that.
     Updates,
-    /// Writes of streams, which queue as many as they may.
-    Streams,
+    /// Writes of streams and of large batches. Nodes hold them back to leave room for the other classes.
+    Bulk,
 }
 
 /// The reads that may share a request: those with one destination and consistency level.

@@ -546,6 +546,7 @@ pub(crate) fn resolve_features(
     if group.online.is_none() {
         return Err(Error::invalid(format!("feature group {:?} has no online store to read from", group.name)));
     }
+    group.check_has_runs()?;
     let mut named: Vec<FeatureOrdinal> = Vec::with_capacity(features.len());
     for name in features {
         let feature = group.schema.by_name_after(named.last().copied(), name);

@@ -28,6 +28,9 @@ use crate::attempts::Attempts;
 use crate::write::outcome::{AttemptError, WRONG_SHARD, final_error, write_results};
 use crate::{Router, Session, WriteClass};
 
+/// The pause before bulk writes that found no room are sent again.
+const BULK_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
 /// Puts a whole record. Names and texts have the type `T`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PutCommand<T = String> {
@@ -144,7 +147,7 @@ impl Router {
     ) -> Result<WriteAck, Error> {
         let shard = self.route(slot, &mut message);
         // Streams have permits of their own.
-        let _share = (queue != WriteClass::Streams).then(|| self.context.admit_to_shard(shard, 1)).transpose()?;
+        let _share = (queue != WriteClass::Bulk).then(|| self.context.admit_to_shard(shard, queue, 1)).transpose()?;
         match self.attempt_write(queue, shard, &message, deadline).await {
             Ok(written) => Ok(written),
             Err(failed) => self.retry(queue, slot, message, deadline, failed).await,

@@ -42,6 +42,16 @@ impl<'a> RowView<'a> {
         self.row.ttl_seconds.as_ref().map(|seconds| seconds.to_native())
     }
 
+    /// Like [`Self::ttl_seconds`], without the cost of validating the values. Meaningless for bytes that are no row.
+    pub fn ttl_seconds_of(bytes: &[u8]) -> Option<u64> {
+        // An archive ends with its root.
+        let body = bytes.strip_prefix(&[FORMAT_VERSION])?;
+        let root = body.len().checked_sub(size_of::<ArchivedRow<'static>>())?;
+        let position = root + std::mem::offset_of!(ArchivedRow<'static>, ttl_seconds);
+        let ttl = rkyv::api::low::access_pos::<rkyv::Archived<Option<u64>>, rancor::Failure>(body, position).ok()?;
+        ttl.as_ref().map(|seconds| seconds.to_native())
+    }
+
     /// The value of one feature; `None` if the record has none. Counts the kinds of all earlier ordinals.
     pub fn value(&self, ordinal: FeatureOrdinal) -> Option<ValueRef<'a>> {
         let position = usize::from(ordinal.0);

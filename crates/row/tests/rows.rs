@@ -77,6 +77,7 @@ proptest! {
         let view = RowView::open(&bytes).expect("just encoded");
         prop_assert_eq!(view.schema_version(), SchemaVersion(version));
         prop_assert_eq!(view.ttl_seconds(), record.ttl.map(|ttl| ttl.seconds()));
+        prop_assert_eq!(RowView::ttl_seconds_of(&bytes), view.ttl_seconds());
         prop_assert_eq!(&decode(&bytes).expect("just encoded"), &record.values);
         for (ordinal, value) in &record.values {
             let read = view.value(*ordinal).expect("present");
@@ -206,6 +207,9 @@ fn group(identifier: u16, event_time: u16, event_kind: FeatureType) -> FeatureGr
         key_parts: Vec::new(),
         uses_write_time: false,
         view: None,
+        schedule: None,
+        view_version: None,
+        declared_retention_seconds: None,
         event_time: FeatureOrdinal(event_time),
         online: Some(OnlineConfig::default()),
         offline: None,

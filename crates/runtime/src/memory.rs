@@ -23,6 +23,17 @@ pub enum MemoryPressure {
     Critical,
 }
 
+impl MemoryPressure {
+    /// The level of a process that uses this much of its limit.
+    pub fn of(percent: u64) -> Self {
+        match percent {
+            CRITICAL_PERCENT.. => Self::Critical,
+            HIGH_PERCENT.. => Self::High,
+            _ => Self::Normal,
+        }
+    }
+}
+
 /// The last measurement. Its clones share it. By default there is no limit.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryUse(Arc<Measured>);
@@ -54,15 +65,14 @@ impl MemoryUse {
         self.0.limit_bytes
     }
 
-    /// How much of the limit is used. Costs a load, so it can be called for every request.
+    /// How much of the limit is used; 0 without a limit.
+    pub fn percent(&self) -> u64 {
+        self.used_bytes().saturating_mul(100).checked_div(self.0.limit_bytes).unwrap_or(0)
+    }
+
+    /// The same as a level. Costs a load, so it can be called for every request.
     pub fn pressure(&self) -> MemoryPressure {
-        let (used, limit) = (self.used_bytes(), self.0.limit_bytes);
-        let reaches = |percent: u64| limit > 0 && used >= limit / 100 * percent;
-        match () {
-            () if reaches(CRITICAL_PERCENT) => MemoryPressure::Critical,
-            () if reaches(HIGH_PERCENT) => MemoryPressure::High,
-            () => MemoryPressure::Normal,
-        }
+        MemoryPressure::of(self.percent())
     }
 }
 

@@ -14,6 +14,7 @@ use granary_offline_store::{DataFile, EVENT_TIME, IS_DELETED, OPERATION, Offline
 use granary_proto::internal::Summary;
 use granary_runtime::Runtime;
 use granary_types::expectation::{Condition, Rule};
+use granary_types::schedule::PERIOD_END;
 use granary_types::{Feature, FeatureGroup};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -151,7 +152,9 @@ impl Scan {
     ) -> Result<Vec<usize>, Error> {
         let (conditions, seed) = (self.conditions(), xxh3_64(file.location.as_ref().as_bytes()));
         let names = conditions.iter().flatten().map(|(feature, _)| feature.name.as_str());
-        let names: Vec<&str> = names.chain([OPERATION]).chain(self.reverted.columns(&self.group)).collect();
+        let period_end = self.group.schedule.is_some().then_some(PERIOD_END);
+        let names: Vec<&str> =
+            names.chain([OPERATION]).chain(period_end).chain(self.reverted.columns(&self.group)).collect();
         let (mut batches, mut first, mut chosen) = (table.read_features(file, &names, None).await?, 0, Vec::new());
         while let Some(batch) = batches.try_next().await? {
             let column = |name: &str| batch.column_by_name(name).expect("it was requested");
@@ -173,7 +176,9 @@ impl Scan {
                 }
                 let write_us = file.imported_at.map(|stamp| stamp.micros()).or(write_us).unwrap_or(0).min(self.now_us);
                 let (hour, period) = (floor(event_us, HOUR_US), self.period_of(write_us));
-                let put_us = (is_deleted != Some(true)).then_some(event_us);
+                // A key that leaves a scheduled view counts as a delete.
+                let has_left = period_end.is_some_and(|name| column(name).is_null(row));
+                let put_us = (is_deleted != Some(true) && !has_left).then_some(event_us);
                 count_event(scanned.by_event_time.entry(hour).or_default(), put_us, write_us);
                 let summary = scanned.by_write_time.entry(period).or_default();
                 count_event(summary, put_us, write_us);

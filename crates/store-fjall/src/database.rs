@@ -1,4 +1,4 @@
-//! Implements the engine's backend with fjall: batches in key order, with the marker in the last one.
+//! Implements the engine's backend with fjall: batches in key order.
 
 use std::fs::File;
 use std::io;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use fjall::{Keyspace, KeyspaceCreateOptions, LsmError, PersistMode};
 use granary_store::Error;
 use granary_store::chunked::Chunk;
-use granary_store::disk::{Backend, MARKER_KEY};
+use granary_store::disk::Backend;
 use parking_lot::Mutex;
 
 use crate::Settings;
@@ -64,16 +64,15 @@ impl Backend for FjallBackend {
         self.db.delete_keyspace(tree).map_err(store_error)
     }
 
+    fn tree_names(&self) -> Vec<String> {
+        self.db.list_keyspace_names().iter().map(|name| String::from(&**name)).collect()
+    }
+
     fn get(tree: &Keyspace, key: &[u8]) -> Result<Option<Bytes>, Error> {
         Ok(tree.get(key).map_err(store_error)?.map(Bytes::from))
     }
 
-    fn write(
-        &self,
-        tree: &Keyspace,
-        pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>,
-        marker: &[u8],
-    ) -> Result<(), Error> {
+    fn write(&self, tree: &Keyspace, pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>) -> Result<(), Error> {
         let (mut batch, mut bytes) = (self.db.batch(), 0);
         for (key, value) in pairs {
             bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
@@ -86,14 +85,11 @@ impl Backend for FjallBackend {
                 (batch, bytes) = (self.db.batch(), 0);
             }
         }
-        // Journals are replayed in order up to the first torn batch, so the marker is there only if everything before
-        // it is.
-        batch.insert(tree, MARKER_KEY, marker);
         batch.durability(Some(self.persist_mode())).commit().map_err(store_error)
     }
 
     fn scan(tree: &Keyspace, from: &[u8], chunk: &mut Chunk) -> Result<(), Error> {
-        for pair in tree.range(from..MARKER_KEY) {
+        for pair in tree.range(from..) {
             let (key, value) = pair.into_inner().map_err(store_error)?;
             if !chunk.push(key.into(), value.into()) {
                 break;

@@ -4,11 +4,10 @@
 //! blocks have checksums. Like every engine here it holds a copy that can be rebuilt, and [`granary_store::disk`]
 //! inspects its directory and catches its panics. It differs from sled in these points:
 //!
-//! - A batch is there completely or not at all, and the marker is in the last batch of a write. Writes are
-//!   fsynced at intervals ([`Settings::sync_interval`]).
+//! - A batch is there completely or not at all. Writes are fsynced at intervals ([`Settings::sync_interval`]).
 //! - After a power cut fjall was seen either to come up with an earlier, complete state or to refuse to open
-//!   (docs/operations/engines.md). Its trees are therefore offered as [`OpenState::PowerLoss`]. They are used only if
-//!   the shard's scan, which hashes every row, confirms them and they are not older than the newest snapshot.
+//!   (docs/operations/engines.md). Its trees are therefore offered as [`OpenState::PowerLoss`]. The replica's scan
+//!   compares them with its SSTables, and repairs them.
 //! - fjall takes a damaged length in the middle of its journal for the end of the journal (fjall issue 311). Later
 //!   writes are then lost or, if tables or a later journal already hold them, mixed with older data. The same scan
 //!   detects this.

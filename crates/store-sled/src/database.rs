@@ -1,4 +1,4 @@
-//! Implements the engine's backend with sled: single inserts in key order, the marker last.
+//! Implements the engine's backend with sled: single inserts in key order.
 
 use std::fs::File;
 use std::io;
@@ -7,7 +7,15 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use granary_store::Error;
 use granary_store::chunked::Chunk;
-use granary_store::disk::{Backend, MARKER_KEY};
+use granary_store::disk::Backend;
+
+/// The length of each of the 256 queues in which sled collects accesses to pages.
+const ACCESS_QUEUE_LEN: usize = 64;
+/// A value counts as one access to its page for each this many bytes. A page has about 11 values, so all queues
+/// together then hide about 20 MiB.
+const VALUE_BYTES_PER_ACCESS: usize = 256;
+/// A scan adds an access for each this many bytes.
+const SCANNED_BYTES_PER_ACCESS: usize = 1 << 10;
 
 /// sled's database and the path of its data file.
 #[derive(Clone)]
@@ -33,30 +41,35 @@ impl Backend for SledBackend {
         self.db.drop_tree(name).map(drop).map_err(store_error)
     }
 
-    fn get(tree: &sled::Tree, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(tree.get(key).map_err(store_error)?.map(|value| Bytes::copy_from_slice(&value)))
+    fn tree_names(&self) -> Vec<String> {
+        let (names, default) = (self.db.tree_names(), self.db.name());
+        names.iter().filter(|name| **name != default).map(|name| String::from_utf8_lossy(name).into_owned()).collect()
     }
 
-    fn write(
-        &self,
-        tree: &sled::Tree,
-        pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>,
-        marker: &[u8],
-    ) -> Result<(), Error> {
-        // sled recovers a prefix of its log, so the last insert is there only if all earlier ones are.
+    fn get(tree: &sled::Tree, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        let Some(value) = tree.get(key).map_err(store_error)? else { return Ok(None) };
+        touch(tree, key, extra_accesses(&value))?;
+        Ok(Some(Bytes::copy_from_slice(&value)))
+    }
+
+    fn write(&self, tree: &sled::Tree, pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>) -> Result<(), Error> {
         for (key, value) in pairs {
             let done = match &value {
                 Some(value) => tree.insert(&key, &value[..]),
                 None => tree.remove(&key),
             };
-            done.map_err(store_error)?;
+            let old = done.map_err(store_error)?;
+            touch(tree, &key, value.as_deref().or(old.as_deref()).map_or(0, extra_accesses))?;
         }
-        tree.insert(MARKER_KEY, marker).map(drop).map_err(store_error)
+        Ok(())
     }
 
     fn scan(tree: &sled::Tree, from: &[u8], chunk: &mut Chunk) -> Result<(), Error> {
-        for pair in tree.range(from..MARKER_KEY) {
+        let mut bytes = 0;
+        for pair in tree.range(from..) {
             let (key, value) = pair.map_err(store_error)?;
+            bytes = bytes % SCANNED_BYTES_PER_ACCESS + value.len();
+            touch(tree, &key, bytes / SCANNED_BYTES_PER_ACCESS)?;
             if !chunk.push(Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value)) {
                 break;
             }
@@ -74,6 +87,19 @@ impl Backend for SledBackend {
         drop((trees, self));
         wait_until_released(&data).map_err(store_error)
     }
+}
+
+/// Reads a key again, so that sled counts the key's page sooner.
+///
+/// sled counts a page against its cache only when the queue with the access to that page is full. So up to 16,384 pages
+/// are in memory in addition to the cache, whatever their size: 500 MiB for rows of 3 KB.
+fn touch(tree: &sled::Tree, key: &[u8], times: usize) -> Result<(), Error> {
+    (0..times.min(ACCESS_QUEUE_LEN)).try_for_each(|_| tree.get(key).map(drop)).map_err(store_error)
+}
+
+/// None for small values: an insert makes two accesses itself.
+fn extra_accesses(value: &[u8]) -> usize {
+    (value.len() / VALUE_BYTES_PER_ACCESS).saturating_sub(2)
 }
 
 /// Waits until no thread of sled holds the data file. A thread may briefly outlive the last handle.

@@ -7,7 +7,7 @@
 //!
 //! - [`granary_store::disk`] inspects the directory before sled opens it, and quarantines it if it was in use when the
 //!   machine stopped. It also catches panics and hangs, and marks a damaged directory as corrupt.
-//! - Pairs are inserted one by one in key order, the marker last. `apply_batch` and transactions are not used: they
+//! - Pairs are inserted one by one in key order. `apply_batch` and transactions are not used: they
 //!   take a lock for the whole process and write up to ten times as many bytes.
 //!
 //! One directory holds one sled database for the whole node, with one tree per replica.
@@ -29,10 +29,10 @@ pub struct Settings {
     /// the node's rows.
     pub cache_capacity_bytes: u64,
     /// How often sled's thread writes out and fsyncs buffered data. After the process is killed, about this much is
-    /// replayed from the Raft log.
+    /// repaired from the SSTables.
     pub flush_interval: Duration,
-    /// How long opening may take before the directory is quarantined. sled reads the log written since it was last
-    /// opened, at about 0.7 s per GB.
+    /// How long opening a small directory may take before it is quarantined. A large one gets more time, because sled
+    /// reads the log written since it was last opened, at about 0.7 s per GB.
     pub open_timeout: Duration,
 }
 
@@ -44,6 +44,19 @@ impl Default for Settings {
             open_timeout: Duration::from_secs(60),
         }
     }
+}
+
+/// Estimates sled's memory, which sled does not report, from the number and the bytes of its pairs.
+pub fn estimate_memory(cache_capacity_bytes: u64, pairs: u64, pair_bytes: u64) -> u64 {
+    // 41 histograms, which sled fills with zeros although its metrics are off, and write buffers.
+    const FIXED_BYTES: u64 = 22 << 20;
+    // Pages that the cache has not counted yet.
+    const UNCOUNTED_BYTES: u64 = 20 << 20;
+    // The positions of all pages, and the handles of cached pairs.
+    const INDEX_BYTES_PER_PAIR: u64 = 30;
+    const CACHED_BYTES_PER_PAIR: u64 = 130;
+    let cached = (pair_bytes + pairs * CACHED_BYTES_PER_PAIR).min(cache_capacity_bytes + UNCOUNTED_BYTES);
+    FIXED_BYTES + cached + pairs * INDEX_BYTES_PER_PAIR
 }
 
 /// Opens the engine in `dir`, which is created if it is missing, and reports the state of its trees.

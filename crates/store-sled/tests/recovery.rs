@@ -14,24 +14,23 @@ fn open_default(dir: &Path) -> OpenedEngine {
     open(dir, &Settings::default()).expect("opens")
 }
 
-fn write_pairs(engine: &Arc<dyn Engine>, marker: &[u8]) {
-    let pair = |number: u32| (Bytes::copy_from_slice(&number.to_be_bytes()), Some(Bytes::from(vec![1; 400])));
-    engine.tree("t").expect("tree").write(&mut (0..500).map(pair), marker).expect("writes");
+fn write_pairs(engine: &Arc<dyn Engine>, value: &[u8]) {
+    let pair = |number: u32| (Bytes::copy_from_slice(&number.to_be_bytes()), Some(Bytes::from(value.repeat(400))));
+    engine.tree("t").expect("tree").write(&mut (0..500).map(pair)).expect("writes");
 }
 
-fn marker(engine: &Arc<dyn Engine>) -> Option<Bytes> {
-    engine.tree("t").expect("tree").marker().expect("reads")
+fn values(engine: &Arc<dyn Engine>) -> Vec<Bytes> {
+    engine.tree("t").expect("tree").scan(&[]).map(|pair| pair.expect("reads").1).collect()
 }
 
-fn assert_pairs(engine: &Arc<dyn Engine>, marked: &[u8]) {
-    assert_eq!(marker(engine).as_deref(), Some(marked));
-    assert_eq!(engine.tree("t").expect("tree").scan(&[]).count(), 500);
+fn assert_pairs(engine: &Arc<dyn Engine>, value: &[u8]) {
+    assert_eq!(values(engine), vec![value.repeat(400); 500]);
 }
 
 fn assert_quarantined(opened: &OpenedEngine, why: &str) {
     let OpenState::Quarantined { reason: said } = &opened.state else { panic!("state: {:?}", opened.state) };
     assert!(said.contains(why), "{said:?} does not say {why:?}");
-    assert_eq!(marker(&opened.engine), None);
+    assert!(values(&opened.engine).is_empty());
 }
 
 /// Leaves the directory as a process that ends without closing the engine.
@@ -175,4 +174,19 @@ fn a_directory_without_a_database_is_quarantined() {
     fs::write(dir.join("letter"), "dear reader").expect("writes");
     assert_quarantined(&open_default(&dir), "no database");
     assert_eq!(fs::read(parent.path().join("engine.untrusted-1/letter")).expect("kept"), b"dear reader");
+}
+
+#[test]
+fn a_reset_deletes_the_database_and_what_was_quarantined() {
+    let parent = tempfile::tempdir().expect("temp dir");
+    let dir = parent.path().join("engine");
+    fs::create_dir(parent.path().join("engine.untrusted-1")).expect("makes");
+    let first = open_default(&dir);
+    write_pairs(&first.engine, b"1");
+    assert!(matches!(granary_store::disk::reset(&dir), Err(Error::InUse { .. })));
+    first.engine.close().expect("closes");
+    granary_store::disk::reset(&dir).expect("resets");
+    assert_eq!(names(parent.path()), ["engine", "engine.lock"]);
+    assert_eq!(names(&dir), ["clean", "db-3"]);
+    assert!(values(&open_default(&dir).engine).is_empty());
 }

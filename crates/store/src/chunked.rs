@@ -22,23 +22,11 @@ pub struct Chunk {
     pairs: Vec<(Bytes, Bytes)>,
     bytes: usize,
     pairs_max: usize,
-    /// The prefix of all keys in the scan.
-    prefix: Bytes,
-    /// Whether a key past the end of the scan was read.
-    ended: bool,
 }
 
 impl Chunk {
-    fn new(prefix: Bytes, pairs_max: usize) -> Self {
-        Self { pairs: Vec::new(), bytes: 0, pairs_max, prefix, ended: false }
-    }
-
-    /// Adds a pair, unless it lies past the end of the scan, and returns whether the chunk takes another one.
+    /// Adds a pair, and returns whether the chunk takes another one.
     pub fn push(&mut self, key: Bytes, value: Bytes) -> bool {
-        if !key.starts_with(&self.prefix) {
-            self.ended = true;
-            return false;
-        }
         self.bytes += key.len() + value.len();
         self.pairs.push((key, value));
         self.has_room()
@@ -49,25 +37,23 @@ impl Chunk {
     }
 }
 
-/// Implements [`crate::Tree::scan_within`] with a function that reads one chunk: it pushes the pairs at or after a key,
+/// Implements [`crate::Tree::scan`] with a function that reads one chunk: it pushes the pairs at or after a key,
 /// in key order, until [`Chunk::push`] returns false.
 ///
 /// The scan ends after an error.
 pub struct ChunkedScan<F> {
     fill: F,
     from: Option<Vec<u8>>,
-    prefix: Bytes,
     /// Maximum number of pairs in the next chunk.
     pairs_max: usize,
     chunk: std::vec::IntoIter<(Bytes, Bytes)>,
 }
 
 impl<F: FnMut(&[u8], &mut Chunk) -> Result<(), Error>> ChunkedScan<F> {
-    /// Scans the keys at or after `from` that start with its first `prefix_len` bytes.
-    pub fn new(from: &[u8], prefix_len: usize, fill: F) -> Self {
-        let prefix = Bytes::copy_from_slice(&from[..prefix_len]);
+    /// Scans the keys at or after `from`.
+    pub fn new(from: &[u8], fill: F) -> Self {
         let pairs_max = FIRST_CHUNK_PAIRS_MAX;
-        Self { fill, from: Some(from.to_vec()), prefix, pairs_max, chunk: Vec::new().into_iter() }
+        Self { fill, from: Some(from.to_vec()), pairs_max, chunk: Vec::new().into_iter() }
     }
 }
 
@@ -79,13 +65,13 @@ impl<F: FnMut(&[u8], &mut Chunk) -> Result<(), Error>> Iterator for ChunkedScan<
             return Some(Ok(pair));
         }
         let from = self.from.take()?;
-        let mut chunk = Chunk::new(self.prefix.clone(), self.pairs_max);
+        let mut chunk = Chunk { pairs: Vec::new(), bytes: 0, pairs_max: self.pairs_max };
         self.pairs_max = CHUNK_PAIRS_MAX.min(self.pairs_max * CHUNK_GROWTH);
         if let Err(error) = (self.fill)(&from, &mut chunk) {
             return Some(Err(error));
         }
-        // A chunk that ended or has room left was the last one. Otherwise the scan continues right after its last key.
-        if let (false, Some((last, _))) = (chunk.ended || chunk.has_room(), chunk.pairs.last()) {
+        // A chunk that has room left was the last one. Otherwise the scan continues right after its last key.
+        if let (false, Some((last, _))) = (chunk.has_room(), chunk.pairs.last()) {
             self.from = Some([last, &[0][..]].concat());
         }
         self.chunk = chunk.pairs.into_iter();
@@ -106,9 +92,9 @@ mod tests {
     use super::*;
 
     /// Scans keys of three bytes, takes up to `take` pairs and returns how many pairs came back and how many were read.
-    fn returned_and_read(from: [u8; 3], prefix_len: usize, take: usize) -> (usize, usize) {
+    fn returned_and_read(from: [u8; 3], take: usize) -> (usize, usize) {
         let looked = Cell::new(0);
-        let scan = ChunkedScan::new(&from, prefix_len, |from: &[u8], chunk: &mut Chunk| {
+        let scan = ChunkedScan::new(&from, |from: &[u8], chunk: &mut Chunk| {
             let first = from.iter().chain(&[0; 3]).take(3).fold(0, |number, byte| number << 8 | u32::from(*byte));
             // The key right after a three-byte key is the next three-byte key.
             for number in first + u32::from(from.len() > 3).. {
@@ -125,10 +111,7 @@ mod tests {
 
     #[test]
     fn a_scan_reads_little_more_than_is_taken() {
-        assert_eq!(returned_and_read([1, 2, 250], 2, usize::MAX), (6, 7), "stops at the end of the prefix");
-        assert_eq!(returned_and_read([1, 2, 240], 2, usize::MAX), (16, 17), "also where the first chunk ends");
-        assert_eq!(returned_and_read([1, 2, 0], 2, usize::MAX), (256, 257));
-        assert_eq!(returned_and_read([1, 2, 0], 0, 10), (10, FIRST_CHUNK_PAIRS_MAX), "reads only the first chunk");
-        assert_eq!(returned_and_read([1, 2, 0], 0, 1_000), (1_000, 16 + 64 + 4 * 256));
+        assert_eq!(returned_and_read([1, 2, 0], 10), (10, FIRST_CHUNK_PAIRS_MAX), "reads only the first chunk");
+        assert_eq!(returned_and_read([1, 2, 0], 1_000), (1_000, 16 + 64 + 4 * 256));
     }
 }

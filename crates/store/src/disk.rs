@@ -3,9 +3,8 @@
 //! A directory is opened by one process at a time, inspected before the engine reads it, and quarantined when its
 //! contents cannot be trusted (ST-1).
 //!
-//! - [`open`] inspects the directory and returns an [`OpenState`], which says what the trees can be relied on for. A
-//!   directory that cannot be trusted is renamed, never repaired, and the caller rebuilds from a snapshot and the Raft
-//!   log.
+//! - [`open`] inspects the directory and returns an [`OpenState`]. A directory that cannot be trusted is renamed, never
+//!   repaired, and the engine starts empty.
 //! - The engine opens on a thread of its own, with a timeout, and its panics are caught ([`guard`]). [`Health`] catches
 //!   later panics too. After the first sign of damage the whole directory is marked as corrupt, and the next open
 //!   quarantines it.
@@ -27,31 +26,30 @@ mod health;
 
 use database_dir::{DatabaseDir, PreviousRun};
 pub use disk_space::disk_space;
+pub use engine::Backend;
 use engine::DiskEngine;
-pub use engine::{Backend, MARKER_KEY};
 pub use health::Health;
+
+/// What each GiB of a database adds to the timeout for opening it. sled may read all of its log, on a busy disk.
+const OPEN_TIMEOUT_PER_GIB: Duration = Duration::from_secs(60);
 
 /// An open engine and the state in which its directory was found.
 #[derive(Debug)]
 pub struct OpenedEngine {
     /// The engine.
     pub engine: Arc<dyn Engine>,
-    /// What its trees can be relied on for.
+    /// How the last process left it.
     pub state: OpenState,
 }
 
-/// The state in which an engine's directory was found, and so what its trees can be relied on for.
+/// The state in which an engine's directory was found. In every state, the caller must verify the trees.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpenState {
-    /// The engine was closed: every tree is complete up to its marker.
+    /// The engine was closed.
     CleanShutdown,
-    /// The last process ended without closing the engine, and the machine has not restarted since. Every tree holds all
-    /// writes up to its marker, and perhaps some pairs of later writes. Replay from the marker; nothing in a tree
-    /// without a marker can be relied on.
+    /// The last process ended without closing the engine, and the machine has not restarted since.
     ProcessCrash,
-    /// The machine stopped before the engine was closed, and the engine is one that survives this. The state is the
-    /// same as after a crash of the process, but a tree may have lost its last writes and gone back to an earlier
-    /// marker.
+    /// The machine stopped before the engine was closed, and the engine is one that survives this.
     PowerLoss,
     /// There was no database: the engine is empty.
     New,
@@ -112,8 +110,8 @@ pub trait EngineFactory: Send + Sync + 'static {
     /// engine either comes up with an earlier, complete state or refuses to open.
     const SURVIVES_POWER_CUTS: bool;
 
-    /// How long opening may take before the directory is quarantined, and how long closing may take before the shutdown
-    /// counts as unclean.
+    /// How long opening a small database may take before the directory is quarantined, and how long closing may take
+    /// before the shutdown counts as unclean.
     fn open_timeout(&self) -> Duration;
 
     /// Returns a function that opens the database in a directory, which may be empty. It runs on a thread of its own.
@@ -134,7 +132,6 @@ pub fn open<F: EngineFactory>(dir: &Path, factory: F) -> Result<OpenedEngine, Er
     let reason = match state {
         Err(reason) => reason,
         Ok(state) => {
-            database_dir.remove_other_databases(&database)?;
             database_dir.mark_in_use()?;
             match open_database(&factory, &database) {
                 Ok(opened) => return Ok(engine(database_dir, factory, &database, opened, state)),
@@ -180,7 +177,8 @@ fn open_new<F: EngineFactory>(dir: DatabaseDir, factory: F, state: OpenState) ->
 }
 
 fn open_database<F: EngineFactory>(factory: &F, database: &Path) -> Result<F::Backend, OpenError> {
-    let outcome = guard::run_with_timeout(F::NAME, factory.open_timeout(), factory.opener(database));
+    let for_size = OPEN_TIMEOUT_PER_GIB.mul_f64(database_dir::total_bytes(database) as f64 / f64::from(1 << 30));
+    let outcome = guard::run_with_timeout(F::NAME, factory.open_timeout() + for_size, factory.opener(database));
     outcome.unwrap_or_else(|reason| Err(OpenError::Damaged(reason)))
 }
 
@@ -205,12 +203,12 @@ pub fn is_environment_error(error: &io::Error) -> bool {
         || error.raw_os_error().is_some_and(|code| ENFILE_EMFILE.contains(&code))
 }
 
-/// Deletes the copy that an interrupted rewrite has left in the directory of an engine. It may have filled the disk.
+/// Deletes all data of an engine, with everything that was quarantined from it. The next [`open`] finds no trees.
 ///
 /// # Errors
 /// When the directory is open or the file system returns an error.
-pub fn remove_incomplete_copy(dir: &Path) -> Result<(), Error> {
-    if dir.is_dir() { DatabaseDir::lock(dir)?.remove_incomplete_copy() } else { Ok(()) }
+pub fn reset(dir: &Path) -> Result<(), Error> {
+    DatabaseDir::lock(dir)?.reset()
 }
 
 /// Removes the directory of an engine that is no longer used, with everything that was quarantined from it. Returns

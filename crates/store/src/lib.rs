@@ -1,9 +1,7 @@
-//! The storage engine interface: an ordered map of bytes that holds a replica's rows, with a marker that says how far
-//! it is written.
+//! The storage engine interface: an ordered map of bytes that holds a replica's rows.
 //!
-//! An engine holds a copy that can be rebuilt. Durability comes from the Raft log and the snapshot files, so the
-//! interface asks little of an engine: one thread (the checkpointer) writes a tree, in key order and with the marker
-//! last, and any thread may read at any time.
+//! An engine holds a copy, which is compared with the replica's SSTables and repaired after every start. So the
+//! interface promises nothing about a crash. One thread (the checkpointer) writes a tree, and any thread may read it.
 //!
 //! - [`memory`] is the engine for simulation and tests. It can lose everything that was not flushed.
 //! - [`conformance`] is the test suite that every engine passes.
@@ -51,13 +49,18 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// `Corrupt` or `Io`.
     fn drop_tree(&self, name: &str) -> Result<(), Error>;
 
-    /// Copies the open trees into new files and deletes all old ones, so that nothing stays on disk of pairs that were
-    /// removed or overwritten. Other trees are dropped. Blocks. Reads continue, and writes to a tree wait while it is
-    /// copied.
+    /// The names of the trees, in no order.
     ///
     /// # Errors
-    /// `Corrupt` or `Io`. The trees keep their pairs, and the call can be repeated.
-    fn rewrite(&self) -> Result<(), Error>;
+    /// `Corrupt` or `Io`.
+    fn tree_names(&self) -> Result<Vec<String>, Error>;
+
+    /// Records that all trees were read to their end. Damage can make an engine abort the process, so a directory is
+    /// quarantined if several processes in a row end before this call.
+    ///
+    /// # Errors
+    /// `Io`.
+    fn mark_readable(&self) -> Result<(), Error>;
 
     /// Flushes everything and marks the shutdown as clean. No tree may be written afterwards.
     ///
@@ -65,13 +68,11 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// `Io`: then the shutdown counts as unclean.
     fn close(&self) -> Result<(), Error>;
 
-    /// Bytes on disk, for metrics.
+    /// Bytes on disk, or 0 if they cannot be counted.
     fn size_on_disk(&self) -> u64;
 }
 
-/// An ordered map of bytes, and a marker that is written after the pairs it covers.
-///
-/// A key is not empty and does not start with the byte `0xff`, which engines reserve for themselves.
+/// An ordered map of bytes. No key is empty.
 pub trait Tree: Send + Sync + fmt::Debug {
     /// The value of `key`.
     ///
@@ -79,33 +80,14 @@ pub trait Tree: Send + Sync + fmt::Debug {
     /// `Corrupt` or `Io`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
-    /// Inserts the pairs, or removes those whose value is `None`, and then writes the marker. Pairs come in key order.
-    /// After a crash of the process either the marker and all pairs are there, or some of the pairs without the marker.
-    /// A write is never there, not even in part, unless all earlier writes are.
+    /// Inserts the pairs, or removes those whose value is `None`. Pairs come in key order. Readers may see them appear
+    /// one by one.
     ///
     /// # Errors
     /// `Corrupt` or `Io`.
-    fn write(&self, pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>, marker: &[u8]) -> Result<(), Error>;
+    fn write(&self, pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>) -> Result<(), Error>;
 
-    /// The marker of the last write.
-    ///
-    /// # Errors
-    /// `Corrupt` or `Io`.
-    fn marker(&self) -> Result<Option<Bytes>, Error>;
-
-    /// Returns the pairs with keys at or after `from`, in key order, without the marker. The result is consistent as
-    /// long as nothing is written meanwhile.
-    fn scan(&self, from: &[u8]) -> Pairs<'_> {
-        self.scan_within(from, 0)
-    }
-
-    /// Like [`Self::scan`], but only returns pairs whose keys start with the first `prefix_len` bytes of `from`, which
-    /// must be at least that long. Reads little more than these pairs, and little more than the caller takes.
-    fn scan_within(&self, from: &[u8], prefix_len: usize) -> Pairs<'_>;
-
-    /// Removes everything, the marker first.
-    ///
-    /// # Errors
-    /// `Corrupt` or `Io`.
-    fn clear(&self) -> Result<(), Error>;
+    /// Returns the pairs with keys at or after `from`, in key order, and reads little more than the caller takes. The
+    /// result is consistent as long as nothing is written meanwhile.
+    fn scan(&self, from: &[u8]) -> Pairs<'_>;
 }

@@ -1,8 +1,7 @@
 //! A storage engine in memory, for simulation and tests, which can lose everything that was not flushed.
 //!
 //! Nothing is written to disk. A crash leaves what [`MemoryEngine::flush`] (or a close) last made durable.
-//! [`MemoryEngine::crash`] loses all later writes and their markers. [`MemoryEngine::crash_torn`] keeps some later
-//! writes and part of the pairs of the next one, without its marker, which is the worst case that the interface allows.
+//! [`MemoryEngine::crash`] loses all later changes, and [`MemoryEngine::crash_torn`] keeps some of them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -31,29 +30,20 @@ struct State {
 }
 
 type Trees = BTreeMap<String, TreeData>;
-
-#[derive(Debug, Clone, Default)]
-struct TreeData {
-    pairs: BTreeMap<Bytes, Bytes>,
-    marker: Option<Bytes>,
-}
+type TreeData = BTreeMap<Bytes, Bytes>;
 
 /// One change to the tree with the given name.
 #[derive(Debug, Clone)]
 enum Change {
     Pair(Arc<str>, Bytes, Option<Bytes>),
-    Marker(Arc<str>, Bytes),
-    Clear(Arc<str>),
     Drop(Arc<str>),
 }
 
 impl Change {
     fn apply(self, trees: &mut Trees) {
         match self {
-            Self::Pair(name, key, Some(value)) => drop(tree_of(trees, &name).pairs.insert(key, value)),
-            Self::Pair(name, key, None) => drop(tree_of(trees, &name).pairs.remove(&key)),
-            Self::Marker(name, marker) => tree_of(trees, &name).marker = Some(marker),
-            Self::Clear(name) => *tree_of(trees, &name) = TreeData::default(),
+            Self::Pair(name, key, Some(value)) => drop(tree_of(trees, &name).insert(key, value)),
+            Self::Pair(name, key, None) => drop(tree_of(trees, &name).remove(&key)),
             Self::Drop(name) => drop(trees.remove(&*name)),
         }
     }
@@ -101,19 +91,16 @@ impl MemoryEngine {
         Self::with_trees(self.state.read().durable.clone())
     }
 
-    /// Returns the engine as it is after a crash in the middle of a write, some time after the last flush. All earlier
-    /// writes are there. Each pair of the interrupted write may or may not have survived; its marker has not. The same
-    /// `seed` gives the same outcome.
+    /// Returns the engine as it is after a crash that lost any of the changes since the last flush. The same `seed`
+    /// gives the same outcome.
     #[must_use]
     pub fn crash_torn(&self, seed: u64) -> Self {
         let state = self.state.read();
         let mut trees = state.durable.clone();
         let mut random = SplitMix64(seed);
-        let reached = random.below(state.unflushed.len().max(1));
-        let reached = &state.unflushed[..reached];
-        let whole = reached.iter().rposition(|change| !matches!(change, Change::Pair(..))).map_or(0, |last| last + 1);
-        for (index, change) in reached.iter().enumerate() {
-            if index < whole || random.below(2) == 0 {
+        let complete = random.below(state.unflushed.len().max(1));
+        for (index, change) in state.unflushed.iter().enumerate() {
+            if index < complete || random.below(2) == 0 {
                 change.clone().apply(&mut trees);
             }
         }
@@ -133,10 +120,6 @@ impl MemoryEngine {
 }
 
 impl Engine for MemoryEngine {
-    fn rewrite(&self) -> Result<(), Error> {
-        Ok(())
-    }
-
     fn name(&self) -> &'static str {
         "memory"
     }
@@ -147,6 +130,14 @@ impl Engine for MemoryEngine {
 
     fn drop_tree(&self, name: &str) -> Result<(), Error> {
         self.state.write().change(Change::Drop(name.into()))
+    }
+
+    fn tree_names(&self) -> Result<Vec<String>, Error> {
+        Ok(self.state.read().live.keys().cloned().collect())
+    }
+
+    fn mark_readable(&self) -> Result<(), Error> {
+        Ok(())
     }
 
     fn close(&self) -> Result<(), Error> {
@@ -169,25 +160,21 @@ struct MemoryTree {
 
 impl Tree for MemoryTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        Ok(self.state.read().live.get(&*self.name).and_then(|tree| tree.pairs.get(key)).cloned())
+        Ok(self.state.read().live.get(&*self.name).and_then(|tree| tree.get(key)).cloned())
     }
 
-    fn write(&self, pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>, marker: &[u8]) -> Result<(), Error> {
+    fn write(&self, pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>) -> Result<(), Error> {
         // One lock per pair, as in a real engine: readers see the pairs appear one by one.
         for (key, value) in pairs {
             self.state.write().change(Change::Pair(Arc::clone(&self.name), key, value))?;
         }
-        self.state.write().change(Change::Marker(Arc::clone(&self.name), Bytes::copy_from_slice(marker)))
+        Ok(())
     }
 
-    fn marker(&self) -> Result<Option<Bytes>, Error> {
-        Ok(self.state.read().live.get(&*self.name).and_then(|tree| tree.marker.clone()))
-    }
-
-    fn scan_within(&self, from: &[u8], prefix_len: usize) -> Pairs<'_> {
-        Box::new(ChunkedScan::new(from, prefix_len, |from: &[u8], chunk: &mut Chunk| {
+    fn scan(&self, from: &[u8]) -> Pairs<'_> {
+        Box::new(ChunkedScan::new(from, |from: &[u8], chunk: &mut Chunk| {
             if let Some(tree) = self.state.read().live.get(&*self.name) {
-                for (key, value) in tree.pairs.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)) {
+                for (key, value) in tree.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)) {
                     if !chunk.push(key.clone(), value.clone()) {
                         break;
                     }
@@ -195,10 +182,6 @@ impl Tree for MemoryTree {
             }
             Ok(())
         }))
-    }
-
-    fn clear(&self) -> Result<(), Error> {
-        self.state.write().change(Change::Clear(Arc::clone(&self.name)))
     }
 }
 
@@ -237,59 +220,31 @@ mod tests {
         conformance::run(&open, &reopen);
     }
 
-    fn put(tree: &dyn Tree, keys: std::ops::Range<u8>, value: &'static str, marker: &[u8]) {
+    fn put(tree: &dyn Tree, keys: std::ops::Range<u8>, value: &'static str) {
         let mut pairs = keys.map(|key| (Bytes::from(vec![key]), Some(Bytes::from(value))));
-        tree.write(&mut pairs, marker).expect("memory writes");
+        tree.write(&mut pairs).expect("memory writes");
     }
 
-    fn content(engine: &MemoryEngine) -> (Vec<(Bytes, Bytes)>, Option<Bytes>) {
-        let tree = engine.tree("t").expect("memory opens");
-        let pairs = tree.scan(&[]).collect::<Result<_, _>>().expect("memory scans");
-        (pairs, tree.marker().expect("memory reads"))
+    fn content(engine: &MemoryEngine) -> Vec<(Bytes, Bytes)> {
+        engine.tree("t").expect("memory opens").scan(&[]).collect::<Result<_, _>>().expect("memory scans")
     }
 
     #[test]
-    fn a_crash_loses_unflushed_writes() {
+    fn a_crash_loses_all_or_some_unflushed_writes() {
         let engine = MemoryEngine::new();
         let tree = engine.tree("t").expect("memory opens");
-        put(&*tree, 0..2, "old", b"1");
+        put(&*tree, 0..4, "old");
         engine.flush();
         let flushed = content(&engine);
-        put(&*tree, 0..4, "new", b"2");
+        put(&*tree, 0..4, "new");
         assert_eq!(content(&engine.crash()), flushed);
-        assert_eq!(content(&engine).1.as_deref(), Some(&b"2"[..]));
-    }
-
-    #[test]
-    fn a_torn_crash_leaves_pairs_without_their_marker() {
-        let engine = MemoryEngine::new();
-        let tree = engine.tree("t").expect("memory opens");
-        put(&*tree, 0..4, "old", b"1");
-        engine.flush();
-        put(&*tree, 0..4, "new", b"2");
         let mut parts = std::collections::BTreeSet::new();
         for seed in 0..50 {
-            let (pairs, marker) = content(&engine.crash_torn(seed));
-            assert_eq!(marker.as_deref(), Some(&b"1"[..]));
+            let pairs = content(&engine.crash_torn(seed));
             assert_eq!(pairs.len(), 4);
-            assert_eq!(content(&engine.crash_torn(seed)).0, pairs, "seed={seed}");
+            assert_eq!(content(&engine.crash_torn(seed)), pairs, "seed={seed}");
             parts.insert(pairs.iter().filter(|(_, value)| value == "new").count());
         }
         assert!(parts.len() > 2, "seeds differ: {parts:?}");
-    }
-
-    #[test]
-    fn a_torn_crash_never_keeps_a_marker_over_a_cleared_tree() {
-        let engine = MemoryEngine::new();
-        let tree = engine.tree("t").expect("memory opens");
-        put(&*tree, 0..4, "old", b"1");
-        engine.flush();
-        tree.clear().expect("memory clears");
-        put(&*tree, 0..4, "new", b"9");
-        for seed in 0..50 {
-            let (pairs, marker) = content(&engine.crash_torn(seed));
-            let whole = pairs.len() == 4 && pairs.iter().all(|(_, value)| value == "old");
-            assert!(marker.is_none() || whole, "seed={seed} pairs={pairs:?}");
-        }
     }
 }

@@ -21,6 +21,22 @@ pub const LAST_COUNT_MAX: u8 = 32;
 /// The most aggregates of a view.
 pub const AGGREGATE_COUNT_MAX: usize = 500;
 
+/// The place of a feature group among the versions of a view, which all have the view's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ViewVersion {
+    /// 1 for the first version, and then one more than the newest.
+    pub number: u32,
+    /// Whether the version has had its backfill or its first runs. That is never taken back.
+    pub is_ready: bool,
+    /// Whether the view's name means this version: the newest that is ready, or the newest while none is ready.
+    pub is_current: bool,
+}
+
+/// The name in a [reference](crate::FeatureGroup::reference): `cards` for both `cards` and `cards@2`.
+pub fn without_version(reference: &str) -> &str {
+    reference.split_once('@').map_or(reference, |(name, _)| name)
+}
+
 /// A scalar SQL expression whose names and type were checked.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Expression {

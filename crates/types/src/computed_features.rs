@@ -1,7 +1,8 @@
 //! Relates the [definitions of computed features](crate::computed) to features and feature groups.
 
 use crate::computed::{Expression, Variable, WindowView};
-use crate::{Error, Feature, FeatureGroup, FeatureGroupId, FeatureOrdinal};
+use crate::schedule::ScheduledView;
+use crate::{Error, ErrorKind, Feature, FeatureGroup, FeatureGroupId, FeatureOrdinal};
 
 impl Expression {
     /// A feature that holds the results of the expression.
@@ -35,22 +36,86 @@ impl FeatureGroup {
     /// # Errors
     /// `Invalid` if the group is a view.
     pub fn check_not_view(&self, what: &str) -> Result<(), Error> {
-        let Some(view) = &self.view else { return Ok(()) };
-        let (name, source) = (&self.name, &view.source_name);
-        Err(Error::invalid(format!(
-            "feature view {name:?} cannot be {what}: it is computed from feature group {source:?}"
-        )))
+        let how = match (&self.view, &self.schedule) {
+            (Some(view), _) => format!("it is computed from feature group {:?}", view.source_name),
+            (_, Some(_)) => "it is computed by a scheduled query".to_owned(),
+            (None, None) => return Ok(()),
+        };
+        Err(Error::invalid(format!("feature view {:?} cannot be {what}: {how}", self.name)))
     }
 
-    /// The definition of a view.
+    /// The definition of a window view.
     ///
     /// # Errors
-    /// `Invalid` if the group is no view.
+    /// `Invalid` if the group is no window view.
     pub fn as_view(&self) -> Result<&WindowView, Error> {
-        self.view.as_deref().ok_or_else(|| Error::invalid(format!("feature group {:?} is no feature view", self.name)))
+        let other = || Error::invalid(format!("feature group {:?} is no feature view with windows", self.name));
+        self.view.as_deref().ok_or_else(other)
     }
 
-    /// Whether this group is a view of the group `source`.
+    /// The definition of a scheduled view.
+    ///
+    /// # Errors
+    /// `Invalid` if the group is no scheduled view.
+    pub fn as_scheduled(&self) -> Result<&ScheduledView, Error> {
+        self.schedule.as_deref().ok_or_else(|| Error::invalid(format!("{:?} is no scheduled view", self.name)))
+    }
+
+    /// The statement that has created a view of either kind.
+    pub fn view_sql(&self) -> Option<&str> {
+        self.view.as_ref().map(|it| it.sql.as_str()).or(self.schedule.as_ref().map(|it| it.sql.as_str()))
+    }
+
+    /// A name that finds this very group in the catalog, also after a view has got another current version: `cards@2`
+    /// for a view, and else the group's name.
+    pub fn reference(&self) -> String {
+        self.view_version.map_or_else(|| self.name.clone(), |version| format!("{}@{}", self.name, version.number))
+    }
+
+    /// The shortest name that finds this group now: its [reference](Self::reference) only if it is not current.
+    pub fn short_reference(&self) -> String {
+        if self.is_current() { self.name.clone() } else { self.reference() }
+    }
+
+    /// False for a version of a view that the view's name does not mean.
+    pub fn is_current(&self) -> bool {
+        self.view_version.is_none_or(|version| version.is_current)
+    }
+
+    /// False for a version of a view that has not had its backfill or its first runs.
+    pub fn is_ready(&self) -> bool {
+        self.view_version.is_none_or(|version| version.is_ready)
+    }
+
+    /// Refuses to read a scheduled view before its first runs, when all its entities would seem to have no values.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub fn check_has_runs(&self) -> Result<(), Error> {
+        if self.schedule.is_none() || self.is_ready() {
+            return Ok(());
+        }
+        let name = self.short_reference();
+        let message =
+            format!("feature view {name:?} has not had its first runs: see `granary feature-view runs {name}`");
+        Err(Error::new(ErrorKind::Unavailable, message))
+    }
+
+    /// Whether the group [has its runs](Self::check_has_runs) and these features. If not, the catalog may be stale.
+    pub fn can_serve(&self, features: &[String]) -> bool {
+        self.check_has_runs().is_ok() && features.iter().all(|name| self.schema.by_name(name).is_some())
+    }
+
+    /// Whether this group is a view that is computed from the group `input`, or from one `feature` of it, also through
+    /// other views.
+    pub fn reads(&self, input: FeatureGroupId, feature: Option<FeatureOrdinal>) -> bool {
+        let by_windows = self.view.as_ref().filter(|view| view.source == input);
+        let mut by_query = self.schedule.iter().flat_map(|view| &view.inputs).filter(|it| it.group == input);
+        by_windows.is_some_and(|view| feature.is_none_or(|wanted| view.variables().any(|it| it.ordinal == wanted)))
+            || by_query.any(|it| feature.is_none_or(|wanted| it.features.contains(&wanted)))
+    }
+
+    /// Whether this group is a window view of the group `source`.
     pub fn is_view_of(&self, source: FeatureGroupId) -> bool {
         self.view.as_ref().is_some_and(|view| view.source == source)
     }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::computed::WindowView;
+use crate::computed::{ViewVersion, WindowView};
+use crate::schedule::{PERIOD_END, ScheduledView};
 use crate::{
     CollectionType, Error, ErrorKind, Expectations, FeatureGroupId, FeatureOrdinal, FeatureType, SchemaVersion, Ttl,
     suggest,
@@ -21,6 +22,10 @@ pub const KEY_PART_COUNT_MAX: usize = 8;
 pub const WRITTEN_AT: &str = "written_at";
 /// The most tags of a group.
 pub const TAG_COUNT_MAX: usize = 50;
+/// The longest key of a tag, in characters.
+pub const TAG_KEY_LEN_MAX: usize = 128;
+/// The longest value of a tag, in characters.
+pub const TAG_VALUE_LEN_MAX: usize = 256;
 /// The most parameters of a feature.
 pub const PARAMETER_COUNT_MAX: usize = 25;
 /// The longest key or value of a parameter, and the longest description of a feature, in characters.
@@ -389,7 +394,7 @@ impl Schema {
 pub struct FeatureGroup {
     /// Assigned by the meta group, never reused.
     pub id: FeatureGroupId,
-    /// Unique among the groups that are not deleted, without regard to case.
+    /// Unique among the groups that are not deleted, without regard to case. Only the versions of a view share a name.
     pub name: String,
     /// The features.
     pub schema: Schema,
@@ -404,6 +409,12 @@ pub struct FeatureGroup {
     /// Set if the features are computed from the events of another group. A view has no offline store, and takes no
     /// writes.
     pub view: Option<Arc<WindowView>>,
+    /// Set if the features are the results of a query that runs on a schedule. Only its runs write to such a group.
+    pub schedule: Option<Arc<ScheduledView>>,
+    /// Set for both kinds of views.
+    pub view_version: Option<ViewVersion>,
+    /// The retention that a definition has set, where 0 is forever. A query service gives it to the table.
+    pub declared_retention_seconds: Option<u64>,
     /// Set if the group has an online store, which keeps the latest values.
     pub online: Option<OnlineConfig>,
     /// Set if the group has an offline store, which keeps the history.
@@ -428,10 +439,14 @@ pub struct FeatureGroup {
 }
 
 impl FeatureGroup {
-    /// The features that a read or a join of the whole group returns: all but those of its key, and the write time.
+    /// The features that a read or a join of the whole group returns: all but those of its key, and the times that
+    /// Granary sets.
     pub fn value_features(&self) -> impl Iterator<Item = &Feature> {
-        let is_write_time = |feature: &Feature| self.uses_write_time && feature.ordinal == self.event_time;
-        self.schema.features().iter().filter(move |feature| !self.is_key(feature.ordinal) && !is_write_time(feature))
+        let is_own_time = |feature: &Feature| match self.schedule {
+            Some(_) => feature.ordinal == self.event_time || feature.name == PERIOD_END,
+            None => self.uses_write_time && feature.ordinal == self.event_time,
+        };
+        self.schema.features().iter().filter(move |feature| !self.is_key(feature.ordinal) && !is_own_time(feature))
     }
 
     /// The error for a write that has an event time, although the group uses the write time.

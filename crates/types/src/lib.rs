@@ -23,6 +23,7 @@ pub mod number;
 pub mod packed;
 pub mod record;
 pub mod scalar;
+pub mod schedule;
 pub mod spelling;
 pub mod suggest;
 pub mod ttl;

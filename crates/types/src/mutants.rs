@@ -43,8 +43,8 @@ pub enum Mutant {
     StartsSecondMove,
     /// The shared Raft log copies the old state of a replica when it collects garbage, and not the present one.
     RewritesOldLogState,
-    /// A view's cell takes an entry again that is replayed after a restart.
-    CellIgnoresStamp,
+    /// Reads use an engine's tree as a crash has left it, without a repair.
+    TrustsEngine,
     /// A shard adds forwarded events that it has added before.
     ViewIgnoresCursor,
     /// A cell counts the retry of an event beside the event.
@@ -92,7 +92,7 @@ impl Mutant {
         Self::CancelsPromotedMove,
         Self::StartsSecondMove,
         Self::RewritesOldLogState,
-        Self::CellIgnoresStamp,
+        Self::TrustsEngine,
         Self::ViewIgnoresCursor,
         Self::CellIgnoresIdentity,
         Self::ReplaceDropsFresh,

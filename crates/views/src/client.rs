@@ -12,7 +12,9 @@ use granary_proto::v1::FeatureViewStatus;
 use granary_runtime::{Backoff, Runtime};
 use granary_shard_client::{Deadline, ReplicaClient, ReplicaPolicy, not_leader};
 use granary_transport::{Channel, methods};
+use granary_types::computed::WindowView;
 use granary_types::{Error, ErrorKind, FeatureGroupId, ShardId};
+use granary_windows::Layout;
 
 use crate::source::Offsets;
 
@@ -127,6 +129,14 @@ impl ViewClient<'_> {
         let lag_ms = responses().map(|response| response.lag / 1_000_000).max().unwrap_or(0);
         let repair = responses().find_map(|response| response.lease.clone()?.report).unwrap_or_default();
         FeatureViewStatus { state: state.to_owned(), shards, ready_shards, lag_ms, ..repair }
+    }
+
+    /// Whether all shards can serve the longest window now. They cannot while it reaches history that a retention has removed.
+    pub async fn has_whole_windows(&self, id: FeatureGroupId, view: &WindowView) -> bool {
+        let tail = Layout::of(view).longest_window().tail(self.runtime.now_nanos().cast_signed());
+        let mut states =
+            self.shard_statuses(id).await.into_iter().map(|status| status.into_iter().find_map(|it| it.state));
+        states.all(|state| state.is_some_and(|it| it.is_ready && it.complete_from <= tail))
     }
 }
 

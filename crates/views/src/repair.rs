@@ -355,6 +355,7 @@ pub fn check_retention(group: &FeatureGroup, retention_seconds: u64) -> Result<(
     Err(Error::invalid(format!(
         "the retention of feature group {:?} must be longer than the windows of feature view {:?}: \
          retention_seconds={retention_seconds} needed_seconds={needed}",
-        view.source_name, group.name
+        view.source_name,
+        group.short_reference()
     )))
 }

@@ -251,7 +251,7 @@ class Throughput(_message.Message):
     def __init__(self, mode: _Optional[str] = ..., read_units: _Optional[int] = ..., write_units: _Optional[int] = ...) -> None: ...
 
 class FeatureGroup(_message.Message):
-    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status", "expectations", "expectations_set_at_ms", "key_features", "uses_write_time", "dropped_features", "view")
+    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status", "expectations", "expectations_set_at_ms", "key_features", "uses_write_time", "dropped_features", "view", "schedule", "view_version", "declared_retention_seconds")
     class TagsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -280,6 +280,9 @@ class FeatureGroup(_message.Message):
     USES_WRITE_TIME_FIELD_NUMBER: _ClassVar[int]
     DROPPED_FEATURES_FIELD_NUMBER: _ClassVar[int]
     VIEW_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    VIEW_VERSION_FIELD_NUMBER: _ClassVar[int]
+    DECLARED_RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
     id: int
     name: str
     features: _containers.RepeatedCompositeFieldContainer[Feature]
@@ -301,7 +304,10 @@ class FeatureGroup(_message.Message):
     uses_write_time: bool
     dropped_features: _containers.RepeatedCompositeFieldContainer[DroppedFeature]
     view: WindowView
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ..., view: _Optional[_Union[WindowView, _Mapping]] = ...) -> None: ...
+    schedule: ScheduledView
+    view_version: ViewVersion
+    declared_retention_seconds: int
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ..., view: _Optional[_Union[WindowView, _Mapping]] = ..., schedule: _Optional[_Union[ScheduledView, _Mapping]] = ..., view_version: _Optional[_Union[ViewVersion, _Mapping]] = ..., declared_retention_seconds: _Optional[int] = ...) -> None: ...
 
 class WindowView(_message.Message):
     __slots__ = ("sql", "source", "source_id", "keys", "arguments", "aggregates")
@@ -585,7 +591,14 @@ class SearchResponse(_message.Message):
     def __init__(self, hits: _Optional[_Iterable[_Union[SearchHit, _Mapping]]] = ..., total: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class FeatureService(_message.Message):
-    __slots__ = ("name", "description", "version", "selections", "created_at_ms", "version_created_at_ms", "versions", "statement")
+    __slots__ = ("name", "description", "version", "selections", "created_at_ms", "version_created_at_ms", "versions", "statement", "current_version", "tags")
+    class TagsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -594,6 +607,8 @@ class FeatureService(_message.Message):
     VERSION_CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
     STATEMENT_FIELD_NUMBER: _ClassVar[int]
+    CURRENT_VERSION_FIELD_NUMBER: _ClassVar[int]
+    TAGS_FIELD_NUMBER: _ClassVar[int]
     name: str
     description: str
     version: int
@@ -602,7 +617,9 @@ class FeatureService(_message.Message):
     version_created_at_ms: int
     versions: _containers.RepeatedScalarFieldContainer[int]
     statement: ServiceStatement
-    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., version: _Optional[int] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., created_at_ms: _Optional[int] = ..., version_created_at_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., statement: _Optional[_Union[ServiceStatement, _Mapping]] = ...) -> None: ...
+    current_version: int
+    tags: _containers.ScalarMap[str, str]
+    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., version: _Optional[int] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., created_at_ms: _Optional[int] = ..., version_created_at_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., statement: _Optional[_Union[ServiceStatement, _Mapping]] = ..., current_version: _Optional[int] = ..., tags: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class ServiceStatement(_message.Message):
     __slots__ = ("sql", "request_inputs", "computed_features", "output_count")
@@ -647,7 +664,7 @@ class GetFeatureViewStatusRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class FeatureViewStatus(_message.Message):
-    __slots__ = ("state", "shards", "ready_shards", "lag_ms", "repair_step", "repair_events", "repair_entities", "repair_error", "repaired_at_ms")
+    __slots__ = ("state", "shards", "ready_shards", "lag_ms", "repair_step", "repair_events", "repair_entities", "repair_error", "repaired_at_ms", "versions")
     STATE_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     READY_SHARDS_FIELD_NUMBER: _ClassVar[int]
@@ -657,6 +674,7 @@ class FeatureViewStatus(_message.Message):
     REPAIR_ENTITIES_FIELD_NUMBER: _ClassVar[int]
     REPAIR_ERROR_FIELD_NUMBER: _ClassVar[int]
     REPAIRED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
     state: str
     shards: int
     ready_shards: int
@@ -666,7 +684,8 @@ class FeatureViewStatus(_message.Message):
     repair_entities: int
     repair_error: str
     repaired_at_ms: int
-    def __init__(self, state: _Optional[str] = ..., shards: _Optional[int] = ..., ready_shards: _Optional[int] = ..., lag_ms: _Optional[int] = ..., repair_step: _Optional[str] = ..., repair_events: _Optional[int] = ..., repair_entities: _Optional[int] = ..., repair_error: _Optional[str] = ..., repaired_at_ms: _Optional[int] = ...) -> None: ...
+    versions: _containers.RepeatedCompositeFieldContainer[ViewVersion]
+    def __init__(self, state: _Optional[str] = ..., shards: _Optional[int] = ..., ready_shards: _Optional[int] = ..., lag_ms: _Optional[int] = ..., repair_step: _Optional[str] = ..., repair_events: _Optional[int] = ..., repair_entities: _Optional[int] = ..., repair_error: _Optional[str] = ..., repaired_at_ms: _Optional[int] = ..., versions: _Optional[_Iterable[_Union[ViewVersion, _Mapping]]] = ...) -> None: ...
 
 class WaitForViewsRequest(_message.Message):
     __slots__ = ("sessions", "timeout_ms")
@@ -1253,3 +1272,101 @@ class ScannedRecord(_message.Message):
     record: _containers.RepeatedCompositeFieldContainer[FeatureValue]
     expires_at: str
     def __init__(self, record_identifier: _Optional[str] = ..., record: _Optional[_Iterable[_Union[FeatureValue, _Mapping]]] = ..., expires_at: _Optional[str] = ...) -> None: ...
+
+class ViewVersion(_message.Message):
+    __slots__ = ("number", "is_ready", "is_current")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    IS_READY_FIELD_NUMBER: _ClassVar[int]
+    IS_CURRENT_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    is_ready: bool
+    is_current: bool
+    def __init__(self, number: _Optional[int] = ..., is_ready: bool = ..., is_current: bool = ...) -> None: ...
+
+class ScheduledView(_message.Message):
+    __slots__ = ("sql", "query", "period_seconds", "delay_seconds", "since_s", "inputs")
+    SQL_FIELD_NUMBER: _ClassVar[int]
+    QUERY_FIELD_NUMBER: _ClassVar[int]
+    PERIOD_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    DELAY_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    SINCE_S_FIELD_NUMBER: _ClassVar[int]
+    INPUTS_FIELD_NUMBER: _ClassVar[int]
+    sql: str
+    query: str
+    period_seconds: int
+    delay_seconds: int
+    since_s: int
+    inputs: _containers.RepeatedCompositeFieldContainer[ViewInput]
+    def __init__(self, sql: _Optional[str] = ..., query: _Optional[str] = ..., period_seconds: _Optional[int] = ..., delay_seconds: _Optional[int] = ..., since_s: _Optional[int] = ..., inputs: _Optional[_Iterable[_Union[ViewInput, _Mapping]]] = ...) -> None: ...
+
+class ViewInput(_message.Message):
+    __slots__ = ("feature_group_id", "feature_group", "features", "is_direct")
+    FEATURE_GROUP_ID_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
+    IS_DIRECT_FIELD_NUMBER: _ClassVar[int]
+    feature_group_id: int
+    feature_group: str
+    features: _containers.RepeatedScalarFieldContainer[int]
+    is_direct: bool
+    def __init__(self, feature_group_id: _Optional[int] = ..., feature_group: _Optional[str] = ..., features: _Optional[_Iterable[int]] = ..., is_direct: bool = ...) -> None: ...
+
+class DefinitionFile(_message.Message):
+    __slots__ = ("path", "sql")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    SQL_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    sql: str
+    def __init__(self, path: _Optional[str] = ..., sql: _Optional[str] = ...) -> None: ...
+
+class DefinitionsRequest(_message.Message):
+    __slots__ = ("files", "prune", "plan_id")
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    PRUNE_FIELD_NUMBER: _ClassVar[int]
+    PLAN_ID_FIELD_NUMBER: _ClassVar[int]
+    files: _containers.RepeatedCompositeFieldContainer[DefinitionFile]
+    prune: bool
+    plan_id: str
+    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: bool = ..., plan_id: _Optional[str] = ...) -> None: ...
+
+class DefinitionPlan(_message.Message):
+    __slots__ = ("id", "changes", "differs")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    DIFFERS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    changes: _containers.RepeatedCompositeFieldContainer[DefinitionChange]
+    differs: bool
+    def __init__(self, id: _Optional[str] = ..., changes: _Optional[_Iterable[_Union[DefinitionChange, _Mapping]]] = ..., differs: bool = ...) -> None: ...
+
+class DefinitionChange(_message.Message):
+    __slots__ = ("action", "kind", "name", "version", "details", "backfill", "affected_services", "place")
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    DETAILS_FIELD_NUMBER: _ClassVar[int]
+    BACKFILL_FIELD_NUMBER: _ClassVar[int]
+    AFFECTED_SERVICES_FIELD_NUMBER: _ClassVar[int]
+    PLACE_FIELD_NUMBER: _ClassVar[int]
+    action: str
+    kind: str
+    name: str
+    version: int
+    details: _containers.RepeatedScalarFieldContainer[str]
+    backfill: str
+    affected_services: _containers.RepeatedScalarFieldContainer[str]
+    place: str
+    def __init__(self, action: _Optional[str] = ..., kind: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[int] = ..., details: _Optional[_Iterable[str]] = ..., backfill: _Optional[str] = ..., affected_services: _Optional[_Iterable[str]] = ..., place: _Optional[str] = ...) -> None: ...
+
+class ExportDefinitionsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ExportDefinitionsResponse(_message.Message):
+    __slots__ = ("files", "warnings")
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    files: _containers.RepeatedCompositeFieldContainer[DefinitionFile]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -17,6 +17,8 @@ class JobKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     JOB_KIND_REVERT: _ClassVar[JobKind]
     JOB_KIND_OPTIMIZE: _ClassVar[JobKind]
     JOB_KIND_VACUUM: _ClassVar[JobKind]
+    JOB_KIND_RUN: _ClassVar[JobKind]
+    JOB_KIND_BACKFILL: _ClassVar[JobKind]
 
 class JobState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -46,6 +48,8 @@ JOB_KIND_DROP: JobKind
 JOB_KIND_REVERT: JobKind
 JOB_KIND_OPTIMIZE: JobKind
 JOB_KIND_VACUUM: JobKind
+JOB_KIND_RUN: JobKind
+JOB_KIND_BACKFILL: JobKind
 JOB_STATE_UNSPECIFIED: JobState
 JOB_STATE_RUNNING: JobState
 JOB_STATE_SUCCEEDED: JobState
@@ -61,7 +65,7 @@ KNOWN_FILE_STATE_UNFINISHED: KnownFileState
 KNOWN_FILE_STATE_CHANGED: KnownFileState
 
 class Job(_message.Message):
-    __slots__ = ("id", "kind", "feature_group", "state", "created_by", "created_at_ms", "updated_at_ms", "attempts", "is_cancellable", "progress", "error", "load", "purge", "drop", "revert", "optimize", "vacuum")
+    __slots__ = ("id", "kind", "feature_group", "state", "created_by", "created_at_ms", "updated_at_ms", "attempts", "is_cancellable", "progress", "error", "load", "purge", "drop", "revert", "optimize", "vacuum", "runs")
     ID_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -79,6 +83,7 @@ class Job(_message.Message):
     REVERT_FIELD_NUMBER: _ClassVar[int]
     OPTIMIZE_FIELD_NUMBER: _ClassVar[int]
     VACUUM_FIELD_NUMBER: _ClassVar[int]
+    RUNS_FIELD_NUMBER: _ClassVar[int]
     id: str
     kind: JobKind
     feature_group: str
@@ -96,7 +101,8 @@ class Job(_message.Message):
     revert: RevertResponse
     optimize: OptimizeResponse
     vacuum: VacuumResponse
-    def __init__(self, id: _Optional[str] = ..., kind: _Optional[_Union[JobKind, str]] = ..., feature_group: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., attempts: _Optional[int] = ..., is_cancellable: bool = ..., progress: _Optional[_Union[JobProgress, _Mapping]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., load: _Optional[_Union[LoadResponse, _Mapping]] = ..., purge: _Optional[_Union[PurgeReceipt, _Mapping]] = ..., drop: _Optional[_Union[DropFeatureGroupResponse, _Mapping]] = ..., revert: _Optional[_Union[RevertResponse, _Mapping]] = ..., optimize: _Optional[_Union[OptimizeResponse, _Mapping]] = ..., vacuum: _Optional[_Union[VacuumResponse, _Mapping]] = ...) -> None: ...
+    runs: RunsResponse
+    def __init__(self, id: _Optional[str] = ..., kind: _Optional[_Union[JobKind, str]] = ..., feature_group: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., attempts: _Optional[int] = ..., is_cancellable: bool = ..., progress: _Optional[_Union[JobProgress, _Mapping]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., load: _Optional[_Union[LoadResponse, _Mapping]] = ..., purge: _Optional[_Union[PurgeReceipt, _Mapping]] = ..., drop: _Optional[_Union[DropFeatureGroupResponse, _Mapping]] = ..., revert: _Optional[_Union[RevertResponse, _Mapping]] = ..., optimize: _Optional[_Union[OptimizeResponse, _Mapping]] = ..., vacuum: _Optional[_Union[VacuumResponse, _Mapping]] = ..., runs: _Optional[_Union[RunsResponse, _Mapping]] = ...) -> None: ...
 
 class JobProgress(_message.Message):
     __slots__ = ("step", "done", "total", "unit")
@@ -211,7 +217,7 @@ class LoadRequest(_message.Message):
     def __init__(self, options: _Optional[_Union[LoadOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ..., commit: bool = ..., file: _Optional[int] = ..., text: _Optional[bytes] = ...) -> None: ...
 
 class LoadOptions(_message.Message):
-    __slots__ = ("feature_group", "load_id", "online", "files", "again", "time_zone", "csv_escape", "csv_null", "select", "filter", "merged_features")
+    __slots__ = ("feature_group", "load_id", "online", "files", "again", "time_zone", "csv_escape", "csv_null", "select", "filter", "merged_features", "records_per_second")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     LOAD_ID_FIELD_NUMBER: _ClassVar[int]
     ONLINE_FIELD_NUMBER: _ClassVar[int]
@@ -223,6 +229,7 @@ class LoadOptions(_message.Message):
     SELECT_FIELD_NUMBER: _ClassVar[int]
     FILTER_FIELD_NUMBER: _ClassVar[int]
     MERGED_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_PER_SECOND_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     load_id: str
     online: bool
@@ -234,7 +241,8 @@ class LoadOptions(_message.Message):
     select: str
     filter: str
     merged_features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: bool = ..., files: _Optional[_Iterable[_Union[LoadFile, _Mapping]]] = ..., again: bool = ..., time_zone: _Optional[str] = ..., csv_escape: _Optional[_Union[CsvEscape, str]] = ..., csv_null: _Optional[str] = ..., select: _Optional[str] = ..., filter: _Optional[str] = ..., merged_features: _Optional[_Iterable[str]] = ...) -> None: ...
+    records_per_second: int
+    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: bool = ..., files: _Optional[_Iterable[_Union[LoadFile, _Mapping]]] = ..., again: bool = ..., time_zone: _Optional[str] = ..., csv_escape: _Optional[_Union[CsvEscape, str]] = ..., csv_null: _Optional[str] = ..., select: _Optional[str] = ..., filter: _Optional[str] = ..., merged_features: _Optional[_Iterable[str]] = ..., records_per_second: _Optional[int] = ...) -> None: ...
 
 class LoadFile(_message.Message):
     __slots__ = ("path", "directory", "sha256", "modified_at_ms")
@@ -513,3 +521,88 @@ class ViewDifference(_message.Message):
     served: str
     expected: str
     def __init__(self, entity: _Optional[str] = ..., feature: _Optional[str] = ..., cut_off: _Optional[str] = ..., served: _Optional[str] = ..., expected: _Optional[str] = ...) -> None: ...
+
+class BackfillRequest(_message.Message):
+    __slots__ = ("name", "from_s", "to_s", "replace")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    FROM_S_FIELD_NUMBER: _ClassVar[int]
+    TO_S_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    from_s: int
+    to_s: int
+    replace: bool
+    def __init__(self, name: _Optional[str] = ..., from_s: _Optional[int] = ..., to_s: _Optional[int] = ..., replace: bool = ...) -> None: ...
+
+class RunsResponse(_message.Message):
+    __slots__ = ("runs", "rows")
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    runs: int
+    rows: int
+    def __init__(self, runs: _Optional[int] = ..., rows: _Optional[int] = ...) -> None: ...
+
+class ListViewRunsRequest(_message.Message):
+    __slots__ = ("name", "limit")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    limit: int
+    def __init__(self, name: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+
+class ListViewRunsResponse(_message.Message):
+    __slots__ = ("version", "state", "next_end_s", "next_due_s", "reason", "runs", "history")
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_END_S_FIELD_NUMBER: _ClassVar[int]
+    NEXT_DUE_S_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
+    version: int
+    state: str
+    next_end_s: int
+    next_due_s: int
+    reason: str
+    runs: _containers.RepeatedCompositeFieldContainer[ViewRun]
+    history: _containers.RepeatedCompositeFieldContainer[RunRange]
+    def __init__(self, version: _Optional[int] = ..., state: _Optional[str] = ..., next_end_s: _Optional[int] = ..., next_due_s: _Optional[int] = ..., reason: _Optional[str] = ..., runs: _Optional[_Iterable[_Union[ViewRun, _Mapping]]] = ..., history: _Optional[_Iterable[_Union[RunRange, _Mapping]]] = ...) -> None: ...
+
+class RunRange(_message.Message):
+    __slots__ = ("first_end_s", "last_end_s")
+    FIRST_END_S_FIELD_NUMBER: _ClassVar[int]
+    LAST_END_S_FIELD_NUMBER: _ClassVar[int]
+    first_end_s: int
+    last_end_s: int
+    def __init__(self, first_end_s: _Optional[int] = ..., last_end_s: _Optional[int] = ...) -> None: ...
+
+class ViewRun(_message.Message):
+    __slots__ = ("end_s", "counts_from_s", "job", "is_backfill", "started_at_ms", "duration_ms", "rows", "rows_without_key", "removed_keys", "input_versions")
+    class InputVersionsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    END_S_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FROM_S_FIELD_NUMBER: _ClassVar[int]
+    JOB_FIELD_NUMBER: _ClassVar[int]
+    IS_BACKFILL_FIELD_NUMBER: _ClassVar[int]
+    STARTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_WITHOUT_KEY_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_KEYS_FIELD_NUMBER: _ClassVar[int]
+    INPUT_VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    end_s: int
+    counts_from_s: int
+    job: str
+    is_backfill: bool
+    started_at_ms: int
+    duration_ms: int
+    rows: int
+    rows_without_key: int
+    removed_keys: int
+    input_versions: _containers.ScalarMap[str, int]
+    def __init__(self, end_s: _Optional[int] = ..., counts_from_s: _Optional[int] = ..., job: _Optional[str] = ..., is_backfill: bool = ..., started_at_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., rows: _Optional[int] = ..., rows_without_key: _Optional[int] = ..., removed_keys: _Optional[int] = ..., input_versions: _Optional[_Mapping[str, int]] = ...) -> None: ...

@@ -425,3 +425,45 @@ class ExpectationResult(_message.Message):
     state: ExpectationState
     observed: str
     def __init__(self, expectation: _Optional[str] = ..., state: _Optional[_Union[ExpectationState, str]] = ..., observed: _Optional[str] = ...) -> None: ...
+
+class GetLineageRequest(_message.Message):
+    __slots__ = ("name", "kind")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    kind: str
+    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ...) -> None: ...
+
+class Lineage(_message.Message):
+    __slots__ = ("nodes", "edges")
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    EDGES_FIELD_NUMBER: _ClassVar[int]
+    nodes: _containers.RepeatedCompositeFieldContainer[LineageNode]
+    edges: _containers.RepeatedCompositeFieldContainer[LineageEdge]
+    def __init__(self, nodes: _Optional[_Iterable[_Union[LineageNode, _Mapping]]] = ..., edges: _Optional[_Iterable[_Union[LineageEdge, _Mapping]]] = ...) -> None: ...
+
+class LineageNode(_message.Message):
+    __slots__ = ("id", "kind", "name", "version", "is_current", "owner", "is_selected")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    IS_CURRENT_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    IS_SELECTED_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    kind: str
+    name: str
+    version: int
+    is_current: bool
+    owner: str
+    is_selected: bool
+    def __init__(self, id: _Optional[str] = ..., kind: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[int] = ..., is_current: bool = ..., owner: _Optional[str] = ..., is_selected: bool = ...) -> None: ...
+
+class LineageEdge(_message.Message):
+    __slots__ = ("upstream", "downstream")
+    UPSTREAM_FIELD_NUMBER: _ClassVar[int]
+    DOWNSTREAM_FIELD_NUMBER: _ClassVar[int]
+    upstream: str
+    downstream: str
+    def __init__(self, upstream: _Optional[str] = ..., downstream: _Optional[str] = ...) -> None: ...

@@ -81,6 +81,8 @@ pub enum Fault {
     FullEngine,
     /// Fills the whole disk of the node that leads the most shards.
     FullDisk,
+    /// Kills a node, damages the SSTables of one replica, and restarts the node. The replica must heal itself.
+    DamagedSstables,
     /// Starts a node on an older copy of its data directory, then on the original.
     OlderCopy,
     /// Starts a node without its Raft logs, then with them.
@@ -101,7 +103,7 @@ pub enum Fault {
 
 impl Fault {
     /// All kinds of faults.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::KillLeader,
         Self::KillAny,
         Self::KillAll,
@@ -127,6 +129,7 @@ impl Fault {
         Self::FullSnapshots,
         Self::FullEngine,
         Self::FullDisk,
+        Self::DamagedSstables,
         Self::OlderCopy,
         Self::EmptiedLogs,
         Self::EmptiedDirectory,
@@ -165,6 +168,7 @@ impl Fault {
             Self::FullSnapshots => "full-snapshots",
             Self::FullEngine => "full-engine",
             Self::FullDisk => "full-disk",
+            Self::DamagedSstables => "damaged-sstables",
             Self::OlderCopy => "older-copy",
             Self::EmptiedLogs => "emptied-logs",
             Self::EmptiedDirectory => "emptied-directory",
@@ -176,7 +180,7 @@ impl Fault {
         }
     }
 
-    /// Whether it needs injectable disk faults.
+    /// Whether it needs the disks and the low limits of [`crate::ClusterSettings::on_faulty_disks`].
     pub fn is_disk_fault(self) -> bool {
         matches!(
             self,
@@ -191,6 +195,7 @@ impl Fault {
                 | Self::FullSnapshots
                 | Self::FullEngine
                 | Self::FullDisk
+                | Self::DamagedSstables
         )
     }
 

@@ -34,6 +34,7 @@ KEY = {**GROUP, "record_identifier": "1"}
 PUT = person("users", trips=8)
 SELECTIONS = [{**GROUP, "feature_names": ["salary"]}]
 JOIN = {"cut_off_column": "cut", "joins": [{**GROUP, "spine_key_column": "id"}]}
+FILE = {"path": "applied.sql", "sql": "CREATE FEATURE GROUP applied (id String KEY, x Integral)"}
 LABELS = pa.table({"id": [1], "cut": [datetime.datetime(2025, 1, 1)]})
 COLUMNS = [{"name": "id", "integers": {"values": [2]}}, {"name": "at", "texts": {"data": TIME, "lengths": [len(TIME)]}}]
 
@@ -68,6 +69,10 @@ GRPC = {
     "Define": ("CreateFeatureService", {"sql": "CREATE FEATURE SERVICE raised AS SELECT users.salary * 2 AS twice"}),
     **dict.fromkeys(["GetFeatureViewStatus", "RepairFeatureView"], ("DescribeFeatureGroup", {"name": "cities"})),
     "VerifyFeatureView": ("ReadHistory", {"name": "cities"}),
+    **dict.fromkeys(["PlanDefinitions", "ApplyDefinitions"], ("PlanDefinitions", {"files": [FILE]})),
+    **dict.fromkeys(["ExportDefinitions", "GetLineage"], ("ListFeatureGroups", {})),
+    "ListViewRuns": ("DescribeFeatureGroup", {"name": "wages"}),
+    "Backfill": ("WriteHistory", {"name": "wages", "from_s": 20_000 * DAY, "to_s": 20_006 * DAY}),
     "WaitForViews": (IDENTITY, {}),
     "PutRecord": ("PutRecord", PUT),
     "GetRecord": ("GetRecord", KEY),
@@ -92,7 +97,7 @@ GRPC = {
     "RebuildTrainingSet": ("ChangePolicies", {"name": "kept"}),
     "DeleteTrainingSet": ("ChangePolicies", {"name": "spare"}),
     "PinTrainingSet": ("ChangePolicies", {"name": "kept", "pinned": True}),
-    "Load": ("WriteHistory", {"options": {**GROUP, "load_id": "new"}}, {"commit": True}),
+    "Jobs/Load": ("WriteHistory", {"options": {**GROUP, "load_id": "new"}}, {"commit": True}),
     "PlanLoad": ("WriteHistory", {**GROUP, "load_id": "new"}),
     "Optimize": ("WriteHistory", GROUP),
     "Vacuum": ("PurgeRecord", GROUP),
@@ -110,7 +115,7 @@ GRPC = {
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
         List ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
-        ReadServedSample ForgetServedSample ReportWarehouse Views/Call""".split(), (PEER, {})),
+        ReadServedSample ForgetServedSample ReportWarehouse Views/Call Shard/Load""".split(), (PEER, {})),
 }
 
 
@@ -251,13 +256,14 @@ def populate(cluster):
     """Creates what the requests refer to, and a policy that permits everything to somebody else."""
     admin = cluster.router.client(cluster.admin)
     s3, glue, athena = (sdk(cluster, service) for service in ("s3", "glue", "athena"))
-    for name in ("users", "spare", "reserve"):
+    for name in ("users", "spare", "reserve", "staff"):
         create_people(admin, name, team="growth", feast_push_source=name)
     admin.call("CreateFeatureGroup", **definition("gone"))
     admin.call("DeleteFeatureGroup", name="gone")
     admin.call("CreateFeatureService", name="pay", selections=SELECTIONS)
     view = "CREATE FEATURE VIEW cities AS SELECT city, max(salary) OVER last ('1h') AS top FROM users GROUP BY city"
     admin.call("Define", sql=view)
+    admin.call("Define", sql="CREATE FEATURE VIEW wages EVERY '7d' AS SELECT city, max(salary) AS top FROM staff GROUP BY city")
     admin.call("PutPolicy", name="others", text='permit (principal in Role::"others", action, resource);')
     for client in [process.client(cluster.nobody, process.probes) for process in cluster.processes]:
         wait_until(lambda: client.http("GET", "/metrics")[0] == 403, 30, "the policy is pushed")
@@ -271,6 +277,10 @@ def populate(cluster):
     for name in ("kept", "spare"):
         saved = [{"options": {**JOIN, "save": {"name": name}}}, {"ipc": spine()}]
         assert list(cluster.query.client(cluster.admin).stream("TrainingSet", saved))
+    history = cluster.query.client(cluster.admin)
+    for name in ("cities", "wages"):
+        history.call("RepairFeatureView", name=name)
+    wait_until(lambda: not history.call("ListJobs", only_running=True), 60, "the first run has ended")
     upload = s3.create_multipart_upload(Bucket="files", Key="kept")["UploadId"]
     cluster.parameters = {**PARAMETERS, "QueryExecutionId": execution, "QueryExecutionIds": [execution]}
     cluster.parameters["UploadId"] = upload

@@ -14,7 +14,11 @@ VIEW = "CREATE FEATURE VIEW {} AS SELECT city, {} FROM users GROUP BY city;"
 DEFINITIONS = VIEW.format("cities", """sum(trips) OVER last ('1h') AS trips, max(salary) OVER last ('1h') AS top,
     sum(trips) FILTER (WHERE salary > 100) OVER last ('1h') AS rich""") + """
     CREATE FEATURE SERVICE travel (more Integral) AS SELECT cities.trips_1h + request.more AS trips;
-    CREATE FEATURE SERVICE pay (more Integral) AS SELECT cities.top_1h + request.more AS top"""
+    CREATE FEATURE SERVICE pay (more Integral) AS SELECT cities.top_1h + request.more AS top;
+    CREATE FEATURE VIEW journeys EVERY '7d' AS SELECT city, max(trips) AS top FROM users GROUP BY city;
+    CREATE FEATURE VIEW wages EVERY '7d' AS SELECT city, max(salary) AS top FROM users GROUP BY city;
+    CREATE FEATURE VIEW copied EVERY '7d' KEY (city) AS SELECT city, wages.top FROM wages;
+    CREATE FEATURE SERVICE weekly (more Integral) AS SELECT copied.top * request.more AS top"""
 TRIPS = "1234567"
 SPINE = "SELECT 'Lisbon' AS city, now() AS cut, 1 AS more"
 
@@ -27,6 +31,7 @@ def cluster(tmp_path_factory):
         cluster.root, cluster.alice = (cluster.router.client(who) for who in (cluster.admin, alice))
         cluster.root.call("CreateFeatureGroup", **definition("users"))
         cluster.root.call("PutRecord", **person("users", trips=TRIPS, at=time.strftime("%FT%TZ", time.gmtime())))
+        cluster.root.call("PutRecord", **person("users", id=2, trips=TRIPS))
         cluster.root.granary("define", DEFINITIONS)
         yield cluster
 
@@ -36,26 +41,26 @@ def forbid(cluster, resource):
     cluster.root.call("PutPolicy", name="test", text=EVERYTHING + statement)
 
 
-def sagemaker(client, **options):
+def sagemaker(client, view="cities", **options):
     try:
         read = client.aws("sagemaker-featurestore-runtime").get_record
-        return json.dumps(read(FeatureGroupName="cities", RecordIdentifierValueAsString="Lisbon", **options)["Record"])
+        return json.dumps(read(FeatureGroupName=view, RecordIdentifierValueAsString="Lisbon", **options)["Record"])
     except ClientError as error:
         return str(error)
 
 
-def feature_reads(client, feature):
+def feature_reads(client, feature, view="cities"):
     """The response or the error of each API."""
-    names = {"feature_group": "cities", "feature_names": [feature]}
-    feast = {"features": [f"cities:{feature}"], "entities": {"city": ["Lisbon"]}}
+    names = {"feature_group": view, "feature_names": [feature]}
+    feast = {"features": [f"{view}:{feature}"], "entities": {"city": ["Lisbon"]}}
     return [
-        sagemaker(client, FeatureNames=[feature]),
+        sagemaker(client, view, FeatureNames=[feature]),
         client.outcome("GetRecord", record_identifier="Lisbon", **names)[1],
         client.outcome("BatchGetRecord", keys=[{"record_identifiers": ["Lisbon"], **names}])[1],
         client.outcome("GetFeatures", keys=[{"record_identifiers": ["Lisbon"]}], selections=[names])[1],
         client.http("POST", "/get-online-features", feast)[1],
-        client.granary("sql", f"SELECT {feature} FROM cities", code=None),
-        client.granary("training-set", "--spine", SPINE, "--cut-off=cut", f"--with=cities:{feature}", code=None),
+        client.granary("sql", f"SELECT {view}.{feature} FROM {view}", code=None),
+        client.granary("training-set", "--spine", SPINE, "--cut-off=cut", f"--with={view}:{feature}", code=None),
     ]
 
 
@@ -93,6 +98,30 @@ def test_a_closed_source_or_a_hidden_key_closes_the_view(cluster, resource):
     assert_all_have(feature_reads(cluster.alice, "trips_1h") + service_reads(cluster.alice, "travel"), "not authorized")
 
 
+def test_a_scheduled_view_is_no_way_around_a_hidden_feature(cluster):
+    def reads(client):
+        tables = ['"copied@1"', '"copied$raw"', "latest(copied)", "events(wages)"]
+        return [
+            *feature_reads(client, "top", "copied"), *service_reads(client, "weekly"),
+            *(client.granary("sql", f"SELECT * FROM {table}", code=None) for table in tables),
+            *(client.outcome(method, feature_group="wages@1")[1] for method in ("ScanRecords", "Profile")),
+            client.http("GET", "/-/console/groups/wages/record?id=Lisbon")[1],
+        ]
+
+    forbid(cluster, 'Feature::"users/salary"')
+    assert_all_have(feature_reads(cluster.alice, "top", "journeys"), TRIPS)
+    assert_all_have(reads(cluster.root), SALARY)
+    refusals = reads(cluster.alice)
+    assert_all_have(refusals, "not authorized")
+    assert SALARY not in str(refusals)
+
+
+@pytest.mark.parametrize("resource", ['FeatureGroup::"users"', 'FeatureGroup::"wages"', 'Feature::"wages/top"', 'FeatureGroup::"copied"'])
+def test_a_scheduled_view_needs_the_permission_on_all_its_inputs(cluster, resource):
+    forbid(cluster, resource)
+    assert_all_have(feature_reads(cluster.alice, "top", "copied"), "not authorized")
+
+
 def test_a_read_at_another_cut_off_needs_the_right_to_the_history(cluster):
     statement = 'forbid (principal, action == Action::"ReadHistory", resource == FeatureGroup::"users");'
     cluster.root.call("PutPolicy", name="test", text=EVERYTHING + statement)
@@ -100,3 +129,20 @@ def test_a_read_at_another_cut_off_needs_the_right_to_the_history(cluster):
     at = time.strftime("--at=%FT%TZ", time.gmtime(time.time() + 1))
     assert_all_have([cluster.alice.granary(*read), cluster.root.granary(*read, at)], "1234568")
     assert "ReadHistory" in cluster.alice.granary(*read, at, code=None)
+
+
+def test_a_policy_about_a_view_holds_for_its_versions_and_conceals_which_exist(cluster):
+    forbid(cluster, 'FeatureGroup::"cities"')
+    for name, status in ("cities@1", "OK"), ("cities@9", "NOT_FOUND"):
+        read = {"feature_group": name, "record_identifier": "Lisbon"}
+        assert [it.status("GetRecord", **read) for it in (cluster.root, cluster.alice)] == [status, "PERMISSION_DENIED"]
+        assert "not authorized" in cluster.alice.granary("sql", f'SELECT * FROM "{name}"', code=None)
+
+
+def test_not_even_an_administrator_can_add_a_file_to_a_scheduled_view(cluster):
+    root = cluster.root
+    root.granary("define", VIEW.format("daily EVERY '1d'", "count(*) AS n"))
+    offline = root.aws("sagemaker").describe_feature_group(FeatureGroupName="daily")["OfflineStoreConfig"]
+    bucket, table = offline["S3StorageConfig"]["ResolvedOutputS3Uri"].removeprefix("s3://").split("/", 1)
+    with pytest.raises(ClientError, match="S3 calls do not change"):
+        root.aws("s3").put_object(Bucket=bucket, Key=f"{table}/part-1.parquet", Body=b"")

@@ -31,9 +31,13 @@ def test_lost_disks_are_reported(tmp_path):
         (successor,) = [node for node in nodes if node["node"] not in before.values()]
         assert (successor["address"], gone["address_taken_by_node"]) == (gone["address"], successor["node"])
 
-        why = {replica["rebuilt_because"] for node in nodes for replica in node.get("replicas", [])
-               if replica["shard"] != 0 and node["node"] not in (gone["node"], successor["node"])}
-        assert why == {"", "the engine's directory was missing"}
+
+        def reasons():
+            return {replica["rebuilt_because"] for node in server.granary("status")["nodes"]
+                    for replica in node.get("replicas", [])
+                    if replica["shard"] != 0 and node["node"] not in (gone["node"], successor["node"])}
+
+        wait_until(lambda: reasons() == {"", "the engine's directory was missing"}, 60, "the engine is open")
         got = runtime.get_record(FeatureGroupName="users", RecordIdentifierValueAsString="a")
         assert got["Record"] == values
         assert server.stop() == 0

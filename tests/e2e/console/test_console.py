@@ -18,7 +18,7 @@ from chromium import browser, sign_in, visitor  # noqa: F401
 from secured import SALARY, Cluster, create_people
 from servers import wait_until
 
-SECTIONS = ["", "services", "training-sets", "sql", "cluster", "access"]
+SECTIONS = ["", "services", "training-sets", "lineage", "sql", "cluster", "access"]
 SCREENS = {"light": {"width": 1_280, "height": 800}, "dark": {"width": 390, "height": 800}}
 
 # Returns what is wrong with a page for people who see little, use a screen reader, or have a small screen.
@@ -122,7 +122,7 @@ def test_six_questions_without_javascript(browser, cluster, orders):
         follow(page, "orders")
         text = page.inner_text("main")
         assert re.search(r"Newest event\s+\d+ (s|min) ago", text), "is it fresh"
-        assert "Service fraud, version 1" in text and "Training set fraud-q1" in text, "what breaks if it goes"
+        assert page.locator(".lineage .name").all_text_contents() == ["orders", "fraud@1", "fraud-q1"], "what breaks if it goes"
         page.get_by_label("Look up a record").fill("7")
         follow(page, "Show the record")
         text = page.inner_text("main")
@@ -139,6 +139,7 @@ def test_pages_with_data(browser, cluster, orders):
         "group": ("groups/orders", "violated by"),
         "number": ("groups/orders/features/amount", "Over event time, by day"),
         "integer": ("groups/orders/features/items?by=hour", "stable"),
+        "readers": ("groups/orders/features/items", "Service fraud, version 1\nTraining set fraud-q1"),
         "text": ("groups/orders/features/city", "<b>Oslo</b>"),
         "record": ("groups/orders/record?id=7", "History"),
         "wrong-record": ("groups/orders/record?id=x%27", "cannot be read"),
@@ -215,10 +216,10 @@ CREATE FEATURE SERVICE pricing (amount Fractional) AS SELECT cities.n_1h, reques
     with visitor(browser, cluster, cluster.admin) as page:
         look(page, "groups-with-view")
         follow(page, "orders")
-        follow(page, "cities")
+        follow(page, "cities@1, window view")
         text = look(page, "view")
         assert all(part in text for part in ("FILTER (WHERE items > 1)", "ready", "Lag", "orders", "pricing")), text
-        follow(page, "pricing")
+        follow(page, "pricing@1, feature service")
         assert "request.amount / cities.mean_7d" in look(page, "service-with-expression")
         assert page.goto("groups/cities/features/n_1h").status == 200
         look(page, "view-feature")
@@ -226,6 +227,36 @@ CREATE FEATURE SERVICE pricing (amount Fractional) AS SELECT cities.n_1h, reques
         page.get_by_label("city").fill("Bonn")
         follow(page, "Show the present values")
         assert re.search(r"n_90d\s.*3\d{3}", look(page, "view-values"))
+
+
+def test_each_version_of_a_scheduled_view_shows_its_own_runs_and_values(browser, cluster, orders):
+    def define(value):
+        cluster.online.call("Define", sql=f"""CREATE OR REPLACE FEATURE VIEW baskets EVERY '1d' DELAY '90m' WITH (owner = 'growth') AS
+SELECT city, {value} AS size FROM orders GROUP BY city;
+CREATE OR REPLACE FEATURE SERVICE offers WITH (owner = 'ads') AS SELECT baskets.size, orders.amount""")
+        return cluster.history.status("RepairFeatureView", name="baskets")
+
+    assert define("min(items) + 1111") == define("min(items) + 2222") == "OK"
+    now = int(datetime.datetime.now().timestamp())
+    cluster.history.job("Backfill", name="baskets", from_s=now - 9 * 86_400, to_s=now - 3 * 86_400 - 1)
+    assert define("max(items / (items - items))") != "OK"
+    pages = {
+        "scheduled": ("groups/baskets", r"owner=growth.*baskets@2 current.*baskets@3 not ready.*up to date.*90m.*\+ 2222"),
+        "failing": ("groups/baskets%403", r"Why the view is failing.*zero.*no run yet"),
+        "runs": ("groups/baskets/runs", r"6 runs with ends from(.*?Z\s+3\s.*? ms\s+orders: \d+\s+backfill){6}"),
+        "old-service": ("services/offers?version=1&key.city=Bonn", r"owner=ads.*gets version 2.*size\s+1111"),
+        "versioned-services": ("services?q=owner%3Dads", r"offers\s+2 3 is not ready"),
+        "jobs": ("jobs?q=baskets", r"backfill\s+baskets"),
+        "lineage": ("lineage", r"baskets@2\s+scheduled view\s+growth\s+orders\s+offers@2"),
+    }
+    with visitor(browser, cluster, cluster.admin) as page:
+        for name, (path, pattern) in pages.items():
+            status, text = page.goto(path).status, look(page, name)
+            assert status == 200 and re.search(pattern, text, re.DOTALL), (name, text)
+        follow(page, "baskets@1, scheduled view, not current, owner growth")
+        page.get_by_label("Look up a record").fill("Bonn")
+        follow(page, "Show the record")
+        assert page.get_by_role("cell", name="1111", exact=True).count() >= 2, "online and in the history"
 
 
 def test_sessions(browser, cluster):

@@ -1,6 +1,8 @@
 """Jobs: they outlive their client and their process, can be cancelled, and pass permissions and the audit log."""
 
+import itertools
 import json
+import re
 
 import grpc
 import pytest
@@ -12,7 +14,7 @@ from servers import paused, wait_until
 from test_revert import known_then, now, online, put, trained
 
 POLICY = """permit (principal in Role::"loaders", action in [Action::"Write", Action::"Read", Action::"Describe"], resource);"""
-RECORDS = 8_000
+RECORDS = 400
 JOBS_MAX = 4
 
 
@@ -51,7 +53,6 @@ def test_a_detached_job_is_listed_awaited_and_audited(cluster, name, tmp_path):
     end = job(cluster.victim.client(alice.identity), "job", "wait", started["id"])
     assert (end["state"], end["created_by"], end["outcome"]["online_records"]) == ("succeeded", "alice", 100)
     assert online(cluster, name, [99]) == [5] and audited(cluster, started["id"]) == [("alice", "WriteHistory", "ok")]
-    assert cluster.query.metric("granary_router_requests_total") > 0
     assert cluster.query.metric('granary_jobs_ended_total{kind="load",state="succeeded"}') == 1
 
     assert [[it["id"] for it in job(user, "job", "list", name)] for user in (alice, bob, cluster.history)] == [
@@ -88,17 +89,30 @@ def test_a_purge_erases_the_values_in_the_outcomes_of_earlier_jobs(cluster, name
     put(cluster.good, name, record, 1, 666)
     planned = job(cluster.history, "feature-group", "revert", name, "--written-between", since, "now", "--detach")
     assert job(cluster.history, "job", "wait", planned["id"])["outcome"]["examples"][0]["record"] == str(record)
+    assert cluster.query.metric("granary_router_keys_per_request_count") > 0
     (cluster.directory / "lake/_granary/jobs/running/left-by-a-killed-put.input#17").write_text(str(record))
     cluster.history.granary("purge", name, "--record", str(record))
     assert files_with(cluster.directory / "lake", str(record)) == []
 
 
-def putting_load(cluster, client, group, tmp_path):
-    """Starts a load of two rows for each of `RECORDS` records, and returns its job after the first put."""
+def putting_load(cluster, client, group, tmp_path, rate=25):
+    """Starts a slow load of two rows for each of `RECORDS` records, and returns its job when two records are online."""
     (tmp_path / "rows.csv").write_text(rows(range(RECORDS), 1) + rows(range(RECORDS), 2).split("\n", 1)[1])
-    load = job(client, "load", group, tmp_path / "rows.csv", "--online", "--detach")
-    wait_until(lambda: online(cluster, group, [0]) == [2], 60, "the first put")
+    load = job(client, "load", group, tmp_path / "rows.csv", "--online", f"--records-per-second={rate}", "--detach")
+    wait_until(lambda: records_online(client, load) >= 2, 60, "the first pieces")
     return load
+
+
+def records_online(client, load):
+    progress = client.call("GetJob", id=load["id"]).get("progress", {})
+    return int(progress.get("done", 0)) if progress.get("step") == "fill the online store" else 0
+
+
+def records_with(cluster, group, trips, count):
+    """The first records with this online value."""
+    found = list(itertools.islice((it for it in range(RECORDS) if online(cluster, group, [it]) == [trips]), count))
+    assert len(found) == count
+    return found
 
 
 def ended(cluster, started):
@@ -107,15 +121,16 @@ def ended(cluster, started):
 
 def test_a_purge_waits_for_the_puts_of_a_load_and_a_revert_is_refused(cluster, name, tmp_path):
     cluster.good.call("CreateFeatureGroup", **definition(name))
-    since, load = now(), putting_load(cluster, cluster.victim.client(cluster.admin), name, tmp_path)
+    since, load = now(), putting_load(cluster, cluster.victim.client(cluster.admin), name, tmp_path, rate=50)
     with paused(cluster.victim):
         revert = ("feature-group", "revert", name, "--written-between", since, "now", "--apply")
         assert f"repeat the revert after job {load['id']}" in cluster.history.granary(*revert, code=8)
-        purge = job(cluster.history, "purge", name, "--record", str(RECORDS - 1), "--detach")
+        kept, erased = records_with(cluster, name, None, 2)
+        purge = job(cluster.history, "purge", name, "--record", str(erased), "--detach")
         step = lambda: cluster.history.call("GetJob", id=purge["id"]).get("progress", {}).get("step")
         wait_until(lambda: step() == f"wait for the load of job {load['id']}", 30, "the purge waits")
     assert [ended(cluster, it)["state"] for it in (load, purge)] == ["JOB_STATE_SUCCEEDED"] * 2
-    assert online(cluster, name, [RECORDS - 2, RECORDS - 1]) == [2, None] and count(cluster, name) == 2 * RECORDS - 2
+    assert online(cluster, name, [kept, erased]) == [2, None] and count(cluster, name) == 2 * RECORDS - 2
     skipped = job(cluster.history, "load", name, tmp_path / "rows.csv", "--online", "--detach")
     assert ended(cluster, skipped)["load"]["already_loaded"]
 
@@ -170,6 +185,7 @@ def test_a_load_puts_nothing_into_a_new_group_of_the_same_name(cluster, name, tm
         cluster.good.call("DeleteFeatureGroup", name=name)
         cluster.good.call("CreateFeatureGroup", **definition(name))
     assert ended(cluster, load)["state"] == "JOB_STATE_FAILED" and count(cluster, name) == 0
+    assert online(cluster, name, range(0, RECORDS, 10)) == [None] * (RECORDS // 10)
 
 
 def test_a_drop_stops_a_load_that_could_still_write_files(cluster, name):
@@ -181,7 +197,7 @@ def test_a_drop_stops_a_load_that_could_still_write_files(cluster, name):
 
 
 def failed_load(cluster, client, group, tmp_path):
-    """Creates a group, and makes a load fail among its puts. Returns the command that repeats the load."""
+    """Creates a group, and makes a load fail after its commit. Returns the command that repeats the load."""
     cluster.good.call("CreateFeatureGroup", **definition(group))
     load = putting_load(cluster, client, group, tmp_path)
     with paused(cluster.victim):
@@ -192,33 +208,59 @@ def failed_load(cluster, client, group, tmp_path):
 
 
 def test_a_repeated_load_heeds_the_reverts_deletes_and_purges_since_its_failure(cluster, name, tmp_path):
-    frank, last = cluster.victim.client(cluster.add_key("frank", "loaders")), [RECORDS - 2, RECORDS - 1]
+    frank = cluster.victim.client(cluster.add_key("frank", "loaders"))
 
     def revert(group, since):
         cluster.history.granary("feature-group", "revert", group, "--written-between", since, "now", "--apply")
 
     repeat, since = failed_load(cluster, frank, name, tmp_path), now()
+    *last, older, equal, twice, erased = records_with(cluster, name, None, 6)
     cluster.good.granary("delete", name, str(last[0]), f"--event-time={TIME}", "--hard")
     revert(name, since)
     cluster.good.granary("delete", name, str(last[1]), f"--event-time={TIME}", "--hard", "--target=offline")
-    for record, time in [(RECORDS - 4, "2023-01-01T00:00:00Z"), (RECORDS - 3, TIME)]:
+    for record, time in [(older, "2023-01-01T00:00:00Z"), (equal, TIME)]:
         cluster.good.granary("delete", name, str(record), f"--event-time={time}", "--hard", "--target=online")
-    purged = [0, RECORDS - 5]
+    for time in (TIME, "2023-01-01T00:00:00Z"):
+        cluster.good.granary("delete", name, str(twice), f"--event-time={time}", "--hard")
+    purged = [next(it for it in records_with(cluster, name, 2, 2) if it != last[0]), erased]
     cluster.history.granary("purge", name, *(f"--record=00{record}" for record in purged))
     cluster.history.granary(*repeat)
-    assert online(cluster, name, purged) == [None] * 2 and count(cluster, name) == 2 * (RECORDS - len(purged)) + 1
+    assert online(cluster, name, purged) == [None] * 2 and count(cluster, name) == 2 * (RECORDS - len(purged)) + 3
+    assert online(cluster, name, [twice]) == [None], "the shard has forgotten the first delete"
     assert online(cluster, name, last) == [2, 2], "neither a reverted delete nor a delete in the history alone ends a row"
-    assert online(cluster, name, [RECORDS - 4, RECORDS - 3]) == [2, None], "the event time of an online delete decides"
+    assert online(cluster, name, [older, equal]) == [2, None], "the event time of an online delete decides"
 
     since, bad = now(), f"{name}-bad"
     repeat = failed_load(cluster, frank, bad, tmp_path)
     revert(bad, since)
     assert "interrupted and then reverted" in cluster.history.granary(*repeat, code=5)
-    assert online(cluster, bad, [0, *last]) == [None] * 3 and count(cluster, bad) == 0
+    assert online(cluster, bad, range(RECORDS)) == [None] * RECORDS and count(cluster, bad) == 0
 
 
-def test_a_load_is_completed_after_the_retention_has_removed_its_first_puts(cluster, name, tmp_path):
-    """The shards still know the write ids of these puts."""
+def test_a_load_that_is_cancelled_after_its_commit_says_so_and_is_completed_by_the_next(cluster, name, tmp_path):
+    cluster.good.call("CreateFeatureGroup", **definition(name))
+    client = cluster.victim.client(cluster.admin)
+    load = putting_load(cluster, client, name, tmp_path)
+    with paused(cluster.victim):
+        [early] = records_with(cluster, name, 2, 1)
+    # A stage has about the records of a second.
+    enough = records_online(client, load) + RECORDS // 5
+    wait_until(lambda: records_online(client, load) > enough, 60, "the end of that record's stage")
+    with paused(cluster.victim):
+        assert cluster.history.call("GetJob", id=load["id"])["is_cancellable"]
+        cluster.history.call("CancelJob", id=load["id"])
+    end, [late], cancelled = ended(cluster, load), records_with(cluster, name, None, 1), now()
+    assert end["state"] == "JOB_STATE_CANCELLED" and count(cluster, name) == 2 * RECORDS
+    period = re.search(r"not completely online.* between (\S+) and (\S+)", end["error"]["message"]).groups()
+    assert job(cluster.history, "feature-group", "revert", name, "--written-between", *period)["events"] == 2 * RECORDS
+    assert job(cluster.history, "load", name, tmp_path / "rows.csv", "--online")["online_records"] == RECORDS
+    assert online(cluster, name, range(RECORDS)) == [2] * RECORDS and count(cluster, name) == 2 * RECORDS
+    assert [known_then(cluster, name, it, [cancelled, now()]) for it in (early, late)] == [[2, 2], [None, 2]]
+    then = [known_then(cluster, name, it, [now()], f"--as-of={name}={cancelled.replace('+00:00', 'Z')}") for it in (early, late)]
+    assert then == [[2], [None]], "a version of the table does not see later stages"
+
+
+def test_a_load_is_completed_after_the_retention_has_removed_its_rows(cluster, name, tmp_path):
     repeat, (compactor,) = failed_load(cluster, cluster.victim.client(cluster.add_key("frank", "loaders")), name, tmp_path), cluster.of("compactor")
     assert count(cluster, name) > RECORDS
     cluster.history.granary("offline", "retention", name, "1h")
@@ -228,7 +270,7 @@ def test_a_load_is_completed_after_the_retention_has_removed_its_first_puts(clus
         compactor.spawn().wait()
         wait_until(lambda: count(cluster, f"{name}$raw") == 0, 60, "the retention")
     cluster.history.granary(*repeat)
-    assert online(cluster, name, [0, RECORDS - 1]) == [2, 2]
+    assert online(cluster, name, range(RECORDS)) == [2] * RECORDS
 
 
 def correct_during_takeover(cluster, load, group, records):
@@ -238,7 +280,7 @@ def correct_during_takeover(cluster, load, group, records):
 
     def is_writing():
         now = shown()
-        return now["attempts"] == 2 and (now["state"] != "JOB_STATE_RUNNING" or "put" in now.get("progress", {}).get("step", ""))
+        return now["attempts"] == 2 and (now["state"] != "JOB_STATE_RUNNING" or "fill" in now.get("progress", {}).get("step", ""))
 
     wait_until(is_writing, 120, "the writes of the takeover")
     corrected = []
@@ -251,7 +293,7 @@ def correct_during_takeover(cluster, load, group, records):
 
 
 def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, name, tmp_path):
-    """Four jobs wait for the same lease: a load among its puts, a load before its commit, a revert and a purge."""
+    """Four jobs wait for the same lease: a load after its commit, a load before its commit, a revert and a purge."""
     loaded, unloaded, reverted, purged = groups = [f"{name}-{what}" for what in ("a", "b", "c", "d")]
     cluster.good.call("CreateFeatureGroup", **definition(loaded))
     cluster.good.call("DeleteFeatureGroup", name=loaded)
@@ -272,37 +314,40 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
         wait_until(lambda: online(cluster, purged, [erased]) == [None], 30, "the erasure from the online store")
         assert "must complete" in cluster.history.granary("job", "cancel", purge["id"], code=8)
         with open_load(cluster.history, cluster.victim.client(erin), unloaded) as unsent:
-            load = putting_load(cluster, dana, loaded, tmp_path)
+            load = putting_load(cluster, dana, loaded, tmp_path, rate=50)
             cluster.victim.kill()
-    (cluster.directory / f"lake/_granary/jobs/running/{unsent['id']}.rows#17").write_text("left by a killed put")
+    (cluster.directory / f"lake/_granary/jobs/running/{unsent['id']}.state#17").write_text("left by a killed put")
     table = max(path for path in cluster.directory.glob("lake/**/data") if loaded in str(path))
     (table / "left-by-a-killed-load.parquet#17").write_text(str(erased))
     old_group_dropped = job(cluster.history, "offline", "drop", loaded, "--detach")
-    (tmp_path / "correction.csv").write_text(rows([RECORDS - 1], 7))
-    corrected, corrected_since = [RECORDS - 3, RECORDS - 2, RECORDS - 1], now()
+    late = records_with(cluster, loaded, None, 106)[::-1]
+    (tmp_path / "correction.csv").write_text(rows([late[1]], 7))
+    corrected, corrected_since = [late[3], late[2], late[1]], now()
     cluster.history.granary("load", loaded, tmp_path / "correction.csv")
-    cluster.good.granary("put", loaded, f"id={RECORDS - 2}", f"at={TIME}", "trips=8")
-    cluster.good.granary("delete", loaded, str(RECORDS - 3), "--event-time=2024-01-27T00:00:00Z", "--hard")
+    cluster.good.granary("put", loaded, f"id={late[2]}", f"at={TIME}", "trips=8")
+    cluster.good.granary("delete", loaded, str(late[3]), "--event-time=2024-01-27T00:00:00Z", "--hard")
     corrected_until = now()
-    cluster.good.granary("delete", loaded, str(RECORDS - 4), "--event-time=2023-01-01T00:00:00Z", "--hard")
-    cluster.good.call("PutRecord", **person(loaded, id=RECORDS - 5, at=TIME, trips=9), target_stores=["TARGET_STORE_ONLINE"])
+    cluster.good.granary("delete", loaded, str(late[4]), "--event-time=2023-01-01T00:00:00Z", "--hard")
+    cluster.good.call("PutRecord", **person(loaded, id=late[5], at=TIME, trips=9), target_stores=["TARGET_STORE_ONLINE"])
     cluster.remove_key(erin)
     cluster.good.call("DeleteFeatureGroup", name=purged)
     cluster.good.call("CreateFeatureGroup", **definition(purged))
-    assert online(cluster, loaded, [RECORDS - 1, RECORDS - 200]) == [None] * 2
+    assert online(cluster, loaded, [late[1], late[0]]) == [None] * 2
     interrupted = now()
 
-    raced = correct_during_takeover(cluster, load, loaded, range(RECORDS - 10, RECORDS - 110, -1))
+    raced = correct_during_takeover(cluster, load, loaded, late[6:])
     for started in (load, revert, purge):
         end = ended(cluster, started)
         assert (end["state"], end["attempts"]) == ("JOB_STATE_SUCCEEDED", 2), end
     assert online(cluster, loaded, corrected) == [None, 8, 2] and count(cluster, loaded) == 2 * RECORDS + 4 + len(raced)
     assert (online(cluster, loaded, raced), trained(cluster, loaded, raced, [28])) == ([6] * len(raced), [[6]] * len(raced))
-    assert online(cluster, loaded, [RECORDS - 5, RECORDS - 4]) == [9, 2], "an online-only put stays, an older delete ends nothing"
+    assert online(cluster, loaded, [late[5], late[4]]) == [9, 2], "an online-only put stays, an older delete ends nothing"
     assert trained(cluster, loaded, corrected, [28]) == [[None], [8], [7]], "the corrections stay"
-    assert known_then(cluster, loaded, RECORDS - 200, [interrupted, now()]) == [None, 2]
-    for window, trips in [((corrected_since, corrected_until), 2), ((since, corrected_since), None)]:
-        cluster.history.granary("feature-group", "revert", loaded, "--written-between", *window, "--apply")
+    assert known_then(cluster, loaded, late[0], [interrupted, now()]) == [None, 2]
+    # After the kill nobody knows whether the online-only write has followed its loaded row, and copied from it.
+    for window, trips, in_doubt in [((corrected_since, corrected_until), 2, []), ((since, corrected_since), None, [str(late[5])])]:
+        command = ("feature-group", "revert", loaded, "--written-between", *window, "--apply")
+        assert job(cluster.history, *command, code=8 if in_doubt else 0)["unrestored_examples"] == in_doubt
         assert (online(cluster, loaded, corrected), trained(cluster, loaded, corrected, [28])) == ([trips] * 3, [[trips]] * 3)
     assert ended(cluster, load)["load"]["files"] == "1"
     assert ended(cluster, old_group_dropped)["state"] == "JOB_STATE_SUCCEEDED", "and has left the new group's load its rows"

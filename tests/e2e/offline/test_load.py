@@ -4,7 +4,9 @@ import concurrent.futures
 import datetime as dt
 import json
 import pathlib
+import random
 import subprocess
+import urllib.request
 
 import polars
 import pyarrow as pa
@@ -44,6 +46,17 @@ def versions(path, records, count):
 
 def history(server, name):
     return server.rows("sql", f'SELECT {FEATURES} FROM "{name}" ORDER BY id, granary_event_time, n', "--wait")
+
+
+def served(server, name, records):
+    """The online value of `n` of those of the first records that have one."""
+    runtime, values = server.client("sagemaker-featurestore-runtime"), {}
+    for first in range(0, records, 100):
+        ids = [f"r{record}" for record in range(first, first + 100)]
+        wanted = {"FeatureGroupName": name, "RecordIdentifiersValueAsString": ids, "FeatureNames": ["n"]}
+        for found in runtime.batch_get_record(Identifiers=[wanted])["Records"]:
+            values[found["RecordIdentifierValueAsString"]] = int(found["Record"][0]["ValueAsString"])
+    return values
 
 
 def counts(server, name):
@@ -109,32 +122,40 @@ def test_a_load_is_made_once_and_read_by_other_engines(server, name, tmp_path):
     assert row["trips"] == 3, "of two rows with the same time, the later one wins"
 
 
-def test_a_load_that_is_killed_among_its_puts_is_completed_by_the_next(server, name, tmp_path):
+def test_a_load_that_is_killed_after_its_commit_is_completed_by_the_next(server, name, tmp_path):
     create_group(server, name)
-    file = versions(tmp_path / "rows.parquet", 12_000, 2)
-    command = [binary(), "load", name, tmp_path, "--online", "--id=one", "--endpoint", server.endpoint]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as interrupted:
-        wait_until(lambda: server.run("get", name, "r0").returncode == 0, 120, "the first put")
-        interrupted.kill()
-        server.kill()
-    # Without the job's objects no process continues the load, as after a failure of its puts.
+    file = versions(tmp_path / "rows.parquet", 1_000, 2)
+    server.granary("load", name, tmp_path, "--online", "--id=one", "--records-per-second=20", "--detach")
+    wait_until(lambda: served(server, name, 1_000), 120, "the first piece")
+    server.kill()
+    # Without the job's objects no process continues the load, as after a failure.
     for left in server.data_dir.glob("**/_granary/jobs/running/*"):
         left.unlink()
     server.start()
-    put = counts(server, name)[2]
-    assert 0 < put < 12_000
-    # The write id of the last put, which is still to be made, counts for nothing on another record.
-    [first] = server.rows("sql", f"SELECT granary_write_id AS id FROM \"{name}\" WHERE id = 'r0' AND n > 0")
-    server.output("put", name, "id=stranger", f"at={TIME}", "n=-2", f"--write-id={int(first['id'], 16) + 11_999:032x}")
-    server.output("put", name, "id=r11999", "at=2024-01-08T00:00:00Z", "n=-3")
+    late = min({f"r{record}" for record in range(1_000)} - served(server, name, 1_000).keys())
+    server.output("put", name, f"id={late}", "at=2024-01-08T00:00:00Z", "n=-3")
     other = write(tmp_path / "other.parquet", id=["new"], at=[TIME], n=[-1])
     assert server.run("load", name, other, "--online", "--id=one").returncode == 5
     assert server.run("load", name, file).returncode == 5
-    assert server.granary("load", name, tmp_path, "--online")["online_records"] == 12_001
-    assert counts(server, name) == (24_003, 24_003, 12_003)
-    assert server.run("get", name, "r11998").returncode == 0
-    assert value(server, name, "r11999") == -3, "the correction wins over the row"
+    assert server.granary("load", name, tmp_path, "--online")["online_records"] == 1_001
+    assert counts(server, name) == (2_002, 2_002, 1)
+    assert served(server, name, 1_000) == {f"r{record}": 1_000 + record for record in range(1_000)} | {late: -3}
+    assert value(server, name, late) == -3, "the correction wins over the row"
     assert server.granary("load", name, file, "--online", "--id=one")["already_loaded"]
+
+
+def test_a_load_of_more_than_its_memory_serves_the_newest_rows_and_counts_as_fresh(tmp_path):
+    """The sort has 1 MiB for 30 MB, so it also merges some of its runs."""
+    dice, count = random.Random(52), 3_000
+    rows = [(f"2024-01-0{dice.randint(1, 3)}T00:00:00Z", n, f"r{dice.randrange(500)}") for n in range(count)]
+    file = write(tmp_path / "rows.parquet", **dict(zip(["at", "n", "id"], zip(*rows))), text=["x" * 10_000] * count)
+    newest = {record: n for _, n, record in sorted(rows)}
+    with running(tmp_path / "server", query__memory_limit="8MiB", compactor__statistics_interval="200ms") as server:
+        create_group(server, "wide")
+        assert server.granary("load", "wide", file, "--online")["online_records"] == len(newest)
+        assert served(server, "wide", 500) == newest and server.metric("granary_node_loaded_records_total") == len(newest)
+        fresh = 'granary_compactor_newest_event_timestamp_seconds{feature_group="wide"} 1704240000'
+        wait_until(lambda: fresh in urllib.request.urlopen(f"{server.endpoint}/metrics").read().decode(), 30, "the freshness")
 
 
 def test_a_table_that_has_lost_a_load_is_refused_until_the_loss_is_accepted(server, name, tmp_path):
@@ -148,7 +169,7 @@ def test_a_table_that_has_lost_a_load_is_refused_until_the_loss_is_accepted(serv
     for command in [["sql", f'SELECT * FROM "{name}"'], ["load", name, file]]:
         assert "has lost acknowledged" in server.run(*command).stderr
     assert server.granary("offline", "accept-data-loss", name, "--yes")["has_lost_loads"]
-    assert server.granary(*load)["rows"] == value(server, name) == 1, "the shards still know the puts of the first load"
+    assert server.granary(*load)["rows"] == value(server, name) == 1
     assert "has lost the version" in server.run("training-set", "rebuild", name).stderr
 
 

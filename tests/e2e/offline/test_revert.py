@@ -53,12 +53,13 @@ def trained(cluster, group, records, days):
     return [trips[first:first + len(days)] for first in range(0, len(trips), len(days))]
 
 
-def known_then(cluster, group, record, moments):
+def known_then(cluster, group, record, moments, *flags):
     """The trips that a training set of what was known then gets for a record at each moment."""
     rows = ", ".join(f"({record}, {index}, CAST('{moment}' AS timestamp))" for index, moment in enumerate(moments))
     spine = f"SELECT * FROM (VALUES {rows}) AS labels (id, position, cut) ORDER BY position"
     lines = cluster.history.granary(
-        "training-set", "--spine", spine, "--cut-off=cut", f"--with={group}:trips", "--known-then", "--wait", "--output=json")
+        "training-set", "--spine", spine, "--cut-off=cut", f"--with={group}:trips", "--known-then", "--wait", "--output=json",
+        *flags)
     return [json.loads(line).get("trips") for line in lines.splitlines()]
 
 
@@ -116,14 +117,14 @@ def test_what_was_known_then_follows_the_online_record_through_a_load_and_its_re
 
     cluster.good.call("CreateFeatureGroup", **definition(name))
     put(cluster.good, name, 1, 1, 10)
-    (tmp_path / "rows.csv").write_text(f"id,at,trips\n1,{day(2)},20\n1,{day(3)},30\n")
+    (tmp_path / "rows.csv").write_text(f"id,at,trips\n1,{day(3)},20\n1,{day(3)},30\n")
     cluster.history.granary("load", name, tmp_path / "rows.csv", "--online")
-    file_written, was_put = (stamp("granary_write_stamp", f"trips = {trips}") for trips in (20, 30))
-    revert(cluster, name, was_put, "--apply")
+    file_written, was_served = stamp("granary_write_stamp", "trips = 30"), now()
+    revert(cluster, name, file_written, "--apply")
     # The online change is earlier than the marker.
     before_marker = stamp("(granary_write_stamp - 1000)", "granary_operation = 'revert'")
     assert online(cluster, name, [1]) == [20]
-    assert known_then(cluster, name, 1, [file_written, was_put, before_marker]) == [10, 30, 20]
+    assert known_then(cluster, name, 1, [file_written, was_served, before_marker]) == [10, 30, 20]
 
 
 def test_what_was_known_then_has_a_put_that_races_a_revert_from_when_it_was_served(cluster, name):

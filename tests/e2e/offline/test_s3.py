@@ -115,17 +115,20 @@ def test_an_outage_is_reported_and_loses_nothing(store, lake):
     before = put(lake, "s3-outage", ["a", "b"])
     wait_until(lambda: before <= set(store.events(location)), 30, "the first events")
     store.fail(True)
-    during = put(lake, "s3-outage", ["c", "d"])
-    mine = lambda: [line for line in failing(lake) if line.startswith("s3-outage: ")]
-    (told,) = wait_until(mine, 30, "a failing table in the status")
-    assert store.endpoint in told and store.outage_says in told, told
-    assert lake.metric("granary_compactor_failing_tables") >= 1
-    assert lake.metric("granary_compactor_lag_events") > 0
-    for query in (["sql", "SELECT 1"], ["training-set", "--spine=SELECT 1 AS user_id, now() AS at", "--cut-off=at", "--with=s3-outage"]):
-        command = [str(binary()), *query, "--wait", "--timeout=5s", "--endpoint", lake.endpoint]
-        late = subprocess.run(command, capture_output=True, text=True, timeout=60)
-        assert late.returncode == 4 and re.search(r"\d events are pending \(shard \d+: ", late.stderr), late
-    store.fail(False)
+    try:
+        during = put(lake, "s3-outage", ["c", "d"])
+        mine = lambda: [line for line in failing(lake) if line.startswith("s3-outage: ")]
+        (told,) = wait_until(mine, 30, "a failing table in the status")
+        assert store.endpoint in told and store.outage_says in told, told
+        # An audit may report the table before the compactor has read the new events.
+        wait_until(lambda: lake.metric("granary_compactor_failing_tables") >= 1, 30, "a failing table in the metrics")
+        wait_until(lambda: lake.metric("granary_compactor_lag_events") > 0, 30, "a lag in the metrics")
+        for query in (["sql", "SELECT 1"], ["training-set", "--spine=SELECT 1 AS user_id, now() AS at", "--cut-off=at", "--with=s3-outage"]):
+            command = [str(binary()), *query, "--wait", "--timeout=5s", "--endpoint", lake.endpoint]
+            late = subprocess.run(command, capture_output=True, text=True, timeout=60)
+            assert late.returncode == 4 and re.search(r"\d events are pending \(shard \d+: ", late.stderr), late
+    finally:
+        store.fail(False)
     wait_until(lambda: before | during <= set(store.events(location)), 60, "what was put during the outage")
     assert len(store.events(location)) == 4, "each once"
     wait_until(lambda: not failing(lake), 30, "nothing fails any more")

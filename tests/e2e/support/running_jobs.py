@@ -25,7 +25,7 @@ def open_load(observer, client, group):
         return next((it for it in jobs if int(it.get("progress", {}).get("done", 0)) > 0), None)
 
     with ThreadPoolExecutor(1) as pool:
-        pool.submit(lambda: list(client.stream("Load", iter(messages.get, None))))
+        pool.submit(lambda: list(client.stream("Jobs/Load", iter(messages.get, None))))
         try:
             wait_until(receiving, 60, "rows in the job's progress")
             yield receiving()

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::{
-    OpenSlots, SealSegment, ShardCommand, StreamId, TrimChangeLog, Write, WriteBatch, WriteKind,
+    LoadPiece, LoadedRow, OpenSlots, RecordKey, SealSegment, ShardCommand, StreamId, TrimChangeLog, Write, WriteBatch,
+    WriteKind,
 };
 use prost::Message;
 use rand::rngs::StdRng;
@@ -11,6 +12,7 @@ use rand::{Rng, SeedableRng};
 
 const RECORDS: u32 = 600;
 const WRITES: u32 = 6;
+const LOADED_ROWS: u32 = 3;
 const SLOT: u32 = 3;
 const EPOCH: u64 = 1;
 
@@ -24,9 +26,40 @@ pub fn entry(index: u64) -> Bytes {
         _ if index.is_multiple_of(50) => Command::Seal(SealSegment { stamp: index }),
         // Trims all but the last few: every hundred entries create five events.
         _ if index % 100 == 99 => Command::Trim(TrimChangeLog { sequence: (index / 100).saturating_sub(2) * 5 }),
+        _ if index % 5 == 2 => Command::Load(piece(index)),
         _ => Command::Write(batch(index)),
     };
     ShardCommand { command: Some(command) }.encode_to_vec().into()
+}
+
+/// The keys of all records that the history writes.
+pub fn keys() -> impl Iterator<Item = RecordKey> {
+    (0..RECORDS).map(identifier).map(|record| RecordKey {
+        slot: SLOT,
+        epoch: EPOCH,
+        feature_group: 1,
+        record,
+        ..RecordKey::default()
+    })
+}
+
+fn identifier(record: u32) -> Bytes {
+    format!("record {record:05}").into()
+}
+
+/// Each piece continues the one before, so an SSTable grows after snapshots have referred to it.
+fn piece(index: u64) -> LoadPiece {
+    let (first, stamp) = (u32::try_from(index / 5).expect("small") * LOADED_ROWS % RECORDS, index * 1_000_000);
+    let row = |record| LoadedRow {
+        slot: SLOT,
+        epoch: EPOCH,
+        record: identifier(record),
+        event_seconds: index.cast_signed(),
+        event_nanos: 0,
+        stamp,
+        row: format!("loaded {index};").repeat(20).into(),
+    };
+    LoadPiece { stamp, feature_group: 1, rows: (first..first + LOADED_ROWS).map(row).collect(), ..LoadPiece::default() }
 }
 
 fn batch(index: u64) -> WriteBatch {
@@ -50,7 +83,7 @@ fn write(index: u64, number: u32, rng: &mut StdRng) -> Write {
         slot: SLOT,
         epoch: EPOCH,
         feature_group: 1,
-        record: Bytes::from(format!("record {record:05}")),
+        record: identifier(record),
         event_seconds,
         online: true,
         offline: index.is_multiple_of(20) && number == 0,

@@ -3,16 +3,15 @@
 //!
 //! - [`history`]: the Raft log. Entry `n` is a function of `n`, so the log is not stored, only its length.
 //! - [`engine_kind`]: the engines, with settings that make a short history use every part of them.
-//! - [`replica`]: opens the engine and the store by the rules of `granary_node`, restores the newest snapshot and
-//!   replays the log.
-//! - [`oracle`]: the same history in memory, without interruptions.
+//! - [`replica`]: restores the newest snapshot, replays the log, and then attaches the engine, as `granary_node` does.
+//! - [`reads`]: reads all records before, during and after the verification of the engine.
+//! - [`oracle`]: the same history without an engine, and without interruptions.
 //!
-//! Every test checks the same rule (ST-1). After a crash, a power cut or damage, a replica opens its directory,
-//! restores its newest snapshot and applies the later entries. Its state must then equal, byte for byte, that of a
-//! replica that was never interrupted. It may reuse the rows in the tree or discard them, but it must never serve wrong
-//! ones.
+//! Every test checks the same rule (ST-1). After a crash, a power cut or damage, each read of a replica must either be
+//! refused, or equal that of a replica that was never interrupted. The exported state must be equal byte for byte.
 
 pub mod engine_kind;
 pub mod history;
 pub mod oracle;
+pub mod reads;
 pub mod replica;

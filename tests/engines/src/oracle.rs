@@ -2,39 +2,48 @@
 
 use std::sync::Arc;
 
-use granary_online_store::{Recovery, ShardStore};
-use granary_store::Engine;
-use granary_store::memory::MemoryEngine;
+use granary_online_store::{Settings, ShardStore};
+use tempfile::TempDir;
 
 use crate::history::entry;
-use crate::replica::{image, settings};
+use crate::reads::running_hashes;
+use crate::replica::{image, tempdir};
 
-/// A store in memory that has applied the history up to some index.
+/// A store without an engine that has applied the history up to some index, which must never decrease.
 #[derive(Debug)]
 pub struct Oracle {
     store: Arc<ShardStore>,
     applied: u64,
+    reads: Option<Vec<u64>>,
+    _dir: TempDir,
 }
 
 impl Default for Oracle {
     fn default() -> Self {
-        let tree = MemoryEngine::new().tree("oracle").expect("in memory");
-        let store = ShardStore::open(tree, Recovery::Rebuild, settings()).expect("in memory");
-        Self { store, applied: 0 }
+        let dir = tempdir();
+        let store = ShardStore::open_stepped(dir.path(), Settings::default()).expect("opens");
+        Self { store, applied: 0, reads: None, _dir: dir }
     }
 }
 
 impl Oracle {
-    /// Returns the whole state after the entry at `index`, byte for byte. The index must not decrease.
-    ///
-    /// # Panics
-    /// When the index decreases.
+    /// The exported state after the entry at `index`.
     pub fn image(&mut self, index: u64) -> Vec<u8> {
-        assert!(index >= self.applied, "the oracle does not go back");
+        self.advance_to(index);
+        image(&self.store).expect("is exported")
+    }
+
+    /// The [`running_hashes`] after the entry at `index`.
+    pub fn reads(&mut self, index: u64) -> &[u64] {
+        self.advance_to(index);
+        self.reads.get_or_insert_with(|| running_hashes(&self.store))
+    }
+
+    fn advance_to(&mut self, index: u64) {
+        assert!(index >= self.applied, "the replica has lost entries");
         for index in self.applied + 1..=index {
             self.store.apply(index, &entry(index)).expect("applies");
+            (self.applied, self.reads) = (index, None);
         }
-        self.applied = index;
-        image(&self.store).expect("in memory")
     }
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! <dir>/engine/…      the engine's directory and the files next to it
 //! <dir>/snapshots/<n> the newest snapshot, at entry n: written completely, fsynced and renamed
+//! <dir>/sstables/…    the files that snapshots refer to
 //! <dir>/log           the length of the Raft log, written before entries are applied
 //! ```
 
@@ -13,11 +14,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use granary_online_store::{Error, Settings, ShardStore};
+use granary_store::Engine;
 use granary_store::disk::OpenState;
-use granary_store::{Engine, Tree};
 
 use crate::engine_kind::EngineKind;
 use crate::history::entry;
+use crate::reads::{self, ReportingTree};
 
 /// Settings with which checkpoints run all the time, each with a few dozen cells in several parts.
 pub fn settings() -> Settings {
@@ -32,6 +34,11 @@ pub fn settings() -> Settings {
     }
 }
 
+/// A temporary directory, in memory if possible: the tests decide what is durable, not the disk.
+pub fn tempdir() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("temp dir")
+}
+
 /// The name of the replica's tree.
 const TREE: &str = "shard-1-replica-1";
 /// An open replica.
@@ -42,28 +49,10 @@ pub struct Replica {
     engine: Arc<dyn Engine>,
     store: Arc<ShardStore>,
     applied: u64,
-    /// What was recovered from the directory.
-    pub start: Recovery,
-}
-
-/// What a replica recovered when it started.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recovery {
     /// The state in which the engine's directory was found.
-    pub state: OpenState,
-    /// Why the tree was cleared although the directory was trusted.
-    pub emptied: Option<String>,
-    /// The index of the rows in the engine, or 0.
-    pub found: u64,
-    /// The index of the newest snapshot, or 0.
-    pub snapshot: u64,
-}
-
-impl Recovery {
-    /// Whether the rows in the engine were kept.
-    pub fn kept_rows(&self) -> bool {
-        self.found > 0 && self.found >= self.snapshot
-    }
+    pub engine_state: OpenState,
+    /// Whether the engine had rows when it was opened.
+    pub kept_rows: bool,
 }
 
 /// Why a replica failed. A node would end its process.
@@ -97,54 +86,60 @@ impl From<io::Error> for ReplicaError {
     }
 }
 
-/// The whole state of a store, byte for byte, without the index from which it can be compared.
+/// The whole state of a store, as it is exported for a peer.
 ///
 /// # Errors
 /// As `write_to`.
 pub fn image(store: &ShardStore) -> Result<Vec<u8>, Error> {
-    let mut body = Vec::new();
+    let (mut body, mut exported) = (Vec::new(), Vec::new());
     store.pin_snapshot()?.write_to(&mut body)?;
-    body.drain(8..16);
-    Ok(body)
+    store.export_snapshot(&mut &body[..], &mut exported)?;
+    Ok(exported)
 }
 
 impl Replica {
-    /// Starts a replica and replays the whole log.
+    /// Starts a replica, replays the whole log, and waits until the engine is verified.
     ///
     /// # Errors
     /// Where a node would end its process.
     pub fn start(kind: EngineKind, dir: &Path) -> Result<Self, ReplicaError> {
-        Self::start_with_progress(kind, dir, &mut |_| ())
+        Self::start_with_progress(kind, dir, |_| ())
     }
 
-    /// Like [`Self::start`], but calls `send` after each step.
+    /// Like [`Self::start`], but calls `send` after each step, and with the results of reads.
     ///
     /// # Errors
     /// As `start`.
-    pub fn start_with_progress(kind: EngineKind, dir: &Path, send: &mut dyn FnMut(&str)) -> Result<Self, ReplicaError> {
+    pub fn start_with_progress(kind: EngineKind, dir: &Path, send: fn(&str)) -> Result<Self, ReplicaError> {
         let log = File::options().read(true).write(true).create(true).truncate(false).open(dir.join("log"))?;
         let length = length(&log)?;
         let snapshot = newest_snapshot(dir)?;
-        send("opens");
-        let opened = kind.open(&dir.join("engine")).map_err(ReplicaError::Open)?;
-        send("opened");
-        let mut start =
-            Recovery { state: opened.state.clone(), emptied: None, found: 0, snapshot: snapshot.unwrap_or(0) };
-        let tree = opened.engine.tree(TREE)?;
-        let store = open_store(tree, &mut start)?;
-        start.found = store.status().written_index;
+        let store = ShardStore::open(&dir.join("sstables"), settings())?;
         if let Some(index) = snapshot {
-            let mut body = BufReader::new(File::open(dir.join("snapshots").join(index.to_string()))?);
-            store.restore(index, true, &mut body)?;
+            store.restore(index, &mut BufReader::new(File::open(dir.join("snapshots").join(index.to_string()))?))?;
         }
         send("restored");
-        let mut replica =
-            Self { dir: dir.to_owned(), log, engine: opened.engine, store, applied: start.snapshot, start };
-        for index in replica.applied + 1..=length {
-            replica.apply(index)?;
-        }
-        send("replayed");
-        Ok(replica)
+        (snapshot.unwrap_or(0) + 1..=length).try_for_each(|index| apply(&store, index))?;
+        // The memtable would hide wrong rows on disk.
+        store.checkpoint()?;
+        reads::report(&store, send);
+        let opened = kind.open(&dir.join("engine")).map_err(ReplicaError::Open)?;
+        send("opened");
+        let tree = opened.engine.tree(TREE)?;
+        let kept_rows = tree.scan(&[]).next().transpose()?.is_some();
+        store.attach_tree(Arc::new(ReportingTree { tree, store: Arc::downgrade(&store), send, steps: 0.into() }));
+        store.wait_until_verified()?;
+        opened.engine.mark_readable()?;
+        reads::report(&store, send);
+        Ok(Self {
+            dir: dir.to_owned(),
+            log,
+            engine: opened.engine,
+            store,
+            applied: length,
+            engine_state: opened.state,
+            kept_rows,
+        })
     }
 
     /// The index of the last applied entry.
@@ -164,30 +159,17 @@ impl Replica {
     pub fn advance(&mut self) -> Result<(), ReplicaError> {
         let next = self.applied + 1;
         self.log.write_all_at(&next.to_be_bytes(), 0)?;
-        self.apply(next)
-    }
-
-    fn apply(&mut self, index: u64) -> Result<(), ReplicaError> {
-        // As consensus does before each entry.
-        let memory = self.store.status();
-        if memory.memtable_bytes >= memory.memtable_bytes_max {
-            self.store.checkpoint()?;
-        }
-        self.store.apply(index, &entry(index))?;
-        self.applied = index;
+        apply(&self.store, next)?;
+        self.applied = next;
         Ok(())
     }
 
-    /// Writes a snapshot durably and then removes the previous one.
+    /// Writes a snapshot durably and then removes the previous one, and the SSTables that only that one needed.
     ///
     /// # Errors
     /// The error of the store.
     pub fn snapshot(&self) -> Result<(), ReplicaError> {
-        let pinned = match self.store.pin_snapshot() {
-            // The rows are ahead of the replay: a later call writes the snapshot.
-            Err(Error::Replaying { .. }) => return Ok(()),
-            pinned => pinned?,
-        };
+        let pinned = self.store.pin_snapshot()?;
         let dir = self.dir.join("snapshots");
         fs::create_dir_all(&dir)?;
         File::open(&self.dir)?.sync_all()?;
@@ -202,16 +184,15 @@ impl Replica {
         if let Some(older) = older {
             fs::remove_file(older)?;
         }
-        Ok(())
+        Ok(self.store.remove_unused_files(&mut [Box::new(File::open(path)?)])?)
     }
 
     /// Shuts down cleanly.
     ///
     /// # Errors
-    /// The error of the store or the engine.
+    /// The error of the engine.
     pub fn close(self) -> Result<(), ReplicaError> {
-        self.store.close()?;
-        drop(self.store);
+        self.store.close();
         Ok(self.engine.close()?)
     }
 
@@ -224,20 +205,13 @@ impl Replica {
     }
 }
 
-fn open_store(tree: Arc<dyn Tree>, start: &mut Recovery) -> Result<Arc<ShardStore>, ReplicaError> {
-    let recovery = match &start.state {
-        OpenState::CleanShutdown => granary_online_store::Recovery::Clean,
-        OpenState::ProcessCrash | OpenState::PowerLoss => granary_online_store::Recovery::Unclean,
-        OpenState::New | OpenState::Quarantined { .. } => granary_online_store::Recovery::Rebuild,
-    };
-    match ShardStore::open(Arc::clone(&tree), recovery, settings()) {
-        Err(error @ Error::Corrupt { .. }) => {
-            start.emptied = Some(error.to_string());
-            tree.clear()?;
-            Ok(ShardStore::open(tree, granary_online_store::Recovery::Rebuild, settings())?)
-        }
-        opened => Ok(opened?),
+fn apply(store: &ShardStore, index: u64) -> Result<(), Error> {
+    // As consensus does before each entry.
+    let memory = store.status();
+    if memory.memtable_bytes >= memory.memtable_bytes_max {
+        store.checkpoint()?;
     }
+    store.apply(index, &entry(index)).map(drop)
 }
 
 /// The length of the log.

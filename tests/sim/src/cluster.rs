@@ -11,6 +11,7 @@ use granary_history::Recorder;
 use granary_history::model::{EventKind, ReplicaState};
 use granary_node::replica::Replica;
 use granary_offline_store::{Options, Warehouse};
+use granary_online_store::EngineState;
 use granary_router::{Router, Session};
 use granary_runtime::Runtime;
 use granary_types::ShardId;
@@ -28,6 +29,8 @@ const COMPACTORS: usize = 2;
 const CLIENT_HOSTS: usize = 3;
 const CLIENTS_PER_HOST: usize = 4;
 const READERS: usize = 2;
+/// Two tiers that are not full. A run has many more checkpoints.
+const SSTABLES_MAX: usize = 14;
 /// How long a process that ended on its own stays down.
 const RESTART_NS: u64 = 1_000 * MS;
 
@@ -201,13 +204,12 @@ impl Cluster {
             let Some(node) = self.world.node(number) else { continue };
             for replica in node.replicas().all() {
                 let status = replica.store().status();
-                let Some(hash) = status.state_hash else { continue };
                 self.recorder.record(EventKind::ReplicaState(ReplicaState {
                     node: node_name(number),
                     shard: replica.shard().0,
                     replica: replica.group().spec().replica.0,
                     applied_index: status.applied_index,
-                    state_hash: format!("{hash:032x}"),
+                    state_hash: format!("{:032x}", status.state_hash),
                 }));
             }
         }
@@ -250,9 +252,15 @@ impl Cluster {
 
     fn replicas_agree(&self, shard: ShardId) -> Result<(), String> {
         let replicas = self.world.nodes().filter_map(|node| node.replicas().get(shard));
-        let applied: Vec<_> =
-            replicas.map(|it| it.store().status()).map(|it| it.state_hash.and(Some(it.applied_index))).collect();
-        if applied.iter().any(|index| index.is_none() || *index != applied[0]) {
+        let statuses: Vec<_> = replicas.map(|it| it.store().status()).collect();
+        if let Some(busy) = statuses.iter().find(|it| it.engine != EngineState::Verified || it.sstables > SSTABLES_MAX)
+        {
+            return Err(format!(
+                "a replica of shard {shard} has not verified its tree or merged its SSTables: {busy:?}"
+            ));
+        }
+        let applied: Vec<_> = statuses.iter().map(|it| it.applied_index).collect();
+        if applied.iter().any(|index| *index != applied[0]) {
             return Err(format!("replicas of shard {shard} have applied {applied:?}"));
         }
         self.leader_replica(shard).map(drop)
@@ -262,14 +270,16 @@ impl Cluster {
     pub(crate) fn has_no_expired_records(&self) -> Result<(), String> {
         for shard in (1..=SHARDS).map(ShardId) {
             let store = Arc::clone(self.leader_replica(shard)?.store());
-            // The scan reads only the tree, so nothing may be left in the memtable.
+            // The scan reads only the SSTables, so nothing may be left in the memtable.
             let memtable_bytes = store.status().memtable_bytes;
-            let look = store.scan_for_expired(&[], usize::MAX, u64::MAX).map_err(|error| error.to_string())?;
-            if memtable_bytes > 0 || !look.expired.is_empty() {
-                return Err(format!(
-                    "shard {shard}: {} records, {memtable_bytes} bytes in the memtable",
-                    look.expired.len()
-                ));
+            let plan = store.plan_sweep(Default::default(), u64::MAX, |_| None);
+            let (mut position, mut expired) = (Some(Vec::new()), 0);
+            while let (Some(plan), Some(after)) = (&plan, position) {
+                let page = store.scan_for_sweep(plan, &after, usize::MAX).map_err(|error| error.to_string())?;
+                (position, expired) = (page.last_key.map(Vec::from), expired + page.expired.len());
+            }
+            if memtable_bytes > 0 || expired > 0 {
+                return Err(format!("shard {shard}: {expired} records, {memtable_bytes} bytes in the memtable"));
             }
         }
         Ok(())

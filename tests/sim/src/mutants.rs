@@ -40,7 +40,7 @@ pub(crate) fn plant(name: Option<&str>) -> anyhow::Result<()> {
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let mut missed = 0;
     for (mutant, views) in
-        Mutant::ALL.map(|mutant| (format!("{mutant:?}"), mutant as u8 >= Mutant::CellIgnoresStamp as u8))
+        Mutant::ALL.map(|mutant| (format!("{mutant:?}"), mutant as u8 >= Mutant::ViewIgnoresCursor as u8))
     {
         if args.only.as_ref().is_some_and(|only| *only != mutant) {
             continue;

@@ -14,7 +14,6 @@ use std::time::Duration;
 use granary_catalog::CatalogView;
 use granary_consensus::MemoryDisk;
 use granary_node::{EngineKind, Node, Port, Simulated};
-use granary_online_store::Recovery;
 use granary_runtime::{Clock, Rng as PlatformRng, Runtime};
 use granary_store::memory::MemoryEngine;
 use granary_test_object_store::FaultyStore;
@@ -72,7 +71,6 @@ impl PlatformRng for HostRng {
 struct NodeMachine {
     dir: PathBuf,
     engine: MemoryEngine,
-    recovery: Recovery,
     logs: MemoryDisk,
     times: Arc<SimulatedSyncTimes>,
     flushed_ns: u64,
@@ -114,7 +112,7 @@ pub(crate) struct World {
     pub(crate) expressions: Arc<granary_query::SqlEngine>,
     slots: BTreeMap<String, HostSlot>,
     real_runtime: TokioRuntime,
-    /// Holds the nodes' identities and snapshots, which are real files.
+    /// Holds the nodes' identities, snapshots and SSTables, which are real files.
     dir: tempfile::TempDir,
 }
 
@@ -199,8 +197,7 @@ impl World {
         let machine = slot.machine.get_or_insert_with(|| {
             let times = Arc::new(SimulatedSyncTimes::new(rng));
             let logs = MemoryDisk::new(Arc::clone(&times) as _);
-            let (engine, recovery) = (MemoryEngine::new(), Recovery::Rebuild);
-            NodeMachine { dir, engine, recovery, logs, times, flushed_ns: 0 }
+            NodeMachine { dir, engine: MemoryEngine::new(), logs, times, flushed_ns: 0 }
         });
         let mut settings = node_settings(&name, machine);
         settings.expressions = self.expressions.clone();
@@ -244,13 +241,10 @@ impl World {
                 let whole = rng.per_mille(500);
                 machine.logs.crash(|count| if whole { count } else { index(rng.below(count as u64 + 1)) });
                 machine.engine = machine.engine.crash_torn(rng.next());
-                // Trees that this process never opened were left by the previous one, so they can be trusted as well.
-                machine.recovery = Recovery::Unclean;
             }
             CrashKind::PowerCut => {
                 machine.logs.crash(|count| index(rng.below(count as u64 + 1)));
                 machine.engine = MemoryEngine::new();
-                machine.recovery = Recovery::Rebuild;
             }
         }
     }
@@ -349,26 +343,23 @@ fn index(number: u64) -> usize {
     usize::try_from(number).expect("a count of writes")
 }
 
-/// Small limits, so that checkpoints, snapshots, purged and rewritten logs and sealed segments occur many times within a minute.
+/// Small limits, so that checkpoints, merges, snapshots, purged and rewritten logs and sealed segments occur many times
+/// within a minute.
 fn node_settings(name: &str, machine: &NodeMachine) -> granary_node::Settings {
     let seeds = (1..=SEEDS).map(node_name).collect();
     let mut settings = granary_node::Settings::new(machine.dir.clone(), name.to_owned(), seeds);
     settings.shards = SHARDS;
     settings.engine = EngineKind::Memory;
-    settings.simulated = Some(Simulated {
-        engine: Arc::new(machine.engine.clone()),
-        recovery: machine.recovery,
-        logs: machine.logs.clone(),
-    });
+    settings.simulated = Some(Simulated { engine: Arc::new(machine.engine.clone()), logs: machine.logs.clone() });
     settings.shard.checkpoint_bytes = 2 << 10;
     settings.shard.memtable_bytes = 64 << 10;
     settings.shard.row_cache_bytes = 64 << 10;
+    settings.shard.checkpoint_step_cells = 32;
     settings.consensus.snapshot_after_entries = 60;
     settings.consensus.log_entries_kept = 40;
     settings.consensus.log_chunk_bytes = 4 << 10;
     settings.node_lost_after = Duration::from_secs(4);
     settings.seal_bytes = 4 << 10;
     settings.expiry_interval = Duration::from_secs(1);
-    settings.expiry_idle_rounds = 1;
     settings
 }

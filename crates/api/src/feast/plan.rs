@@ -258,7 +258,9 @@ impl GroupBuilder {
         let group = catalog.group(view).ok_or_else(|| FeastError::no_feature_view(view))?;
         let index_of = |key: &str| {
             let list = entities.0.iter().position(|(name, _)| name == key);
-            list.ok_or_else(|| Error::invalid(format!("feature view {view:?} needs values of the join key {key:?}")))
+            list.ok_or_else(|| {
+                Error::invalid(format!("feature view {:?} needs values of the join key {key:?}", group.name))
+            })
         };
         // A service that was created without a join key names the record identifier feature.
         let lists = match key.filter(|key| *key != group.record_identifier_feature().name) {
@@ -293,7 +295,8 @@ fn echoed_key(catalog: &CatalogView, found: &[GroupBuilder], entities: &Columns<
     };
     let mut kind = found.iter().find_map(read_as);
     if kind.is_none() {
-        let mut groups = catalog.groups().filter(|group| join_keys(group).any(|key| key == name)).peekable();
+        let mut groups =
+            catalog.groups_with_versions().filter(|group| join_keys(group).any(|key| key == name)).peekable();
         groups.peek()?;
         let alone = groups.find(|group| join_keys(group).count() == 1);
         kind = alone.map(|group| group.record_identifier_feature().kind);

@@ -77,7 +77,7 @@ fn plan(catalog: &CatalogView, request: &GetOnlineFeatures<'_>) -> Result<Plan, 
     };
     let (version, selections) = catalog.selections(name, 0).map_err(|_| FeastError::no_feature_service(name))?;
     let plan = Plan::of(catalog, request, &FeatureReference::of(&selections))?;
-    match &catalog.service(name)?.newest().statement {
+    match &catalog.service(name)?.version(version)?.statement {
         Some(statement) => plan.with_statement(version, statement),
         None => Ok(plan),
     }

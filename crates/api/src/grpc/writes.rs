@@ -54,7 +54,6 @@ pub(super) async fn put_records(
     let group = request.feature_group;
     let command = PutRecordsCommand {
         group: group.clone(),
-        group_id: None,
         columns,
         targets: messages::parse_targets(&request.target_stores)?,
         ttl: request.ttl.as_ref().map(ttl_from_wire).transpose()?,

@@ -383,6 +383,13 @@ impl Node {
 
 #[tonic::async_trait]
 impl Shard for Node {
+    async fn load(
+        &self,
+        _: Request<internal::ShardLoadRequest>,
+    ) -> Result<Response<internal::ShardLoadResponse>, Status> {
+        Err(Status::unimplemented("only jobs load"))
+    }
+
     async fn write(
         &self,
         request: Request<internal::ShardWriteRequest>,

@@ -24,7 +24,7 @@ pub(super) fn name(group: &FeatureGroup) -> Option<(String, String)> {
 
 pub(super) fn find(catalog: &CatalogView, database: &str, table: &str) -> Option<Arc<FeatureGroup>> {
     let is = |group: &&Arc<FeatureGroup>| name(group).is_some_and(|(of, named)| of == database && named == table);
-    catalog.groups().find(is).cloned()
+    catalog.groups_with_versions().find(is).cloned()
 }
 
 /// The version of a group's table, which changes with the columns.

@@ -41,7 +41,8 @@ impl S3 {
     /// Whether a feature group's history is or will be in this bucket. On AWS the bucket must exist before the group.
     fn is_of_feature_group(&self, bucket: &str) -> bool {
         let catalog = self.query.catalog();
-        let mut uris = catalog.groups().filter_map(|group| S3Uri::parse(&group.offline.as_ref()?.resolved_uri).ok());
+        let mut uris =
+            catalog.groups_with_versions().filter_map(|group| S3Uri::parse(&group.offline.as_ref()?.resolved_uri).ok());
         uris.any(|uri| uri.bucket == bucket)
     }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `_delta_log/…`; for Iceberg `metadata/…` next to it | always protected |
 //! | `metadata/<number>-<uuid>.metadata.json` | none: proposals of Iceberg's clients |
+//! | all Parquet files of a scheduled view | always protected |
 //! | Parquet files that the compactor wrote, or that the table names | protected if they exist |
 //! | Parquet files that do not exist yet | may be written by other writers, and then become part of the table |
 //! | everything else, and what is hidden by `_` or `.` | none |
@@ -66,7 +67,7 @@ impl S3 {
     pub(super) async fn check_writable(&self, path: &Path, deleting: bool) -> Result<(), S3Error> {
         let catalog = self.query.catalog();
         let warehouse = self.paths.warehouse();
-        let found = catalog.groups().find_map(|group| {
+        let found = catalog.groups_with_versions().find_map(|group| {
             let url = warehouse.table_url(group).ok()?;
             let table = Path::from_url_path(url.path()).ok()?;
             let protection = protection(&table, group.is_iceberg(), warehouse.is_local(), path);
@@ -76,6 +77,7 @@ impl S3 {
         let is_protected = match protection {
             Protection::Unprotected => false,
             Protection::Always => true,
+            _ if group.schedule.is_some() => true,
             // Copies of SageMaker's history have such names too, and may be written where no object exists.
             Protection::IfExists => deleting || self.exists(path).await?,
             Protection::IfNamed(below) => self.exists(path).await? && self.is_named(group, &below).await?,

@@ -6,6 +6,7 @@ use granary_proto::convert::{feature_group_from_wire, feature_group_to_wire};
 use granary_proto::internal::{CreateGroup, DeleteGroup, DropGroup};
 use granary_proto::v1;
 use granary_types::composite_key::RECORD_KEY;
+use granary_types::computed::without_version;
 use granary_types::feature_group::WRITTEN_AT;
 use granary_types::names::{check_no_other_case, check_one_case, fold_case};
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, OfflineConfig, Subject};
@@ -30,7 +31,7 @@ impl CatalogState {
         group: Arc<FeatureGroup>,
         command: &CreateGroup,
     ) -> Result<Arc<FeatureGroup>, Error> {
-        if self.names.contains_key(&group.name) {
+        if group.is_current() && self.names.contains_key(&group.name) {
             let message = format!("feature group {:?} exists already: choose another name", group.name);
             let subject = Subject::FeatureGroup { name: group.name.clone() };
             return Err(Error::new(ErrorKind::InUse, message).about(subject));
@@ -38,26 +39,42 @@ impl CatalogState {
         check_no_other_case("feature group", &group.name, self.names.keys())?;
         check_one_case("tags", group.tags.keys().map(String::as_str))?;
         self.check_location_is_free(&group, command)?;
-        self.check_group_count(command.feature_groups_max)?;
+        if group.is_current() {
+            self.check_group_count(command.feature_groups_max)?;
+        }
         self.check_capacity(message_len(&group))?;
         let next = self.next_feature_group.checked_add(1);
         self.next_feature_group =
             next.ok_or_else(|| Error::new(ErrorKind::LimitExceeded, "feature group ids are used up"))?;
-        self.names.insert(group.name.clone(), group.id);
+        self.names.extend(name_entry(&group));
         self.insert_group(group.clone());
         Ok(group)
     }
 
     /// Marks a feature group as deleted and frees its name. Its entry stays and can be found by id. Rejected while a
-    /// feature service reads the group.
+    /// feature service reads the group. The name of a view means all its versions.
     pub(super) fn delete_group(&mut self, command: &DeleteGroup) -> Result<(), Error> {
-        let mut group = FeatureGroup::clone(self.live_group(&command.name)?);
-        self.check_not_in_use(&group, None)?;
+        let named = self.live_group(&command.name)?;
+        if named.name != command.name && named.is_current() {
+            return Err(Error::invalid(format!(
+                "{:?} is the current version: delete the view as a whole",
+                command.name
+            )));
+        }
+        let groups = self.named_versions(&command.name)?;
+        groups.iter().try_for_each(|group| self.check_not_in_use(group, None))?;
+        for mut group in groups {
+            (group.status, group.updated_at_ms) = (FeatureGroupStatus::Deleted, command.now_ms);
+            self.insert_group(Arc::new(group));
+        }
         self.names.remove(&command.name);
-        group.status = FeatureGroupStatus::Deleted;
-        group.updated_at_ms = command.now_ms;
-        self.insert_group(Arc::new(group));
         Ok(())
+    }
+
+    /// Copies of the group that a name means, or of all versions of the view that it means.
+    pub(super) fn named_versions(&self, name: &str) -> Result<Vec<FeatureGroup>, Error> {
+        let id = self.live_group(name)?.id;
+        Ok(self.live_groups().filter(|it| it.id == id || it.name == name).map(|it| FeatureGroup::clone(it)).collect())
     }
 
     /// Marks a deleted group as being dropped, or removes such a group from the catalog.
@@ -85,9 +102,11 @@ impl CatalogState {
         Ok(())
     }
 
-    /// The group called `name`, unless it is deleted.
+    /// The group with a name or a [reference](FeatureGroup::reference), unless it is deleted.
     pub(super) fn live_group(&self, name: &str) -> Result<&Arc<FeatureGroup>, Error> {
-        let found = self.names.get(name).map(|id| &self.groups[id]);
+        let version =
+            || self.versions_of(without_version(name)).map(|(group, _)| group).find(|it| it.reference() == name);
+        let found = self.names.get(name).map(|id| &self.groups[id]).or_else(version);
         found.ok_or_else(|| unknown_group(name, self.names.keys().map(String::as_str)))
     }
 
@@ -197,6 +216,9 @@ fn new_group(id: u32, command: &CreateGroup) -> Result<FeatureGroup, Error> {
         event_time_feature: request.event_time_feature,
         uses_write_time: request.uses_write_time,
         view: None,
+        schedule: None,
+        view_version: None,
+        declared_retention_seconds: None,
         online: request.online,
         offline,
         throughput: request.throughput,
@@ -234,13 +256,16 @@ fn add_generated_feature(
     Ok(())
 }
 
+/// Returns the group of a command, with the id 0.
+///
 /// Checks the rules for new groups, before the command is proposed. They are not checked when the command is applied,
 /// because a rule that is applied becomes part of the replicated history, and these rules may change.
 ///
 /// # Errors
 /// `Invalid`, naming the field.
-pub fn check_new(command: &CreateGroup) -> Result<(), Error> {
-    new_group(0, command)?.check_new()
+pub fn check_new(command: &CreateGroup) -> Result<FeatureGroup, Error> {
+    let group = new_group(0, command)?;
+    group.check_new().map(|()| group)
 }
 
 /// Clears the times of a feature, which only responses have. The time of a feature is that of the change that added it.
@@ -252,7 +277,7 @@ fn message_len(group: &FeatureGroup) -> usize {
     feature_group_to_wire(group).encoded_len()
 }
 
-/// The name and id of a group for the index of names, unless it is deleted.
+/// The name and id of a group for the index of names, if it is current and not deleted.
 pub(super) fn name_entry(group: &FeatureGroup) -> Option<(String, FeatureGroupId)> {
-    (group.status == FeatureGroupStatus::Created).then(|| (group.name.clone(), group.id))
+    (group.status == FeatureGroupStatus::Created && group.is_current()).then(|| (group.name.clone(), group.id))
 }

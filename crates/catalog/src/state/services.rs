@@ -1,6 +1,6 @@
 //! Commands that create, update and delete feature services.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use granary_proto::convert::expression_from_wire;
@@ -12,6 +12,7 @@ use granary_types::names::check_no_other_case;
 use granary_types::{Error, ErrorKind, Feature, FeatureGroup, FeatureGroupStatus, FeatureOrdinal};
 use prost::Message;
 
+use super::tags::change_tags;
 use crate::services::{numbers, unknown_service};
 use crate::{CatalogState, Error as CatalogError, FeatureService, ServiceSelection, ServiceVersion};
 
@@ -39,27 +40,17 @@ impl CatalogState {
         self.add_service(&request.name, &request.description, first)
     }
 
-    /// Creates the service of a statement, or its next version. Changes nothing if the newest version computes the
-    /// same.
+    /// Creates the service of a statement, or its next version.
     pub(super) fn define_service(&mut self, command: &DefineService, now_ms: u64) -> Result<(), Error> {
         let (name, selections) = (&command.name, self.resolve_selections(&command.selections)?);
         let statement = command.statement.clone().unwrap_or_default();
         self.check_variables(&statement, &selections)?;
         let Some(mut service) = self.services.get(name).map(|service| FeatureService::clone(service)) else {
+            let version = self.definitions.pruned_services.get(name).map_or(1, |last| last.saturating_add(1));
             let first =
-                ServiceVersion { version: 1, created_at_ms: now_ms, selections, statement: Some(Arc::new(statement)) };
+                ServiceVersion { version, created_at_ms: now_ms, selections, statement: Some(Arc::new(statement)) };
             return self.add_service(name, "", first).map(drop);
         };
-        let is_same = |old: &v1::ServiceStatement| {
-            v1::ServiceStatement { sql: statement.sql.clone(), ..old.clone() } == statement
-        };
-        if service.newest().selections == selections && service.newest().statement.as_deref().is_some_and(is_same) {
-            return Ok(());
-        }
-        if !command.replaces {
-            let message = format!("feature service {name:?} already exists: write CREATE OR REPLACE to add a version");
-            return Err(Error::new(ErrorKind::InUse, message));
-        }
         add_version(&mut service, selections, Some(Arc::new(statement)), now_ms)?;
         self.change_service(service).map(drop)
     }
@@ -95,6 +86,8 @@ impl CatalogState {
             description: checked_description(description)?,
             created_at_ms: first.created_at_ms,
             versions: vec![first],
+            current: 1,
+            tags: BTreeMap::new(),
         })
     }
 
@@ -108,6 +101,10 @@ impl CatalogState {
         }
         if let Some(text) = &request.description {
             service.description = checked_description(text)?;
+        }
+        if let Some(tags) = &command.tags {
+            service.tags.clear();
+            change_tags(&mut service.tags, tags)?;
         }
         if !request.selections.is_empty() {
             let selections = self.resolve_selections(&request.selections)?;
@@ -135,6 +132,13 @@ impl CatalogState {
         if version == service.newest().version {
             let (name, message) = (&service.name, "is the newest: update the service first, or delete it as a whole");
             return Err(Error::invalid(format!("version {version} of feature service {name:?} {message}")));
+        }
+        if version == service.current {
+            let (name, message) = (&service.name, "is served until the views of a newer version are ready");
+            return Err(Error::new(
+                ErrorKind::InUse,
+                format!("version {version} of feature service {name:?} {message}"),
+            ));
         }
         service.versions.retain(|known| known.version != version);
         self.change_service(service).map(drop)
@@ -192,7 +196,8 @@ impl CatalogState {
     }
 
     /// Inserts or replaces a service, if the catalog has enough space, and describes its newest version.
-    fn change_service(&mut self, service: FeatureService) -> Result<v1::FeatureService, Error> {
+    fn change_service(&mut self, mut service: FeatureService) -> Result<v1::FeatureService, Error> {
+        service.current = self.current_version_of(&service);
         let before = self.services.get(&service.name).map_or(0, |before| message_len(before));
         let bytes = self.services_bytes - before + message_len(&service);
         // A change that frees space is always accepted.
@@ -207,8 +212,29 @@ impl CatalogState {
         Ok(described)
     }
 
+    /// The newest version whose views are all ready, or the newest while there is none.
+    fn current_version_of(&self, service: &FeatureService) -> u32 {
+        let is_ready =
+            |version: &&ServiceVersion| version.selections.iter().all(|it| self.groups[&it.group].is_ready());
+        service.versions.iter().rfind(is_ready).unwrap_or(service.newest()).version
+    }
+
+    /// Updates [`FeatureService::current`] after a view has become ready.
+    pub(super) fn choose_current_services(&mut self) {
+        let chosen: Vec<_> = self.services.values().map(|service| self.current_version_of(service)).collect();
+        for (service, current) in self.services.values_mut().zip(chosen).filter(|(it, current)| it.current != *current)
+        {
+            self.services_bytes -= message_len(service);
+            Arc::make_mut(service).current = current;
+            self.services_bytes += message_len(service);
+        }
+    }
+
     /// Resolves names to ids. The result lists all features and the name of every list of keys explicitly.
-    fn resolve_selections(&self, selections: &[v1::FeatureSelection]) -> Result<Vec<ServiceSelection>, Error> {
+    ///
+    /// # Errors
+    /// `NotFound` for an unknown group; `Invalid` for selections that no feature service can have.
+    pub fn resolve_selections(&self, selections: &[v1::FeatureSelection]) -> Result<Vec<ServiceSelection>, Error> {
         if selections.is_empty() || selections.len() > SERVICE_SELECTION_COUNT_MAX {
             let (max, got) = (SERVICE_SELECTION_COUNT_MAX, selections.len());
             return Err(Error::invalid(format!("a feature service must have 1 to {max} selections: count={got}")));

@@ -11,9 +11,10 @@ use granary_proto::convert::{
     stream_to_wire, u128_from_wire, u128_to_wire,
 };
 use granary_proto::internal::{Catalog, Node, ShardInfo};
-use granary_types::{FeatureGroupStatus, NodeId, ShardId};
+use granary_types::{NodeId, ShardId};
 
 use super::feature_groups::name_entry;
+use crate::view::DefinitionsVersion;
 use crate::warehouse::{witness_from_wire, witness_to_wire};
 use crate::{
     CLUSTER_VERSION, CatalogState, CatalogView, Error, Membership, NodeEntry, Policies, ReplicaEntry, ShardEntry,
@@ -68,6 +69,11 @@ impl CatalogState {
             witnesses: wire.table_witnesses.iter().map(witness_from_wire).collect(),
             training_sets: wire.training_sets.clone(),
         });
+        state.definitions = DefinitionsVersion {
+            index: wire.definitions_version,
+            last_batch: wire.last_batch,
+            pruned_services: Arc::new(wire.pruned_services.clone()),
+        };
         state.next_node = wire.next_node;
         state.next_replica = wire.next_replica;
         state.next_feature_group = wire.next_feature_group;
@@ -96,7 +102,7 @@ impl CatalogState {
         if uuids.len() != self.nodes.len() {
             return fail("two nodes have the same uuid".to_owned());
         }
-        let live = self.groups.values().filter(|group| group.status == FeatureGroupStatus::Created).count();
+        let live = self.live_groups().filter(|group| group.is_current()).count();
         debug_assert_eq!(live, self.names.len(), "every group that is not deleted has an entry in `names`");
         Ok(())
     }
@@ -123,6 +129,9 @@ impl CatalogView {
             membership: self.membership().to_wire(),
             policies: self.policies().by_name.values().cloned().collect(),
             policies_version: self.policies().version,
+            definitions_version: self.definitions.index,
+            last_batch: self.definitions.last_batch,
+            pruned_services: BTreeMap::clone(&self.definitions.pruned_services),
             warehouse: self.warehouse.as_ref().map(|it| it.location.clone()).unwrap_or_default(),
             warehouse_token: self.warehouse.as_ref().map_or(0, |it| it.token),
             table_witnesses: self.warehouse.iter().flat_map(|it| &it.witnesses).map(witness_to_wire).collect(),

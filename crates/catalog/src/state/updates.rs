@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use granary_proto::convert::{features_from_wire, ttl_from_wire};
-use granary_proto::internal::{FreeFeatureNames, UpdateFeature, UpdateGroup};
+use granary_proto::internal::{FreeFeatureNames, SetProperties, UpdateFeature, UpdateGroup};
 use granary_proto::v1;
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_types::feature_group::{ADDITION_COUNT_MAX, PARAMETER_COUNT_MAX};
@@ -32,7 +32,9 @@ impl CatalogState {
         }
         let request = command.request.as_ref().ok_or_else(|| Error::invalid("an update needs a feature group"))?;
         let mut group = FeatureGroup::clone(self.live_group(&request.name)?);
-        group.check_not_view("updated")?;
+        if group.schedule.is_none() || !matches!(request.change, Some(Change::Expectations(_) | Change::Online(_))) {
+            group.check_not_view("updated")?;
+        }
         match &request.change {
             None => return Err(Error::invalid("an update must change features, the online store or the throughput")),
             Some(Change::Additions(additions)) => add_features(&mut group, &additions.features, command.now_ms)?,
@@ -45,6 +47,18 @@ impl CatalogState {
             }
         }
         group.updated_at_ms = command.now_ms.max(group.updated_at_ms + 1);
+        self.change_group(group)
+    }
+
+    pub(super) fn set_properties(&mut self, command: &SetProperties) -> Result<Arc<FeatureGroup>, Error> {
+        let mut group = FeatureGroup::clone(self.live_group(&command.feature_group)?);
+        if let Some(text) = &command.description {
+            group.description = (!text.is_empty()).then(|| text.clone());
+        }
+        if command.retention_seconds.is_some() && group.offline.is_none() {
+            return Err(Error::invalid(format!("{:?} has no offline store, and so no retention", group.name)));
+        }
+        group.declared_retention_seconds = command.retention_seconds.or(group.declared_retention_seconds);
         self.change_group(group)
     }
 
@@ -84,20 +98,26 @@ impl CatalogState {
         self.change_group(group)
     }
 
-    /// Changes the description and the parameters of a feature.
+    /// Changes the description and the parameters of a feature. Policies read parameters, so a feature of a view changes in
+    /// all versions that have it.
     pub(super) fn update_feature(&mut self, command: &UpdateFeature) -> Result<Arc<FeatureGroup>, Error> {
         let request = command.request.as_ref().ok_or_else(|| Error::invalid("an update needs a feature"))?;
-        let mut group = FeatureGroup::clone(self.live_group(&request.feature_group)?);
+        let group = Arc::clone(self.live_group(&request.feature_group)?);
         let found = group.schema.by_name(&request.feature).ok_or_else(|| {
             let name = &request.feature;
             let subject = Subject::Feature { group: group.name.clone(), name: name.clone() };
             Error::new(ErrorKind::NotFound, group.unknown_feature(name).message).about(subject)
         })?;
-        let mut feature = found.clone();
-        describe(&mut feature, request)?;
-        feature.updated_at_ms = command.now_ms.max(feature.updated_at_ms + 1);
-        group.schema = group.schema.with_feature_metadata(feature)?;
-        self.change_group(group)
+        let mut changed = self.clone();
+        for mut version in self.named_versions(&group.name)? {
+            let Some(mut feature) = version.schema.by_name(&found.name).cloned() else { continue };
+            describe(&mut feature, request)?;
+            feature.updated_at_ms = command.now_ms.max(feature.updated_at_ms + 1);
+            version.schema = version.schema.with_feature_metadata(feature)?;
+            changed.change_group(version)?;
+        }
+        *self = changed;
+        Ok(Arc::clone(&self.groups[&group.id]))
     }
 }
 

@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 use granary_catalog::{CatalogState, OfflineDefaults, resolve_offline};
+use granary_proto::convert::kind_of_code;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Outcome;
 use granary_proto::internal::{
-    CreateGroup, CreateService, CreateShards, DeleteGroup, DeleteService, MetaCommand, RegisterNode, UpdateGroup,
-    UpdateService,
+    Catalog, CreateGroup, CreateService, CreateShards, DeleteGroup, DeleteService, MetaCommand, RegisterNode,
+    UpdateGroup, UpdateService,
 };
 use granary_proto::v1;
 use granary_proto::v1::update_feature_group_request::Change;
-use granary_types::ClusterId;
+use granary_types::{ClusterId, ErrorKind};
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0x0067_7261_6e61_7279);
 /// 2024-05-06T07:08:09.123Z.
@@ -58,6 +59,21 @@ impl Meta {
         self.apply(command).map_err(|(kind, _)| kind)
     }
 
+    /// Replaces the state by what its snapshot has, which must be the same.
+    pub(crate) fn restart(&mut self) {
+        let restored = CatalogState::from_wire(&self.state.to_wire()).expect("the snapshot is consistent");
+        assert_eq!(restored, self.state);
+        self.state = restored;
+    }
+
+    /// Applies a command that must change nothing, and returns the kind of its error, if it is refused.
+    pub(crate) fn apply_without_effect(&mut self, command: Command) -> Option<ErrorKind> {
+        let before = self.state.to_wire();
+        let outcome = self.kind(command);
+        assert_eq!(Catalog { version: before.version, ..self.state.to_wire() }, before);
+        outcome.err().map(|code| kind_of_code(&code))
+    }
+
     pub(crate) fn create(&mut self, command: CreateGroup) -> Result<v1::FeatureGroup, (String, String)> {
         self.apply(Command::CreateFeatureGroup(command)).map(group_of)
     }
@@ -99,7 +115,7 @@ pub(crate) fn create_service(name: &str, selections: &[v1::FeatureSelection], no
 pub(crate) fn update_service(name: &str, selections: &[v1::FeatureSelection], now_ms: u64) -> Command {
     let (name, selections) = (name.to_owned(), selections.to_vec());
     let request = v1::UpdateFeatureServiceRequest { name, selections, description: None };
-    Command::UpdateFeatureService(UpdateService { request: Some(request), now_ms })
+    Command::UpdateFeatureService(UpdateService { request: Some(request), now_ms, tags: None })
 }
 
 /// Version 0 deletes the whole service.

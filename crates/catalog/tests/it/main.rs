@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run in real time")]
 
+mod batches;
 mod commands;
 mod moves;
 mod offline;
@@ -11,4 +12,5 @@ mod services;
 mod state;
 mod updates;
 mod view;
+mod view_versions;
 mod watch;

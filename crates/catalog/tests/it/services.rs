@@ -60,7 +60,7 @@ fn an_unchanged_list_creates_no_version() {
     let described = |description: &str| {
         let (name, description) = ("fraud".to_owned(), Some(description.to_owned()));
         let request = v1::UpdateFeatureServiceRequest { name, selections: Vec::new(), description };
-        Command::UpdateFeatureService(UpdateService { request: Some(request), now_ms: NOW_MS })
+        Command::UpdateFeatureService(UpdateService { request: Some(request), now_ms: NOW_MS, tags: None })
     };
     let changed = service(meta.apply(described("cards")));
     assert_eq!((changed.version, changed.description.as_str()), (1, "cards"));

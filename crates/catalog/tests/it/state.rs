@@ -258,7 +258,7 @@ fn rules_for_new_groups_are_checked_before_they_are_proposed() {
         let loaded = granary_proto::convert::feature_group_from_wire(&group).expect("it is loaded");
         assert!(!loaded.is_iceberg());
     }
-    assert_eq!(check_new(&create_at(online("d"), NOW_MS)), Ok(()));
+    assert_eq!(check_new(&create_at(online("d"), NOW_MS)).map(|group| group.name), Ok("d".to_owned()));
 }
 
 /// Location and table name only contain the second of creation. Without a check, a second group in the same second

@@ -12,10 +12,10 @@ use tokio::net::TcpListener;
 use tower::make::Shared;
 
 /// Long, because the machine may be busy with other tests.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
-    nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Node>,
     addresses: Vec<String>,
     _dirs: Vec<TempDir>,
 }
@@ -45,6 +45,7 @@ impl Cluster {
         let starts = listeners.into_iter().zip(&addresses).zip(&dirs).map(|((listener, address), dir)| {
             let mut settings = Settings::new(dir.path().to_owned(), address.clone(), addresses.clone());
             settings.engine = EngineKind::Memory;
+            settings.shard.change_log_budget_bytes = 3 << 20;
             let runtime = runtime.clone();
             async move { Node::start(settings, &runtime, listener, &Registry::new()).await.expect("starts") }
         });
@@ -80,7 +81,7 @@ async fn every_shard_answers(client: &Client) {
     while !client.batch_get(keys.clone()).await.is_ok_and(|answer| answer.failures.is_empty()) {}
 }
 
-fn users() -> v1::CreateFeatureGroupRequest {
+pub(crate) fn users() -> v1::CreateFeatureGroupRequest {
     let feature = |name: &str, kind: v1::FeatureType| v1::Feature {
         name: name.into(),
         r#type: kind.into(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use granary_offline_store::{OfflineRow, Operation};
+use granary_offline_store::{LoadState, OfflineRow, Operation, PastLoad};
 use granary_types::FeatureGroupId;
 use parking_lot::Mutex;
 use prometheus::{HistogramOpts, HistogramVec, IntGaugeVec, Opts, Registry};
@@ -51,7 +51,7 @@ impl Freshness {
         );
         let newest_event = Opts::new(
             "granary_compactor_newest_event_timestamp_seconds",
-            "Newest event time of the puts that this process has committed, at most the time of the put",
+            "Newest event time of the puts and online loads since this process began, at most their write time",
         );
         Ok(Self {
             delay: registered(registry, HistogramVec::new(delay.buckets(SECONDS.to_vec()), &["feature_group"])?)?,
@@ -87,7 +87,21 @@ impl Freshness {
             delay.observe(std::time::Duration::from_micros(micros).as_secs_f64());
         }
         delay.flush();
-        if let (Some(name), Some(newest_us)) = (name, times.newest_event_us) {
+        drop(labels);
+        self.raise_newest_event(group, times.newest_event_us);
+    }
+
+    /// Records the online loads of a group that were committed since a time. Their rows pass no change log.
+    pub(crate) fn loaded(&self, group: FeatureGroupId, loads: &[PastLoad], since_ms: u64) {
+        let online = loads.iter().filter(|it| it.state != LoadState::CompleteOffline && it.loaded_at_ms >= since_ms);
+        self.raise_newest_event(
+            group,
+            online.filter_map(|it| Some(it.newest_event_us?.min(it.write_times_us.end))).max(),
+        );
+    }
+
+    fn raise_newest_event(&self, group: FeatureGroupId, newest_us: Option<i64>) {
+        if let Some((name, newest_us)) = self.labels.lock().get(&group).zip(newest_us) {
             let newest = self.newest_event.with_label_values(&[name]);
             newest.set(newest.get().max(newest_us / 1_000_000));
         }

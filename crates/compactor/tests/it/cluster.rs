@@ -468,6 +468,7 @@ impl ChangeLog for FakeNode {
             sealed_sequence: log.last,
             last_sequence: log.last,
             trimmed_groups,
+            budget_bytes: 0,
         }))
     }
 
@@ -519,6 +520,9 @@ pub(crate) fn group(id: u32, name: &str, version: u32) -> FeatureGroup {
         key_parts: Vec::new(),
         uses_write_time: false,
         view: None,
+        schedule: None,
+        view_version: None,
+        declared_retention_seconds: None,
         event_time: FeatureOrdinal(1),
         online: None,
         offline: Some(OfflineConfig {

@@ -5,6 +5,7 @@
 //! lost, the timer runs again. Safety depends on none of this.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use granary_proto::internal::{GroupHeartbeat, GroupHeartbeatAck};
@@ -108,8 +109,9 @@ impl Group {
             return;
         }
         let (group, leader, term) = (inner.spec.group.0, metrics.id, metrics.current_term);
+        let replicated_index = self.replicated_index(&metrics, &contacts);
         for (member, peer) in metrics.membership_config.nodes().filter(|(member, _)| **member != leader) {
-            send(peer, GroupHeartbeat { group, to_replica: *member, leader, term });
+            send(peer, GroupHeartbeat { group, to_replica: *member, leader, term, replicated_index });
         }
         contacts.set_committed(metrics.local_committed.map_or(0, |id| id.index));
         let gossip_version = inner.peer_progress.version();
@@ -158,9 +160,16 @@ impl Group {
         let follows = self.vote() == Some(vote) && metrics.running_state.is_ok();
         if follows {
             inner.last_heartbeat.grant_lease(vote, inner.runtime.instant());
+            inner.replicated_index.store(heartbeat.replicated_index, Ordering::Relaxed);
         }
         let committed_index = metrics.local_committed.map_or(0, |id| id.index);
-        GroupHeartbeatAck { is_active: true, follows, committed_index, capacity_bytes: inner.capacities.own() }
+        GroupHeartbeatAck {
+            is_active: true,
+            follows,
+            committed_index,
+            capacity_bytes: inner.capacities.own(),
+            load: Some(self.load()),
+        }
     }
 
     /// Whether a sync of the log has been running for long. A follower whose disk hangs must not count as healthy.
@@ -177,11 +186,16 @@ impl Group {
         if !ack.is_active || contacts.vote != Some(Vote::new_committed(heartbeat.term, heartbeat.leader)) {
             return;
         }
+        let was_silent =
+            contacts.acknowledged.get(&heartbeat.to_replica).is_none_or(|at| at.elapsed() > self.response_age_max());
+        if was_silent && ack.committed_index < contacts.committed {
+            self.resume_replication(heartbeat.to_replica);
+        }
         contacts.needs_raft_heartbeat |= !ack.follows;
         contacts.has_lagging_follower |= ack.committed_index < contacts.committed;
         if ack.follows {
             contacts.acknowledged.insert(heartbeat.to_replica, self.inner.runtime.instant());
-            self.inner.capacities.record(heartbeat.to_replica, ack.capacity_bytes);
+            self.inner.capacities.record(heartbeat.to_replica, ack.capacity_bytes, ack.load);
         }
     }
 

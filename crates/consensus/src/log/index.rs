@@ -122,9 +122,9 @@ impl Records {
         self.first + self.all.len() as u64
     }
 
-    /// Whether the obsolete records outweigh the needed ones by more than `slack_bytes`.
-    pub(crate) fn is_mostly_obsolete(&self, slack_bytes: u64) -> bool {
-        self.obsolete_weight > self.live_weight + slack_bytes
+    /// Whether the obsolete records outweigh `factor` times the needed ones by more than `slack_bytes`.
+    pub(crate) fn is_mostly_obsolete(&self, factor: u64, slack_bytes: u64) -> bool {
+        self.obsolete_weight > factor * self.live_weight + slack_bytes
     }
 
     /// Drops the obsolete records at the beginning.

@@ -31,6 +31,9 @@ use crate::log::sync::{LogTypes, SyncCallback, SyncState, SyncWaiter};
 use crate::log::wal::{PADDING_KEY, Wal};
 use crate::{Error, Settings};
 
+/// About what a record takes in our index and in that of `raft-log`.
+const INDEX_BYTES_PER_RECORD: u64 = 160;
+
 /// The Raft log of a node. Cheap to clone; it is closed when the last clone is dropped.
 #[derive(Debug, Clone)]
 pub struct SharedLog(Arc<Owner>);
@@ -146,6 +149,15 @@ impl SharedLog {
         }
         // Files are deleted after the sync that follows their release, and before the next one.
         (0..2).try_for_each(|_| self.write_blocking(PADDING_KEY, |wal| wal.pad(0)))
+    }
+
+    /// The memory of the cached records and of the index, in bytes.
+    pub fn memory_bytes(&self) -> u64 {
+        let bytes = |wal: &mut Wal| {
+            let cached = if let Medium::Files(files) = &wal.medium { files.stat().payload_cache_size } else { 0 };
+            Ok(cached + (wal.index.records.next() - wal.index.records.first) * INDEX_BYTES_PER_RECORD)
+        };
+        self.read(bytes).unwrap_or(0)
     }
 
     /// Why the log accepts no more writes, if it does not. The process must restart.

@@ -27,6 +27,12 @@ const SLACK_FILES: u64 = 4;
 /// The most that is rewritten at a time, while all replicas wait.
 const OPTIMIZE_BYTES_MAX: usize = 1 << 20;
 const REWRITE_RECORDS_MAX: usize = 256;
+/// A byte may be rewritten early for this many that replicas write. That suffices for replicas at rest, while the entries
+/// of busy replicas are left for their next snapshots to make obsolete.
+const WRITTEN_PER_REWRITTEN: i64 = 32;
+const REWRITE_CREDIT_MAX: i64 = WRITTEN_PER_REWRITTEN << 20;
+/// Without credit, the obsolete records may outweigh the needed ones so many times.
+const OBSOLETE_FACTOR_MAX: u64 = 16;
 /// The owner of records that only fill a file. No replica has this key.
 pub(crate) const PADDING_KEY: ReplicaKey = (u32::MAX, 0);
 
@@ -37,6 +43,10 @@ pub(crate) struct Wal {
     /// The position in the files after the last record.
     pub(crate) end: u64,
     slack_bytes: u64,
+    /// Written bytes that rewrites have not used up.
+    rewrite_credit: i64,
+    /// The most slack, even without credit.
+    slack_bytes_max: u64,
     /// The needed records before this number are written again, however little is obsolete.
     pub(crate) rewrite_before: u64,
 }
@@ -58,7 +68,15 @@ impl Wal {
     /// Reads all records. `dir` is for errors.
     pub(crate) fn replay(medium: Medium, dir: &Path, settings: &Settings) -> Result<Self, Error> {
         let ((mut numbers, end), slack_bytes) = (medium.extent(), SLACK_FILES * settings.log_chunk_bytes as u64);
-        let mut wal = Self { medium, index: Index::default(), end, slack_bytes, rewrite_before: 0 };
+        let mut wal = Self {
+            medium,
+            index: Index::default(),
+            end,
+            slack_bytes,
+            rewrite_credit: REWRITE_CREDIT_MAX,
+            slack_bytes_max: slack_bytes + 2 * settings.log_bytes_max,
+            rewrite_before: 0,
+        };
         wal.index.records.first = numbers.start;
         let replayed = numbers.try_for_each(|number| {
             let (record, len) = wal.read(number)?;
@@ -77,7 +95,9 @@ impl Wal {
 
     /// Appends a record of a replica, whose position advances. It is durable after the next sync.
     pub(crate) fn write(&mut self, key: ReplicaKey, kind: Kind) -> io::Result<()> {
-        self.replica(key).position += kind.encoded_len() as u64;
+        let len = kind.encoded_len() as u64;
+        self.replica(key).position += len;
+        self.rewrite_credit = (self.rewrite_credit + len.cast_signed()).min(REWRITE_CREDIT_MAX);
         self.append(key, kind)
     }
 
@@ -145,7 +165,10 @@ impl Wal {
     }
 
     pub(crate) fn needs_rewrite(&self) -> bool {
-        self.index.records.is_mostly_obsolete(self.slack_bytes) || self.index.records.first < self.rewrite_before
+        let (records, factor) = (&self.index.records, if self.rewrite_credit > 0 { 1 } else { OBSOLETE_FACTOR_MAX });
+        records.is_mostly_obsolete(factor, self.slack_bytes)
+            || records.is_mostly_obsolete(1, self.slack_bytes_max)
+            || records.first < self.rewrite_before
     }
 
     /// One bounded step of garbage collection. Files are removed after the next sync.
@@ -166,10 +189,60 @@ impl Wal {
             };
             self.append(key, kind)?;
             bytes += len;
+            let cost = WRITTEN_PER_REWRITTEN * (len as u64).cast_signed();
+            self.rewrite_credit = (self.rewrite_credit - cost).max(-REWRITE_CREDIT_MAX);
         }
         if self.index.records.first > first {
             self.end = self.medium.purge(self.index.records.first)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use openraft::EntryPayload;
+    use openraft::impls::leader_id_adv::LeaderId;
+
+    use super::*;
+    use crate::codec::entry_to_wire;
+    use crate::type_config::{Command, LogId};
+    use crate::{MemoryDisk, SyncTimes};
+
+    #[derive(Debug)]
+    struct NoDelay;
+
+    impl SyncTimes for NoDelay {
+        fn next(&self) -> io::Result<Duration> {
+            Ok(Duration::ZERO)
+        }
+    }
+
+    /// Twelve replicas purge their logs one after the other, each time that they have written 4 MiB.
+    #[test]
+    fn a_load_is_hardly_rewritten_and_leaves_a_short_log() {
+        let (disk, settings) =
+            (MemoryDisk::new(Arc::new(NoDelay)), Settings { log_chunk_bytes: 1 << 20, ..Settings::default() });
+        let mut wal = Wal::replay(Medium::Memory(disk.clone()), Path::new(""), &settings).expect("an empty log");
+        wal.write_state((99, 1), |_| {}).expect("a replica at rest");
+        let (payload, mut rewritten) = (EntryPayload::Normal(Command(vec![0; 256 << 10].into())), 0);
+        for (index, key) in (0..80).flat_map(|index| (0..12).map(move |group| (index, (group, 1)))) {
+            let log_id = LogId::new(LeaderId { term: 1, node_id: 1 }, index);
+            wal.write(key, Kind::Entry(entry_to_wire(Entry { log_id, payload: payload.clone() }))).expect("an entry");
+            if index % 16 == 15 {
+                wal.write_state(key, |state| state.purged = Some(log_id)).expect("a purge");
+            }
+            let before = wal.index.records.next();
+            while wal.needs_rewrite() {
+                wal.collect_garbage().expect("a step");
+            }
+            disk.sync_at_once(wal.end);
+            rewritten += wal.index.records.next() - before;
+        }
+        assert!(rewritten < 96, "{rewritten} records for 960 entries");
+        assert!(wal.medium.extent().0.count() < 48);
     }
 }

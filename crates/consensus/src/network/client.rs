@@ -3,6 +3,8 @@
 //! Each request names the cluster, group and replica that it is addressed to. A peer that does not respond, or does not
 //! host the replica, is reported as unreachable. openraft then backs off from it.
 
+mod send_snapshot;
+
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,8 +34,7 @@ use crate::codec::{Malformed, entry_to_wire, log_id_from_wire, log_id_to_wire, v
 use crate::network::commit_updates::{CommitDelay, coalesce_commit_updates};
 use crate::network::peers::{PeerPool, consensus_client};
 use crate::rollback_protection::log_progress::PeerProgress;
-use crate::snapshot::SnapshotFile;
-use crate::snapshot::transfer;
+use crate::snapshot::{SnapshotFile, SnapshotStore};
 use crate::spec::GroupSpec;
 use crate::stats::Stats;
 use crate::type_config::{Peer, TypeConfig, Vote};
@@ -53,6 +54,7 @@ pub(crate) struct Network {
     pub(crate) capacities: Arc<Capacities>,
     append_timeout: Duration,
     snapshot_bytes_per_second: u64,
+    snapshots: Arc<SnapshotStore>,
     /// The highest committed index that was sent to followers. No follower has applied more.
     pub(crate) committed_sent: Arc<AtomicU64>,
 }
@@ -64,6 +66,7 @@ impl Network {
         spec: &Arc<GroupSpec>,
         stats: &Arc<Stats>,
         peer_progress: &Arc<PeerProgress>,
+        snapshots: &Arc<SnapshotStore>,
         settings: &Settings,
     ) -> Self {
         Self {
@@ -75,6 +78,7 @@ impl Network {
             capacities: Arc::default(),
             append_timeout: Duration::from_millis(settings.append_timeout_ms),
             snapshot_bytes_per_second: settings.snapshot_bytes_per_second,
+            snapshots: Arc::clone(snapshots),
             committed_sent: Arc::default(),
         }
     }
@@ -106,6 +110,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             peers: Arc::clone(&self.peers),
             peer: node.clone(),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
+            snapshots: Arc::clone(&self.snapshots),
+            reserved_slots: None,
             header: self.header(target),
             runtime: self.runtime.clone(),
             peer_progress: Arc::clone(&self.peer_progress),
@@ -124,6 +130,9 @@ pub(crate) struct PeerClient {
     peers: Arc<PeerPool>,
     peer: Peer,
     snapshot_bytes_per_second: u64,
+    snapshots: Arc<SnapshotStore>,
+    /// Kept for the next snapshot, if the last one became outdated while it waited for them.
+    reserved_slots: Option<send_snapshot::Slots>,
     header: wire::PeerHeader,
     runtime: Runtime,
     peer_progress: Arc<PeerProgress>,
@@ -200,28 +209,6 @@ impl PeerClient {
         Ok(response.confirmed)
     }
 
-    /// Sends the part of the file that the receiver does not have from an interrupted transfer. Returns its length in
-    /// bytes.
-    async fn send_snapshot(
-        &self,
-        client: &mut ConsensusClient<Channel>,
-        vote: &Vote,
-        file: SnapshotFile,
-        timeout: Duration,
-    ) -> Result<(wire::SnapshotResponse, u64), RpcError> {
-        let _slot = self.peers.snapshot_slot(&self.peer).await;
-        let id = file.id().map_err(|error| Unreachable::new(&error))?;
-        let (total_bytes, checksum) = (id.len, id.checksum);
-        let known = wire::SnapshotProgressRequest { header: Some(self.header()), total_bytes, checksum };
-        let known =
-            self.with_timeout(RPCTypes::InstallSnapshot, self.append_timeout, client.snapshot_progress(known)).await?;
-        let offset = if known.offset < id.len { known.offset } else { 0 };
-        let chunks = transfer::chunks(file, id, offset, self.header(), Some(vote), self.runtime.clone());
-        let chunks = transfer::rate_limited(chunks, self.snapshot_bytes_per_second, &self.runtime);
-        let response = self.with_timeout(RPCTypes::InstallSnapshot, timeout, client.install_snapshot(chunks)).await?;
-        Ok((response, id.len - offset))
-    }
-
     fn vote_request(&self, request: &VoteRequest<TypeConfig>) -> wire::RaftVoteRequest {
         wire::RaftVoteRequest {
             header: Some(self.header()),
@@ -266,7 +253,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             self.commit_delay.lock().record_append(sent, self.runtime.instant(), response.serves_reads);
         }
         self.record_progress(response.progress.as_ref())?;
-        self.capacities.record(self.header.to_replica, response.capacity_bytes);
+        self.capacities.record(self.header.to_replica, response.capacity_bytes, response.load);
         append_response_from_wire(response).map_err(malformed)
     }
 
@@ -313,15 +300,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let mut client = consensus_client(self.channel()?);
-        let transfer = self.send_snapshot(&mut client, &vote, snapshot.snapshot, option.soft_ttl());
-        let (response, sent) = tokio::select! {
+        let transfer = self.send_snapshot(&vote, snapshot.snapshot, option.soft_ttl());
+        let response = tokio::select! {
             response = transfer => response?,
             closed = cancel => return Err(closed.into()),
         };
         self.record_progress(response.progress.as_ref())?;
         self.stats.snapshots_sent.add(1);
-        self.stats.snapshot_bytes_sent.add(sent);
         let vote = vote_from_wire(response.vote).map_err(malformed)?;
         Ok(SnapshotResponse::new(vote))
     }

@@ -21,6 +21,10 @@ use crate::type_config::Peer;
 
 /// How many snapshots are sent to one node at a time. Each takes a thread and a few megabytes there.
 const SNAPSHOTS_PER_NODE: usize = 2;
+/// How many snapshots a node exports at a time, to all nodes together.
+const CONCURRENT_EXPORTS: usize = 4;
+/// How many of its own snapshots a node writes at a time. Its replicas grow alike, and need them at about the same time.
+const CONCURRENT_SNAPSHOT_WRITES: usize = 2;
 /// How many groups of a node wake at a time. If hundreds did, their heartbeats would wait for each other until all
 /// timed out, and so would the repeated ones.
 const CONCURRENT_WAKES: usize = 16;
@@ -34,6 +38,8 @@ pub struct PeerPool {
     /// Where the nodes are now. The Raft membership has the address that a node had when its replica was added.
     addresses: RwLock<HashMap<NodeId, String>>,
     snapshot_slots: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
+    export_slots: Arc<Semaphore>,
+    snapshot_write_slots: Arc<Semaphore>,
     wake_slots: Semaphore,
     /// The newest connection for probes of each node, and when it was opened. It closes with its last probe.
     probe_channels: Mutex<HashMap<NodeId, (Weak<Channel>, Instant)>>,
@@ -61,6 +67,8 @@ impl PeerPool {
             channels,
             addresses: RwLock::default(),
             snapshot_slots: Mutex::default(),
+            export_slots: Arc::new(Semaphore::new(CONCURRENT_EXPORTS)),
+            snapshot_write_slots: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOT_WRITES)),
             wake_slots: Semaphore::new(CONCURRENT_WAKES),
             probe_channels: Mutex::default(),
         }
@@ -69,6 +77,16 @@ impl PeerPool {
     /// Waits until another group of this node may wake.
     pub(crate) async fn wake_slot(&self) -> SemaphorePermit<'_> {
         self.wake_slots.acquire().await.expect("it is never closed")
+    }
+
+    /// Waits until another group of this node may write a snapshot.
+    pub(crate) async fn snapshot_write_slot(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.snapshot_write_slots).acquire_owned().await.expect("it is never closed")
+    }
+
+    /// Waits until this node may export another snapshot.
+    pub(crate) async fn export_slot(&self) -> OwnedSemaphorePermit {
+        Arc::clone(&self.export_slots).acquire_owned().await.expect("it is never closed")
     }
 
     /// Waits until another snapshot may be sent to the node of a member.

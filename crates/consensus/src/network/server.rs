@@ -6,7 +6,7 @@ use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, TryStreamExt};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal as wire;
@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::codec::{Malformed, entry_from_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire};
 use crate::group::Group;
 use crate::snapshot::FileId;
+use crate::snapshot::export::Export;
 use crate::snapshot::transfer;
 use crate::type_config::TypeConfig;
 
@@ -88,7 +89,13 @@ impl ConsensusService {
         let response = group.raft().append_entries(request).await.map_err(stopped)?;
         let progress = Some(group.peer_progress().own_progress());
         let (capacity_bytes, serves_reads) = (group.capacities().own(), group.serves_reads());
-        Ok(wire::RaftAppendResponse { progress, capacity_bytes, serves_reads, ..append_response_to_wire(&response) })
+        Ok(wire::RaftAppendResponse {
+            progress,
+            capacity_bytes,
+            serves_reads,
+            load: Some(group.load()),
+            ..append_response_to_wire(&response)
+        })
     }
 
     fn verify(&self, request: wire::VerifyLeaderRequest) -> Result<wire::VerifyLeaderResponse, Status> {
@@ -210,13 +217,18 @@ impl Consensus for ConsensusService {
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let request = request.into_inner();
         let group = self.route(request.header.as_ref())?;
-        let newest = group.snapshots().newest().ok_or_else(|| Status::not_found("no snapshot was taken yet"))?;
-        let id = newest.id().map_err(|error| Status::internal(format!("read snapshot: {error}")))?;
-        let known = FileId { len: request.total_bytes, checksum: request.checksum } == id && request.offset < id.len;
-        let offset = if known { request.offset } else { 0 };
-        let header = request.header.unwrap_or_default();
-        let chunks = transfer::chunks(newest, id, offset, header, None, group.runtime().clone());
-        Ok(Response::new(Box::pin(chunks.map(Ok))))
+        let failed = |error: std::io::Error| Status::internal(format!("export snapshot: {error}"));
+        let (slot, snapshots) = (group.peers().export_slot().await, group.snapshots());
+        let partial = FileId { len: request.total_bytes, checksum: request.checksum };
+        // The caller may have purged its log beyond an earlier snapshot.
+        if !snapshots.newest().is_some_and(|it| it.index() >= group.applied_index() || it.id().ok() == Some(partial)) {
+            group.trigger_snapshot().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
+        let newest = snapshots.newest().ok_or_else(|| Status::not_found("no snapshot was taken yet"))?;
+        let export = Export::new(snapshots, newest).map_err(failed)?;
+        let offset = if export.id == partial { request.offset } else { 0 };
+        let first = wire::SnapshotChunk { header: request.header, offset, ..Default::default() };
+        Ok(Response::new(Box::pin(export.chunks(first, slot, group.runtime()).map_err(failed))))
     }
 
     async fn snapshot_progress(

@@ -14,33 +14,34 @@
 //!
 //! - A file with its final name is synced, and so is the name in the directory.
 //! - No part of a file is used before the whole file is verified, and the name of a file must match its header.
-//! - The newest file is kept, and the one before it as long as they are small.
+//! - The newest file is kept, and the one before it as a fallback while the state is small.
+//! - A file of the state machine is removed only when no snapshot refers to it that is kept or being sent.
 //! - The Raft log is purged only up to such a file (ST-1).
 //!
 //! | name | content |
 //! |---|---|
 //! | `<index>-<term>-<leader>.snapshot` | a snapshot |
 //! | `<n>.tmp` | a file that is being written; removed at the next start |
-//! | `<length>-<checksum>.partial` | the beginning of a file from a peer; at most one, kept until a snapshot is installed |
+//! | `<length>-<checksum>.partial` | the beginning of a file from a peer; at most one, kept until the replica advances |
 //! | `….damaged` | a file that failed verification; removed with the next snapshot |
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use granary_proto::convert::{cluster_from_wire, cluster_to_wire};
 use granary_proto::internal as wire;
-use granary_types::{ClusterId, ShardId};
-use parking_lot::Mutex;
+use granary_types::{ClusterId, ShardId, with_causes};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::codec::{Malformed, log_id_from_wire, log_id_to_wire, membership_to_wire, stored_membership_from_wire};
-use crate::fsync;
 use crate::type_config::{LogId, SnapshotMeta};
+use crate::{StateMachine, fsync};
 
 const MAGIC: &[u8; 8] = b"granSNAP";
 const FORMAT_VERSION: u32 = 1;
@@ -50,9 +51,9 @@ const PREFIX_LEN: u64 = 8 + 4 + 4;
 const TRAILER_LEN: u64 = 8 + 8;
 /// Enough for a membership of a thousand members.
 const HEADER_LEN_MAX: u32 = 1 << 20;
-/// If the newest file is longer than this, no older one is kept as a fallback. The Raft log, which is kept short, would
-/// not reach back to it.
-const FALLBACK_BYTES_MAX: u64 = 64 << 20;
+/// For a larger state, no older snapshot is kept as a fallback. Its files and the log since it would take too much space,
+/// and time at a start.
+const FALLBACK_BYTES_MAX: u64 = 16 << 20;
 const BUFFER_LEN: usize = 1 << 20;
 /// A file is synced each time that this many bytes were written. A single sync at the end would block the syncs of the
 /// Raft logs for as long as it takes.
@@ -110,8 +111,8 @@ fn io_error(path: &Path) -> impl FnOnce(io::Error) -> SnapshotError {
     move |source| SnapshotError::Io { path, source }
 }
 
-/// Identifies a snapshot file during a transfer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Identifies a snapshot file, and during a transfer the file that is exported from it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FileId {
     /// The length of the whole file, in bytes.
     pub len: u64,
@@ -132,6 +133,8 @@ struct OpenFile {
     body_start: u64,
     body_len: u64,
     temporary: bool,
+    /// Whether an export has failed.
+    is_unusable: AtomicBool,
 }
 
 impl Drop for OpenFile {
@@ -165,16 +168,8 @@ impl SnapshotFile {
     /// If the file cannot be read.
     pub fn id(&self) -> io::Result<FileId> {
         let mut checksum = [0; 8];
-        self.read_at(&mut checksum, self.0.len - 8)?;
+        self.0.file.read_exact_at(&mut checksum, self.0.len - 8)?;
         Ok(FileId { len: self.0.len, checksum: u64::from_be_bytes(checksum) })
-    }
-
-    /// Reads bytes from the whole file, starting at `offset`.
-    ///
-    /// # Errors
-    /// If the file cannot be read or is too short.
-    pub fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.file.read_exact_at(bytes, offset)
     }
 
     /// The part that the state machine wrote.
@@ -183,8 +178,13 @@ impl SnapshotFile {
         BufReader::with_capacity(BUFFER_LEN, section)
     }
 
-    fn index(&self) -> Option<u64> {
-        self.0.meta.last_log_id.map(|id| id.index)
+    /// Has the snapshot replaced if it is the newest.
+    pub(super) fn mark_unusable(&self) {
+        self.0.is_unusable.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn index(&self) -> u64 {
+        self.0.meta.last_log_id.map_or(0, |id| id.index)
     }
 }
 
@@ -215,6 +215,13 @@ pub struct SnapshotStore {
     group: ShardId,
     newest: Mutex<Option<SnapshotFile>>,
     temporary_names: AtomicU64,
+    /// The owner of the files that snapshots refer to, once it is restored.
+    machine: Option<Arc<dyn StateMachine>>,
+    /// Locked while files are published or removed.
+    is_closed: Mutex<bool>,
+    /// The snapshots that are being sent.
+    pinned: Mutex<Vec<Weak<SnapshotFile>>>,
+    fallback_index: Mutex<Option<u64>>,
 }
 
 impl SnapshotStore {
@@ -226,27 +233,106 @@ impl SnapshotStore {
     /// If the directory or a file cannot be read.
     pub fn open(dir: &Path, cluster: ClusterId, group: ShardId) -> Result<Self, SnapshotError> {
         fsync::create_synced(dir).map_err(io_error(dir))?;
-        let store =
-            Self { dir: dir.to_owned(), cluster, group, newest: Mutex::new(None), temporary_names: AtomicU64::new(0) };
+        let store = Self {
+            dir: dir.to_owned(),
+            cluster,
+            group,
+            newest: Mutex::new(None),
+            temporary_names: AtomicU64::new(0),
+            machine: None,
+            is_closed: Mutex::new(false),
+            pinned: Mutex::default(),
+            fallback_index: Mutex::default(),
+        };
         for path in store.files(SUFFIX_TEMPORARY)? {
             fs::remove_file(&path).map_err(io_error(&path))?;
         }
-        let mut files = store.files(SUFFIX)?;
+        store.find_newest()?;
+        Ok(store)
+    }
+
+    fn find_newest(&self) -> Result<(), SnapshotError> {
+        let mut files = self.files(SUFFIX)?;
         while let Some(path) = files.pop() {
-            match store.verify(&path, false).and_then(|found| check_file_name(&path, found)) {
+            match self.verify(&path, false).and_then(|found| check_file_name(&path, found)) {
                 Ok(found) => {
-                    *store.newest.lock() = Some(found);
+                    *self.newest.lock() = Some(found);
                     break;
                 }
                 Err(error @ (SnapshotError::Damaged { .. } | SnapshotError::Foreign { .. })) => {
-                    tracing::warn!(%error, "snapshot cannot be used and is renamed");
-                    let renamed = path.with_extension(&SUFFIX_DAMAGED[1..]);
-                    fs::rename(&path, &renamed).map_err(io_error(&path))?;
+                    rename_damaged(&path, &error)?
                 }
                 Err(error) => return Err(error),
             }
         }
-        Ok(store)
+        *self.fallback_index.lock() = files.last().and_then(|path| index_in_name(path));
+        Ok(())
+    }
+
+    /// Restores `machine` from the newest snapshot that it accepts, if there is one. Returns false, with the machine unchanged,
+    /// if none is left that covers the log up to `purged`. Blocks.
+    pub(crate) fn restore(&mut self, machine: &Arc<dyn StateMachine>, purged: Option<LogId>) -> io::Result<bool> {
+        self.machine = Some(Arc::clone(machine));
+        loop {
+            if self.newest().and_then(|newest| newest.meta().last_log_id) < purged {
+                return Ok(false);
+            }
+            let Some(newest) = self.newest() else { break };
+            // A large snapshot from a peer needs the space of an earlier attempt to restore it. Otherwise nothing is removed
+            // before the start has succeeded, so that an operator can salvage the files.
+            if newest.file_len() > FALLBACK_BYTES_MAX {
+                self.clean_up()?;
+            }
+            match machine.restore(newest.index(), &mut newest.body()) {
+                Ok(()) => break,
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => rename_damaged(newest.path(), &error)?,
+                Err(error) => return Err(error),
+            }
+            *self.newest.lock() = None;
+            self.find_newest()?;
+        }
+        Ok(true)
+    }
+
+    /// The length of the newest file, in bytes; 0 without one.
+    pub(crate) fn newest_len(&self) -> u64 {
+        self.newest.lock().as_ref().map_or(0, SnapshotFile::file_len)
+    }
+
+    /// The approximate size of an exported snapshot, in bytes.
+    pub(crate) fn state_bytes(&self) -> u64 {
+        self.newest_len() + self.machine.as_ref().and_then(|machine| machine.file_bytes()).unwrap_or(0)
+    }
+
+    /// The index after which the log is needed to do without the newest snapshot. `None` if there is no fallback.
+    pub(crate) fn fallback_index(&self) -> Option<u64> {
+        *self.fallback_index.lock()
+    }
+
+    /// Whether a new snapshot should replace all others.
+    pub(crate) fn wants_replacement(&self) -> bool {
+        self.newest().is_some_and(|newest| newest.0.is_unusable.load(Ordering::Relaxed))
+            || self.machine.as_ref().is_some_and(|machine| machine.wants_snapshot())
+    }
+
+    /// Keeps the files that a snapshot refers to, until the result is dropped.
+    pub(super) fn pin(&self, file: SnapshotFile) -> Arc<SnapshotFile> {
+        let (file, mut pinned) = (Arc::new(file), self.pinned.lock());
+        pinned.retain(|other| other.strong_count() > 0);
+        pinned.push(Arc::downgrade(&file));
+        file
+    }
+
+    pub(crate) fn is_sending(&self) -> bool {
+        self.pinned.lock().iter().any(|file| file.strong_count() > 0)
+    }
+
+    /// Writes a whole snapshot file with the exported body of `file`. Blocks.
+    pub(super) fn export(&self, file: &SnapshotFile, out: &mut dyn Write) -> io::Result<()> {
+        let machine = self.machine.as_ref().ok_or_else(|| io::Error::other("state machine is not restored"))?;
+        // The new checksum must not hide damage that the file has suffered since it was opened.
+        verify_checksum(&file.0.file, file.path())?;
+        self.encode(out, file.meta(), |out| machine.export(&mut file.body(), out))
     }
 
     /// The newest valid file.
@@ -266,9 +352,12 @@ impl SnapshotStore {
         let name = path.file_name()?.to_str()?.strip_suffix(SUFFIX_PARTIAL)?.to_owned();
         let (len, checksum) = name.split_once('-')?;
         let id = FileId { len: len.parse().ok()?, checksum: u64::from_str_radix(checksum, 16).ok()? };
-        let here = fs::metadata(path).ok()?.len();
-        // A complete file was not verified before the process ended. That is rare, so the transfer simply starts over.
-        (here < id.len).then_some((id, here))
+        Some((id, fs::metadata(path).ok()?.len()))
+    }
+
+    /// Removes the file of an interrupted transfer.
+    pub(crate) fn remove_partial(&self) -> Result<(), SnapshotError> {
+        remove_files(&self.files(SUFFIX_PARTIAL)?)
     }
 
     /// Opens the file of a transfer in order to append at `offset`; zero starts the transfer over. Removes the parts of
@@ -276,7 +365,7 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// If the part that is here does not end at `offset`, or on an I/O error.
-    pub(crate) fn open_partial(&self, id: FileId, offset: u64) -> io::Result<(PathBuf, File)> {
+    pub(crate) fn open_partial(&self, id: FileId, offset: u64) -> io::Result<(PathBuf, impl Write + use<>)> {
         let path = self.dir.join(format!("{}-{:016x}{SUFFIX_PARTIAL}", id.len, id.checksum));
         for other in self.files(SUFFIX_PARTIAL)?.into_iter().filter(|other| *other != path) {
             fs::remove_file(other)?;
@@ -287,7 +376,7 @@ impl SnapshotStore {
         } else if file.metadata()?.len() != offset {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "partial snapshot does not end at that offset"));
         }
-        Ok((path, file))
+        Ok((path, PeriodicSyncWriter { file, unsynced: 0 }))
     }
 
     /// Writes a snapshot, which is durable when this returns. Blocks.
@@ -314,6 +403,18 @@ impl SnapshotStore {
         meta: &SnapshotMeta,
         write_body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
+        let mut out =
+            BufWriter::with_capacity(BUFFER_LEN, PeriodicSyncWriter { file: File::create_new(path)?, unsynced: 0 });
+        self.encode(&mut out, meta, write_body)?;
+        out.into_inner().map_err(io::IntoInnerError::into_error)?.file.sync_all()
+    }
+
+    fn encode(
+        &self,
+        out: &mut dyn Write,
+        meta: &SnapshotMeta,
+        write_body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
         let header = wire::SnapshotHeader {
             cluster: cluster_to_wire(self.cluster),
             group: self.group.0,
@@ -325,10 +426,7 @@ impl SnapshotStore {
         let header_len = u32::try_from(header.len()).ok().filter(|len| *len <= HEADER_LEN_MAX);
         let header_len = header_len.ok_or_else(|| io::Error::other("snapshot header is too long"))?;
 
-        let mut out = HashingWriter::new(BufWriter::with_capacity(
-            BUFFER_LEN,
-            PeriodicSyncWriter { file: File::create_new(path)?, unsynced: 0 },
-        ));
+        let mut out = HashingWriter::new(out);
         out.write_all(MAGIC)?;
         out.write_all(&FORMAT_VERSION.to_be_bytes())?;
         out.write_all(&header_len.to_be_bytes())?;
@@ -338,9 +436,7 @@ impl SnapshotStore {
         let body_len = out.written - body_start;
         out.write_all(&body_len.to_be_bytes())?;
         let checksum = out.hasher.digest();
-        let mut out = out.inner;
-        out.write_all(&checksum.to_be_bytes())?;
-        out.into_inner().map_err(io::IntoInnerError::into_error)?.file.sync_all()
+        out.inner.write_all(&checksum.to_be_bytes())
     }
 
     /// Verifies a file that was received under a [`Self::temporary_path`]. Unless it is installed, it is removed when
@@ -374,47 +470,86 @@ impl SnapshotStore {
 
     /// Renames a synced file to its final name and removes older ones.
     fn publish(&self, path: &Path) -> Result<SnapshotFile, SnapshotError> {
+        let _changing = self.lock_unless_closed()?;
         let mut opened = self.read_header(path)?;
         let to = self.dir.join(file_name(opened.meta.last_log_id.as_ref()));
         fs::rename(path, &to).map_err(io_error(path))?;
-        File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(io_error(&self.dir))?;
+        self.sync_dir()?;
         opened.path = to;
-        let file = SnapshotFile(Arc::new(opened));
-        let mut newest = self.newest.lock();
-        if newest.as_ref().is_none_or(|newest| newest.index() <= file.index()) {
-            *newest = Some(file.clone());
+        let (file, before) = (SnapshotFile(Arc::new(opened)), self.newest().map_or(0, |newest| newest.index()));
+        if before < file.index() {
+            *self.fallback_index.lock() = Some(before);
         }
-        drop(newest);
-        if let Err(error) = self.prune(if file.file_len() > FALLBACK_BYTES_MAX { 1 } else { 2 }) {
-            tracing::warn!(%error, "old snapshots cannot be removed");
+        if before <= file.index() {
+            *self.newest.lock() = Some(file.clone());
         }
+        self.prune_or_warn();
         Ok(file)
     }
 
-    /// Removes every file but the newest snapshot and those that are being written. Blocks.
+    /// Removes what an earlier process left and no snapshot needs. Blocks.
+    pub(crate) fn clean_up(&self) -> Result<(), SnapshotError> {
+        let _changing = self.lock_unless_closed()?;
+        // That process may have ended before the name of the newest file was durable.
+        self.sync_dir()?;
+        self.prune_or_warn();
+        Ok(())
+    }
+
+    /// Removes all snapshots but the newest, and the files that only they refer to. Blocks.
     pub(crate) fn keep_only_newest(&self) -> Result<(), SnapshotError> {
-        self.prune(1)?;
+        let _changing = self.lock_unless_closed()?;
+        self.prune(false)?;
         remove_files(&self.files(SUFFIX_DAMAGED)?)?;
+        self.sync_dir()
+    }
+
+    /// Refuses further changes, so that a snapshot which is still being written cannot disturb the next user of the
+    /// directory. Blocks.
+    pub(crate) fn close(&self) {
+        *self.is_closed.lock() = true;
+    }
+
+    fn lock_unless_closed(&self) -> Result<MutexGuard<'_, bool>, SnapshotError> {
+        let is_closed = self.is_closed.lock();
+        if *is_closed { Err(io_error(&self.dir)(io::Error::other("replica has stopped"))) } else { Ok(is_closed) }
+    }
+
+    fn sync_dir(&self) -> Result<(), SnapshotError> {
         File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(io_error(&self.dir))
     }
 
     /// The index of the oldest snapshot file, by its name.
     pub(crate) fn oldest_index(&self) -> Result<Option<u64>, SnapshotError> {
-        let index = |path: &PathBuf| path.file_name()?.to_str()?.split('-').next()?.parse().ok();
-        Ok(self.files(SUFFIX)?.first().and_then(index))
+        Ok(self.files(SUFFIX)?.first().and_then(|path| index_in_name(path)))
     }
 
-    /// Removes all but the newest `kept` snapshots. Also removes partial files, and damaged ones if a snapshot was
-    /// removed.
-    fn prune(&self, kept: usize) -> Result<(), SnapshotError> {
-        let mut files = self.files(SUFFIX)?;
-        files.truncate(files.len().saturating_sub(kept));
-        if !files.is_empty() {
-            files.extend(self.files(SUFFIX_DAMAGED)?);
+    fn prune_or_warn(&self) {
+        // A fallback that cannot be read is of no use, and would keep all files of the state machine.
+        let has_fallback = self.state_bytes() <= FALLBACK_BYTES_MAX && self.prune(true).is_ok();
+        if !has_fallback && let Err(error) = self.prune(false) {
+            tracing::warn!(error = with_causes(&error), "old snapshots cannot be removed");
         }
-        // The replica has a snapshot now, so it does not need the rest of an interrupted transfer.
-        files.extend(self.files(SUFFIX_PARTIAL)?);
-        remove_files(&files)
+    }
+
+    /// Removes older snapshots, with them the damaged ones, and then the files of the state machine that are not needed.
+    fn prune(&self, keeps_fallback: bool) -> Result<(), SnapshotError> {
+        let (mut old, newest) = (self.files(SUFFIX)?, self.newest());
+        // A file whose name could not be synced may come after the newest.
+        let newest = old.iter().position(|path| Some(path.as_path()) == newest.as_ref().map(SnapshotFile::path));
+        let kept = old.split_off(newest.unwrap_or(old.len().saturating_sub(1)).saturating_sub(keeps_fallback.into()));
+        self.fallback_index.lock().take_if(|_| !keeps_fallback);
+        if !old.is_empty() {
+            old.extend(self.files(SUFFIX_DAMAGED)?);
+        }
+        remove_files(&old)?;
+        let Some(machine) = &self.machine else { return Ok(()) };
+        let pinned: Vec<_> = self.pinned.lock().iter().filter_map(Weak::upgrade).collect();
+        let mut bodies: Vec<_> = pinned.iter().map(|file| Box::new(file.body()) as Box<dyn Read>).collect();
+        for path in &kept {
+            bodies.push(Box::new(SnapshotFile(Arc::new(self.read_header(path)?)).body()));
+        }
+        machine.remove_unused_files(&mut bodies).map_err(io_error(&self.dir))
     }
 
     /// The files with this suffix, oldest first.
@@ -431,33 +566,13 @@ impl SnapshotStore {
     }
 
     fn verify(&self, path: &Path, temporary: bool) -> Result<SnapshotFile, SnapshotError> {
-        let file = File::open(path).map_err(io_error(path))?;
-        let len = file.metadata().map_err(io_error(path))?.len();
-        let damaged = |found| SnapshotError::Damaged { path: path.to_owned(), found };
-        if len < PREFIX_LEN + TRAILER_LEN {
-            return Err(damaged("short file"));
-        }
-        let mut hasher = Xxh3::new();
-        let mut reader = file.take(len - 8);
-        let mut buffer = vec![0; BUFFER_LEN];
-        loop {
-            let n = reader.read(&mut buffer).map_err(io_error(path))?;
-            if n == 0 {
-                break;
-            }
-            hasher.update(&buffer[..n]);
-        }
-        let mut checksum = [0; 8];
-        reader.into_inner().read_exact_at(&mut checksum, len - 8).map_err(io_error(path))?;
-        if hasher.digest() != u64::from_be_bytes(checksum) {
-            return Err(damaged("wrong checksum"));
-        }
+        verify_checksum(&File::open(path).map_err(io_error(path))?, path)?;
         let mut opened = self.read_header(path)?;
         opened.temporary = temporary;
         Ok(SnapshotFile(Arc::new(opened)))
     }
 
-    /// Opens a file whose checksum is verified, and reads its header.
+    /// Opens a file and reads its header, without verifying its checksum.
     fn read_header(&self, path: &Path) -> Result<OpenFile, SnapshotError> {
         let file = File::open(path).map_err(io_error(path))?;
         let len = file.metadata().map_err(io_error(path))?.len();
@@ -481,7 +596,7 @@ impl SnapshotStore {
         let mut body_len = [0; 8];
         file.read_exact_at(&mut body_len, len - TRAILER_LEN).map_err(io_error(path))?;
         let body_len = u64::from_be_bytes(body_len);
-        if body_start + body_len + TRAILER_LEN != len {
+        if body_len != len - body_start - TRAILER_LEN {
             return Err(damaged("wrong body length"));
         }
         let cluster = cluster_from_wire(&header.cluster).map_err(|_| damaged("malformed cluster id"))?;
@@ -489,12 +604,45 @@ impl SnapshotStore {
             return Err(SnapshotError::Foreign { path: path.to_owned(), cluster: cluster.0, group: header.group });
         }
         let meta = meta_from_header(header).map_err(|error| damaged(error.0))?;
-        Ok(OpenFile { path: path.to_owned(), file, meta, len, body_start, body_len, temporary: false })
+        Ok(OpenFile {
+            path: path.to_owned(),
+            file,
+            meta,
+            len,
+            body_start,
+            body_len,
+            temporary: false,
+            is_unusable: AtomicBool::new(false),
+        })
     }
 }
 
-/// A file may be gone already: a purge, the reclaiming of a deleted group and a new snapshot can all remove old files at
-/// the same time.
+fn verify_checksum(file: &File, path: &Path) -> Result<(), SnapshotError> {
+    let len = file.metadata().map_err(io_error(path))?.len();
+    let damaged = |found| SnapshotError::Damaged { path: path.to_owned(), found };
+    if len < PREFIX_LEN + TRAILER_LEN {
+        return Err(damaged("short file"));
+    }
+    let (mut hasher, mut buffer, mut checksum) = (Xxh3::new(), vec![0; BUFFER_LEN], [0; 8]);
+    for at in (0..len - 8).step_by(BUFFER_LEN) {
+        let part = &mut buffer[..usize::try_from(len - 8 - at).map_or(BUFFER_LEN, |left| left.min(BUFFER_LEN))];
+        file.read_exact_at(part, at).map_err(io_error(path))?;
+        hasher.update(part);
+    }
+    file.read_exact_at(&mut checksum, len - 8).map_err(io_error(path))?;
+    if hasher.digest() == u64::from_be_bytes(checksum) { Ok(()) } else { Err(damaged("wrong checksum")) }
+}
+
+fn rename_damaged(path: &Path, error: &dyn std::error::Error) -> Result<(), SnapshotError> {
+    tracing::warn!(path = %path.display(), %error, "snapshot cannot be used and is renamed");
+    fs::rename(path, path.with_extension(&SUFFIX_DAMAGED[1..])).map_err(io_error(path))
+}
+
+fn index_in_name(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.split('-').next()?.parse().ok()
+}
+
+/// A file may be gone already, for example that of a transfer which has just ended.
 fn remove_files(paths: &[PathBuf]) -> Result<(), SnapshotError> {
     paths.iter().try_for_each(|path| match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

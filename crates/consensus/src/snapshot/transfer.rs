@@ -1,4 +1,4 @@
-//! Transfer of snapshot files between replicas, in chunks of the file as it is on the sender's disk.
+//! Transfer of [exported](super::export) snapshot files between replicas, in chunks.
 //!
 //! The sender reads only as fast as the receiver accepts chunks. The receiver checks each chunk, writes a file of its
 //! own, verifies the whole file and only then passes it to Raft. It keeps the part that an interrupted transfer has
@@ -9,77 +9,48 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{Stream, StreamExt};
 use granary_proto::convert::cluster_to_wire;
 use granary_proto::internal as wire;
 use granary_runtime::Runtime;
+use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 use crate::Error;
-use crate::codec::vote_to_wire;
 use crate::network::peers::{PeerPool, consensus_client};
 use crate::snapshot::{FileId, SnapshotFile, SnapshotStore};
 use crate::spec::{GroupSpec, Member};
 use crate::stats::Stats;
-use crate::type_config::Vote;
 
-const CHUNK_LEN: u64 = 1 << 20;
+/// How long a receiver waits for the next chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeouts allow for a replica that exports, verifies and restores a snapshot this slowly.
+pub(crate) const BYTES_PER_SECOND_MIN: u64 = 2 << 20;
 
-/// The chunks of the file from `offset` on. Each is read when the one before it was accepted. If the file cannot be
-/// read, the stream ends early, and the receiver refuses the file as incomplete.
-pub(crate) fn chunks(
-    file: SnapshotFile,
-    id: FileId,
-    offset: u64,
-    header: wire::PeerHeader,
-    vote: Option<&Vote>,
-    runtime: Runtime,
-) -> impl Stream<Item = wire::SnapshotChunk> + Send + 'static {
-    let first = Some((header, vote.map(vote_to_wire)));
-    futures::stream::unfold((file, runtime, offset, first), move |(file, runtime, offset, mut first)| async move {
-        if offset >= id.len {
-            return None;
-        }
-        let source = file.clone();
-        let data = match runtime.blocking(move || read_chunk(&source, offset)).await.flatten() {
-            Ok(data) => data,
-            Err(error) => {
-                tracing::error!(path = %file.path().display(), %error, "snapshot cannot be read");
-                return None;
-            }
-        };
-        let next = offset + data.len() as u64;
-        let crc = crc32fast::hash(&data);
-        let (total_bytes, checksum) = if first.is_some() { (id.len, id.checksum) } else { (0, 0) };
-        let (header, vote) = first.take().unzip();
-        let data = data.into();
-        let chunk = wire::SnapshotChunk { header, vote: vote.flatten(), total_bytes, offset, data, crc, checksum };
-        Some((chunk, (file, runtime, next, first)))
-    })
-}
-
-/// Delays chunks so that no more than `bytes_per_second` are sent on average.
-pub(crate) fn rate_limited<S: Stream<Item = wire::SnapshotChunk>>(
-    chunks: S,
+/// Passes chunks on, no more than `bytes_per_second`, until they end or `to` is closed.
+pub(crate) async fn forward(
+    mut chunks: impl Stream<Item = io::Result<wire::SnapshotChunk>> + Unpin,
+    to: mpsc::Sender<wire::SnapshotChunk>,
     bytes_per_second: u64,
+    stats: &Stats,
     runtime: &Runtime,
-) -> impl Stream<Item = wire::SnapshotChunk> + use<S> {
+) -> io::Result<()> {
     let mut due = runtime.instant();
-    chunks.then(move |chunk| {
-        let wait = tokio::time::sleep_until(due);
-        due += Duration::from_secs_f64(chunk.data.len() as f64 / bytes_per_second.max(1) as f64);
-        wait.map(|()| chunk)
-    })
+    while let Some(chunk) = chunks.next().await.transpose()? {
+        let len = chunk.data.len() as u64;
+        due = due.max(runtime.instant());
+        tokio::time::sleep_until(due).await;
+        due += Duration::from_secs_f64(len as f64 / bytes_per_second.max(1) as f64);
+        if to.send(chunk).await.is_err() {
+            break;
+        }
+        stats.snapshot_bytes_sent.add(len);
+    }
+    Ok(())
 }
 
-fn read_chunk(file: &SnapshotFile, offset: u64) -> io::Result<Vec<u8>> {
-    let len = CHUNK_LEN.min(file.file_len() - offset);
-    let mut data = vec![0; usize::try_from(len).expect("a chunk is a mebibyte at most")];
-    file.read_at(&mut data, offset)?;
-    Ok(data)
-}
-
-/// Fetches the newest snapshot of a peer and installs it, before this replica starts.
+/// Fetches a snapshot of a peer's state and installs it, before this replica starts. It goes on for as long as chunks
+/// arrive, or until shutdown.
 ///
 /// This is for a replica that has its Raft log, but no valid snapshot that covers the purged part of the log
 /// ([`Error::SnapshotMissing`]). It does not change votes or the log, because a snapshot contains only committed
@@ -99,14 +70,22 @@ pub async fn fetch_snapshot(spec: &GroupSpec, peers: &PeerPool, from: &Member, r
     let dir = spec.dir.join("snapshots");
     let store = SnapshotStore::open(&dir, spec.cluster, spec.group).map_err(|error| refused(error.to_string()))?;
     let store = Arc::new(store);
-    let (id, offset) = store.partial().unwrap_or((FileId { len: 0, checksum: 0 }, 0));
+    let (id, offset) = store.partial().unwrap_or_default();
     let mut client = consensus_client(peers.channel(&from.address).map_err(|error| refused(error.to_string()))?);
     let (total_bytes, checksum) = (id.len, id.checksum);
     let request = wire::FetchSnapshotRequest { header: Some(header), total_bytes, checksum, offset };
-    let mut chunks = client.fetch_snapshot(request).await.map_err(|status| refused(status.to_string()))?.into_inner();
-    let first = chunks.message().await.map_err(|status| refused(status.to_string()))?;
-    let first = first.ok_or_else(|| refused("peer has no snapshot".to_owned()))?;
-    let received = receive(&store, &Stats::default(), runtime, first, chunks).await;
+    let fetch = async {
+        // The peer produces the part that is here again, before it sends the rest.
+        let timeout = CHUNK_TIMEOUT + Duration::from_secs(offset / BYTES_PER_SECOND_MIN);
+        let response = tokio::time::timeout(timeout, client.fetch_snapshot(request)).await;
+        let mut chunks = response.map_err(|_| Status::deadline_exceeded("peer does not respond"))??.into_inner();
+        let first = next_chunk(&mut chunks, timeout).await?;
+        receive(&store, &Stats::default(), runtime, first, chunks).await
+    };
+    let received = tokio::select! {
+        received = fetch => received,
+        () = runtime.shutdown_begun() => Err(Status::cancelled("node is shutting down")),
+    };
     let received = received.map_err(|status| refused(status.to_string()))?;
     let installed = runtime.blocking(move || store.install(&received)).await.flatten();
     installed.map_err(Error::io("install snapshot", dir))?;
@@ -136,9 +115,12 @@ pub(crate) async fn receive(
     if offset > 0 {
         stats.snapshots_resumed.add(1);
     }
-    let mut next = Some(first);
-    while let Some(chunk) = next {
-        if chunk.offset != offset || chunk.data.is_empty() || offset + chunk.data.len() as u64 > id.len {
+    let mut chunk = first;
+    loop {
+        if runtime.is_shutting_down() {
+            return Err(Status::unavailable("replica has stopped"));
+        }
+        if chunk.offset != offset {
             return Err(Status::invalid_argument("snapshot chunks do not follow each other"));
         }
         if crc32fast::hash(&chunk.data) != chunk.crc {
@@ -146,15 +128,16 @@ pub(crate) async fn receive(
             tracing::warn!(path = %path.display(), offset, "refusing a damaged chunk of a snapshot");
             return Err(Status::data_loss(format!("snapshot chunk is damaged: offset={offset}")));
         }
-        let len = chunk.data.len() as u64;
-        let write = move || file.write_all(&chunk.data).map(|()| file);
+        let (len, data, store) = (chunk.data.len() as u64, chunk.data, Arc::clone(store));
+        // A part that has filled the disk must not keep it full.
+        let write = move || file.write_all(&data).map(|()| file).inspect_err(|_| drop(store.remove_partial()));
         file = runtime.blocking(write).await.flatten().map_err(|error| internal(&error))?;
         offset += len;
         stats.snapshot_bytes_received.add(len);
-        next = rest.next().await.transpose()?;
-    }
-    if offset != id.len {
-        return Err(Status::invalid_argument("snapshot ended early"));
+        if chunk.is_last {
+            break;
+        }
+        chunk = next_chunk(&mut rest, CHUNK_TIMEOUT).await?;
     }
     drop(file);
     let store = Arc::clone(store);
@@ -162,11 +145,23 @@ pub(crate) async fn receive(
     received.map_err(|error| Status::data_loss(format!("snapshot is refused: {error}")))
 }
 
+async fn next_chunk(
+    chunks: &mut Streaming<wire::SnapshotChunk>,
+    timeout: Duration,
+) -> Result<wire::SnapshotChunk, Status> {
+    let chunk = tokio::time::timeout(timeout, chunks.message()).await;
+    let chunk = chunk.map_err(|_| Status::deadline_exceeded("no chunk of the snapshot arrives"))??;
+    chunk.ok_or_else(|| Status::invalid_argument("snapshot ended early"))
+}
+
 /// Verifies the complete file. If that fails, the file is removed, because a transfer could not resume from it.
 fn verify_received(store: &SnapshotStore, path: &Path) -> io::Result<SnapshotFile> {
-    let received = store.receive(path);
+    // Under its own name, neither another transfer nor a compaction touches it while it waits to be installed.
+    let complete = store.temporary_path();
+    std::fs::rename(path, &complete)?;
+    let received = store.receive(&complete);
     if received.is_err() {
-        std::fs::remove_file(path)?;
+        std::fs::remove_file(complete)?;
     }
     Ok(received?)
 }
@@ -184,8 +179,9 @@ mod tests {
         let (runtime, chunk) =
             (Runtime::system(), wire::SnapshotChunk { data: vec![0; 100].into(), ..Default::default() });
         let began = runtime.instant();
-        let sent = rate_limited(futures::stream::repeat(chunk).take(3), 2_000, &runtime);
-        assert_eq!(sent.count().await, 3);
+        let ((to, received), stats) = (mpsc::channel(3), Stats::default());
+        forward(futures::stream::repeat(chunk).take(3).map(Ok), to, 2_000, &stats, &runtime).await.expect("no error");
+        assert_eq!((received.len(), stats.snapshot_bytes_sent.get()), (3, 300));
         assert!(began.elapsed() >= Duration::from_millis(99));
     }
 }

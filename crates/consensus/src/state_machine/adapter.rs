@@ -7,18 +7,16 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{Stream, TryStreamExt};
 use granary_runtime::Runtime;
-use granary_types::with_causes;
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
-use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use crate::codec::StoredPayload;
+use crate::snapshot::policy::SnapshotPolicy;
 use crate::snapshot::{SnapshotFile, SnapshotStore};
 use crate::stats::Stats;
 use crate::type_config::{LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
@@ -26,11 +24,6 @@ use crate::{Settings, SnapshotSource, StateMachine};
 
 /// After this many bytes of commands the task yields its thread, which is after about 0.2 ms of work.
 const BYTES_PER_YIELD: usize = 16 << 10;
-
-/// The most bytes that a deferred snapshot waits for, however large the last snapshot was.
-const SNAPSHOT_DEFER_BYTES_MAX: u64 = 1 << 30;
-/// A shorter command counts as this long when a snapshot is deferred.
-const ENTRY_BYTES_MIN: usize = 2 << 10;
 
 type RaftSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
@@ -44,52 +37,27 @@ pub struct StateMachineAdapter {
     applied: watch::Sender<u64>,
     stats: Arc<Stats>,
     runtime: Runtime,
-    settings: Settings,
-    bytes_since_snapshot: u64,
-    snapshot_requested: Arc<AtomicBool>,
-    /// Notified each time `bytes_since_snapshot` reaches `log_snapshot_at`.
-    log_grown: Arc<Notify>,
-    log_snapshot_at: u64,
+    pub(crate) policy: Arc<SnapshotPolicy>,
 }
 
 impl StateMachineAdapter {
-    /// Restores the port from the newest valid snapshot file, if there is one. Blocks.
-    ///
-    /// # Errors
-    /// If the port cannot be restored.
-    pub fn restore(port: Arc<dyn StateMachine>, snapshots: Arc<SnapshotStore>) -> io::Result<Self> {
-        let settings = Settings { snapshot_free_bytes: 0, ..Settings::default() };
-        Self::restore_with_stats(port, snapshots, Arc::default(), settings, Runtime::system())
+    /// An adapter with default settings. `port` must have the state of the newest snapshot, if there is one.
+    pub fn new(port: Arc<dyn StateMachine>, snapshots: Arc<SnapshotStore>) -> Self {
+        Self::with_stats(port, snapshots, Arc::default(), Settings::default(), Runtime::system())
     }
 
-    pub(crate) fn restore_with_stats(
+    pub(crate) fn with_stats(
         port: Arc<dyn StateMachine>,
         snapshots: Arc<SnapshotStore>,
         stats: Arc<Stats>,
         settings: Settings,
         runtime: Runtime,
-    ) -> io::Result<Self> {
-        let (applied, _) = watch::channel(0);
-        let mut adapter = Self {
-            port,
-            snapshots,
-            last_applied: None,
-            membership: StoredMembership::default(),
-            applied,
-            stats,
-            runtime,
-            settings,
-            bytes_since_snapshot: 0,
-            snapshot_requested: Arc::default(),
-            log_grown: Arc::default(),
-            log_snapshot_at: 0,
-        };
-        adapter.reset_byte_count();
-        if let Some(newest) = adapter.snapshots.newest() {
-            adapter.port.restore(newest.meta().last_log_id.map_or(0, |id| id.index), true, &mut newest.body())?;
-            adapter.set_state(newest.meta());
-        }
-        Ok(adapter)
+    ) -> Self {
+        let meta = snapshots.newest().map(|newest| newest.meta().clone()).unwrap_or_default();
+        let (last_applied, membership) = (meta.last_log_id, meta.last_membership);
+        let (applied, _) = watch::channel(last_applied.map_or(0, |id| id.index));
+        let policy = Arc::new(SnapshotPolicy::new(settings));
+        Self { port, snapshots, last_applied, membership, applied, stats, runtime, policy }
     }
 
     /// The index of the last applied entry; 0 before the first.
@@ -108,77 +76,16 @@ impl StateMachineAdapter {
     fn set_state(&mut self, meta: &SnapshotMeta) {
         self.last_applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.reset_byte_count();
+        self.policy.reset();
+        self.policy.changed.notify_one();
         self.applied.send_replace(meta.last_log_id.map_or(0, |id| id.index));
     }
 
-    /// Set this flag to have the next snapshot taken, no matter how little was applied since the last one.
-    pub(crate) fn snapshot_requested(&self) -> Arc<AtomicBool> {
-        Arc::clone(&self.snapshot_requested)
-    }
-
-    /// Notified when the log has grown so long that a snapshot is due.
-    pub(crate) fn log_grown(&self) -> Arc<Notify> {
-        Arc::clone(&self.log_grown)
-    }
-
-    /// Whether enough was applied since the last snapshot to be worth another one of that size.
-    fn snapshot_is_due(&self) -> bool {
-        let wanted = self.snapshot_requested.swap(false, Ordering::Relaxed);
-        wanted || self.bytes_since_snapshot >= self.snapshot_defer_bytes()
-    }
-
-    /// The number of bytes to apply before the next snapshot.
-    fn snapshot_defer_bytes(&self) -> u64 {
-        let last = self.snapshots.newest().map_or(0, |newest| newest.file_len());
-        if last <= self.settings.snapshot_free_bytes { 0 } else { last.min(SNAPSHOT_DEFER_BYTES_MAX) }
-    }
-
-    /// Called when a snapshot begins or was loaded.
-    fn reset_byte_count(&mut self) {
-        self.bytes_since_snapshot = 0;
-        self.log_snapshot_at = self.snapshot_defer_bytes().max(self.settings.log_bytes_max);
-    }
-
-    fn count_bytes(&mut self, len: usize) {
-        // The index of the Raft log takes memory for each entry, however short.
-        self.bytes_since_snapshot += len.max(ENTRY_BYTES_MIN) as u64;
-        if self.bytes_since_snapshot >= self.log_snapshot_at {
-            self.log_snapshot_at = self.bytes_since_snapshot + self.settings.log_bytes_max;
-            self.log_grown.notify_one();
-        }
-    }
-
-    fn pin(&mut self) -> io::Result<SnapshotBuilder> {
-        let source = self.port.snapshot()?;
-        let index = self.last_applied.map_or(0, |id| id.index);
-        if source.index() > index {
-            // The port kept a newer state of its own when it restarted, and these entries are still being applied
-            // again.
-            return Err(io::Error::other(format!(
-                "state is ahead of the entries applied since the start: state={} applied={index}",
-                source.index()
-            )));
-        }
-        self.reset_byte_count();
+    /// Pins the state after the last applied entry.
+    pub(crate) fn pin(&self) -> io::Result<(SnapshotMeta, Box<dyn SnapshotSource>)> {
+        self.policy.reset();
         let meta = SnapshotMeta { last_log_id: self.last_applied, last_membership: self.membership.clone() };
-        Ok(SnapshotBuilder {
-            snapshots: Arc::clone(&self.snapshots),
-            stats: Arc::clone(&self.stats),
-            runtime: self.runtime.clone(),
-            meta,
-            source: Mutex::new(Some(Ok(source))),
-        })
-    }
-
-    fn builder_or_error(&mut self) -> SnapshotBuilder {
-        self.pin().unwrap_or_else(|error| SnapshotBuilder {
-            snapshots: Arc::clone(&self.snapshots),
-            stats: Arc::clone(&self.stats),
-            runtime: self.runtime.clone(),
-            meta: SnapshotMeta::default(),
-            source: Mutex::new(Some(Err(error))),
-        })
+        Ok((meta, self.port.snapshot()?))
     }
 }
 
@@ -197,7 +104,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         let mut since_yield = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
             let len = StoredPayload::len(&entry.payload);
-            self.count_bytes(len);
+            self.policy.count_entry(len as u64, self.snapshots.newest_len());
             let log_id = entry.log_id();
             let reply = match entry.payload {
                 EntryPayload::Blank => Reply::default(),
@@ -228,18 +135,19 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         Ok(())
     }
 
+    /// The group writes its snapshots itself, because openraft stops if a builder fails. It then triggers this, so that
+    /// openraft learns of the file.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
         if force {
-            return Some(self.builder_or_error());
+            return Some(self.get_snapshot_builder().await);
         }
-        if !self.snapshot_is_due() {
-            return None;
-        }
-        self.pin().inspect_err(|error| tracing::warn!(%error, "snapshot is deferred")).ok()
+        self.snapshots.newest().map(|newest| SnapshotBuilder(Ok(newest)))
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        self.builder_or_error()
+        let (pinned, snapshots) = (self.pin(), Arc::clone(&self.snapshots));
+        let write = move || pinned.and_then(|(meta, source)| snapshots.write(&meta, |out| source.write_to(out)));
+        SnapshotBuilder(self.runtime.blocking(write).await.flatten().map_err(Arc::new))
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
@@ -247,7 +155,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let install = move || {
             let installed = snapshots.install(&snapshot)?;
-            port.restore(index, false, &mut installed.body())
+            port.restore(index, &mut installed.body())
         };
         self.runtime.blocking(install).await??;
         // Counted before the index is published, so that the count includes every snapshot whose index is visible.
@@ -261,52 +169,15 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     }
 }
 
-/// Writes a pinned state to a file.
-pub struct SnapshotBuilder {
-    snapshots: Arc<SnapshotStore>,
-    stats: Arc<Stats>,
-    runtime: Runtime,
-    meta: SnapshotMeta,
-    // The mutex only makes it `Sync`.
-    source: Mutex<Option<io::Result<Box<dyn SnapshotSource>>>>,
-}
-
-impl std::fmt::Debug for SnapshotBuilder {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("SnapshotBuilder").field("meta", &self.meta).finish_non_exhaustive()
-    }
-}
+/// Passes a snapshot to openraft that is written already.
+#[derive(Debug)]
+pub struct SnapshotBuilder(Result<SnapshotFile, Arc<io::Error>>);
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
-    /// Writes the file on a blocking thread. All replicas of a node grow at a similar rate and need their snapshots at
-    /// about the same time, so they are written one after the other.
-    ///
-    /// If this fails and there is an older snapshot, that one is returned. Nothing more is purged then, and the next
-    /// entries cause another attempt.
     async fn build_snapshot(&mut self) -> io::Result<RaftSnapshot> {
-        let source = self.source.get_mut().take().ok_or_else(|| io::Error::other("snapshot was built already"))?;
-        let (snapshots, meta) = (Arc::clone(&self.snapshots), self.meta.clone());
-        let written = match source {
-            Ok(source) => {
-                let write = move || snapshots.write(&meta, |out| source.write_to(out));
-                self.runtime.blocking_serialized(write).await.flatten()
-            }
-            Err(error) => Err(error),
-        };
-        match written {
-            Ok(file) => {
-                self.stats.snapshots_built.add(1);
-                self.stats.snapshot_bytes_built.add(file.file_len());
-                Ok(raft_snapshot(file))
-            }
-            Err(error) => {
-                self.stats.snapshots_failed.add(1);
-                tracing::error!(error = with_causes(&error), "snapshot could not be written");
-                self.snapshots.newest().map(raft_snapshot).ok_or(error)
-            }
-        }
+        self.0.clone().map(raft_snapshot).map_err(io::Error::other)
     }
 }
 

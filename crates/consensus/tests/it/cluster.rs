@@ -5,7 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_consensus::{ConsensusService, Group, GroupSpec, Leadership, Member, PeerPool, Settings};
+use granary_consensus::{
+    ConsensusService, Error, Group, GroupSpec, Leadership, Member, PeerPool, Settings, StateMachine,
+};
 use granary_runtime::Runtime;
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId};
 use tempfile::TempDir;
@@ -14,6 +16,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 
+use crate::file_machine::FileMachine;
 use crate::list_machine::ListMachine;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -33,6 +36,8 @@ pub(crate) struct Node {
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) settings: Settings,
+    /// With this, the replicas have a [`FileMachine`] that claims this size.
+    pub(crate) file_bytes: Option<u64>,
 }
 
 /// Short times, but long enough that a leader stays leader if the machine pauses for seconds: no follower starts an
@@ -62,13 +67,17 @@ pub(crate) async fn snapshot_everything(group: &Group) {
 impl Cluster {
     /// Starts three nodes with one replica each, and initialises the group.
     pub(crate) async fn start(settings: Settings) -> Self {
+        Self::start_with_files(settings, None).await
+    }
+
+    pub(crate) async fn start_with_files(settings: Settings, file_bytes: Option<u64>) -> Self {
         let mut nodes = Vec::new();
         for _ in 0..3 {
             let node = listen().await;
             node.service.start_heartbeats(CLUSTER, Arc::clone(&node.peers), &settings, &Runtime::system());
             nodes.push(node);
         }
-        let mut cluster = Self { nodes, settings };
+        let mut cluster = Self { nodes, settings, file_bytes };
         for n in 0..3 {
             cluster.start_replica(n).await;
         }
@@ -94,14 +103,22 @@ impl Cluster {
 
     /// Starts the replica on node `n`, with the files on its disk and an empty state machine.
     pub(crate) async fn start_replica(&mut self, n: usize) {
+        self.try_start_replica(n).await.unwrap();
+    }
+
+    pub(crate) async fn try_start_replica(&mut self, n: usize) -> Result<(), Error> {
         let spec = self.spec(n);
         let node = &mut self.nodes[n];
         node.machine = Arc::default();
         let peers = Arc::clone(&node.peers);
-        let group = Group::start(spec, self.settings.clone(), node.machine.clone(), peers, Runtime::system()).await;
-        let group = group.unwrap();
+        let machine: Arc<dyn StateMachine> = match self.file_bytes {
+            Some(bytes) => Arc::new(FileMachine::new(node.machine.clone(), spec.dir.join("files"), bytes)),
+            None => node.machine.clone(),
+        };
+        let group = Group::start(spec, self.settings.clone(), machine, peers, Runtime::system()).await?;
         node.service.register(group.clone());
         node.group = Some(group);
+        Ok(())
     }
 
     pub(crate) async fn stop_replica(&mut self, n: usize) {

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::cluster::{Cluster, TIMEOUT, settings};
 
 /// Leases that are longer than the test, so that no election can be due to the end of a lease.
-fn long_leases() -> Settings {
+pub(crate) fn long_leases() -> Settings {
     Settings { election_min_ms: 600_000, election_max_ms: 1_200_000, ..settings() }
 }
 
@@ -112,4 +112,25 @@ async fn a_follower_that_is_cut_off_does_not_replace_the_leader() {
     assert_eq!(*cluster.nodes[leader].group().leadership().borrow(), before);
     assert_eq!(cluster.nodes[other].group().leadership().borrow().term, before.term);
     cluster.nodes[leader].group().propose(Bytes::from_static(b"still")).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_restarts_elects_its_leader_again_without_a_timeout() {
+    let mut cluster = Cluster::start(Settings { heartbeat_ms: 100_000, ..long_leases() }).await;
+    let leader = cluster.leader().await;
+    // A follower that has heard nothing yet still has its own vote, and campaigns too. Without this entry it cannot win.
+    cluster.nodes[leader].group().propose(Bytes::from_static(b"before")).await.unwrap();
+    for n in 0..3 {
+        cluster.stop_replica(n).await;
+    }
+    // The leader campaigns for only a second, in which a busy machine may not start the followers.
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    for n in followers {
+        cluster.start_replica(n).await;
+    }
+    for n in followers {
+        tokio::time::timeout(TIMEOUT, cluster.nodes[n].group().wait_until_active()).await.expect("it takes part");
+    }
+    cluster.start_replica(leader).await;
+    assert_eq!(cluster.leader().await, leader);
 }

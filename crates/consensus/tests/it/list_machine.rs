@@ -60,10 +60,10 @@ impl StateMachine for ListMachine {
 
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotSource>> {
         let list = self.0.lock().clone();
-        Ok(if self.1.load(Ordering::Relaxed) { Box::new(Full(list.index)) } else { Box::new(list) })
+        Ok(if self.1.load(Ordering::Relaxed) { Box::new(Full) } else { Box::new(list) })
     }
 
-    fn restore(&self, index: u64, _local: bool, body: &mut dyn Read) -> io::Result<()> {
+    fn restore(&self, index: u64, body: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         body.read_to_end(&mut bytes)?;
         let mut rest = bytes.as_slice();
@@ -79,10 +79,6 @@ impl StateMachine for ListMachine {
 }
 
 impl SnapshotSource for List {
-    fn index(&self) -> u64 {
-        self.index
-    }
-
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
         for command in &self.commands {
             out.write_all(&u32::try_from(command.len()).unwrap().to_be_bytes())?;
@@ -93,13 +89,9 @@ impl SnapshotSource for List {
 }
 
 /// A snapshot for which the disk has no space.
-struct Full(u64);
+struct Full;
 
 impl SnapshotSource for Full {
-    fn index(&self) -> u64 {
-        self.0
-    }
-
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&[0; 4_096])?;
         Err(io::ErrorKind::StorageFull.into())

@@ -5,7 +5,9 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod cluster;
+mod compaction;
 mod failure_detector;
+mod file_machine;
 mod list_machine;
 mod log_crash;
 mod log_files;

@@ -60,7 +60,8 @@ impl Transport for QueuedChannel {
 /// Starts `groups` groups, and returns their leaders, which are all on the first node.
 async fn start(groups: u32, connector: Arc<dyn Connector>) -> (Cluster, Vec<Group>) {
     let settings = Settings { read_round_timeout_ms: 20_000, propose_timeout_ms: 60_000, ..Settings::default() };
-    let (mut cluster, mut logs) = (Cluster { nodes: Vec::new(), settings: settings.clone() }, Vec::new());
+    let (mut cluster, mut logs) =
+        (Cluster { nodes: Vec::new(), settings: settings.clone(), file_bytes: None }, Vec::new());
     for _ in 0..3 {
         let mut node = listen().await;
         node.peers = Arc::new(PeerPool::with_connector(Arc::clone(&connector)));

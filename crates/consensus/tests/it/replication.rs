@@ -322,8 +322,6 @@ async fn a_replica_that_lost_its_snapshots_fetches_one_from_a_peer() {
     };
     tokio::time::timeout(TIMEOUT, purged).await.expect("the log is purged");
     cluster.stop_replica(stopped).await;
-    // The leader's last snapshot may be too old: it must cover everything that the replica has purged from its log.
-    snapshot_everything(&group).await;
     let snapshots = cluster.spec(stopped).dir.join("snapshots");
     std::fs::remove_dir_all(&snapshots).unwrap();
 

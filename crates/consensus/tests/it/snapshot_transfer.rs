@@ -50,7 +50,7 @@ async fn cluster_with_one_behind() -> (Cluster, usize, usize) {
 }
 
 /// The newest snapshot file of a replica.
-fn newest_file(cluster: &Cluster, n: usize) -> PathBuf {
+pub(crate) fn newest_file(cluster: &Cluster, n: usize) -> PathBuf {
     let files = fs::read_dir(cluster.spec(n).dir.join("snapshots")).unwrap().map(|file| file.unwrap().path());
     files.filter(|path| path.extension().is_some_and(|suffix| suffix == "snapshot")).max().unwrap()
 }
@@ -136,8 +136,15 @@ async fn a_damaged_chunk_is_refused_and_the_ones_before_it_are_kept() {
     let (total_bytes, checksum) = (bytes.len() as u64, 7);
     let data: Bytes = bytes[..1_000].to_vec().into();
     let crc = crc32fast::hash(&data);
-    let first =
-        wire::SnapshotChunk { header: header.clone(), vote, total_bytes, checksum, crc, offset: 0, data: data.clone() };
+    let first = wire::SnapshotChunk {
+        header: header.clone(),
+        vote,
+        total_bytes,
+        checksum,
+        crc,
+        data: data.clone(),
+        ..Default::default()
+    };
     let second = wire::SnapshotChunk { offset: 1_000, data, crc: crc ^ 1, ..Default::default() };
     let mut client = ConsensusClient::new(PeerPool::default().channel(&cluster.nodes[leader].address).unwrap());
     let refused = client.install_snapshot(tokio_stream::iter([first, second])).await.unwrap_err();
@@ -176,7 +183,7 @@ async fn a_full_disk_keeps_the_older_snapshot_and_the_log() {
 async fn a_log_with_few_long_entries_stays_short() {
     const FILE: usize = 256 << 10;
     const LONGEST: u64 = 1 << 20;
-    let settings = Settings { log_chunk_bytes: FILE, log_bytes_max: LONGEST, ..settings() };
+    let settings = Settings { log_chunk_bytes: FILE, log_bytes_max: LONGEST, log_bytes_kept: LONGEST, ..settings() };
     let cluster = Cluster::start(settings).await;
     let leader = cluster.leader().await;
     let group = cluster.nodes[leader].group();
@@ -191,6 +198,6 @@ async fn a_log_with_few_long_entries_stays_short() {
         node.group().wait_applied(last, TIMEOUT).await.unwrap();
         let status = tokio::time::timeout(TIMEOUT, node.group().wait_for_status(short)).await.expect("a short log");
         assert!(status.snapshot > 0 && status.purged > 0, "{status:?}");
-        assert!(status.log_bytes > LONGEST / 2, "a follower that was down briefly needs no snapshot: {status:?}");
+        assert!(status.log_bytes > LONGEST / 2, "the fallback snapshot needs the log: {status:?}");
     }
 }

@@ -1,16 +1,20 @@
 //! The page of a feature: its distribution now, in training and over time, and its drift.
 
-use granary_auth::Action;
+use granary_auth::{Action, Resource};
+use granary_catalog::ServiceSelection;
 use granary_proto::internal::{Timeline, TimelinePoint};
-use granary_proto::v1::{Distribution, Drift, DriftMeasure, FeatureProfile};
+use granary_proto::v1::{Distribution, Drift, DriftMeasure, FeatureProfile, SavedTrainingSet};
 use granary_types::{Error, Feature, FeatureGroup};
 use maud::{Markup, html};
 
+use super::services::visible_services;
 use super::{drift_badge, find_feature, group};
 use crate::Visit;
 use crate::charts::{distribution, over_time, series};
 use crate::format::{ESTIMATE_LEGEND, MAX, MEDIAN, MIN, P05, P95, count, null_share, number, quantile, time};
-use crate::layout::{Page, Section, badge, group_link, muted, sql_url, table, training_set_link};
+use crate::layout::{
+    Page, Section, badge, group_link, muted, service_url, sql_url, table, tag_badges, training_set_link,
+};
 
 const HOUR_US: i64 = 3_600_000_000;
 /// A history of fewer days is shown by the hour.
@@ -27,16 +31,16 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
         [feature.ordinal],
     )?;
     if group.view.is_some() {
-        return Box::pin(group::show(visit, &group.name)).await;
+        return Box::pin(group::show(visit, &group.reference())).await;
     }
     let (all, store) = (visit.profile(&group).await?, visit.console.query.statistics(&group)?);
-    let (timeline, users) = tokio::join!(store.timeline(), group::used_by(visit, &group, Some(feature)));
+    let (timeline, users) = tokio::join!(store.timeline(), used_by(visit, &group, feature));
     let (profile, timeline) = (find_feature(&all, name).cloned().unwrap_or_default(), timeline?);
     let body = html! {
-        h1 { (group_link(&group.name)) " / " (name) }
+        h1 { (group_link(&group.short_reference())) " / " (name) }
         p.muted {
             (feature.type_name()) @if let Some(description) = &feature.description { " · " (description) }
-            @for (key, value) in &feature.parameters { " " span.badge { (key) "=" (value) } }
+            (tag_badges(&feature.parameters))
         }
         (group::freshness(visit, &group, &all))
         (missing_values(&timeline, feature))
@@ -52,7 +56,43 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
         (history(visit, &group, feature, &profile, &timeline))
         .columns { (group::expectations(&group, &all, Some(feature))) (users) }
     };
-    Ok(Page::new(Section::Groups, &format!("{} / {name}", group.name), body))
+    Ok(Page::new(Section::Groups, &format!("{} / {name}", group.short_reference()), body))
+}
+
+/// The views, services and training sets that read a feature. The lineage has only whole groups.
+async fn used_by(visit: &Visit, group: &FeatureGroup, feature: &Feature) -> Markup {
+    let sets = visit.console.query.saved_training_sets(&visit.caller).await;
+    let (catalog, mut readers) = (visit.console.query.catalog(), Vec::new());
+    for view in catalog.groups_with_versions().filter(|view| view.reads(group.id, Some(feature.ordinal))) {
+        if visit.caller.may(Action::DescribeFeatureGroup, Resource::Group(view)) == Ok(true) {
+            readers.push(html! { "View " (group_link(&view.short_reference())) });
+        }
+    }
+    let reads = |it: &ServiceSelection| it.group == group.id && it.features.contains(&feature.ordinal);
+    for service in visible_services(visit).unwrap_or_default() {
+        let versions = service.versions.iter().filter(|version| version.selections.iter().any(reads));
+        let versions: Vec<u32> = versions.map(|version| version.version).collect();
+        if let Some(&newest) = versions.last() {
+            let numbers = versions.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
+            readers.push(html! { "Service " a href=(service_url(&service.name, newest)) { (service.name) } ", version " (numbers) });
+        }
+    }
+    let has_feature = |set: &&SavedTrainingSet| {
+        let mut joins = set.joins.iter().zip(&set.feature_group_ids);
+        joins.any(|(join, id)| *id == group.id.0 && join.feature_names.contains(&feature.name))
+    };
+    for set in sets.iter().flatten().filter(has_feature) {
+        readers.push(html! { "Training set " (training_set_link(&set.name)) });
+    }
+    html! {
+        section {
+            h2 { "Used by" }
+            ul { @for reader in &readers { li { (reader) } } }
+            @if let Err(error) = &sets { p { "The training sets cannot be read: " (error) "." } }
+            @else if readers.is_empty() { p { "No view, feature service or saved training set that you may see." } }
+            p.muted { "Clients that read it directly are not listed." }
+        }
+    }
 }
 
 /// A warning if the group's newest events have no value of the feature, which is then less fresh than the group.
@@ -142,8 +182,11 @@ fn history(
     if feature.ordinal == group.event_time {
         charts.drain(..charts.len().saturating_sub(1));
     }
-    let sql =
-        format!("SELECT * FROM \"{}$statistics\" WHERE feature = '{}' ORDER BY hour DESC", group.name, feature.name);
+    let sql = format!(
+        "SELECT * FROM \"{}$statistics\" WHERE feature = '{}' ORDER BY hour DESC",
+        group.short_reference(),
+        feature.name
+    );
     html! {
         @if !charts.is_empty() {
             section {

@@ -1,22 +1,17 @@
-//! The page of a feature group: how fresh it is, its features, its expectations, and what uses it.
+//! The page of a feature group or a scheduled view: how fresh it is, its features, its expectations, and its lineage.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 
 use granary_auth::Action;
 use granary_proto::v1::{FeatureGroupProfile, FeatureProfile};
 use granary_types::{Error, Feature, FeatureGroup};
 use maud::{Markup, html};
 
-use super::services::visible_services;
-use super::{drift_badge, expectation_badge, record, view};
+use super::{drift_badge, expectation_badge, heading, lineage, record, runs, view};
 use crate::Visit;
 use crate::charts::small_histogram;
 use crate::format::{ESTIMATE_LEGEND, age, count, duration, null_share, typical_values};
-use crate::layout::{
-    Page, Section, facts, feature_link, group_link, matches, muted, paginate, search_form, sql_url, table,
-    training_set_link, url,
-};
+use crate::layout::{Page, Section, facts, feature_link, matches, muted, paginate, search_form, sql_url, table};
 
 /// A group with more features has a search.
 const FEATURES_WITHOUT_SEARCH: usize = 15;
@@ -24,25 +19,21 @@ const FEATURES_WITHOUT_SEARCH: usize = 15;
 pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
     let group = visit.group(Action::DescribeFeatureGroup, name).await?;
     if group.view.is_some() {
-        return view::show(visit, &group, used_by(visit, &group, None).await).await;
+        return view::show(visit, &group).await;
     }
-    let (profile, users) = tokio::join!(visit.profile(&group), used_by(visit, &group, None));
+    let (profile, runs, lineage) =
+        tokio::join!(visit.profile(&group), runs::summary(visit, &group), lineage::group_section(visit, &group));
     let body = html! {
-        h1 { (group.name) }
-        p.muted {
-            @if let Some(description) = &group.description { (description) " " }
-            @for (key, value) in &group.tags { span.badge { (key) "=" (value) } " " }
-        }
+        (heading(visit, &group))
+        (runs)
         @match &profile {
             Ok(profile) => (freshness(visit, &group, profile)),
             Err(error) => section.bad { p { "There are no statistics to show: " (error) "." } },
         }
         (record::form(&group, ""))
         (features(visit, &group, profile.as_ref().ok()))
-        .columns {
-            @if let Ok(profile) = &profile { (expectations(&group, profile, None)) }
-            (users)
-        }
+        @if let Ok(profile) = &profile { (expectations(&group, profile, None)) }
+        (lineage)
     };
     Ok(Page::new(Section::Groups, name, body))
 }
@@ -56,7 +47,7 @@ pub(super) fn freshness(visit: &Visit, group: &FeatureGroup, profile: &FeatureGr
     };
     let events = match group.offline {
         Some(_) => {
-            html! { a href=(sql_url(&format!("SELECT * FROM \"{}\" LIMIT 100", group.name))) { (count(profile.rows)) } }
+            html! { a href=(sql_url(&format!("SELECT * FROM \"{}\" LIMIT 100", group.short_reference()))) { (count(profile.rows)) } }
         }
         None => html! { "no offline store" },
     };
@@ -117,7 +108,7 @@ fn feature_row(group: &FeatureGroup, feature: &Feature, profile: Option<&Feature
     let shown = profile.and_then(|profile| profile.written.as_ref().or(profile.served.as_ref()));
     html! {
         tr {
-            th scope="row" { (feature_link(&group.name, &feature.name)) }
+            th scope="row" { (feature_link(&group.short_reference(), &feature.name)) }
             td.muted { (feature.type_name()) }
             td { @if let Some(shown) = shown { (null_share(shown)) } }
             td { @if let Some(profile) = profile { (small_histogram(profile)) } }
@@ -144,53 +135,14 @@ pub(super) fn expectations(group: &FeatureGroup, profile: &FeatureGroupProfile, 
     html! {
         section {
             h2 { "Expectations" }
-            @if results.is_empty() {
+            @if results.is_empty() && group.schedule.is_some() {
+                p.muted { "There are none. The clause " code { "EXPECT" } " of the definition sets them." }
+            } @else if results.is_empty() {
                 p.muted { "There are none. This sets them for the group:" }
                 pre { "granary feature-group expect " (group.name) " 'freshness <= 10m'" }
             } @else {
                 (table("Expectations", &["Rule", "Result", "Observed"], rows))
             }
-        }
-    }
-}
-
-/// The services and training sets that read a group, or one of its features.
-pub(super) async fn used_by(visit: &Visit, group: &Arc<FeatureGroup>, feature: Option<&Feature>) -> Markup {
-    let mut services = Vec::new();
-    for service in visible_services(visit).unwrap_or_default() {
-        let reads = |it: &granary_catalog::ServiceSelection| {
-            it.group == group.id && feature.is_none_or(|one| it.features.contains(&one.ordinal))
-        };
-        let versions = service.versions.iter().filter(|version| version.selections.iter().any(reads));
-        let versions: Vec<String> = versions.map(|version| version.version.to_string()).collect();
-        services.extend((!versions.is_empty()).then(|| (service.name.clone(), versions.join(", "))));
-    }
-    let views = view::readers_of(visit, group, feature);
-    let sets = visit.console.query.saved_training_sets(&visit.caller).await.map(|mut sets| {
-        sets.retain(|set| {
-            let mut joins = set.joins.iter().zip(&set.feature_group_ids).zip(0..);
-            joins.any(|((join, id), index)| {
-                [Some(id), set.view_ids.get(&index)].contains(&Some(&group.id.0))
-                    && feature.is_none_or(|one| join.feature_names.contains(&one.name))
-            })
-        });
-        sets
-    });
-    html! {
-        section {
-            h2 { "Used by" }
-            ul {
-                @for name in &views { li { "View " (group_link(name)) } }
-                @for (name, versions) in &services { li { "Service " a href=(url(&format!("services/{name}"))) { (name) } ", version " (versions) } }
-                @for set in sets.iter().flatten() { li { "Training set " (training_set_link(&set.name)) } }
-            }
-            @match &sets {
-                Err(error) => p { "The training sets cannot be read: " (error) "." },
-                Ok(sets) if sets.is_empty() && services.is_empty() && views.is_empty() => p { "No feature service or saved training set that you may see." },
-                Ok(_) if feature.is_some() => {},
-                Ok(_) => p.muted { "The group cannot be deleted while a view or a service reads it. Without it, its training sets cannot be rebuilt." },
-            }
-            p.muted { "Clients that read it directly are not listed." }
         }
     }
 }

@@ -13,7 +13,8 @@ use maud::{Markup, html};
 use crate::Visit;
 use crate::format::{age, count, counted, null_share};
 use crate::layout::{
-    Page, Section, badge, feature_link, group_link, matches, muted, paginate, search_form, table, training_set_link,
+    Page, Section, badge, feature_link, group_link, matches, muted, paginate, search_form, table, tag_badges,
+    training_set_link,
 };
 
 /// The most findings, and the most matching features of a group, that are listed.
@@ -72,7 +73,7 @@ fn deleted_groups(visit: &Visit, catalog: &CatalogView) -> Result<Markup, Error>
     let rows = html! {
         @for group in groups.iter().take(FINDINGS_MAX) {
             tr {
-                th scope="row" { (group.name) }
+                th scope="row" { (group.reference()) }
                 td { (age(group.updated_at_ms.cast_signed() * 1_000, visit.now_us())) }
                 td { code { "granary offline drop " (group.name) " --id " (group.id.0) } }
             }
@@ -143,14 +144,18 @@ fn table_row(visit: &Visit, Row { group, profile }: &Row) -> Markup {
         .filter(|it| !search.trim().is_empty() && matches(search, [it.name.as_str()].into_iter()));
     html! {
         tr {
-            th scope="row" { (group_link(&group.name)) }
+            th scope="row" {
+                (group_link(&group.name))
+                @if group.schedule.is_some() { " " span.badge { "scheduled" } }
+                @if !group.is_ready() { " " span.badge { "not ready" } }
+            }
             td { (count(group.schema.features().len() as u64)) @for feature in found.take(MATCHES_MAX) { " · " (feature_link(&group.name, &feature.name)) } }
             @match (profile, &group.view) {
-                (_, Some(view)) => td colspan="5" { "feature view of " (group_link(&view.source_name)) },
+                (_, Some(view)) => td colspan="5" { "window view of " (group_link(&view.source_name)) },
                 (Some(profile), None) => (statistics_cells(visit, group, profile)),
                 (None, None) => td colspan="5" { (muted("no statistics to show")) },
             }
-            td { @for (key, value) in group.tags.iter().take(MATCHES_MAX) { span.badge.nowrap { (key) "=" (value) } " " } }
+            td { (tag_badges(group.tags.iter().take(MATCHES_MAX))) }
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The page of the jobs: loads, purges, reverts and the maintenance of tables, with their progress or their end.
+//! The page of the jobs: loads, purges, reverts, runs, backfills and the maintenance of tables, with their progress or
+//! their end.
 
 use granary_proto::v1::jobs_server::Jobs;
 use granary_proto::v1::{Job, JobState, ListJobsRequest};
@@ -26,7 +27,7 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
         (search_form("Id, kind, group, state or principal", visit))
         section {
             @if shown.is_empty() {
-                p { "There is none to show. Loads, purges, drops, reverts, and the optimization and vacuum of a table are jobs." }
+                p { "There is none to show. Loads, purges, drops, reverts, the runs and backfills of scheduled views, and the optimization and vacuum of a table are jobs." }
             } @else {
                 (table("Jobs", &header, html! { @for job in shown { (row(visit, job)) } }))
                 p { code { "granary job show ID" } " prints the outcome of a job, and " code { "granary job cancel ID" } " stops it." }

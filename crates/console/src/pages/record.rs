@@ -26,7 +26,7 @@ const ORDER: &str = "ORDER BY granary_event_time DESC, granary_event_nanos DESC,
 
 pub(super) fn form(group: &FeatureGroup, identifier: &str) -> Markup {
     html! {
-        form action=(url(&format!("groups/{}/record", group.name))) {
+        form action=(url(&format!("groups/{}/record", group.short_reference()))) {
             label { "Look up a record by " (group.record_identifier_feature().name) input name="id" value=(identifier) required; }
             button { "Show the record" }
         }
@@ -43,12 +43,12 @@ pub(crate) async fn show(visit: &Visit, group: &str) -> Result<Page, Error> {
         features.retain(|feature| !hidden.contains(feature.ordinal));
     }
     let (features, pages) = paginate(visit, &features);
-    let command = GetCommand { group: group.name.clone(), identifier: identifier.to_owned(), ..GetCommand::default() };
+    let command = GetCommand { group: group.reference(), identifier: identifier.to_owned(), ..GetCommand::default() };
     let router = visit.router();
     let (online, history, profile) =
         tokio::join!(router.get(command), history(visit, &group, identifier, features), visit.profile(&group));
     let body = html! {
-        h1 { (group_link(&group.name)) " / " (shortened(identifier)) }
+        h1 { (group_link(&group.short_reference())) " / " (shortened(identifier)) }
         (form(&group, identifier))
         @if let Ok(Some(record)) = &online { (online_facts(visit, record, history.as_ref().ok().map(|(rows, _)| rows))) }
         section {
@@ -69,7 +69,7 @@ pub(crate) async fn show(visit: &Visit, group: &str) -> Result<Page, Error> {
             }
         }
     };
-    Ok(Page::new(Section::Groups, &format!("{} / {}", group.name, shortened(identifier)), body))
+    Ok(Page::new(Section::Groups, &format!("{} / {}", group.short_reference(), shortened(identifier)), body))
 }
 
 /// The newest events, and the query for all of them.
@@ -86,7 +86,7 @@ async fn history(
         Value::Fractional(number) => format!("{number:e}"),
         _ => format!("'{}'", identifier.replace('\'', "''")),
     };
-    let rest = format!("FROM \"{}$raw\" WHERE \"{}\" = {literal} {ORDER}", group.name, key.name);
+    let rest = format!("FROM \"{}$raw\" WHERE \"{}\" = {literal} {ORDER}", group.short_reference(), key.name);
     let columns: String = features.iter().map(|feature| format!(", \"{}\"", feature.name)).collect();
     Ok((
         run(visit, &format!("SELECT {PROVENANCE}{columns} {rest} LIMIT {EVENTS_MAX}"), EVENTS_MAX).await?,
@@ -124,7 +124,7 @@ pub(super) fn values(
         let reference = profile.and_then(|profile| profile.training.as_ref().or(profile.written.as_ref()));
         html! {
             tr {
-                th scope="row" { (feature_link(&group.name, &feature.name)) }
+                th scope="row" { (feature_link(&group.short_reference(), &feature.name)) }
                 td { @match &value { Some(value) => code { (shortened(&value.text())) }, None => (muted("null")) } }
                 td { @if let Some(profile) = profile { (how_usual(value.as_ref().map_or(Observed::Null, ValueRef::observed), profile)) } }
                 td.nowrap { @if let Some(reference) = reference { (typical_values(reference)) } }

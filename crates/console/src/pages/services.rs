@@ -6,16 +6,19 @@ use futures::future::join_all;
 use granary_auth::{Action, Resource};
 use granary_catalog::{FeatureService, ServiceSelection};
 use granary_proto::signature;
+use granary_proto::v1::LineageNode;
 use granary_router::{GetCommand, OnlineRecord, ValueRef};
 use granary_types::ttl::is_fresh;
 use granary_types::{Error, ErrorKind, Feature, FeatureGroup};
 use maud::{Markup, html};
 
+use super::lineage;
 use super::record::values;
 use crate::Visit;
 use crate::format::{age, count, duration, shortened};
 use crate::layout::{
-    Page, Section, badge, escape, feature_link, group_link, matches, paginate, search_form, table, url, with_commas,
+    Page, Section, badge, escape, feature_link, group_link, matches, paginate, search_form, service_url, table,
+    tag_badges, url, with_commas,
 };
 
 pub(super) fn visible_services(visit: &Visit) -> Result<Vec<Arc<FeatureService>>, Error> {
@@ -34,30 +37,33 @@ pub(super) fn visible_services(visit: &Visit) -> Result<Vec<Arc<FeatureService>>
 pub(crate) fn list(visit: &Visit) -> Result<Page, Error> {
     visit.caller.authorize(Action::ListFeatureServices, Resource::Cluster)?;
     let (mut services, catalog) = (visible_services(visit)?, visit.console.query.catalog());
-    services.retain(|service| matches(visit.parameter("q"), [service.name.as_str(), &service.description].into_iter()));
+    services.retain(|service| {
+        let tags = service.tags.iter().flat_map(|(key, value)| [key, value]);
+        matches(visit.parameter("q"), [&service.name, &service.description].into_iter().chain(tags).map(String::as_str))
+    });
     let (shown, pages) = paginate(visit, &services);
     let rows = html! {
         @for service in shown {
-            @let newest = service.newest();
+            @let (current, newest) = (service.version(0)?, service.newest());
             tr {
                 th scope="row" { a href=(url(&format!("services/{}", service.name))) { (service.name) } }
-                td { (newest.version) }
-                td { (count(newest.feature_count() as u64)) }
-                td { (with_commas(newest.selections.iter().filter_map(|it| Some(group_link(&catalog.group_by_id(it.group)?.name))))) }
+                td { (current.version) @if newest.version != current.version { " " span.badge { (newest.version) " is not ready" } } }
+                td { (count(current.feature_count() as u64)) }
+                td { (with_commas(current.selections.iter().filter_map(|it| Some(group_link(&catalog.group_by_id(it.group)?.short_reference()))))) }
                 td { (age(newest.created_at_ms.cast_signed() * 1_000, visit.now_us())) }
-                td { (service.description) }
+                td { (service.description) (tag_badges(&service.tags)) }
             }
         }
     };
     let body = html! {
         h1 { "Feature services" }
-        (search_form("Name or description", visit))
+        (search_form("Name, description, owner, or tag", visit))
         section {
             @if shown.is_empty() {
                 p { "There is none to show. A feature service is the list of features that a model reads. This creates one:" }
                 pre { "granary feature-service create fraud --with users:trips,country --with merchants" }
             } @else {
-                (table("Feature services", &["Service", "Version", "Features", "Feature groups", "Changed", "Description"], rows))
+                (table("Feature services", &["Service", "Current version", "Features", "Feature groups", "Changed", "Description and tags"], rows))
                 (pages)
             }
         }
@@ -84,9 +90,9 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
             .collect::<Vec<_>>(),
     )
     .await;
+    let lineage = lineage::section(visit, &format!("{name}@{}", version.version), LineageNode::SERVICE).await;
     let body = html! {
-        h1 { (name) }
-        p.muted { "Feature service, version " (version.version) @if !service.description.is_empty() { " · " (service.description) } }
+        (heading(service, version.version))
         form {
             @for key in keys { label { (key) input name={ "key." (key) } value=(visit.parameter(&format!("key.{key}"))); } }
             label { "Version" select name="version" { @for other in &service.versions { option selected[other == version] { (other.version) } } } }
@@ -94,8 +100,27 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
         }
         @if let Some(statement) = &version.statement { section { h2 { "Definition" } pre tabindex="0" { (statement.sql) } } }
         @for section in sections { (section) }
+        (lineage)
     };
     Ok(Page::new(Section::Services, name, body))
+}
+
+fn heading(service: &FeatureService, version: u32) -> Markup {
+    html! {
+        h1 { (service.name) }
+        p.muted {
+            "Feature service, version " (version)
+            @if version == service.current { " " (badge(true, "current")) }
+            @if !service.description.is_empty() { " · " (service.description) }
+            (tag_badges(&service.tags))
+        }
+        @if version != service.current {
+            p {
+                @if version > service.current { "The views of this version are not ready. " }
+                "A read without a version gets " a href=(service_url(&service.name, service.current)) { "version " (service.current) } "."
+            }
+        }
+    }
 }
 
 /// The features of one group, with their values if the visitor has given its key.
@@ -105,11 +130,11 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
     let identifier = visit.parameter(&format!("key.{}", selection.keys));
     let look_back = (selection.look_back_seconds > 0).then_some(selection.look_back_seconds);
     let content = if identifier.is_empty() {
-        html! { p { (with_commas(features.iter().map(|feature| feature_link(&group.name, &feature.name)))) } }
+        html! { p { (with_commas(features.iter().map(|feature| feature_link(&group.short_reference(), &feature.name)))) } }
     } else {
         let names = features.iter().map(|feature| feature.name.clone()).collect();
         let command = GetCommand {
-            group: group.name.clone(),
+            group: group.reference(),
             identifier: identifier.to_owned(),
             features: names,
             ..GetCommand::default()
@@ -128,7 +153,7 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
                         },
                         None => (badge(false, "The record does not exist, is deleted, has expired or is older than the look-back")),
                     }
-                    " · " a href=(url(&format!("groups/{}/record?id={}", group.name, escape(identifier)))) { "History of the record" }
+                    " · " a href=(url(&format!("groups/{}/record?id={}", group.short_reference(), escape(identifier)))) { "History of the record" }
                 }
                 (values(group, &features, record.as_ref(), profile.as_ref().ok()))
             },
@@ -141,7 +166,7 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
     } else {
         html! {}
     };
-    html! { section { h2 { (group_link(&group.name)) (role) " by " (selection.keys) (limit) } (content) (notes) } }
+    html! { section { h2 { (group_link(&group.short_reference())) (role) " by " (selection.keys) (limit) } (content) (notes) } }
 }
 
 /// Lists the aliases and the defaults of a selection.

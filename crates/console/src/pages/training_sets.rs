@@ -6,21 +6,24 @@ use std::sync::Arc;
 use granary_auth::Action;
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::query_server::Query;
-use granary_proto::v1::{FeatureGroupProfile, JoinedFeatureGroup, ListTrainingSetsRequest, SavedTrainingSet};
+use granary_proto::v1::{
+    FeatureGroupProfile, JoinedFeatureGroup, LineageNode, ListTrainingSetsRequest, SavedTrainingSet,
+};
 use granary_types::Error;
 use maud::{Markup, html};
 
 use crate::format::{age, counted, duration};
 use crate::layout::{
-    Page, Section, badge, feature_link, group_link, matches, muted, paginate, search_form, table, with_commas,
+    Page, Section, badge, feature_link, group_link, lineage_url, matches, muted, paginate, search_form, table,
+    with_commas,
 };
 use crate::{Visit, of_status};
 
 /// The most features of a join that are named.
 const FEATURES_MAX: usize = 12;
 
-/// The profiles of the groups of which the visitor may read all features, by name.
-type Profiles = HashMap<String, Arc<FeatureGroupProfile>>;
+/// The profiles of the groups of which the visitor may read all features, by id.
+type Profiles = HashMap<u32, Arc<FeatureGroupProfile>>;
 
 pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
     let listed = visit.console.query.list_training_sets(visit.request(ListTrainingSetsRequest {})).await;
@@ -51,27 +54,26 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
 
 async fn profiles_of(visit: &Visit, sets: &[SavedTrainingSet]) -> Result<Profiles, Error> {
     let (catalog, mut groups) = (visit.console.query.catalog(), Vec::new());
-    for group in catalog.groups().filter(|group| sets.iter().any(|set| set.feature_group_ids.contains(&group.id.0))) {
+    for group in catalog
+        .groups_with_versions()
+        .filter(|group| sets.iter().any(|set| set.feature_group_ids.contains(&group.id.0)))
+    {
         let may_read_all =
             |action| Ok::<_, Error>(visit.caller.may_read(action, group)?.is_some_and(|hidden| hidden.is_empty()));
         groups.extend(
             (may_read_all(Action::ReadHistory)? && may_read_all(Action::GetRecord)?).then(|| Arc::clone(group)),
         );
     }
-    Ok(visit
-        .console
-        .profiles
-        .of(&groups)
-        .await
-        .into_iter()
-        .flatten()
-        .map(|it| (it.feature_group.clone(), it))
-        .collect())
+    let profiles = visit.console.profiles.of(&groups).await;
+    Ok(groups.iter().zip(profiles).filter_map(|(group, profile)| Some((group.id.0, profile?))).collect())
 }
 
 fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Markup {
-    let rows =
-        html! { @for join in &set.joins { (join_row(set, join, profiles.get(&join.feature_group).map(|it| &**it))) } };
+    let rows = html! {
+        @for ((join, id), index) in set.joins.iter().zip(&set.feature_group_ids).zip(0_u32..) {
+            (join_row(set, join, profiles.get(set.view_ids.get(&index).unwrap_or(id)).map(|it| &**it)))
+        }
+    };
     html! {
         section {
             h2 { (set.name) @if set.pinned { " " span.badge { "pinned" } } }
@@ -80,7 +82,8 @@ fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Marku
                 @if !set.created_by.is_empty() { " by " (set.created_by) }
                 @if !set.feature_service.is_empty() { " for service " (set.feature_service) ", version " (set.feature_service_version) }
                 ". The cut-off is " code { (set.cut_off_column) }
-                @if set.only_written_by_cut_off { ", and only what was written by then counts" } "."
+                @if set.only_written_by_cut_off { ", and only what was written by then counts" } ". "
+                a href=(lineage_url(&set.name, LineageNode::TRAINING_SET)) { "Open the lineage" }
             }
             @if !set.labels.is_empty() { p { "Labels: " code { (set.labels) } } }
             (table(&format!("Joins of {}", set.name), &["Feature group", "Table version", "Key", "Look-back", "Features", "Drift since"], rows))

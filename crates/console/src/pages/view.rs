@@ -1,34 +1,33 @@
-//! The page of a feature view: its state and lag, its definition, what it is computed from, and its values for a key.
+//! The page of a window view: its state and lag, its definition, what it is computed from, and its values for a key.
 
-use granary_auth::{Action, Resource};
 use granary_proto::v1::FeatureViewStatus;
 use granary_router::{GetCommand, OnlineRecord};
 use granary_types::computed::WindowView;
-use granary_types::{Error, Feature, FeatureGroup};
+use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
 
+use super::{heading, lineage};
 use crate::Visit;
 use crate::format::{age, duration};
-use crate::layout::{Page, Section, badge, facts, feature_link, group_link, muted, table, with_commas};
+use crate::layout::{Page, Section, badge, facts, feature_link, muted, table, with_commas};
 
-/// `users` is the section about what reads the view.
-pub(super) async fn show(visit: &Visit, group: &FeatureGroup, users: Markup) -> Result<Page, Error> {
+pub(super) async fn show(visit: &Visit, group: &FeatureGroup) -> Result<Page, Error> {
     let (view, router, key) = (group.as_view()?, visit.router(), visit.parameter("id"));
-    let status = router.feature_view_status(&group.name).await?;
-    let command = GetCommand { group: group.name.clone(), identifier: key.to_owned(), ..GetCommand::default() };
+    let status = router.feature_view_status(&group.reference()).await?;
+    let command = GetCommand { group: group.reference(), identifier: key.to_owned(), ..GetCommand::default() };
     let record = if key.is_empty() { Ok(None) } else { router.get(command).await };
+    let lineage = lineage::group_section(visit, group).await;
     let key_names: Vec<_> = group.key_features().map(|feature| feature.name.as_str()).collect();
     let body = html! {
-        h1 { (group.name) }
-        p.muted { "Feature view of " (group_link(&view.source_name)) }
+        (heading(visit, group))
         (state(visit, &status))
         form { label { (key_names.join("|")) input name="id" value=(key); } button { "Show the present values" } }
         @if let Err(error) = &record { section.bad { p { "The values cannot be read: " (error) "." } } }
         section { h2 { "Features" } (features(group, view, record.ok().flatten().as_ref())) }
         section { h2 { "Definition" } pre tabindex="0" { (view.sql) } }
-        (users)
+        (lineage)
     };
-    Ok(Page::new(Section::Groups, &group.name, body))
+    Ok(Page::new(Section::Groups, &group.short_reference(), body))
 }
 
 fn state(visit: &Visit, status: &FeatureViewStatus) -> Markup {
@@ -66,17 +65,4 @@ fn features(group: &FeatureGroup, view: &WindowView, record: Option<&OnlineRecor
     };
     let header = ["Feature", "Type", "Function", "Window", "Computed from", "Value"];
     table("Features", &header[..header.len() - usize::from(record.is_none())], rows)
-}
-
-/// The names of the views that the visitor may see, and that read a group or one of its features.
-pub(super) fn readers_of(visit: &Visit, source: &FeatureGroup, feature: Option<&Feature>) -> Vec<String> {
-    let reads = |view: &WindowView| {
-        view.source == source.id && feature.is_none_or(|one| view.variables().any(|it| it.ordinal == one.ordinal))
-    };
-    let catalog = visit.console.query.catalog();
-    let readers = catalog.views().filter(|group| group.view.as_deref().is_some_and(reads));
-    readers
-        .filter(|group| visit.caller.may(Action::DescribeFeatureGroup, Resource::Group(group)) == Ok(true))
-        .map(|it| it.name.clone())
-        .collect()
 }

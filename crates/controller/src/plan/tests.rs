@@ -83,6 +83,9 @@ fn the_highest_pod_is_removed_only_when_its_node_is_drained() {
     state.node(3).has_replicas = false;
     assert_eq!(state.step(), (5, None));
     state.node(4).has_replicas = false;
+    state.node(4).is_cleaning_disk = true;
+    assert_eq!(state.step(), (5, None));
+    state.node(4).is_cleaning_disk = false;
     assert_eq!([state.step(), state.step(), state.step()], [(4, None), (3, None), (3, None)]);
 }
 

@@ -8,15 +8,19 @@ use super::access::args::AccessCommand;
 use super::batch_get::BatchGetArgs;
 use super::bench::args::BenchArgs;
 use super::cluster::args::{ClusterArgs, ClusterCommand};
+use super::definitions::{ApplyArgs, DirectoryArgs, PlanArgs};
 use super::delete::DeleteArgs;
 use super::feature_group::FeatureGroupCommand;
 use super::feature_service::FeatureServiceCommand;
+use super::feature_view::runs::BackfillArgs;
 use super::feature_view::{DefineArgs, FeatureViewCommand};
 use super::get::GetArgs;
 use super::get_features::GetFeaturesArgs;
 use super::global::Global;
+use super::import::ImportCommand;
 use super::ingest::args::IngestArgs;
 use super::job::JobCommand;
+use super::lineage::LineageArgs;
 use super::load::LoadArgs;
 use super::offline::OfflineCommand;
 use super::purge::PurgeArgs;
@@ -39,8 +43,9 @@ Exit codes:
   5  the name is already used, or the object is in use
   6  not authenticated, or not permitted
   7  a limit is reached
-  8  the stored version is newer than the request
+  8  the stored version is newer than the request, or the plan of `apply` is out of date
   9  `feature-group check`: an expectation has failed, or a feature has drifted
+ 10  `plan`: the store differs from the files
 
 Credentials:
   GRANARY_ACCESS_KEY_ID and GRANARY_SECRET_ACCESS_KEY, or GRANARY_TOKEN, or GRANARY_TOKEN_FILE
@@ -92,12 +97,28 @@ pub(crate) enum Command {
         /// The file to write
         file: PathBuf,
     },
+    /// Write a small project of SQL files into a directory that has none
+    Init(DirectoryArgs),
+    /// Show what must change to make the store as the SQL files of a directory describe it
+    #[command(after_help = "\
+Reads all .sql files below the directory, and skips files and directories whose names begin with a dot. Changes nothing.
+The exit code is 10 if the store differs from the files.")]
+    Plan(PlanArgs),
+    /// Make the store as the SQL files of a directory describe it: all changes or none
+    Apply(ApplyArgs),
+    /// Write the groups, views and services of the store as SQL files, into a directory that has none
+    Export(DirectoryArgs),
+    /// Translate the definitions of another feature store to SQL files
+    #[command(subcommand)]
+    Import(ImportCommand),
+    /// Make the runs of a scheduled view for a past period; short for `feature-view backfill`
+    Backfill(BackfillArgs),
     /// Create, describe, list, change and delete feature groups
     #[command(subcommand)]
     FeatureGroup(FeatureGroupCommand),
-    /// Create window views and feature services from SQL statements
+    /// Create feature groups, views and services from single SQL statements
     Define(DefineArgs),
-    /// Manage feature views: aggregates over the recent events of a feature group
+    /// Manage feature views: aggregates over recent events, and queries that run on a schedule
     #[command(subcommand)]
     FeatureView(FeatureViewCommand),
     /// Manage feature services: versioned lists of features for models
@@ -105,6 +126,8 @@ pub(crate) enum Command {
     FeatureService(FeatureServiceCommand),
     /// Find features or feature groups by name, description, parameters or tags
     Search(SearchArgs),
+    /// Show which groups, views, services and training sets depend on which
+    Lineage(LineageArgs),
     /// Put a record, which replaces all values of the previous one
     Put(PutArgs),
     /// Change some values of a record, and keep the other values
@@ -134,7 +157,7 @@ pub(crate) enum Command {
     /// Inspect, maintain and repair the tables of the offline store
     #[command(subcommand)]
     Offline(OfflineCommand),
-    /// List, follow and cancel loads, purges, reverts and the maintenance of tables
+    /// List, follow and cancel loads, purges, reverts, runs, backfills and the maintenance of tables
     #[command(subcommand)]
     Job(JobCommand),
     /// Measure the latency and throughput of a cluster under realistic workloads
@@ -180,7 +203,7 @@ impl Command {
             | Self::ListRecords(_)
             | Self::FeatureGroup(FeatureGroupCommand::List { .. })
             | Self::FeatureService(FeatureServiceCommand::List { .. })
-            | Self::FeatureView(FeatureViewCommand::List)
+            | Self::FeatureView(FeatureViewCommand::List | FeatureViewCommand::Runs(_))
             | Self::Job(JobCommand::List { .. })
             | Self::Access(AccessCommand::List) => true,
             _ => false,

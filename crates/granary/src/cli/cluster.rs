@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use granary_proto::internal::change_cluster_request::Change;
 use granary_proto::internal::{
-    ChangeClusterRequest, ClusterDescription, DescribeClusterRequest, MoveReplica, NodeDescription, SetDraining,
-    admin_client::AdminClient,
+    ChangeClusterRequest, ClusterDescription, DescribeClusterRequest, DiskState, MoveReplica, NodeDescription,
+    SetDraining, admin_client::AdminClient,
 };
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
@@ -42,6 +42,7 @@ pub(super) async fn run(args: ClusterArgs, config: &Config, runtime: &Runtime, g
         }
         ClusterCommand::Drain { node_id, no_wait: false } => {
             cluster = admin.wait_until_drained(node_id, cluster).await?;
+            check_disk(&cluster, node_id)?;
             let is_seed = cluster.nodes.iter().any(|node| node.id == node_id && seeds.contains(&node.address));
             let seed = if is_seed { "; if it is a seed, replace it in the seeds of all processes first" } else { "" };
             format!("node {node_id} is drained and can be removed{seed}")
@@ -120,15 +121,15 @@ impl Admin {
         }
     }
 
-    /// Shows the progress on standard error until the node has no replicas.
+    /// Shows the progress on standard error until the node has no replicas and is no longer cleaning its disk.
     async fn wait_until_drained(
         &mut self,
         id: u64,
         mut cluster: ClusterDescription,
     ) -> anyhow::Result<ClusterDescription> {
         let mut shown = String::new();
-        while let Some(node) = cluster.nodes.iter().find(|node| node.id == id && (node.replicas > 0 || !node.draining))
-        {
+        let is_busy = |node: &NodeDescription| node.replicas > 0 || node.disk() == DiskState::Cleaning;
+        while let Some(node) = cluster.nodes.iter().find(|node| node.id == id && (is_busy(node) || !node.draining)) {
             if !node.draining {
                 return Err(Error::new(ErrorKind::InUse, format!("the drain of node {id} was taken back")).into());
             }
@@ -144,7 +145,23 @@ impl Admin {
     }
 }
 
+/// Fails if a drained node has not cleaned its disk in time. Only warns if the node is lost or already forgotten.
+fn check_disk(cluster: &ClusterDescription, id: u64) -> anyhow::Result<()> {
+    match cluster.nodes.iter().find(|node| node.id == id).map(NodeDescription::disk) {
+        Some(DiskState::Clean) => {}
+        Some(DiskState::Overdue) => {
+            let message = format!("node {id} has no replicas, but has not cleaned its disk in time; see its log");
+            return Err(Error::new(ErrorKind::InUse, message).into());
+        }
+        _ => print_error(&format!("warning: node {id} does not respond, so its disk may still have records")),
+    }
+    Ok(())
+}
+
 fn drain_progress(cluster: &ClusterDescription, node: &NodeDescription) -> String {
+    if node.replicas == 0 {
+        return format!("draining node {}: waiting until its disk is clean", node.id);
+    }
     let can_move = cluster.moves.iter().any(|moving| moving.from_node == node.id || moving.to_node == node.id);
     let waiting = match (cluster.paused, can_move) {
         (true, _) => "; waiting for `granary cluster resume`",

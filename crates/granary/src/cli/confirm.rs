@@ -1,31 +1,24 @@
 //! The question that a command asks on a terminal before it deletes anything.
 
-use std::io::{IsTerminal, Write, stderr, stdin};
-
-use granary_types::Error;
-
 use super::access::args::AccessCommand;
 use super::args::{Cli, Command};
 use super::feature_group::FeatureGroupCommand;
 use super::feature_service::FeatureServiceCommand;
+use super::feature_view::FeatureViewCommand;
 use super::offline::{OfflineCommand, retention_text};
+use super::question;
 use super::training_set::args::SavedCommand;
 use crate::output::counted;
-use crate::output::terminal::escape_lines;
 
-/// Asks if the command deletes something, and if a person can see and answer the question.
+/// Asks if the command deletes something, and if a person can see and answer the question. `apply` asks by itself,
+/// once it has its plan.
 ///
 /// # Errors
 /// `Invalid` for any answer but yes.
 pub(super) fn ask(Cli { global, command }: &Cli) -> anyhow::Result<()> {
-    let may_ask = !global.yes && stdin().is_terminal() && stderr().is_terminal();
-    let Some(deletion) = deletion(command).filter(|_| may_ask) else { return Ok(()) };
-    write!(stderr(), "On {}: {}? [y/N] ", global.endpoint, escape_lines(&deletion))?;
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Error::invalid("nothing was deleted: answer y, or add --yes").into()),
+    match deletion(command) {
+        Some(deletion) if question::may_ask(global) => question::ask(global, &deletion),
+        _ => Ok(()),
     }
 }
 
@@ -48,6 +41,10 @@ fn deletion(command: &Command) -> Option<String> {
         Command::FeatureGroup(FeatureGroupCommand::Expect(args)) if args.clear => {
             format!("delete all expectations of {}", args.name)
         }
+        Command::FeatureView(FeatureViewCommand::Delete(view)) => match view.name.split_once('@') {
+            None => format!("delete all versions of the feature view {}", view.name),
+            Some((name, version)) => format!("delete version {version} of the feature view {name}"),
+        },
         Command::FeatureService(FeatureServiceCommand::Delete { service }) => match service.version {
             0 => format!("delete all versions of the feature service {}", service.name),
             version => format!("delete version {version} of the feature service {}", service.name),
@@ -89,6 +86,7 @@ mod tests {
             "feature-group delete users",
             "feature-group update users --drop-feature age",
             "feature-group expect users --clear",
+            "feature-view delete users",
             "feature-service delete users@2",
             "training-set delete users",
             "access delete users",

@@ -11,6 +11,7 @@ use granary_proto::v1::{
     OnlineChange, OnlineConfig, TtlChange, UpdateFeatureGroupRequest, UpdateFeatureMetadataRequest, UpdateTagsRequest,
 };
 use granary_types::Error;
+use granary_types::computed::without_version;
 use serde_json::json;
 
 use super::assignment::Assignment;
@@ -193,25 +194,34 @@ async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
     context.output.write_result(|| format!("created feature group {}", group.name), || to_json(&group))
 }
 
-async fn describe(context: &Context, name: String) -> anyhow::Result<()> {
+pub(super) async fn fetch(context: &Context, name: String) -> Result<FeatureGroup, Error> {
     let response = context.client.store.clone().describe_feature_group(DescribeFeatureGroupRequest { name }).await;
-    let group = response.map_err(|status| context.client.error(&status))?.into_inner();
+    Ok(response.map_err(|status| context.client.error(&status))?.into_inner())
+}
+
+async fn describe(context: &Context, name: String) -> anyhow::Result<()> {
+    let group = fetch(context, name).await?;
     context.output.write_result(|| to_text(&group), || to_json(&group))
 }
 
-async fn list(context: &Context, name_contains: String) -> anyhow::Result<()> {
+/// The groups whose names contain a text, with the current version of each such view.
+pub(super) async fn fetch_all(context: &Context, name_contains: &str) -> Result<Vec<FeatureGroup>, Error> {
     let mut groups = Vec::new();
     let mut page_token = String::new();
     loop {
-        let request = ListFeatureGroupsRequest { name_contains: name_contains.clone(), limit: 0, page_token };
+        let request = ListFeatureGroupsRequest { name_contains: name_contains.to_owned(), limit: 0, page_token };
         let response = context.client.store.clone().list_feature_groups(request).await;
         let page = response.map_err(|status| context.client.error(&status))?.into_inner();
         groups.extend(page.feature_groups);
         page_token = page.next_page_token;
         if page_token.is_empty() {
-            break;
+            return Ok(groups);
         }
     }
+}
+
+async fn list(context: &Context, name_contains: String) -> anyhow::Result<()> {
+    let groups = fetch_all(context, &name_contains).await?;
     let rows = || {
         let row = |group: &FeatureGroup| {
             vec![
@@ -280,8 +290,9 @@ async fn delete(context: &Context, name: String) -> anyhow::Result<()> {
     let request = DeleteFeatureGroupRequest { name: name.clone() };
     let response = context.client.store.clone().delete_feature_group(request).await;
     response.map_err(|status| context.client.error(&status))?;
+    let table = without_version(&name);
     context.output.write_result(
-        || format!("deleted feature group {name}; its history is kept until `granary offline drop {name}`"),
+        || format!("deleted feature group {name}; its history is kept until `granary offline drop {table}`"),
         || json!({ "deleted": name }),
     )
 }
@@ -329,7 +340,7 @@ pub(super) fn to_text(group: &FeatureGroup) -> String {
         return format!("{}\n\n{features}", view.sql);
     }
     let mut rows = vec![
-        vec!["name".to_owned(), group.name.clone()],
+        vec!["name".to_owned(), reference(group)],
         vec!["record identifier".to_owned(), group.record_identifier_feature.clone()],
         vec![
             "event time".to_owned(),
@@ -347,7 +358,18 @@ pub(super) fn to_text(group: &FeatureGroup) -> String {
     }
     rows.extend(group.expectations.iter().map(|rule| vec!["expectation".to_owned(), rule.clone()]));
     let about: String = rows.iter().map(|row| format!("{:<18} {}\n", row[0], row[1])).collect();
-    format!("{about}\n{features}")
+    let statement = view_sql(group).map(|sql| format!("{sql}\n\n")).unwrap_or_default();
+    format!("{statement}{about}\n{features}")
+}
+
+/// The name of a group, or `name@version` for a view.
+pub(super) fn reference(group: &FeatureGroup) -> String {
+    group.view_version.map_or_else(|| group.name.clone(), |version| format!("{}@{}", group.name, version.number))
+}
+
+/// The statement that has created a view of either kind.
+pub(super) fn view_sql(group: &FeatureGroup) -> Option<&str> {
+    group.view.as_ref().map(|view| view.sql.as_str()).or(group.schedule.as_ref().map(|view| view.sql.as_str()))
 }
 
 fn online_text(group: &FeatureGroup) -> String {
@@ -407,6 +429,8 @@ pub(super) fn to_json(group: &FeatureGroup) -> serde_json::Value {
         "expectations": group.expectations,
         "created_at_ms": group.created_at_ms,
         "schema_version": group.schema_version,
+        "sql": view_sql(group),
+        "view_version": group.view_version,
     })
 }
 

@@ -1,5 +1,6 @@
 //! `granary feature-service`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -56,7 +57,7 @@ Examples:
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
     },
-    /// Describe a version of a feature service, by default the newest
+    /// Describe a version of a feature service, by default the current version
     Describe {
         /// Name of the feature service
         #[arg(value_name = "NAME[@VERSION]")]
@@ -145,14 +146,18 @@ fn look_back_seconds(selection: &FeatureSelection) -> Option<u64> {
 fn to_text(service: &FeatureService) -> String {
     let versions: Vec<String> = service.versions.iter().map(ToString::to_string).collect();
     let mut about = format!(
-        "name         {}\nversion      {} (all versions: {})\ncreated      {}\n",
+        "name         {}\nversion      {} (current: {}; all versions: {})\ncreated      {}\n",
         service.name,
         service.version,
+        service.current_version,
         versions.join(", "),
         time_text(service.version_created_at_ms)
     );
     if !service.description.is_empty() {
         about.push_str(&format!("description  {}\n", service.description));
+    }
+    for (key, value) in service.tags.iter().collect::<BTreeMap<_, _>>() {
+        about.push_str(&format!("tag          {key}={value}\n"));
     }
     if let Some(statement) = &service.statement {
         return format!("{about}features     {}\n\n{}", ordered_features(service).join(", "), statement.sql);
@@ -225,8 +230,10 @@ pub(super) fn to_json(service: &FeatureService) -> serde_json::Value {
     json!({
         "name": service.name,
         "version": service.version,
+        "current_version": service.current_version,
         "versions": service.versions,
         "description": service.description,
+        "tags": service.tags,
         "features": ordered_features(service),
         "sql": service.statement.as_ref().map(|statement| &statement.sql),
         "selections": service.selections.iter().map(selection).collect::<Vec<_>>(),

@@ -33,7 +33,7 @@ pub(crate) struct GetFeaturesArgs {
     /// Record identifiers, each with the name of its list
     #[arg(required = true, value_name = "KEYS=RECORD")]
     pub(crate) keys: Vec<KeysArg>,
-    /// Read the features of this feature service [default: its newest version]
+    /// Read the features of this feature service [default: its current version]
     #[arg(long, conflicts_with_all = ["look_back", "default"], value_name = "NAME[@VERSION]")]
     pub(crate) service: Option<ServiceArg>,
     /// Read these features (default: all but the identifier) of a feature group for the list KEYS (default: the name of

@@ -26,6 +26,10 @@ pub(crate) struct Global {
     /// URL of a router, for the client commands
     #[arg(long, global = true, env = "GRANARY_ENDPOINT", default_value = DEFAULT_ENDPOINT, value_name = "URL")]
     pub(crate) endpoint: String,
+    /// URL of a query service, for SQL, jobs and waiting for views; by default the endpoint. The variable is ignored after
+    /// `--endpoint`
+    #[arg(long, global = true, env = "GRANARY_QUERY_ENDPOINT", value_name = "URL")]
+    pub(crate) query_endpoint: Option<String>,
     /// Format of results and errors
     #[arg(long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
     pub(crate) output: OutputFormat,

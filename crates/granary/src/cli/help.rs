@@ -9,9 +9,13 @@ use clap_complete::Shell;
 use super::args::Cli;
 
 /// The headings of the help and of the reference, with their commands. clap has only one heading for all commands.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     ("Get started", &["demo", "dev", "completions"]),
-    ("Define features", &["feature-group", "define", "feature-view", "feature-service", "search"]),
+    ("Keep features in files", &["init", "plan", "apply", "export", "import"]),
+    (
+        "Define features",
+        &["feature-group", "define", "feature-view", "backfill", "feature-service", "search", "lineage"],
+    ),
     ("Write", &["put", "update", "ingest", "load", "delete", "purge"]),
     ("Read the latest values", &["get", "batch-get", "get-features", "list-records", "scan"]),
     ("Read the history", &["sql", "training-set"]),

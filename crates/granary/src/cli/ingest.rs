@@ -28,6 +28,8 @@ use crate::progress::Progress;
 
 /// The number of refusals that are reported one by one.
 const REFUSALS_REPORTED_MAX: usize = 20;
+const WAITING: &str =
+    "waiting for the cluster, which leaves room for other writes; if this lasts, see `granary status`";
 
 pub(super) async fn run(args: IngestArgs, config: &Config, global: &Global) -> anyhow::Result<()> {
     let ingest = Ingest::through_with(&global.endpoint, &global.client.credentials)?.idle_timeout(global.timeout);
@@ -39,9 +41,10 @@ pub(super) async fn run(args: IngestArgs, config: &Config, global: &Global) -> a
     };
     let (writes, reader) = FileReader::start(rows_of(&files, &args, &bytes_read, global).await?)?;
     let mut outcomes = ingest.run(writes);
-    let mut tally = Tally::new(files);
+    let (mut tally, waiting) = (Tally::new(files), Once::new());
     let result = loop {
         match outcomes.try_next().await {
+            Ok(Some(outcomes)) if outcomes.is_empty() => waiting.call_once(|| progress.print(WAITING)),
             Ok(Some(outcomes)) => {
                 tally.add(outcomes, &reader, &progress);
                 step.set_position(bytes_read.get(), &format!("{} written", tally.written));

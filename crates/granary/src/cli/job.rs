@@ -6,6 +6,7 @@ use granary_proto::v1::{CancelJobRequest, GetJobRequest, Job, JobState, ListJobs
 use granary_types::{Error, ErrorKind};
 use serde_json::{Value, json};
 
+use super::feature_view::runs;
 use super::job_wait::{to_json, wait};
 use super::offline::{deleted, maintenance};
 use super::{Context, load, purge, revert, time_text};
@@ -15,7 +16,7 @@ use crate::output::Output;
 pub(crate) enum JobCommand {
     /// List your jobs, or all jobs for an administrator, the newest first
     List {
-        /// Feature group [default: all]
+        /// Feature group or view [default: all]
         group: Option<String>,
         /// Only the jobs that have not ended
         #[arg(long)]
@@ -90,6 +91,7 @@ fn describe(group: &str, outcome: &Outcome) -> (String, Value) {
         Outcome::Revert(response) => (revert::to_text(response), json!(response)),
         Outcome::Optimize(response) => maintenance::describe_optimize(group, response),
         Outcome::Vacuum(response) => maintenance::describe_vacuum(group, response),
+        Outcome::Runs(response) => runs::describe_outcome(group, response),
     }
 }
 

@@ -1,5 +1,6 @@
 //! `granary load`: sends the rows of files to a query service, which writes them directly into the offline store.
 
+mod distinct;
 mod input;
 mod report;
 
@@ -18,6 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use self::distinct::{DistinctArgs, LatestRows};
 use self::input::Input;
 use self::report::Report;
 pub(super) use self::report::describe_outcome;
@@ -36,7 +38,7 @@ all rows.
 
 Examples:
   granary load users history/2025.parquet history/2026.parquet
-  granary load users s3://lake/export/users/ --online
+  granary load users s3://lake/export/users/ --online --records-per-second 20000
   granary load users good.parquet --again
   granary load users scores.parquet --merge score --online
   granary load payments s3://lake/payments_delta --select 'card, ts AS at, cents / 100.0 AS amount' --where 'cents > 0'")]
@@ -49,6 +51,9 @@ pub(crate) struct LoadArgs {
     /// Also make the newest row of each record its online value, unless the record has a later event time
     #[arg(long)]
     online: bool,
+    /// Most records that the online store gets in a second [default: no limit]
+    #[arg(long, value_name = "COUNT", requires = "online", value_parser = clap::value_parser!(u32).range(1..))]
+    records_per_second: Option<u32>,
     /// The rows hold only these features; each row gets the others from the row that stood at its event time
     #[arg(long, value_name = "FEATURES", value_delimiter = ',')]
     merge: Vec<String>,
@@ -58,6 +63,8 @@ pub(crate) struct LoadArgs {
     /// Condition in SQL over the columns of a row; other rows are left out
     #[arg(long = "where", value_name = "SQL", allow_hyphen_values = true)]
     filter: Option<String>,
+    #[command(flatten)]
+    distinct: DistinctArgs,
     /// Also load the files that were loaded before, so that their rows win over those written since
     #[arg(long)]
     again: bool,
@@ -76,6 +83,7 @@ struct Loader<'a> {
     runtime: &'a Runtime,
     inputs: Arc<[Input]>,
     csv: CsvOptions,
+    latest: Option<Arc<LatestRows>>,
     /// With all files.
     options: LoadOptions,
 }
@@ -86,6 +94,7 @@ pub(super) async fn run(context: &Context, args: LoadArgs, config: &Config, runt
         feature_group: args.group,
         load_id: args.id.unwrap_or_else(|| format!("{:032x}", runtime.random_id())),
         online: args.online,
+        records_per_second: args.records_per_second.unwrap_or(0),
         again: args.again,
         select: args.select.unwrap_or_default(),
         filter: args.filter.unwrap_or_default(),
@@ -94,10 +103,13 @@ pub(super) async fn run(context: &Context, args: LoadArgs, config: &Config, runt
         files: inputs.iter_mut().map(Input::describe).collect::<Result<_, _>>()?,
         ..LoadOptions::default()
     };
-    let loader = Loader { context, runtime, inputs: inputs.into(), csv: args.read.csv(), options };
+    let mut loader = Loader { context, runtime, inputs: inputs.into(), csv: args.read.csv(), latest: None, options };
     let plan = loader.plan().await?;
-    let mut report = Report::new(&loader.options, &loader.inputs, &plan);
     let mut calls = calls(&loader.options, &plan);
+    if !calls.is_empty() {
+        loader.latest = loader.find_latest(args.distinct).await?.map(Arc::new);
+    }
+    let mut report = Report::new(&loader.options, &loader.inputs, &plan);
     if calls.is_empty() && args.job.detach {
         // A script expects the id of a job, also if that job skips all files.
         calls.push((loader.options.load_id.clone(), (0..loader.inputs.len()).collect()));
@@ -134,6 +146,11 @@ impl Loader<'_> {
         Ok(response.map_err(|status| self.context.client.error(&status))?.into_inner())
     }
 
+    async fn find_latest(&self, args: DistinctArgs) -> anyhow::Result<Option<LatestRows>> {
+        let (inputs, csv, runtime) = (Arc::clone(&self.inputs), self.csv.clone(), Handle::current());
+        Ok(self.runtime.blocking(move || LatestRows::find(args, &inputs, &csv, &runtime)).await??)
+    }
+
     /// Loads the files with these indexes.
     async fn load(&self, id: &str, indexes: &[usize], job: DetachArgs) -> anyhow::Result<Option<Outcome>> {
         let files = indexes.iter().map(|index| self.options.files[*index].clone()).collect();
@@ -142,10 +159,10 @@ impl Loader<'_> {
         sender.try_send(LoadRequest { part: Some(Part::Options(options)) }).expect("the channel is empty");
         let step = Progress::new().count("send", indexes.len(), "files");
         let (inputs, indexes, csv) = (Arc::clone(&self.inputs), indexes.to_vec(), self.csv.clone());
-        let runtime = Handle::current();
+        let (latest, runtime) = (self.latest.clone(), Handle::current());
         let reader = self.runtime.blocking(move || {
             let inputs = indexes.iter().map(|index| &inputs[*index]);
-            send(inputs, (&csv, &runtime), &sender, &step).map(|()| step)
+            send(inputs, (&csv, &runtime), latest.as_deref(), &sender, &step).map(|()| step)
         });
         let mut jobs = self.context.client.jobs.clone();
         let (read, started) = tokio::join!(reader, jobs.load(ReceiverStream::new(messages)));
@@ -158,13 +175,15 @@ impl Loader<'_> {
 fn send<'a>(
     inputs: impl Iterator<Item = &'a Input>,
     (csv, runtime): (&CsvOptions, &Handle),
+    latest: Option<&LatestRows>,
     messages: &mpsc::Sender<LoadRequest>,
     step: &Step,
 ) -> Result<(), Error> {
     let send = |part| messages.blocking_send(LoadRequest { part: Some(part) }).is_ok();
     let send_rows = |input: &Input| {
         for rows in input.rows(csv, runtime.clone())? {
-            for rows in split(&rows?) {
+            let rows = if let Some(latest) = latest { latest.filter(input, &rows?)? } else { rows? };
+            for rows in split(&rows) {
                 if !send(Part::Ipc(encode(&rows)?.into())) {
                     return Ok(false);
                 }

@@ -151,7 +151,7 @@ fn set_default(selections: &mut [FeatureSelection], default: &Assignment) -> Res
     }
 }
 
-/// A version of a feature service. Version 0 is the newest.
+/// A version of a feature service. Version 0 is the current version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ServiceArg {
     pub(crate) name: String,

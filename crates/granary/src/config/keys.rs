@@ -130,15 +130,19 @@ keys! {
         expiry_interval: Duration = node().expiry_interval =>
             "How often the leader of a shard scans its rows to remove expired records from the online store and mark \
              them as deleted in the offline store. Reads check the expiry themselves, to the second.",
-        expiry_grace: Duration = node().expiry_grace =>
+        expiry_grace: Duration = node().sweep.expiry_grace =>
             "Time between a record's expiry and its removal. Must be longer than the largest difference between the \
              clocks of nodes and routers.",
+        deleted_key_retention: Duration = node().sweep.retention =>
+            "How long the online store remembers a deleted or expired record at least. Only a feature group with more \
+             such records than live ones forgets them, and then refuses a put that a forgotten record may outrank.",
         served_sample_percent: u32 = node().served_sample_percent =>
             "Percentage of read records, 0 to 100, that the node keeps in memory as a sample, by which served values \
              are compared with training sets.",
         snapshot_after_entries: u64 = node().consensus.snapshot_after_entries =>
-            "Number of Raft entries after which a replica takes a snapshot. The Raft log is then purged up to it. \
-             With more than four replicas on a node, it is divided by a quarter of their number, down to 200.",
+            "Number of Raft entries after which a replica takes a snapshot, and purges the entries that all members \
+             have. Long entries cause a snapshot sooner: after 48 MiB, divided by the number of replicas on the node. \
+             With more than four replicas, this setting is divided by a quarter of their number, down to 200.",
         raft_heartbeat_interval: Duration = Duration::from_millis(node().consensus.heartbeat_ms) =>
             "How often a leader sends heartbeats.",
         // At least five heartbeats, so that no election starts if two busy cores schedule a leader only after a second.

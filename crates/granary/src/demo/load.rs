@@ -230,6 +230,18 @@ mod tests {
         async fn define(&self, _: Request<DefineRequest>) -> Result<Response<DefineResponse>, Status> {
             Err(Status::unimplemented(""))
         }
+        async fn plan_definitions(&self, _: Request<DefinitionsRequest>) -> Result<Response<DefinitionPlan>, Status> {
+            Err(Status::unimplemented(""))
+        }
+        async fn apply_definitions(&self, _: Request<DefinitionsRequest>) -> Result<Response<DefinitionPlan>, Status> {
+            Err(Status::unimplemented(""))
+        }
+        async fn export_definitions(
+            &self,
+            _: Request<ExportDefinitionsRequest>,
+        ) -> Result<Response<ExportDefinitionsResponse>, Status> {
+            Err(Status::unimplemented(""))
+        }
 
         async fn get_feature_view_status(
             &self,

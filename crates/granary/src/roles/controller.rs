@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use granary_controller::{Cluster, Node, Nodes, ordinal_of};
 use granary_proto::internal::admin_client::AdminClient;
 use granary_proto::internal::change_cluster_request::Change;
-use granary_proto::internal::{ChangeClusterRequest, DescribeClusterRequest, SetDraining};
+use granary_proto::internal::{ChangeClusterRequest, DescribeClusterRequest, DiskState, SetDraining};
 use granary_transport::Credentials;
 
 use crate::client::{self, Options};
@@ -61,6 +61,7 @@ async fn observe(stateful_set: &str, seeds: &[String], options: &Options) -> any
             is_lost: described.is_some_and(|it| it.state == "lost"),
             is_draining: described.is_some_and(|it| it.draining),
             has_replicas: described.map_or_else(|| state.has_replicas(node.id), |it| it.replicas > 0),
+            is_cleaning_disk: described.is_some_and(|it| it.disk() == DiskState::Cleaning),
             reason_not_to_stop: state.reasons_not_to_stop(node.id).into_iter().next(),
         })
     };

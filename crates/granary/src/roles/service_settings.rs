@@ -59,11 +59,12 @@ impl<'a> ServiceSettings<'a> {
         settings.seal_interval = node.change_log_seal_interval;
         settings.seal_bytes = node.change_log_seal_bytes.0;
         settings.expiry_interval = node.expiry_interval;
-        settings.expiry_grace = node.expiry_grace;
+        settings.sweep.expiry_grace = node.expiry_grace;
+        settings.sweep.retention = node.deleted_key_retention;
         settings.served_sample_percent = node.served_sample_percent;
         self.set_node_memory(&mut settings);
         settings.consensus.snapshot_after_entries = node.snapshot_after_entries;
-        // The log is kept back to the previous snapshot, so that a replica can use it if the newest one is damaged.
+        // The log can reach back to the previous snapshot, so that a replica can use it if the newest one is damaged.
         settings.consensus.log_entries_kept = node.snapshot_after_entries / 4 * 5;
         settings.consensus.heartbeat_ms = millis(node.raft_heartbeat_interval);
         settings.consensus.election_min_ms = millis(node.raft_election_timeout_min);
@@ -83,7 +84,7 @@ impl<'a> ServiceSettings<'a> {
         settings.shard.checkpoint_bytes = settings.shard.memtable_bytes / 4;
         settings.shard.row_cache_bytes = size(or(node.row_cache_bytes, memory.cache(10)));
         settings.queued_bytes_max = size(memory.cache(8));
-        settings.shard.snapshot_overlay_bytes = size(memory.cache(5));
+        settings.shard.index_cache_bytes = size(memory.cache(5));
         settings.write_ids_bytes = size(memory.data(10).min(memory.cache(10).max(WRITE_IDS_WITHOUT_LIMIT)));
         settings.raft_log_memory_bytes = size(memory.cache(5));
     }
@@ -198,10 +199,6 @@ const WRITE_IDS_WITHOUT_LIMIT: u64 = 96 << 20;
 /// Larger files do not make queries faster.
 const FLUSH_BYTES_MAX: u64 = 64 << 20;
 
-/// The stack size of a query thread. In a debug build, the deepest statement that is accepted needs about 15 KiB for
-/// each of its operators.
-const QUERY_STACK_BYTES: usize = 256 << 20;
-
 /// Creates a runtime with threads for queries only, so that a large join does not delay a get.
 ///
 /// # Errors
@@ -210,7 +207,7 @@ pub(crate) fn query_runtime() -> anyhow::Result<TokioRuntime> {
     // Planning recurses to the depth of the statement's expressions, which `granary_query` limits to fit this stack.
     // Only the used part of a stack needs memory.
     let mut builder = Builder::new_multi_thread();
-    Ok(background_runtime(builder.thread_name("query").thread_stack_size(QUERY_STACK_BYTES))?)
+    Ok(background_runtime(builder.thread_name("query").thread_stack_size(granary_query::STACK_BYTES))?)
 }
 
 fn size(bytes: u64) -> usize {

@@ -1,5 +1,6 @@
 //! An operator changes a cluster with `granary cluster`, and restarts nodes under other addresses.
 
+use std::path::Path;
 use std::process::{Command, Output};
 
 use granary_chaos::{TIMEOUT, eventually};
@@ -64,17 +65,23 @@ impl Cluster {
     fn write(&self, group: &str) {
         run_command(&self.endpoint, &["feature-group", "create", group, "--record-identifier=id", "--event-time=at"]);
         (0..6).for_each(|id| {
-            run_command(&self.endpoint, &["put", group, &format!("id={id}"), "at=2026-01-01T00:00:00Z"])
+            run_command(&self.endpoint, &["put", group, &format!("id=record-{id}"), "at=2026-01-01T00:00:00Z"])
         });
     }
 
     fn read(&self, group: &str) {
-        (0..6).for_each(|id| run_command(&self.endpoint, &["get", group, &id.to_string()]));
+        (0..6).for_each(|id| run_command(&self.endpoint, &["get", group, &format!("record-{id}")]));
     }
 }
 
 fn length(list: &Value) -> usize {
     list.as_array().expect("a list").len()
+}
+
+/// The paths of the files that contain the identifier of a record, one on each line.
+fn files_with_records(dir: &Path) -> String {
+    let found = Command::new("grep").args(["-rla", "record-[0-9]"]).arg(dir).output().expect("runs");
+    String::from_utf8_lossy(&found.stdout).into_owned()
 }
 
 /// With one replica for each group, every move removes a leader, and no seed is left in the end.
@@ -83,6 +90,8 @@ async fn a_cluster_moves_from_its_only_seed_to_another_node() {
     let dir = TempDir::new().expect("a directory");
     let mut cluster = Cluster::start(&dir, 1).await;
     cluster.write("before");
+    let data = dir.path().join("0");
+    assert_ne!(files_with_records(&data), "");
     cluster.assert_refused("cluster drain 1", 2, "add a node first");
     cluster.assert_refused("cluster drain 7", 3, "no node 7");
     cluster.assert_refused("cluster cancel-move 7", 3, "no move 7");
@@ -101,7 +110,10 @@ async fn a_cluster_moves_from_its_only_seed_to_another_node() {
 
     cluster.wait_for("cluster move 2 --from 1 --to 100", |it| it["nodes"][0]["replicas"] == 2).await;
     cluster.run("cluster resume");
-    assert_eq!(cluster.run("cluster drain 1")["nodes"][0]["replicas"], 0);
+    let drained = cluster.run("cluster drain 1");
+    assert_eq!(files_with_records(&data), "");
+    assert_eq!(data.join("shards").read_dir().expect("lists").count(), 0);
+    assert!(drained["nodes"][0]["replicas"] == 0 && drained["nodes"][0]["disk"] == "clean", "{drained}");
     cluster.run("status --can-stop 1");
     cluster.nodes[0].terminate();
     assert!(cluster.nodes[0].wait_for_exit().await.success());

@@ -15,8 +15,9 @@ use arrow::datatypes::{
 use arrow::error::ArrowError;
 use granary_row::columns::{Blobs, Column, Texts, Values};
 use granary_types::composite_key::join_parts;
+use granary_types::identifier::fractional_key;
 use granary_types::record::RawValue;
-use granary_types::{Error, EventTime, Feature, FeatureType, Packed, Scalar};
+use granary_types::{Error, EventTime, Feature, FeatureType, NumberText, Packed, Scalar};
 
 /// The zone of all timestamps.
 const UTC: &str = "UTC";
@@ -106,6 +107,16 @@ pub fn scalar_at(column: &dyn Array, row: usize) -> Option<Scalar<'_>> {
         DataType::BinaryView => Scalar::Bytes(column.as_binary_view().value(row)),
         _ => return None,
     })
+}
+
+/// The canonical text of the record identifier in a row, by which the online store knows the record.
+pub fn identifier_at<'a>(column: &'a dyn Array, row: usize, buffer: &'a mut NumberText) -> Option<&'a str> {
+    match scalar_at(column, row)? {
+        Scalar::String(text) => Some(text),
+        Scalar::Integral(number) => Some(buffer.integer(number)),
+        Scalar::Fractional(number) => Some(buffer.fraction(fractional_key(number)?)),
+        _ => None,
+    }
 }
 
 /// The value in a row of a column of the feature's [`arrow_type`], not yet checked; `None` for a null.

@@ -28,10 +28,10 @@ use granary_types::{
 use crate::Error;
 
 /// The first reason for each invalid row of a batch, by its index.
-pub(super) type InvalidRows = BTreeMap<usize, String>;
+pub(crate) type InvalidRows = BTreeMap<usize, String>;
 
 /// Gives all rows one event time, in a group that uses the write time.
-pub(super) fn set_event_times(rows: &mut LoadRows, group: &FeatureGroup, time: EventTime) {
+fn set_event_times(rows: &mut LoadRows, group: &FeatureGroup, time: EventTime) {
     let column = &mut rows.features[group.schema.index_of(group.event_time)];
     rows.event_times = vec![time; column.len()];
     let times = TimestampMicrosecondArray::from_value(time.micros(), column.len());
@@ -39,14 +39,14 @@ pub(super) fn set_event_times(rows: &mut LoadRows, group: &FeatureGroup, time: E
 }
 
 /// The rules for the rows of one load.
-pub(super) struct RowChecker {
-    pub(super) group: Arc<FeatureGroup>,
+pub(crate) struct RowChecker {
+    pub(crate) group: Arc<FeatureGroup>,
     /// In a merge, the features that the rows hold besides key and event time.
-    pub(super) merged: Option<BTreeSet<FeatureOrdinal>>,
+    pub(crate) merged: Option<BTreeSet<FeatureOrdinal>>,
     /// Also the event time of all rows, in a group that uses the write time.
-    pub(super) now_us: i64,
-    pub(super) ahead_max: Duration,
-    pub(super) zone: LocalZone,
+    pub(crate) now_us: i64,
+    pub(crate) ahead_max: Duration,
+    pub(crate) zone: LocalZone,
 }
 
 /// Looks up [`RowChecker::merged`].
@@ -112,7 +112,7 @@ impl RowChecker {
     }
 
     /// Converts a batch whose columns were checked.
-    pub(super) fn check(&self, batch: &RecordBatch) -> Result<Result<LoadRows, InvalidRows>, Error> {
+    pub(crate) fn check(&self, batch: &RecordBatch) -> Result<Result<LoadRows, InvalidRows>, Error> {
         let (mut invalid, mut features, mut event_times) = (InvalidRows::new(), Vec::new(), Vec::new());
         let table = arrow_schema(&self.group);
         for (feature, field) in self.group.schema.features().iter().zip(table.fields()) {

@@ -213,7 +213,7 @@ impl<'a> Planner<'a> {
             return Ok(());
         }
         Err(in_use(match earlier.state {
-            LoadState::PutsPending => {
+            LoadState::OnlinePending => {
                 let count = earlier.files.len();
                 format!("load {id} was interrupted: repeat it with the same {count} files, or start anew with `again`")
             }
@@ -233,9 +233,9 @@ impl<'a> Planner<'a> {
         };
         let PastLoad { id, state, loaded_at_ms, .. } = &self.history.loads[index];
         let state = match state {
-            LoadState::PutsPending if *id == self.options.load_id => return Ok(None),
-            LoadState::PutsPending if self.options.online && is_preview => KnownFileState::Unfinished,
-            LoadState::PutsPending if past.rows > 0 => {
+            LoadState::OnlinePending if *id == self.options.load_id => return Ok(None),
+            LoadState::OnlinePending if self.options.online && is_preview => KnownFileState::Unfinished,
+            LoadState::OnlinePending if past.rows > 0 => {
                 return Err(in_use(format!(
                     "its load {id} is running, or was interrupted: repeat that load with `online`"
                 )));
@@ -318,7 +318,11 @@ mod tests {
         history.loads.push(PastLoad {
             id: "first".to_owned(),
             loaded_at_ms: 1,
-            merged_at_us: None,
+            write_times_us: 0..1,
+            is_merge: false,
+            rows: 1,
+            newest_event_us: None,
+            stages: Vec::new(),
             state: LoadState::CompleteOffline,
             is_reverted: false,
             principal: None,
@@ -326,7 +330,7 @@ mod tests {
             dropped_features: 0,
             files: vec![listed("/month=3/country=DE/0.csv", &before).entry],
             fingerprint: None,
-            erased: Default::default(),
+            last_erasure: None,
             call: 0,
         });
         let mut dropped = after.clone();

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use arrow::array::RecordBatch;
+use arrow::array::{Int64Array, RecordBatch};
 use bytes::Bytes;
 use granary_ingest::columns::missing_features;
 use granary_ingest::{CsvEscape, CsvOptions, TextDecoder};
@@ -17,7 +17,7 @@ use tonic::Streaming;
 use super::Call;
 use super::check::{InvalidRows, RowChecker};
 use super::merge::PartialRows;
-use super::online::NewestRows;
+use super::online::OnlineRows;
 use super::plan::{ListedFile, content_of, in_file, recipe_of};
 use super::transform::{Transform, Transformed};
 use crate::Error;
@@ -36,8 +36,15 @@ const TEXT_BYTES: usize = 1 << 20;
 /// Where valid rows go while they arrive.
 pub(super) enum Destination<'a, 'b> {
     Files(&'a mut Load),
-    /// Which row of a record is the newest is only known at the end.
-    TemporaryFile(&'a mut NewestRows),
+    BothStores {
+        load: &'a mut Load,
+        rows: &'a mut OnlineRows<'b>,
+    },
+    /// The rows were committed before.
+    Online {
+        rows: &'a mut OnlineRows<'b>,
+        stamp: i64,
+    },
     /// The rows of a merge are not complete yet.
     Partial(&'a mut PartialRows<'b>),
     /// The rows are only compared with those of an earlier call.
@@ -47,8 +54,11 @@ pub(super) enum Destination<'a, 'b> {
 impl Destination<'_, '_> {
     pub(super) async fn add(&mut self, rows: LoadRows) -> Result<(), Error> {
         match self {
-            Self::Files(load) => Ok(load.write(&rows).await?),
-            Self::TemporaryFile(newest) => newest.add(rows),
+            Self::Files(load) => Ok(load.write(&rows).await.map(drop)?),
+            Self::BothStores { load, rows: online } => online.add(&rows, &load.write(&rows).await?).await,
+            Self::Online { rows: online, stamp } => {
+                online.add(&rows, &Int64Array::from_value(*stamp, rows.event_times.len())).await
+            }
             Self::Partial(partial) => partial.add(rows),
             Self::Nowhere => Ok(()),
         }

@@ -1,271 +1,220 @@
-//! Completes a load with `online` that was interrupted among its puts. A merge writes all its newest rows in this way.
+//! Completes a load with `online` that was interrupted after its commit.
 //!
-//! A put would undo a correction or a delete that has come since the load's commit. So the remaining rows are *backdated*: both
-//! stores get them with the stamp of the commit, as if they had been put then. One conditional write gives a row to the
-//! history and to its online record, unless that record has something newer. The write has the id of the missing put.
+//! The rows are read back from the table. So they have the same versions as before, and lack the records that were purged
+//! and the features that were dropped. Only the rows that a retention has removed must come from the client again.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use arrow::array::{Array, AsArray, BooleanArray, RecordBatch};
-use arrow::compute::filter_record_batch;
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
+use arrow::compute::cast;
 use arrow::datatypes::{Int32Type, Int64Type, TimestampMicrosecondType};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::TryStreamExt;
+use futures::stream::BoxStream;
 use granary_auth::Caller;
-use granary_ingest::LocalZone;
-use granary_ingest::columns::values_of;
-use granary_offline_store::{EVENT_NANOS, EVENT_TIME, LoadRows, PastLoad, REVERTED_STAMP, WRITE_STAMP};
-use granary_query::SELECTED;
-use granary_router::{OnlineState, RevertTarget, RevertWrite};
-use granary_types::record::RawValue;
-use granary_types::{
-    ApiError, ErrorKind, EventTime, FeatureGroup, RecordIdentifier, Version, WriteId, WriteKind, WriteStamp,
+use granary_ingest::columns::arrow_type;
+use granary_offline_store::{
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, LoadState, OfflineTable, PastLoad, WRITE_STAMP, ttl_of,
 };
+use granary_proto::internal::job_decision::Decision;
+use granary_proto::v1::job::Outcome;
+use granary_proto::v1::{JobKind, LoadOptions, LoadResponse};
+use granary_query::MemoryReservation;
+use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup};
 
-use super::check::set_event_times;
-use super::online::{PUT_ROWS, SplitRows, identifier_texts, write_ids};
-use crate::job::RunningJob;
-use crate::retry::with_retries;
+use super::online::{OnlineRows, incomplete};
+use super::receive::Destination;
+use super::{Call, Messages, operation};
+use crate::bulk::{BulkWriter, RowEncoder, SortedRows, Sorter, without_values};
+use crate::job::{RunningJob, reason_to_stop};
+use crate::operation::{Operation, work};
 use crate::{Context, Error};
 
-/// The number of backdated rows that are written at a time.
-const WRITES_IN_FLIGHT: usize = 256;
-/// How often a backdated row is offered to an online record that other writes keep changing.
-const ROUNDS_MAX: usize = 10;
-/// The bits of a write id that hold the index of a row.
-const ROW_BITS: u32 = 40;
-
-/// What the history says about the newest rows of a load. Rows are named by their index.
-struct Progress {
-    hasher: ahash::RandomState,
-    /// Each row and its event time in nanoseconds, by a hash of its identifier. A row has no time if it takes that of its put.
-    rows: HashMap<u64, (usize, Option<i128>)>,
-    was_put: Vec<bool>,
-    /// Chooses among the load's write ids for a row. The first series is that of its puts.
-    id_series: u8,
-    /// The hard deletes since the commit, by row and stamp. True if the delete ends that row, and was not reverted.
-    hard_deletes: BTreeMap<(usize, WriteStamp), bool>,
-}
-
-/// A row that was not put.
-pub(super) struct BackdatedRow {
-    index: usize,
-    /// In its canonical form.
-    pub(super) identifier: String,
-    pub(super) version: Version,
-    pub(super) values: Vec<(String, RawValue)>,
-    ttl_seconds: Option<u64>,
-    /// In a merge, the stamp of the event from which the row has its other values, or 0.
-    pub(super) merged_stamp: Option<WriteStamp>,
-}
-
-/// One attempt to complete a load.
-pub(super) struct Resumption<'a> {
-    pub(super) context: &'a Context,
-    pub(super) job: &'a RunningJob,
-    pub(super) rows: &'a SplitRows,
-    pub(super) earlier: &'a PastLoad,
-}
-
-impl Resumption<'_> {
-    /// Writes the newest rows that were not put, except those of records that were erased since.
-    pub(super) async fn run(&self) -> Result<(), Error> {
-        let mut progress = Progress::new(self.rows)?;
-        self.read_history(&mut progress).await?;
-        let is_missing: Vec<bool> = progress.was_put.iter().map(|was_put| !was_put).collect();
-        self.job.counted_step("put the newest rows", is_missing.iter().filter(|it| **it).count(), "rows");
-        for batch in self.missing_rows(&is_missing)? {
-            let (indexes, mut batch) = batch?;
-            if self.rows.group.uses_write_time && batch.merged.is_none() {
-                set_event_times(&mut batch, &self.rows.group, EventTime::from_nanos(self.earlier.stamp().0.into())?);
+impl Context {
+    /// Completes the load of a process that has died, if that process has committed it.
+    pub(crate) async fn resume_load(
+        self: Arc<Self>,
+        caller: &Caller,
+        options: LoadOptions,
+        decision: Option<Decision>,
+    ) -> Result<Operation, Error> {
+        let (group, own) = (self.group_to_load(caller, &options).await?, options.clone());
+        let work = work(move |job| async move {
+            let Some(Decision::Complete(response)) = decision else {
+                return Err(decision
+                    .as_ref()
+                    .and_then(reason_to_stop)
+                    .expect("a takeover decides about a load")
+                    .into());
+            };
+            if self.intact_table(&job.groups[0]).await?.load_history().await?.find(&own.load_id).is_none() {
+                let message = "the job's process has stopped during the commit, which it may still make if it was only \
+                               paused: repeat the load, which skips the files that were loaded";
+                return Err(ApiError::new(ErrorKind::Unknown, message).into());
             }
-            let mut rows = backdated_rows(self.rows, &indexes, batch, self.earlier.stamp())?;
-            rows.retain(|row| !self.earlier.was_erased(&row.identifier));
-            self.job.advance(indexes.len() - rows.len());
-            for rows in rows.chunks(PUT_ROWS) {
-                self.write(rows, &mut progress).await?;
-                self.job.advance(rows.len());
-            }
-        }
-        Ok(())
-    }
-
-    /// Batches of the rows that were not put, each with the indexes of its rows.
-    fn missing_rows<'a>(
-        &'a self,
-        is_missing: &'a [bool],
-    ) -> Result<impl Iterator<Item = Result<(Vec<usize>, LoadRows), Error>> + Send + 'a, Error> {
-        let mut first = 0;
-        let batches = self.rows.batches(true)?.map(move |batch| {
-            let batch = batch?;
-            let range = first..first + batch.num_rows();
-            first = range.end;
-            let missing = filter_record_batch(&batch, &BooleanArray::from(is_missing[range.clone()].to_vec()))?;
-            Ok((range.filter(|index| is_missing[*index]).collect::<Vec<_>>(), self.rows.rows_of(&missing)?))
+            let online_records = self.complete_load(&job, &own, None).await?;
+            Ok(Outcome::Load(LoadResponse { online_records, ..response }))
         });
-        Ok(batches.filter(|batch| !matches!(batch, Ok((indexes, _)) if indexes.is_empty())))
+        Ok(operation(options, group, work))
     }
 
-    /// Finds the puts in the history, because shards remember write ids only for minutes.
-    async fn read_history(&self, progress: &mut Progress) -> Result<(), Error> {
-        let (query, group) = (&self.context.query, &self.rows.group);
-        query.wait_until_flushed().await?;
-        let ids = write_ids(group, self.earlier.call);
-        let mut batches = query.history(group).await?.writes_with_ids_or_since(ids, self.earlier.stamp()).await?;
-        let mut reverted = Vec::new();
+    /// Completes a load for a client that repeats it.
+    pub(super) async fn repeat_load(
+        &self,
+        job: &RunningJob,
+        call: &mut Call,
+        messages: Messages,
+    ) -> Result<LoadResponse, Error> {
+        job.watch_purges().await?;
+        let load = resumable(&mut call.table, &call.options.load_id).await?;
+        let resent = self.receive_again(job, call, messages, &load).await?;
+        job.wait_for_same_load(&self.runtime, &load.id).await?;
+        let response = LoadResponse { rows: load.rows, ..LoadResponse::default() };
+        job.begin_writes(response.clone()).await?;
+        Ok(LoadResponse { online_records: self.complete_load(job, &call.options, resent).await?, ..response })
+    }
+
+    /// Takes the client's rows if the table may lack some, and if they cannot bring back what was erased or dropped.
+    async fn receive_again(
+        &self,
+        job: &RunningJob,
+        call: &mut Call,
+        messages: Messages,
+        load: &PastLoad,
+    ) -> Result<Option<Sorter>, Error> {
+        let is_unchanged = call.table.last_erasure().await? == load.last_erasure
+            && call.checker.group.schema.dropped().len() == load.dropped_features;
+        if load.is_merge || !is_unchanged || !may_have_lost_rows(&call.table, load)? {
+            if call.files.is_empty() {
+                call.check_same_rows(&self.receive(job, call, messages, Destination::Nowhere).await?)?;
+            }
+            return Ok(None);
+        }
+        call.set_write_time(load.write_times_us.start);
+        let mut rows = OnlineRows::new(self, job, self.reserve_memory(job, Sorter::memory_bytes(&self.query)).await?);
+        // With this stamp, a row loses against its copy in the table.
+        let stamp = load.write_times_us.start * 1_000 - 1;
+        self.receive(job, call, messages, Destination::Online { rows: &mut rows, stamp }).await?;
+        match rows.finish().await? {
+            (rows, fingerprint) if Some(fingerprint) == load.fingerprint => Ok(Some(rows)),
+            _ => Err(not_resumable(&load.id, "was begun with other rows, in another order, or with other options")),
+        }
+    }
+
+    /// Returns the number of the load's records. The job must have begun its change.
+    async fn complete_load(
+        &self,
+        job: &RunningJob,
+        options: &LoadOptions,
+        resent: Option<Sorter>,
+    ) -> Result<u64, Error> {
+        // A revert marks the load, and then looks for its job. So at least one of the two sees the other.
+        let load = resumable(&mut self.intact_table(&job.groups[0]).await?, &options.load_id).await?;
+        if load.state != LoadState::OnlinePending {
+            return Ok(load.progress().records);
+        }
+        let completed = async {
+            // An earlier attempt may have died before it looked for purges, or before it saw its cancellation.
+            if let Some(purge) = job.writing_job(|kind| kind == JobKind::Purge).await? {
+                return Err(ApiError::new(ErrorKind::Conflict, format!("job {} purges the group", purge.id)).into());
+            }
+            job.learn_late_stop().await?;
+            let rows = job.unless_stopped(self.read_rows(job, &load, resent)).await?;
+            let later = job.unless_stopped(self.read_later_writes(job, &load, rows.spare_memory())).await?;
+            self.fill_online_store(job, &BulkWriter::new(self, job, options), &load, (&rows, Some(&later))).await
+        };
+        Box::pin(completed).await.map_err(|error| incomplete(&load, error))
+    }
+
+    async fn read_rows(&self, job: &RunningJob, load: &PastLoad, resent: Option<Sorter>) -> Result<SortedRows, Error> {
+        let (group, has_all, mut count) = (&job.groups[0], resent.is_some(), 0);
+        let mut sorter = match resent {
+            Some(sorter) => sorter,
+            None => Sorter::new(&self.query, self.reserve_memory(job, Sorter::memory_bytes(&self.query)).await?),
+        };
+        job.counted_step("read the rows of the load", load.rows as usize, "rows");
+        let history = self.query.history(group).await?;
+        let may_lack_rows = !has_all && history.table.as_ref().map_or(Ok(true), |it| may_have_lost_rows(it, load))?;
+        let mut batches = history.rows_of_load(load).await?;
         while let Some(batch) = batches.try_next().await? {
-            progress.add(&batch, &mut reverted)?;
+            let features = features_of(group, &batch)?;
+            let mut encoder = RowEncoder::new(group, &features);
+            let expiries = column(&batch, EXPIRES_AT).as_primitive::<TimestampMicrosecondType>();
+            for (row, (time, stamp)) in versions_of(&batch)?.into_iter().enumerate() {
+                let ttl_seconds = expiries.is_valid(row).then(|| ttl_of(time.micros(), expiries.value(row)));
+                sorter.push(&encoder.encode(row, time, stamp, ttl_seconds)?).await?;
+            }
+            count += batch.num_rows() as u64;
+            job.advance(batch.num_rows());
         }
-        for event in reverted {
-            progress.hard_deletes.entry(event).and_modify(|ends_row| *ends_row = false);
+        if may_lack_rows && count < load.rows {
+            return Err(not_resumable(&load.id, "has rows that the retention has removed from the table"));
         }
-        Ok(())
+        sorter.finish().await
     }
 
-    /// Writes the rows, and again those whose online records have changed meanwhile.
-    async fn write(&self, rows: &[BackdatedRow], progress: &mut Progress) -> Result<(), Error> {
-        let (mut rows, mut invalid): (Vec<&BackdatedRow>, _) = (rows.iter().collect(), None);
-        for _ in 0..ROUNDS_MAX {
-            let errors = self.write_once(&rows, progress).await?;
-            if let Some(failure) =
-                errors.iter().find(|error| ![ErrorKind::Conflict, ErrorKind::Invalid].contains(&error.kind))
-            {
-                return Err(failure.clone().into());
-            }
-            // A shard refuses the id of a put that has come late, or whose row the retention has removed.
-            if errors.iter().any(|error| error.kind == ErrorKind::Invalid) {
-                self.read_history(progress).await?;
-                progress.id_series = progress.id_series.wrapping_add(1);
-            }
-            rows.retain(|row| !progress.was_put[row.index]);
-            if rows.is_empty() {
-                return Ok(());
-            }
-            invalid = errors.into_iter().find(|error| error.kind == ErrorKind::Invalid);
-        }
-        let changing = || ApiError::new(ErrorKind::Conflict, "other writes keep changing a record of the load");
-        Err(invalid.unwrap_or_else(changing).into())
+    /// A shard knows only the last hard deletes of a record, and forgets dead records after a while. The history has all.
+    async fn read_later_writes(
+        &self,
+        job: &RunningJob,
+        load: &PastLoad,
+        memory: MemoryReservation,
+    ) -> Result<SortedRows, Error> {
+        job.step("read the writes since the load");
+        self.query.wait_for_table(&job.groups[0].name).await?;
+        self.sort_versions(self.query.history(&job.groups[0]).await?.writes_since(load).await?, memory).await
     }
 
-    /// Returns the errors of the rows that were not written.
-    async fn write_once(&self, rows: &[&BackdatedRow], progress: &mut Progress) -> Result<Vec<ApiError>, Error> {
-        let (Context { router, runtime, .. }, group) = (self.context, &self.rows.group);
-        // A loader need not be allowed to read, and learns nothing from these versions.
-        let (reader, writer) = (router.for_caller(Caller::trusted()), &router.for_caller(self.job.caller.clone()));
-        let identifiers: Vec<String> = rows.iter().map(|row| row.identifier.clone()).collect();
-        let states = with_retries(runtime, || reader.online_states(group, &identifiers)).await?;
-        if rows.iter().zip(&states).any(|(row, state)| progress.unknown_delete(row, *state).is_some()) {
-            self.read_history(progress).await?;
-        }
-        let first_id = write_ids(group, self.earlier.call).start + (u128::from(progress.id_series) << ROW_BITS);
-        let mut writes = Vec::new();
-        for (row, state) in rows.iter().zip(states) {
-            progress.was_put[row.index] |= state.version == Some(row.version);
-            if !progress.was_put[row.index] {
-                let changed_at = progress.is_newest(row, state).then_some(state.changed_at);
-                let (index, write) = (row.index, row.write(group, first_id, changed_at));
-                writes.push(async move { (index, with_retries(runtime, || writer.write_revert(write.clone())).await) });
+    /// Sorts events of which only the identifier, the event time and the stamp were read.
+    pub(crate) async fn sort_versions(
+        &self,
+        mut batches: BoxStream<'static, Result<RecordBatch, granary_query::Error>>,
+        memory: MemoryReservation,
+    ) -> Result<SortedRows, Error> {
+        let mut sorter = Sorter::new(&self.query, memory);
+        while let Some(batch) = batches.try_next().await? {
+            for (row, (time, stamp)) in versions_of(&batch)?.into_iter().enumerate() {
+                sorter.push(&without_values(batch.column(0), row, time, stamp)?).await?;
             }
         }
-        let results: Vec<_> = stream::iter(writes).buffer_unordered(WRITES_IN_FLIGHT).collect().await;
-        results.iter().for_each(|(index, result)| progress.was_put[*index] = result.is_ok());
-        Ok(results.into_iter().filter_map(|(_, result)| result.err()).collect())
+        sorter.finish().await
     }
 }
 
-impl Progress {
-    fn new(newest: &SplitRows) -> Result<Self, Error> {
-        let (hasher, mut rows, mut indexes) = (ahash::RandomState::new(), HashMap::new(), 0..);
-        for batch in newest.read(true)? {
-            let LoadRows { features, event_times, .. } = batch?;
-            let identifiers =
-                identifier_texts(&features[newest.group.schema.index_of(newest.group.record_identifier)])?;
-            for ((identifier, time), index) in identifiers.iter().zip(event_times).zip(&mut indexes) {
-                rows.insert(
-                    hasher.hash_one(identifier),
-                    (index, (!newest.group.uses_write_time).then_some(time.nanos())),
-                );
-            }
+/// Returns the present state of a committed load, if a job may bring its rows online.
+pub(super) async fn resumable(table: &mut OfflineTable, id: &str) -> Result<PastLoad, Error> {
+    table.refresh().await?;
+    match table.load_history().await?.find(id) {
+        None => Err(not_resumable(id, "is no longer remembered")),
+        Some(load) if load.is_reverted => {
+            Err(not_resumable(id, "was interrupted and then reverted, so leave its files out"))
         }
-        let was_put = vec![false; newest.newest_count()];
-        Ok(Self { hasher, rows, was_put, id_series: 0, hard_deletes: BTreeMap::new() })
-    }
-
-    /// Takes note of events from [`granary_query::TableHistory::writes_with_ids_or_since`], and adds to `reverted` the events
-    /// that their markers name.
-    fn add(&mut self, events: &RecordBatch, reverted: &mut Vec<(usize, WriteStamp)>) -> Result<(), Error> {
-        let column = |name| events.column_by_name(name).expect("it was selected");
-        let identifiers = identifier_texts(events.column(0))?;
-        let micros = column(EVENT_TIME).as_primitive::<TimestampMicrosecondType>();
-        let nanos = column(EVENT_NANOS).as_primitive::<Int32Type>();
-        let stamp = |name, event| WriteStamp(column(name).as_primitive::<Int64Type>().value(event).cast_unsigned());
-        let (has_id, names_event) = (column(SELECTED).as_boolean(), column(REVERTED_STAMP));
-        for (event, identifier) in identifiers.iter().enumerate() {
-            let Some(&(row, row_time)) = self.rows.get(&self.hasher.hash_one(identifier)) else { continue };
-            let time = i128::from(micros.value(event)) * 1_000 + i128::from(nanos.value(event));
-            if has_id.value(event) {
-                self.was_put[row] |= row_time.is_none_or(|row_time| time == row_time);
-            } else if names_event.is_valid(event) {
-                reverted.push((row, stamp(REVERTED_STAMP, event)));
-            } else {
-                self.hard_deletes.insert((row, stamp(WRITE_STAMP, event)), Some(time) >= row_time);
-            }
-        }
-        Ok(())
-    }
-
-    /// A hard delete since the commit that is not in the history: it is recent, or went to the online store alone.
-    fn unknown_delete(&self, row: &BackdatedRow, online: OnlineState) -> Option<Version> {
-        let is_unknown = |stamp| stamp > row.version.stamp && !self.hard_deletes.contains_key(&(row.index, stamp));
-        online.hard_delete.filter(|delete| is_unknown(delete.stamp))
-    }
-
-    /// Whether a record would serve the row, had the row been put at the commit.
-    fn is_newest(&self, row: &BackdatedRow, online: OnlineState) -> bool {
-        let mut deletes = self.hard_deletes.range((row.index, WriteStamp(0))..=(row.index, WriteStamp(u64::MAX)));
-        // A merge must not bring back the values that it has copied from before a hard delete.
-        let delete = if row.merged_stamp.is_some() { online.hard_delete } else { self.unknown_delete(row, online) };
-        online.version.max(delete) < Some(row.version) && !deletes.any(|(_, ends)| *ends)
+        Some(load) => Ok(load.clone()),
     }
 }
 
-impl BackdatedRow {
-    /// With `changed_at`, the write also goes to the online record, if that was last changed then.
-    fn write(&self, group: &Arc<FeatureGroup>, first_id: u128, changed_at: Option<WriteStamp>) -> RevertWrite {
-        RevertWrite {
-            group: Arc::clone(group),
-            kind: WriteKind::Put,
-            values: self.values.clone(),
-            ttl_seconds: self.ttl_seconds,
-            target: RevertTarget::Backdated { stamp: self.version.stamp, changed_at, merged: self.merged_stamp },
-            write_id: WriteId(first_id + self.index as u128),
-        }
-    }
+fn not_resumable(id: &str, reason: &str) -> Error {
+    ApiError::new(ErrorKind::InUse, format!("load {id} {reason}; `again` with a new id starts anew")).into()
 }
 
-pub(super) fn backdated_rows(
-    newest: &SplitRows,
-    indexes: &[usize],
-    batch: LoadRows,
-    stamp: WriteStamp,
-) -> Result<Vec<BackdatedRow>, Error> {
-    let (group, event_times, merged) = (&newest.group, batch.event_times.clone(), batch.merged.clone());
-    let columns = values_of(group, &newest.to_batch(batch)?, LocalZone::default())?;
-    let row = |(row, event_time): (usize, _)| {
-        let values =
-            columns.iter().filter_map(|(feature, values)| Some((feature.name.clone(), Option::clone(&values[row])?)));
-        let identifier: &Option<RawValue> = &columns[group.schema.index_of(group.record_identifier)].1[row];
-        let identifier = identifier.clone().expect("a checked row has an identifier").into_texts().concat();
-        let stamps = merged.as_ref().map(|merged| &merged.stamps);
-        let ttl_seconds = merged.as_ref().map(|merged| &merged.ttl_seconds);
-        Ok(BackdatedRow {
-            index: indexes[row],
-            identifier: RecordIdentifier::parse(group.record_identifier_feature(), identifier)?.text(),
-            version: Version { event_time, stamp },
-            values: values.collect(),
-            ttl_seconds: ttl_seconds.map_or(group.ttl_seconds(), |ttl| ttl.is_valid(row).then(|| ttl.value(row))),
-            merged_stamp: stamps.map(|stamps| WriteStamp(stamps.value(row).cast_unsigned())),
-        })
-    };
-    event_times.into_iter().enumerate().map(row).collect()
+fn may_have_lost_rows(table: &OfflineTable, load: &PastLoad) -> Result<bool, Error> {
+    Ok(table.ever_removed_history()?.is_some_and(|removed| removed.last_write_us >= load.write_times_us.start))
+}
+
+/// The first columns of a scan, which are the features, in the types of the table.
+pub(crate) fn features_of(group: &FeatureGroup, batch: &RecordBatch) -> Result<Vec<ArrayRef>, Error> {
+    let columns = group.schema.features().iter().zip(batch.columns());
+    Ok(columns.map(|(feature, column)| cast(column, &arrow_type(feature))).collect::<Result<_, _>>()?)
+}
+
+/// The event time and the stamp of each row.
+fn versions_of(batch: &RecordBatch) -> Result<Vec<(EventTime, i64)>, ApiError> {
+    let micros = column(batch, EVENT_TIME).as_primitive::<TimestampMicrosecondType>();
+    let nanos = column(batch, EVENT_NANOS).as_primitive::<Int32Type>();
+    let stamps = column(batch, WRITE_STAMP).as_primitive::<Int64Type>();
+    let time = |row| EventTime::from_nanos(i128::from(micros.value(row)) * 1_000 + i128::from(nanos.value(row)));
+    (0..batch.num_rows()).map(|row| Ok((time(row)?, stamps.value(row)))).collect()
+}
+
+fn column<'a>(batch: &'a RecordBatch, name: &str) -> &'a ArrayRef {
+    batch.column_by_name(name).expect("it was selected")
 }

@@ -21,7 +21,7 @@ pub(super) struct Event {
     pub(super) is_logged: bool,
     /// Whether it was meant for the online store too.
     pub(super) is_online: bool,
-    /// When it has had its effect on what is served, if not at its write stamp.
+    /// When it has had its effect on what is served, if not at its write stamp. For a loaded row this is an upper bound.
     pub(super) effective_stamp: Option<WriteStamp>,
     /// Whether the request selects it.
     pub(super) is_selected: bool,
@@ -72,6 +72,11 @@ impl Event {
         self.operation.reverted_stamp().is_some()
     }
 
+    fn is_live(&self, now_us: i64) -> bool {
+        let end = self.ttl_seconds.map(|seconds| expires_at(self.version.event_time, seconds).micros());
+        self.operation == Operation::Put && end.is_none_or(|end| end >= now_us)
+    }
+
     fn arrival(&self) -> WriteStamp {
         self.effective_stamp.unwrap_or(self.version.stamp)
     }
@@ -90,27 +95,37 @@ impl Event {
     }
 }
 
-/// The stamp of the put that was served before a write to the online store alone. That write may have been an update, which
-/// has copied the values of the put.
-fn served_before(events: &[Event], restores: &[Event], stamp: WriteStamp) -> Option<WriteStamp> {
+/// The stamps of the puts that may have been served before a write to the online store alone. That write may have been an
+/// update, which has copied the values of the put. There are several while a load is on its way to the record.
+fn served_before(events: &[Event], restores: &[Event], stamp: WriteStamp) -> Vec<WriteStamp> {
     let restore = restores.iter().filter(|restore| restore.arrival() < stamp).max_by_key(|restore| restore.arrival());
     let is_since = |event: &&Event| event.arrival() < stamp && Some(event.arrival()) > restore.map(Event::arrival);
-    let written = events.iter().filter(|event| event.is_logged && event.is_online).rfind(is_since);
+    let written = events.iter().filter(|event| event.is_online).rfind(is_since);
     let restored = restore.filter(|restore| restore.operation != Operation::RestoreReset);
     let served = written.into_iter().chain(restored).max_by_key(|event| event.version);
-    served.filter(|event| !event.operation.is_deleted()).map(|event| event.version.stamp)
+    let may_have_arrived = |event: &&Event| {
+        !event.is_logged
+            && (event.version.stamp..=event.arrival()).contains(&stamp)
+            && served.is_none_or(|served| event.version > served.version)
+            && !was_reverted(events, event, stamp)
+    };
+    let candidates = events.iter().filter(may_have_arrived).chain(served);
+    candidates.filter(|event| !event.operation.is_deleted()).map(|event| event.version.stamp).collect()
+}
+
+/// Whether an event had its marker before a stamp.
+fn was_reverted(events: &[Event], event: &Event, before: WriteStamp) -> bool {
+    let same_time = events[events.partition_point(|it| it.version < event.version)..].iter();
+    let mut same_time = same_time.take_while(|it| it.version.event_time == event.version.event_time);
+    same_time.any(|it| it.version.stamp < before && it.operation.reverted_stamp() == Some(event.version.stamp))
 }
 
 /// The stamp of the delete, or the expired put, because of which the row of a merge with this index has found no record.
 /// `None` if the merge would have found no record without the events that are taken back either.
 fn ended_before(events: &[Event], index: usize, taken_back: &HashSet<WriteStamp>) -> Option<WriteStamp> {
     let Version { event_time, stamp: merge } = events[index].version;
-    let was_reverted = |event: &Event| {
-        let same_time = events[events.partition_point(|it| it.version < event.version)..].iter();
-        let mut same_time = same_time.take_while(|it| it.version.event_time == event.version.event_time);
-        same_time.any(|it| it.version.stamp < merge && it.operation.reverted_stamp() == Some(event.version.stamp))
-    };
-    let was_seen = |event: &&Event| !event.is_marker() && event.version.stamp < merge && !was_reverted(event);
+    let was_seen =
+        |event: &&Event| !event.is_marker() && event.version.stamp < merge && !was_reverted(events, event, merge);
     let mut seen = events[..index].iter().rev().filter(was_seen);
     let last = seen.next()?;
     let staying = seen.find(|event| !taken_back.contains(&event.version.stamp))?;
@@ -128,13 +143,14 @@ impl History {
         let mut taken_back: HashSet<WriteStamp> = selected.chain(&marked).map(|version| version.stamp).collect();
         let mut dependent_updates = 0;
         let stamps: HashSet<WriteStamp> = events.iter().map(|event| event.version.stamp).collect();
-        let source =
-            |stamp| if stamps.contains(&stamp) { Some(stamp) } else { served_before(&events, &restores, stamp) };
         // An update has a higher version than the event into which it was merged, so one pass finds whole chains.
         for (index, event) in events.iter().enumerate() {
             let source = match event.merged_stamp {
                 Some(stamp) if stamp.0.cast_signed() == NO_ROW_STOOD => ended_before(&events, index, &taken_back),
-                stamp => stamp.and_then(source),
+                Some(stamp) if !stamps.contains(&stamp) => {
+                    served_before(&events, &restores, stamp).into_iter().find(|it| taken_back.contains(it))
+                }
+                stamp => stamp,
             };
             if source.is_some_and(|stamp| taken_back.contains(&stamp)) {
                 dependent_updates += u64::from(taken_back.insert(event.version.stamp));
@@ -229,7 +245,7 @@ impl History {
         for (index, event) in self.events.iter().enumerate().rev().filter(|(_, event)| counts(event)) {
             if event.operation == Operation::Reset {
                 last_reset = last_reset.max(Some(event.is_online.then_some(event.version.stamp)?));
-            } else if last_reset.is_none_or(|reset| event.is_logged && event.is_online && event.version.stamp > reset) {
+            } else if last_reset.is_none_or(|reset| event.is_online && event.version.stamp > reset) {
                 return Some(index);
             }
         }
@@ -240,19 +256,16 @@ impl History {
     /// `now_us`. A delete or an expired put does so only by hiding an older put.
     pub(super) fn may_lack_online_version(&self, removed: RemovedHistory, now_us: i64) -> bool {
         let restored = self.online_version().map(|index| &self.events[index]);
-        let is_live = |event: &Event| {
-            let end = event.ttl_seconds.map(|seconds| expires_at(event.version.event_time, seconds).micros());
-            event.operation == Operation::Put && end.is_none_or(|end| end >= now_us)
-        };
         restored.is_none_or(|event| event.version.event_time.micros() <= removed.last_event_us)
-            && (removed.last_expiry_us >= now_us || restored.is_some_and(is_live))
+            && (removed.last_expiry_us >= now_us || restored.is_some_and(|event| event.is_live(now_us)))
     }
 
     /// Whether the online record is from a write to the online store alone, which may have values that are taken back.
     pub(super) fn may_serve_copy(&self, online: OnlineState) -> bool {
         let unknown = online.version.filter(|version| self.events.iter().all(|event| event.version != *version));
-        let copied = unknown.and_then(|version| served_before(&self.events, &self.restores, version.stamp));
-        copied.is_some_and(|stamp| self.taken_back.contains(&stamp))
+        let mut copied =
+            unknown.into_iter().flat_map(|version| served_before(&self.events, &self.restores, version.stamp));
+        copied.any(|stamp| self.taken_back.contains(&stamp))
     }
 
     /// Whether the online record must get [`Self::online_version`]. A record whose last change is not in the history is
@@ -262,6 +275,19 @@ impl History {
         let is_known = source.is_some() || online.version.is_none() && online.reverted_at.is_some();
         let is_affected = source.is_some_and(|event| self.is_taken_back(event)) || self.lacks_newer_write(online);
         is_known && is_affected && online.version != self.online_version().map(|index| self.events[index].version)
+    }
+
+    /// Whether a record must get [`Self::online_version`] because an event that is taken back has ended it, and the online store
+    /// has forgotten that (`docs/internals/adr/0050-dead-cells.md`). It then has no cell, or that of an older event.
+    pub(super) fn must_bring_back(&self, online: OnlineState, now_us: i64) -> bool {
+        let has_ended = |event: &Event| event.is_online && !event.is_live(now_us) || !self.restores.is_empty();
+        online.reverted_at.is_none()
+            && self.online_version().is_some_and(|index| {
+                let mut newer = self.events[index + 1..].iter();
+                self.events[index].is_live(now_us)
+                    && online.version.max(online.hard_delete) < Some(self.events[index].version)
+                    && newer.any(|event| self.is_taken_back(event) && has_ended(event))
+            })
     }
 
     /// Whether the online record would have a newer write without the events that are taken back: a write that a hard delete
@@ -416,6 +442,18 @@ mod tests {
     }
 
     #[test]
+    fn during_a_load_its_row_or_the_put_before_may_be_copied() {
+        let mut events = written(&[(1, Operation::Put), (2, Operation::Put)]);
+        (events[1].is_logged, events[1].effective_stamp) = (false, Some(WriteStamp(20)));
+        let copied = |events: &[Event], stamp| {
+            [1, 2].map(|bad| select(events, &[bad]).may_serve_copy(online(&event(3, stamp, Operation::Put))))
+        };
+        assert_eq!([10, 30].map(|stamp| copied(&events, stamp)), [[true, true], [false, true]]);
+        revert(&mut events, &[2]);
+        assert_eq!(copied(&events, 10), [true, false]);
+    }
+
+    #[test]
     fn imported_rows_that_differ_without_an_order_are_not_restored() {
         let imported = |value| Event { is_logged: false, values: vec![value], ..event(1, 1, Operation::Put) };
         let tied_time = |values: [i64; 3], stamps| {
@@ -461,6 +499,25 @@ mod tests {
             events[offline_only].is_online = false;
             assert_eq!(select(&events, &[3]).online_version(), None);
         }
+    }
+
+    #[test]
+    fn a_record_comes_back_if_a_reverted_event_explains_why_it_has_no_cell() {
+        let comes_back = |events: &[Event]| select(events, &[2]).must_bring_back(OnlineState::default(), 10_000_000);
+        for delete in [Operation::Delete, Operation::Reset] {
+            let mut events = written(&[(1, Operation::Put), (2, delete)]);
+            assert!(comes_back(&events));
+            let after_late_delete =
+                |time| select(&events, &[2]).must_bring_back(online(&event(time, 3, Operation::Delete)), 10_000_000);
+            assert_eq!([0, 1].map(after_late_delete), [true, false]);
+            events[1].is_online = false;
+            assert!(!comes_back(&events));
+            assert!(!comes_back(&written(&[(1, Operation::Put), (2, delete), (3, delete)])));
+        }
+        let mut events = written(&[(1, Operation::Put), (2, Operation::Put)]);
+        assert!(!comes_back(&events), "a delete went to the online store alone");
+        events[1].ttl_seconds = Some(1);
+        assert!(comes_back(&events));
     }
 
     #[test]

@@ -126,7 +126,8 @@ impl<'a> Round<'a> {
 
     /// Counts what a record needs, and returns the online write and the markers to write.
     fn plan(&mut self, record: &Record, online: OnlineState) -> (Option<RevertWrite>, Vec<Marker>) {
-        let (plan, replaces_online) = (record.history.plan(), record.history.must_replace(online));
+        let (plan, now_us) = (record.history.plan(), self.router.runtime().now_micros());
+        let replaces_online = record.history.must_replace(online) || record.history.must_bring_back(online, now_us);
         let response = &mut self.response;
         response.events += plan.selected_events;
         response.records += u64::from(plan.selected_events > 0);
@@ -147,7 +148,6 @@ impl<'a> Round<'a> {
         response.online_records += u64::from(replaces_online);
         // Also after the online write, because the call that made it may have been killed before its report.
         let is_reverted = replaces_online || online.reverted_at.is_some();
-        let now_us = self.router.runtime().now_micros();
         if is_reverted && self.removed.is_some_and(|removed| record.history.may_lack_online_version(removed, now_us)) {
             response.records_beyond_retention += 1;
             let has_room = response.examples_beyond_retention.len() < EXAMPLES_MAX;

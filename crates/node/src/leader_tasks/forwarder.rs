@@ -250,17 +250,19 @@ impl Forwarder {
     fn measure(&self, leaders: &[Arc<Replica>], measured: Vec<String>) -> Vec<String> {
         let (catalog, ViewMetrics { lag, unready_shards, outbox_bytes, .. }) =
             (Arc::clone(&self.catalog.borrow()), &self.metrics);
-        for deleted in measured.iter().filter(|name| catalog.group(name).is_none_or(|group| group.view.is_none())) {
+        let names: Vec<_> = catalog.views().map(|group| group.short_reference()).collect();
+        for deleted in measured.iter().filter(|name| !names.contains(name)) {
             let _ = (lag.remove_label_values(&[deleted]), unready_shards.remove_label_values(&[deleted]));
         }
-        for (group, view) in catalog.groups().filter_map(|group| Some((group, group.view.as_ref()?))) {
+        for (group, name) in catalog.views().zip(&names) {
+            let Some(view) = &group.view else { continue };
             let nanos = leaders.iter().map(|replica| replica.view_lag_nanos(view.source)).max().unwrap_or(0);
             let unready =
                 leaders.iter().filter(|it| !it.store().views().get(&group.id.0).is_some_and(|it| it.state.is_ready));
-            lag.with_label_values(&[&group.name]).set(Duration::from_nanos(nanos).as_secs_f64());
-            unready_shards.with_label_values(&[&group.name]).set(unready.count() as f64);
+            lag.with_label_values(&[name]).set(Duration::from_nanos(nanos).as_secs_f64());
+            unready_shards.with_label_values(&[name]).set(unready.count() as f64);
         }
         outbox_bytes.set(leaders.iter().map(|replica| replica.store().outbox().bytes.cast_signed()).sum());
-        catalog.views().map(|group| group.name.clone()).collect()
+        names
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps the ids of recent writes within the memory that the node has for them.
 //!
 //! The ids are replicated state, so the leader proposes which of them all replicas forget. Those of the last minute
-//! always stay, because routers may still retry their writes.
+//! always stay, because routers may still retry their writes. If those are too many, ingests are slowed down.
 
 use std::sync::Arc;
 
@@ -25,6 +25,7 @@ pub(super) fn start(replica: Arc<Replica>, node: NodeId, catalog: Arc<LocalCatal
             let (view, count) = (catalog.view(), replica.store().status().recent_writes);
             let share = |replicas: usize| node_bytes / WRITE_ID_BYTES / replicas.max(1);
             if view.membership().cluster_version == 0 || count <= share(view.shards().len()) {
+                replica.queue().bulk.set_too_many_write_ids(false);
                 continue;
             }
             let keep = share(view.replicas_on(node).filter(|(group, _)| group.id != ShardId::META).count());
@@ -34,6 +35,7 @@ pub(super) fn start(replica: Arc<Replica>, node: NodeId, catalog: Arc<LocalCatal
                 let _ =
                     replica.propose(Command::ForgetWriteIds(ForgetWriteIds { keep: keep as u64, before_stamp })).await;
             }
+            replica.queue().bulk.set_too_many_write_ids(replica.store().status().recent_writes > keep + keep / 4);
         }
     });
 }

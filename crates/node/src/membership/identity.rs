@@ -28,7 +28,7 @@ const MOVED: &str = "allow-moved-data";
 /// Entries that show that a directory without an identity file contains the data of a node.
 const DATA_ENTRIES: [&str; 5] = ["raft", "meta", "shards", "sled", "fjall"];
 /// The format of the whole directory. It changes whenever one of its files does.
-const FORMAT: u32 = 8;
+const FORMAT: u32 = 9;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -298,6 +298,11 @@ impl Identity {
     /// The replicas that have files here.
     pub fn replicas(&self) -> Vec<(ShardId, ReplicaId)> {
         self.state.replicas.iter().map(|record| (ShardId(record.shard), ReplicaId(record.replica))).collect()
+    }
+
+    /// [`Self::replicas`] without those of the meta group.
+    pub(crate) fn shard_replicas(&self) -> Vec<(ShardId, ReplicaId)> {
+        self.replicas().into_iter().filter(|(shard, _)| *shard != ShardId::META).collect()
     }
 
     /// Whether the replica has files here.

@@ -17,6 +17,9 @@ use crate::Settings;
 use crate::local_catalog::LocalCatalog;
 
 const RETRY: Duration = Duration::from_millis(300);
+/// The first attempts follow each other sooner, because routers get no catalog from a node that has not registered.
+const EARLY_RETRY: Duration = Duration::from_millis(75);
+const EARLY_ATTEMPTS: usize = 30;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The shortest time between two registrations, in case two processes claim to be this node.
@@ -71,7 +74,7 @@ impl Registration {
                 }
             }
             attempt += 1;
-            self.runtime.sleep(RETRY).await;
+            self.runtime.sleep(if attempt < EARLY_ATTEMPTS { EARLY_RETRY } else { RETRY }).await;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use granary_consensus::SharedLog;
 use granary_online_store::outbox_bytes_max;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::sync::Semaphore;
@@ -31,14 +32,17 @@ impl MemoryParts {
     }
 
     /// Updates both from the replicas, and from the budget for queued writes that they share.
-    pub(crate) fn export(&self, settings: &Settings, replicas: &[Arc<Replica>], queued: &Semaphore) {
+    pub(crate) fn export(&self, settings: &Settings, replicas: &[Arc<Replica>], queued: &Semaphore, log: &SharedLog) {
         let stores: Vec<_> = replicas.iter().map(|replica| replica.store().status()).collect();
         let change_logs = replicas.iter().map(|replica| replica.store().change_log().bytes).sum();
         let outboxes = replicas.iter().map(|replica| replica.store().outbox().bytes).sum();
         let shard = &settings.shard;
         let outbox_bytes_max = outbox_bytes_max(share(*shard, replicas.len()).change_log_budget_bytes);
+        let (engine, engine_cache) = engine_memory(settings, &stores);
         let parts = [
+            ("storage_engine", engine, engine_cache),
             ("change_logs", change_logs, shard.change_log_budget_bytes),
+            ("raft_log", log.memory_bytes(), settings.raft_log_memory_bytes as u64),
             ("view_outboxes", outboxes, outbox_bytes_max * replicas.len() as u64),
             ("memtables", sum(&stores, |store| store.memtable_bytes), shard.memtable_bytes as u64),
             (
@@ -47,11 +51,7 @@ impl MemoryParts {
                 settings.write_ids_bytes as u64,
             ),
             ("row_caches", sum(&stores, |store| store.row_cache_bytes), shard.row_cache_bytes as u64),
-            (
-                "snapshot_overlays",
-                sum(&stores, |store| store.snapshot_overlay_bytes),
-                shard.snapshot_overlay_bytes as u64,
-            ),
+            ("index_caches", sum(&stores, |store| store.index_cache_bytes), shard.index_cache_bytes as u64),
             (
                 "queued_writes",
                 settings.queued_bytes_max.saturating_sub(queued.available_permits()) as u64,
@@ -62,13 +62,22 @@ impl MemoryParts {
             set(&self.used, part, used);
             set(&self.budget, part, budget);
         }
-        // The engines do not say how much of their cache is used.
-        let cache = match settings.engine {
-            EngineKind::Sled => settings.sled_cache_bytes,
-            EngineKind::Fjall => settings.fjall_cache_bytes,
-            EngineKind::Memory => 0,
-        };
-        set(&self.budget, "storage_engine_cache", cache);
+    }
+}
+
+/// An estimate of the engine's memory, and the size of its cache.
+fn engine_memory(settings: &Settings, stores: &[granary_online_store::Status]) -> (u64, u64) {
+    let (mut pairs, mut bytes) = (0, 0);
+    for store in stores.iter().filter(|store| store.cells > 0) {
+        let in_engine = store.row_bytes.saturating_sub(store.loaded_bytes);
+        pairs += in_engine / (store.row_bytes / store.cells).max(1);
+        bytes += in_engine;
+    }
+    let (sled, fjall) = (settings.sled_cache_bytes, settings.fjall_cache_bytes);
+    match settings.engine {
+        EngineKind::Sled => (granary_store_sled::estimate_memory(sled, pairs, bytes), sled),
+        EngineKind::Fjall => (bytes.min(fjall), fjall),
+        EngineKind::Memory => (bytes, 0),
     }
 }
 

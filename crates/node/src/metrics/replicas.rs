@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use prometheus::IntGaugeVec;
+use granary_online_store::EngineState;
+use prometheus::{IntCounterVec, IntGaugeVec};
 
 use super::Metrics;
 use crate::replica::Replica;
@@ -22,6 +23,13 @@ impl Metrics {
                 gauge.with_label_values(&[&shard]).set(i64::try_from(value).unwrap_or(i64::MAX));
             };
             set(&self.cells, status.cells);
+            set(&self.dead_cells, status.dead_cells);
+            set(&self.row_bytes, status.row_bytes);
+            set(&self.sstables, status.sstables as u64);
+            set(&self.sstable_bytes, status.sstable_bytes);
+            set(&self.engine_verified, u64::from(status.engine == EngineState::Verified));
+            set_counter(&self.sstable_written_bytes, &shard, status.sstable_bytes_written);
+            set_counter(&self.repaired_cells, &shard, status.repaired_cells);
             set(&self.memtable_bytes, status.memtable_bytes as u64);
             set(&self.change_log_bytes, log.bytes);
             set(&self.change_log_events, log.last_sequence - log.trimmed_sequence);
@@ -30,7 +38,7 @@ impl Metrics {
             let group = replica.group().status();
             self.export_group(replica.shard(), &group);
             set(&self.catching_up, u64::from(!replica.has_caught_up()));
-            self.set_snapshot_failures(&shard, group.stats.snapshots_failed);
+            set_counter(&self.snapshot_failures, &shard, group.stats.snapshots_failed);
             set(&self.startup_check_pending, u64::from(group.startup_check_pending));
             set(&self.leader, u64::from(replica.leads()));
             set(&self.applied_index, status.applied_index);
@@ -38,13 +46,13 @@ impl Metrics {
             set(&self.change_log_pressure, log.pressure as u64);
         }
     }
+}
 
-    /// Sets the counter to the replica's own, which starts again at 0 when the replica does.
-    fn set_snapshot_failures(&self, shard: &str, failures: u64) {
-        let counter = self.snapshot_failures.with_label_values(&[shard]);
-        if failures < counter.get() {
-            counter.reset();
-        }
-        counter.inc_by(failures.saturating_sub(counter.get()));
+/// Sets a counter to the replica's own, which starts again at 0 when the replica does.
+fn set_counter(counters: &IntCounterVec, shard: &str, count: u64) {
+    let counter = counters.with_label_values(&[shard]);
+    if count < counter.get() {
+        counter.reset();
     }
+    counter.inc_by(count.saturating_sub(counter.get()));
 }

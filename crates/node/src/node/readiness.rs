@@ -18,6 +18,9 @@ use crate::services::shard::ShardService;
 
 /// How often replicas are checked that have not caught up.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// The same during the first seconds of the process, whose readiness waits for the check.
+const EARLY_INTERVAL: Duration = Duration::from_millis(40);
+const EARLY_PERIOD: Duration = Duration::from_secs(4);
 
 impl Node {
     /// Checks that this node can do its part. A node without replicas can, unless it replaces a lost one.
@@ -77,7 +80,9 @@ pub(crate) struct CatchUpCheck {
 
 impl CatchUpCheck {
     pub(crate) async fn run(self) {
-        while !self.runtime.sleep_or_shutdown(INTERVAL).await {
+        let early_until = self.runtime.instant() + EARLY_PERIOD;
+        let interval = || if self.runtime.instant() < early_until { EARLY_INTERVAL } else { INTERVAL };
+        while !self.runtime.sleep_or_shutdown(interval()).await {
             let replicas = self.shards.replicas.all();
             let behind = replicas.iter().filter(|replica| !replica.has_caught_up());
             // A replica that fails the check is checked again.

@@ -39,6 +39,7 @@ fn node(health: &ClusterHealth<'_>, entry: &NodeEntry, shards: &[ShardDescriptio
         replicas: count(health.view.replicas_on(id).count()),
         leaders: count(shards.iter().filter(|shard| shard.leader_node == id.0).count()),
         supported_version: health.last_response(id).map_or(0, |response| response.supported_version),
+        disk: health.disk(id).into(),
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use granary_catalog::{CatalogView, NodeEntry, RaftGroup, ReplicaEntry};
 use granary_placement::rebalancer::{self, Health, Layout};
-use granary_proto::internal::{HeartbeatResponse, ReplicaReport};
+use granary_proto::internal::{DiskState, HeartbeatResponse, ReplicaReport};
 use granary_types::{NodeId, ShardId};
 use tokio::time::Instant;
 
@@ -14,6 +14,8 @@ use tokio::time::Instant;
 const UNEXPECTED_LOST_AFTER: Duration = Duration::from_secs(5);
 /// A replica that has applied this many entries fewer than another one is not healthy.
 const ENTRIES_BEHIND_MAX: u64 = 1_000;
+/// How long a drain waits for a node without replicas to clean its disk.
+const CLEANING_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// What the heartbeats to one node have shown.
 #[derive(Debug, Clone, Default)]
@@ -21,14 +23,18 @@ pub(crate) struct NodeReport {
     last_response: Arc<HeartbeatResponse>,
     /// When the first of the heartbeats failed that have failed since.
     down_since: Option<Instant>,
+    /// Since when the node has no replicas in the catalog, but has not reported a clean disk.
+    cleaning_since: Option<Instant>,
 }
 
 impl NodeReport {
-    pub(super) fn record(&mut self, response: Option<HeartbeatResponse>, now: Instant) {
+    pub(super) fn record(&mut self, response: Option<HeartbeatResponse>, has_replicas: bool, now: Instant) {
         match response {
-            Some(response) => *self = Self { last_response: Arc::new(response), down_since: None },
+            Some(response) => (self.last_response, self.down_since) = (Arc::new(response), None),
             None => self.down_since = self.down_since.or(Some(now)),
         }
+        let is_cleaning = !has_replicas && !self.last_response.is_disk_clean;
+        self.cleaning_since = is_cleaning.then_some(self.cleaning_since.unwrap_or(now));
     }
 }
 
@@ -76,6 +82,21 @@ impl<'a> ClusterHealth<'a> {
         self.is_down_for(node, self.lost_after)
             || self.is_draining(node) && self.is_down_for(node, UNEXPECTED_LOST_AFTER)
             || self.view.node(node).is_none_or(|entry| self.has_successor(entry))
+    }
+
+    pub(super) fn disk(&self, node: NodeId) -> DiskState {
+        let cleaning_since = self.reports.get(&node).and_then(|report| report.cleaning_since);
+        if self.view.replicas_on(node).next().is_some() {
+            DiskState::InUse
+        } else if self.last_response(node).is_some_and(|response| response.is_disk_clean) {
+            DiskState::Clean
+        } else if self.is_lost(node) {
+            DiskState::Unknown
+        } else if cleaning_since.is_some_and(|since| self.now - since >= CLEANING_TIMEOUT) {
+            DiskState::Overdue
+        } else {
+            DiskState::Cleaning
+        }
     }
 
     pub(super) fn last_response(&self, node: NodeId) -> Option<&HeartbeatResponse> {

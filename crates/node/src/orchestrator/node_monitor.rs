@@ -85,8 +85,8 @@ impl NodeMonitor {
             let response = self.heartbeat(node, false).await;
             let is_behind =
                 response.as_ref().is_some_and(|it| it.supported_version > 0 && it.catalog_version < view.version);
-            let now = self.runtime.instant();
-            self.reports.send_modify(|reports| reports.entry(node).or_default().record(response, now));
+            let (has_replicas, now) = (view.replicas_on(node).next().is_some(), self.runtime.instant());
+            self.reports.send_modify(|reports| reports.entry(node).or_default().record(response, has_replicas, now));
             if is_behind {
                 self.heartbeat(node, true).await;
             }

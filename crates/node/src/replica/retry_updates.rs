@@ -101,10 +101,9 @@ impl Replica {
         MergedBatch::merge(self.runtime(), self.store(), self.entry_bytes_max(), pending.writes.clone()).await
     }
 
-    /// Before the first merge or expiry in a term, waits until everything that earlier leaders committed is applied. An
-    /// update based on an older state would most likely be `RACED`, and earlier leaders may have run versions that did
-    /// not record the write timestamps against which it is checked. Returns whether it had to wait.
-    pub(crate) async fn confirm_in_term(&self) -> Result<bool, ReplicaError> {
+    /// Before the first merge in a term, waits until everything that earlier leaders committed is applied. An
+    /// update based on an older state would most likely be `RACED`. Returns whether it had to wait.
+    async fn confirm_in_term(&self) -> Result<bool, ReplicaError> {
         let term = self.group().leadership().borrow().term;
         if self.current_in_term().load(Ordering::Relaxed) == term {
             return Ok(false);

@@ -5,6 +5,8 @@
 //! are in flight, but never for time to pass. The queue is bounded in items and bytes. A write beyond the bound is
 //! refused as overloaded, without any effect.
 //!
+//! Bulk writes have a batcher of their own, so that a put does not queue behind them, and must pass `bulk_admission.rs`.
+//!
 //! Updates that lost a race (`retry_updates.rs`) are merged here once more, while no entry of this queue is in flight:
 //! nothing can be written to their records in between.
 
@@ -12,14 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::Either;
 use granary_consensus::Group;
-use granary_online_store::{Pressure, ShardStore};
+use granary_online_store::{Pressure, ShardStore, check_piece};
 use granary_proto::internal::{self, shard_command::Command, write_outcome::Status};
 use granary_runtime::{BatchLimits, Batcher, MemoryPressure, MemoryUse, QueueFull, Runtime};
 use granary_types::{Error, ErrorKind, ShardId};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore, oneshot};
 
+use crate::replica::bulk_admission::{BulkAdmission, BulkPermit, BulkRequest};
 use crate::replica::error::{ReplicaError, propose_error};
 use crate::replica::merge_updates::MergedBatch;
 use crate::{Metrics, Settings};
@@ -36,19 +40,24 @@ pub struct AppliedWrites {
     pub outcomes: Vec<internal::WriteOutcome>,
 }
 
+type Permit = Either<OwnedSemaphorePermit, BulkPermit>;
+
 struct WriteRequest {
     writes: Vec<internal::Write>,
     /// The writes are updates, to be merged while no entry is in flight.
     unmerged: bool,
     responder: oneshot::Sender<Result<AppliedWrites, ReplicaError>>,
     /// The share of the queue's bytes that the writes take until they have their outcomes.
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 /// The queue in front of a replica's Raft group. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct WriteQueue {
     batcher: Batcher<WriteRequest>,
+    bulk_batcher: Batcher<WriteRequest>,
+    pub(crate) bulk: Arc<BulkAdmission>,
+    committer: Arc<Committer>,
     /// The bytes that the queues of all replicas of the node share.
     bytes: Arc<Semaphore>,
     bytes_max: usize,
@@ -76,7 +85,9 @@ impl WriteQueue {
             stall_timeout: None,
             yields_before_send: 0,
         };
-        let entry_bytes_max = settings.entry_bytes_max;
+        let (entry_bytes_max, memory) = (settings.entry_bytes_max, settings.memory.clone());
+        let bulk =
+            Arc::new(BulkAdmission::new(group.clone(), Arc::clone(&store), memory.clone(), Arc::clone(&metrics)));
         let committer = Committer {
             runtime: runtime.clone(),
             group,
@@ -87,10 +98,22 @@ impl WriteQueue {
             in_flight: RwLock::default(),
         };
         let committer = Arc::new(committer);
-        let batcher = Batcher::new(runtime.clone(), "group-commit", limits, move |batch| {
-            Box::pin(Arc::clone(&committer).commit(batch))
+        let [batcher, bulk_batcher] = [Arc::clone(&committer), Arc::clone(&committer)].map(|committer| {
+            Batcher::new(runtime.clone(), "group-commit", limits, move |batch| {
+                Box::pin(Arc::clone(&committer).commit(batch))
+            })
         });
-        Self { batcher, bytes, bytes_max: settings.queued_bytes_max, memory: settings.memory.clone(), metrics, shard }
+        Self {
+            batcher,
+            bulk_batcher,
+            bulk,
+            committer,
+            bytes,
+            bytes_max: settings.queued_bytes_max,
+            memory,
+            metrics,
+            shard,
+        }
     }
 
     /// Proposes the writes in one entry, and returns after they were applied.
@@ -111,30 +134,101 @@ impl WriteQueue {
         self.enqueue(updates, true).await
     }
 
+    /// Like [`Self::submit`], for puts and deletes that yield to other writes.
+    pub(crate) async fn submit_bulk(&self, writes: Vec<internal::Write>) -> Result<AppliedWrites, ReplicaError> {
+        let (bytes, has_events) = (encoded_len(&writes), writes.iter().any(|write| write.offline));
+        let permit = self.admit(BulkRequest { bytes: bytes as u64, has_events, has_write_ids: true }).await?;
+        self.send(writes, bytes, false, Either::Right(permit)).await
+    }
+
+    /// Proposes a piece of a bulk load as an entry of its own, and returns after it was applied.
+    ///
+    /// # Errors
+    /// `Invalid` for a malformed piece, and those of [`Self::submit`].
+    pub(crate) async fn load(&self, piece: internal::LoadPiece) -> Result<internal::LoadReply, ReplicaError> {
+        let (Committer { runtime, group, in_flight, .. }, rows) = (&*self.committer, piece.rows.len() as u64);
+        let _permit = self.admit_bulk(piece.encoded_len()).await?;
+        check_piece(&piece).map_err(ReplicaError::Failed)?;
+        let _shared = in_flight.read().await;
+        let command = Some(Command::Load(internal::LoadPiece { stamp: runtime.now_nanos(), ..piece }));
+        let command = Bytes::from(internal::ShardCommand { command }.encode_to_vec());
+        let reply = decode_reply(&group.propose(command).await.map_err(propose_error)?.reply)?.load;
+        let reply =
+            reply.ok_or_else(|| ReplicaError::Failed(Error::new(ErrorKind::Unknown, "the piece has no reply")))?;
+        if reply.status() == Status::Applied {
+            let stored = u64::from(reply.stored_rows);
+            for (outcome, count) in [("stored", stored), ("superseded", rows - stored)] {
+                self.metrics.loaded_records.with_label_values(&[&self.shard.to_string(), outcome]).inc_by(count);
+            }
+        }
+        Ok(reply)
+    }
+
+    /// Waits until an entry of a load may be proposed. The permit must be kept until the entry is applied.
+    ///
+    /// # Errors
+    /// `Overloaded` after half a second, or if half of the queue is used. The caller should try again.
+    pub(crate) async fn admit_bulk(&self, bytes: usize) -> Result<BulkPermit, ReplicaError> {
+        self.admit(BulkRequest { bytes: bytes as u64, has_events: false, has_write_ids: false }).await
+    }
+
+    async fn admit(&self, request: BulkRequest) -> Result<BulkPermit, ReplicaError> {
+        let half = self.bytes_max / 2;
+        let queued = self.reserve(usize::try_from(request.bytes).map_or(half, |bytes| bytes.min(half / 2)))?;
+        if self.bytes.available_permits() < half {
+            return Err(queue_full());
+        }
+        let admitted = self.bulk.admit(request, queued).await;
+        admitted.map_err(|reason| overloaded(&format!("bulk writes must wait: shard={} reason={reason}", self.shard)))
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ReplicaError> {
+        let permits = u32::try_from(bytes.min(self.bytes_max)).map_err(|_| queue_full())?;
+        Arc::clone(&self.bytes).try_acquire_many_owned(permits).map_err(|_| queue_full())
+    }
+
     async fn enqueue(&self, writes: Vec<internal::Write>, unmerged: bool) -> Result<AppliedWrites, ReplicaError> {
         if self.memory.pressure() == MemoryPressure::Critical {
             let refused = self.metrics.writes_refused.with_label_values(&[&self.shard.to_string(), "memory"]);
             refused.inc_by(writes.len() as u64);
             return Err(overloaded("the shard's leader is short of memory"));
         }
-        let full = || overloaded("the shard's write queue is full");
-        let (count, bytes) = (writes.len(), writes.iter().map(Message::encoded_len).sum::<usize>());
-        let permits = u32::try_from(bytes.min(self.bytes_max)).map_err(|_| full())?;
-        let permit = Arc::clone(&self.bytes).try_acquire_many_owned(permits).map_err(|_| full())?;
+        let bytes = encoded_len(&writes);
+        self.send(writes, bytes, unmerged, Either::Left(self.reserve(bytes)?)).await
+    }
+
+    async fn send(
+        &self,
+        writes: Vec<internal::Write>,
+        bytes: usize,
+        unmerged: bool,
+        permit: Permit,
+    ) -> Result<AppliedWrites, ReplicaError> {
+        let batcher = if matches!(permit, Either::Left(_)) { &self.batcher } else { &self.bulk_batcher };
+        let count = writes.len();
         let (responder, response) = oneshot::channel();
         let request = WriteRequest { writes, unmerged, responder, _permit: permit };
-        self.batcher.submit(request, count, bytes).map_err(|QueueFull| full())?;
+        batcher.submit(request, count, bytes).map_err(|QueueFull| queue_full())?;
         let lost =
             || ReplicaError::Failed(Error::new(ErrorKind::Unknown, "the replica stopped with the write in flight"));
         response.await.map_err(|_| lost())?
     }
 }
 
-fn overloaded(reason: &'static str) -> ReplicaError {
+fn encoded_len(writes: &[internal::Write]) -> usize {
+    writes.iter().map(Message::encoded_len).sum()
+}
+
+fn queue_full() -> ReplicaError {
+    overloaded("the shard's write queue is full")
+}
+
+fn overloaded(reason: &str) -> ReplicaError {
     ReplicaError::Failed(Error::new(ErrorKind::Overloaded, reason))
 }
 
 /// Proposes batches of writes as Raft entries.
+#[derive(Debug)]
 struct Committer {
     runtime: Runtime,
     group: Group,
@@ -216,7 +310,7 @@ impl Committer {
             Command::Write(internal::WriteBatch { stamp: self.runtime.now_nanos(), writes, change_log_budget });
         let command = Bytes::from(internal::ShardCommand { command: Some(command) }.encode_to_vec());
         let result = self.group.propose(command).await.map_err(propose_error);
-        match result.and_then(|proposed| Ok((proposed.index, outcomes(&proposed.reply)?))) {
+        match result.and_then(|proposed| Ok((proposed.index, decode_reply(&proposed.reply)?.outcomes))) {
             Ok((index, outcomes)) => {
                 let full = outcomes.iter().filter(|outcome| outcome.status() == Status::ChangeLogFull).count();
                 let refused = self.metrics.writes_refused.with_label_values(&[&self.shard(), "change_log_full"]);
@@ -234,7 +328,7 @@ struct PendingResponse {
     /// For each write of the request: its outcome if it is not part of the entry, else `None`.
     settled: Vec<Option<internal::WriteOutcome>>,
     responder: oneshot::Sender<Result<AppliedWrites, ReplicaError>>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl PendingResponse {
@@ -250,8 +344,8 @@ impl PendingResponse {
     }
 }
 
-fn outcomes(reply: &Bytes) -> Result<Vec<internal::WriteOutcome>, ReplicaError> {
-    internal::ShardReply::decode(reply.clone()).map(|reply| reply.outcomes).map_err(|error| {
+fn decode_reply(reply: &Bytes) -> Result<internal::ShardReply, ReplicaError> {
+    internal::ShardReply::decode(reply.clone()).map_err(|error| {
         ReplicaError::Failed(Error::new(ErrorKind::Internal, format!("decode apply's reply: {error}")))
     })
 }

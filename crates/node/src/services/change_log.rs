@@ -33,6 +33,7 @@ impl ChangeLog for ChangeLogService {
         let mut response = replica.store().segments_after(request.after_sequence, max_bytes);
         // Read after the segments: the trims of the groups may be newer than the trim in the response, never older.
         response.trimmed_groups = replica.store().groups_trimmed_after(request.trimmed_groups_after);
+        response.budget_bytes = replica.store().change_log_budget();
         request.failing_tables.into_iter().for_each(|tables| replica.set_failing_tables(tables.lines));
         response.stream.get_or_insert_with(|| stream_to_wire(replica.stream()));
         Ok(Response::new(response))

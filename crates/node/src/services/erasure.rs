@@ -56,13 +56,7 @@ impl Erasure for ErasureService {
         &self,
         request: Request<RemoveTracesRequest>,
     ) -> Result<Response<RemoveTracesResponse>, Status> {
-        let compacted = tokio::select! {
-            compacted = self.compact_replicas(request.get_ref()) => compacted,
-            _ = self.runtime.sleep_or_shutdown(COMPACTION_TIMEOUT) => {
-                Err(unavailable("take snapshots", "the node stops, or its replicas do not catch up"))
-            }
-        };
-        compacted.map_err(|error| status_of(&error))?;
+        self.compact_replicas(request.get_ref()).await.map_err(|error| status_of(&error))?;
         let RemoveTracesRequest { purged_groups, deleted_groups, .. } = request.get_ref();
         purged_groups.iter().chain(deleted_groups).for_each(|group| self.reclaimer.served.forget(*group));
         self.reclaimer.rewrite_files().await.map_err(|error| status_of(&error))?;
@@ -85,8 +79,16 @@ impl ErasureService {
                 return Err(unavailable(&format!("compact shard {shard}"), why));
             }
             if let Some(replica) = replica {
-                wait_until_erased(&replica, erasure, &request.deleted_groups).await?;
-                self.reclaimer.compact(&replica).await?;
+                let compact = async {
+                    wait_until_erased(&replica, erasure, &request.deleted_groups).await?;
+                    self.reclaimer.compact(&replica).await
+                };
+                tokio::select! {
+                    compacted = compact => compacted?,
+                    _ = self.runtime.sleep_or_shutdown(COMPACTION_TIMEOUT) => {
+                        return Err(unavailable("take snapshots", "the node stops, or its replicas do not catch up"));
+                    }
+                }
             }
         }
         Ok(())

@@ -247,6 +247,7 @@ impl Meta for MetaService {
         let identity = self.identity.lock();
         let membership = identity.membership();
         Ok(Response::new(internal::HelloResponse {
+            now_ms: self.runtime.now_millis(),
             uuid: u128_to_wire(identity.uuid()),
             cluster: membership.map(|(cluster, _)| cluster_to_wire(cluster)).unwrap_or_default(),
             node: membership.map_or(0, |(_, node)| node.0),
@@ -291,10 +292,14 @@ impl Meta for MetaService {
         }
         for replica in self.replicas.all() {
             let (state, log) = (replica.store().status(), replica.store().change_log());
-            // One consistent digest. The newest is that of the current state, unless that is not comparable.
-            let digest = replica.store().digests().pop().filter(|_| state.state_hash.is_some());
+            // One consistent digest. The newest is that of the current state.
+            let digest = replica.store().digests().pop();
+            let (failing_tables, age) = replica.failing_tables();
             replicas.push(internal::ReplicaStatus {
                 cells: state.cells,
+                row_bytes: state.row_bytes,
+                sstable_bytes: state.sstable_bytes,
+                engine_verified: state.engine == granary_online_store::EngineState::Verified,
                 memtable_bytes: state.memtable_bytes as u64,
                 change_log_last: log.last_sequence,
                 change_log_trimmed: log.trimmed_sequence,
@@ -308,7 +313,8 @@ impl Meta for MetaService {
                 engine: context.engine.to_owned(),
                 rebuilt_because: self.replicas.note(replica.shard()).unwrap_or_default(),
                 catching_up: !replica.has_caught_up(),
-                failing_tables: replica.failing_tables(),
+                failing_tables,
+                failing_tables_age_ms: age.as_millis().try_into().unwrap_or(u64::MAX),
                 ..group_status(replica.shard(), replica.group())
             });
         }

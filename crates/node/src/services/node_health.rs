@@ -40,11 +40,14 @@ impl NodeHealth for MetaService {
         });
         let mut replicas: Vec<_> = shards.chain(meta).chain(damaged).collect();
         replicas.sort_by_key(|report| report.shard);
+        // The identity lists a replica until its data is gone. It is locked during syncs, which must not delay heartbeats.
+        let is_disk_clean = self.identity.try_lock().is_some_and(|identity| identity.replicas().is_empty());
         Ok(Response::new(HeartbeatResponse {
             catalog_version: self.catalog.view().version,
             supported_version: CLUSTER_VERSION,
             zone: self.settings.zone.clone(),
             replicas,
+            is_disk_clean,
         }))
     }
 

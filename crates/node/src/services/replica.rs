@@ -42,7 +42,7 @@ impl ReplicaRpc for ReplicaService {
     ) -> Result<Response<internal::ScrubResponse>, Status> {
         let replica = self.replica(request.into_inner().shard)?;
         let (shard, runtime) = (replica.shard(), replica.runtime().clone());
-        // Serialized with snapshots, also because a replica can pin only one snapshot at a time.
+        // Serialized, because each scrub keeps a processor and the disk busy.
         let scrubbed = runtime.blocking_serialized(move || replica.store().scrub()).await;
         match scrubbed {
             Ok(Ok((index, cells))) => {

@@ -12,7 +12,7 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
 use granary_proto::internal::shard_server::{Shard, ShardServer};
 use granary_proto::internal::{
-    self, read_index_response, shard_list_response, shard_read_response, shard_write_response,
+    self, read_index_response, shard_list_response, shard_load_response, shard_read_response, shard_write_response,
 };
 use granary_transport::{ClusterCheck, Services, methods};
 use granary_types::{Error, NodeId, ShardId};
@@ -118,6 +118,8 @@ impl ShardService {
         let written = if request.writes.iter().any(is_update) {
             // A merge reads rows, so it gets a task.
             Box::pin(replica.runtime().clone().run(async move { replica.write(request.writes).await })).await
+        } else if request.is_bulk {
+            Box::pin(replica.write_bulk(request.writes)).await
         } else {
             replica.write(request.writes).await
         };
@@ -232,6 +234,21 @@ impl Shard for ShardService {
         request: Request<internal::ShardWriteRequest>,
     ) -> Result<Response<internal::ShardWriteResponse>, Status> {
         self.write_to_replica(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn load(
+        &self,
+        request: Request<internal::ShardLoadRequest>,
+    ) -> Result<Response<internal::ShardLoadResponse>, Status> {
+        let internal::ShardLoadRequest { shard, piece } = request.into_inner();
+        let replica = self.replica(shard)?;
+        let runtime = replica.runtime().clone();
+        let result = match runtime.run(async move { replica.queue().load(piece.unwrap_or_default()).await }).await {
+            Ok(reply) => shard_load_response::Result::Reply(reply),
+            Err(ReplicaError::NotLeader(leader)) => shard_load_response::Result::NotLeader(not_leader(leader)),
+            Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),
+        };
+        Ok(Response::new(internal::ShardLoadResponse { result: Some(result) }))
     }
 
     async fn read(

@@ -8,7 +8,6 @@ use granary_catalog::CatalogView;
 use granary_consensus::MemoryDisk;
 use granary_node::replica::Replica;
 use granary_node::{EngineKind, Node, Settings, Simulated};
-use granary_online_store::Recovery;
 use granary_proto::internal::admin_client::AdminClient;
 use granary_proto::internal::change_cluster_request::Change;
 use granary_proto::internal::change_log_client::ChangeLogClient;
@@ -71,11 +70,7 @@ fn settings(host: &Host, seeds: Vec<String>) -> Settings {
     settings.shards = 1;
     settings.engine = EngineKind::Memory;
     settings.memory = host.memory.clone();
-    settings.simulated = host.logs.clone().map(|logs| Simulated {
-        engine: Arc::new(MemoryEngine::new()),
-        recovery: Recovery::Rebuild,
-        logs,
-    });
+    settings.simulated = host.logs.clone().map(|logs| Simulated { engine: Arc::new(MemoryEngine::new()), logs });
     settings.seal_interval = Duration::from_millis(50);
     settings.read_wait = Duration::from_millis(500);
     settings.compare_interval = Duration::from_millis(200);
@@ -341,7 +336,7 @@ pub(crate) struct Client {
 impl Client {
     /// `None` when the outcome is unknown or another replica leads.
     pub(crate) async fn write(&self, writes: Vec<Write>) -> Option<ShardWritten> {
-        let request = ShardWriteRequest { shard: SHARD.0, writes };
+        let request = ShardWriteRequest { shard: SHARD.0, is_bulk: false, writes };
         match ShardClient::new(self.channel.clone()).write(request).await.ok()?.into_inner().result? {
             shard_write_response::Result::Written(written) => Some(written),
             shard_write_response::Result::NotLeader(_) => None,

@@ -14,5 +14,6 @@ mod readiness;
 mod reads;
 mod retries;
 mod stall_detector;
+mod storage;
 mod versions;
 mod views;

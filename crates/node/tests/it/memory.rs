@@ -14,7 +14,7 @@ async fn a_leader_without_memory_refuses_writes_until_it_has_some_again() {
     assert_eq!(clients.write(&[put(1, "a", 1)]).await[0].0, Status::Applied);
     let leader = cluster.leader().await;
     cluster.memory(leader).record(950);
-    let request = ShardWriteRequest { shard: SHARD.0, writes: vec![put(2, "a", 2)] };
+    let request = ShardWriteRequest { shard: SHARD.0, is_bulk: false, writes: vec![put(2, "a", 2)] };
     let refused = ShardClient::new(cluster.client(leader).channel).write(request).await.expect_err("no memory");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     let row = cluster.linearizable("a").await;
@@ -66,4 +66,23 @@ async fn all_replicas_forget_old_write_ids_beyond_the_budget() {
     eventually("ten ids are left", async || (0..3).all(|n| cluster.replica(n).store().status().recent_writes == 10))
         .await;
     cluster.agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bulk_writes_wait_for_the_memory_of_a_follower_while_it_responds() {
+    let mut cluster = Cluster::start(steady).await;
+    let leader = cluster.leader().await;
+    let (follower, mut client) = ((leader + 1) % 3, ShardClient::new(cluster.client(leader).channel));
+    let mut write = async |is_bulk| {
+        let writes = vec![Write { offline: false, ..put(1, "a", 1) }];
+        client.write(ShardWriteRequest { shard: SHARD.0, writes, is_bulk }).await
+    };
+    cluster.memory(follower).record(950);
+    let is_memory = |refused: tonic::Status| refused.message().contains("reason=memory");
+    eventually("bulk writes are refused", async || write(true).await.is_err_and(is_memory)).await;
+    write(false).await.expect("puts continue");
+    assert!(cluster.metric(leader, "granary_node_bulk_wait_seconds_total") > Some(0.0));
+
+    cluster.kill(follower).await;
+    eventually("bulk writes continue", async || write(true).await.is_ok()).await;
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use granary_expressions::{Engine, Evaluated, FindGroup, MayCreate, NoEngine, Program};
+use granary_expressions::{Engine, Evaluated, NoEngine, Plan, Program, Scope, Store};
 use granary_proto::convert::view_from_wire;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::view_command::Change;
@@ -219,13 +219,12 @@ fn count_by(key_sql: &str) -> WindowView {
 struct OnlyOnes;
 
 impl Engine for OnlyOnes {
-    fn parse_definitions(
-        &self,
-        sql: &str,
-        find_group: FindGroup<'_>,
-        may_create: MayCreate<'_>,
-    ) -> Result<Define, Error> {
-        NoEngine.parse_definitions(sql, find_group, may_create)
+    fn plan(&self, store: &Store<'_>, files: &[v1::DefinitionFile], scope: Scope) -> Result<Plan, Error> {
+        NoEngine.plan(store, files, scope)
+    }
+
+    fn export(&self, store: &Store<'_>) -> Result<v1::ExportDefinitionsResponse, Error> {
+        NoEngine.export(store)
     }
 
     fn compile(&self, expressions: &[Expression]) -> Result<Box<dyn Program>, Error> {

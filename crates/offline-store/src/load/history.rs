@@ -5,27 +5,32 @@
 //! copy, and the log does not grow with the number of files. The document has hashes and no paths, because a path may
 //! contain a record identifier.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::HashSet;
+use std::ops::Range;
 
 use deltalake_core::kernel::{Action, Transaction};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use granary_types::WriteStamp;
+use granary_types::{Slot, WriteStamp};
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::runs::RunLog;
 use crate::blocking::run_blocking;
 use crate::table::append_operation;
-use crate::{Error, OfflineTable};
+use crate::{Error, NOT_SERVED, OfflineTable};
 
 const DIRECTORY: &str = "_granary/loads";
 /// The application transaction whose version is the number of the present document.
-const TRANSACTION: &str = "granary.loads";
+pub(crate) const TRANSACTION: &str = "granary.loads";
 /// The low bits of a document's number are random, so that concurrent loads write different documents. The others count
 /// the documents.
 const RANDOM_BITS: u32 = 30;
+/// A scheduled view needs its last loads only to learn the outcome of a commit.
+const RUN_LOADS_MAX: usize = 32;
+/// The most online loads whose stages are kept after their files are forgotten.
+const OLDER_LOADS_MAX: usize = 10_000;
 
 /// The most recent loads of a table.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -34,9 +39,16 @@ pub struct LoadHistory {
     pub loads: Vec<PastLoad>,
     /// Loads up to this time may be missing, in milliseconds since the Unix epoch. 0 if none is.
     pub forgotten_until_ms: u64,
+    /// Online loads from before `loads`, without their files. Only their stages are still needed.
+    pub older_loads: Vec<PastLoad>,
+    /// Stages up to this stamp may be missing.
+    pub stages_forgotten_until: Option<i64>,
+    /// Empty unless the table is that of a scheduled view.
+    #[serde(default, skip_serializing_if = "RunLog::is_empty")]
+    pub runs: RunLog,
     /// The number of the document; 0 before the first load.
     #[serde(skip)]
-    number: i64,
+    pub(super) number: i64,
 }
 
 /// A load whose files are committed.
@@ -46,13 +58,19 @@ pub struct PastLoad {
     pub id: String,
     /// When it was committed, in milliseconds since the Unix epoch. That is after the write times of the rows in this commit.
     pub loaded_at_ms: u64,
-    /// For a merge, the write time of its first row, in microseconds since the Unix epoch.
-    #[serde(default)]
-    pub merged_at_us: Option<i64>,
+    /// The write times of its rows, in microseconds since the Unix epoch.
+    pub write_times_us: Range<i64>,
+    /// Whether its rows have copied values from the history.
+    pub is_merge: bool,
+    /// The number of rows that it has added to the table.
+    pub rows: u64,
+    /// The newest event time of these rows, in microseconds since the Unix epoch.
+    pub newest_event_us: Option<i64>,
     /// How far it has come.
     pub state: LoadState,
-    /// Whether a revert has taken back some of its rows while its puts were pending. The other rows are then never put.
-    #[serde(default)]
+    /// The stages that the online store has got, ascending.
+    pub stages: Vec<LoadStage>,
+    /// Whether a revert has taken back some of its rows before it was complete. It then cannot be completed.
     pub is_reverted: bool,
     /// The principal that has committed it.
     pub principal: Option<String>,
@@ -63,54 +81,37 @@ pub struct PastLoad {
     pub dropped_features: usize,
     /// The input, at least one file.
     pub files: Vec<LoadedFile>,
-    /// For a load with puts, a checksum of the rows, by which a repetition can tell whether it has the same.
+    /// For an online load, a checksum of the rows, by which a repetition can tell whether it has the same.
     pub fingerprint: Option<u32>,
-    /// The records that were erased while its puts were pending.
-    #[serde(default)]
-    pub erased: ErasedSinceLoad,
+    /// [`OfflineTable::last_erasure`] at its commit.
+    pub last_erasure: Option<u64>,
     /// A random number of the call that has committed the load.
     pub call: u64,
 }
 
-/// Hashes of the identifiers of erased records, whose rows an interrupted load must not put.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct ErasedSinceLoad {
-    hashes: BTreeSet<u64>,
-    /// Whether there were more than [`Self::RECORDS_MAX`], so that the load cannot be completed.
-    pub is_overflown: bool,
-}
-
-impl ErasedSinceLoad {
-    /// The most records that are remembered for a load.
-    pub const RECORDS_MAX: usize = 100_000;
+/// A point in the progress of a load, which fills the online store in the order of slots.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadStage {
+    /// The slots before this one have their rows.
+    pub end_slot: u16,
+    /// The number of the load's records in these slots.
+    pub records: u64,
+    /// A stamp at which the shards had all of these rows.
+    pub stamp: i64,
+    /// The number of the last document without this stage. Set by [`OfflineTable::advance_load`].
+    pub added_after: i64,
 }
 
 impl PastLoad {
-    /// Whether the record with this canonical identifier was erased since the commit. Known only while the puts are pending.
-    pub fn was_erased(&self, identifier: &str) -> bool {
-        self.erased.hashes.contains(&xxh3_64_with_seed(identifier.as_bytes(), self.call))
+    /// The stamp from which the online store had the load's rows of a slot; [`NOT_SERVED`] if that is not so yet.
+    pub fn served_from(&self, slot: Slot) -> i64 {
+        let stage = self.stages.get(self.stages.partition_point(|stage| stage.end_slot <= slot.0));
+        stage.map_or(NOT_SERVED, |stage| stage.stamp)
     }
 
-    /// Remembers erased records if the load may still put rows. Returns whether that has changed something.
-    pub(super) fn add_erased(&mut self, identifiers: &[&str]) -> bool {
-        let before = self.erased.hashes.len();
-        if self.state != LoadState::PutsPending || self.is_reverted || self.erased.is_overflown {
-            return false;
-        }
-        self.erased.hashes.extend(identifiers.iter().map(|it| xxh3_64_with_seed(it.as_bytes(), self.call)));
-        if self.erased.hashes.len() > ErasedSinceLoad::RECORDS_MAX {
-            self.erased = ErasedSinceLoad { hashes: BTreeSet::new(), is_overflown: true };
-        }
-        self.erased.is_overflown || self.erased.hashes.len() > before
-    }
-
-    /// The stamp of the rows that are backdated: later than the stamps of the rows in its files. That is the commit, but
-    /// a merge counts from before it has read the history, so that it undoes no write which it has not seen.
-    pub fn stamp(&self) -> WriteStamp {
-        match self.merged_at_us {
-            Some(first_us) => merge_stamp(first_us, &self.files),
-            None => WriteStamp(self.loaded_at_ms * 1_000_000),
-        }
+    /// The last stage, or the point before the first.
+    pub fn progress(&self) -> LoadStage {
+        self.stages.last().copied().unwrap_or_default()
     }
 
     /// The `granary_stream` of the rows in its files.
@@ -119,7 +120,7 @@ impl PastLoad {
     }
 }
 
-/// The [`PastLoad::stamp`] of a merge of these files, whose first row has the write time `first_us`. Each row takes at
+/// A stamp after all rows of a merge of these files, whose first row has the write time `first_us`. Each row takes at
 /// most one microsecond.
 pub fn merge_stamp(first_us: i64, files: &[LoadedFile]) -> WriteStamp {
     WriteStamp((first_us.cast_unsigned() + files.iter().map(|file| file.rows).sum::<u64>()) * 1_000)
@@ -129,9 +130,9 @@ pub fn merge_stamp(first_us: i64, files: &[LoadedFile]) -> WriteStamp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LoadState {
-    /// Its files are committed, and the newest row of each record is still to be put.
-    PutsPending,
-    /// These puts were made too.
+    /// Its files are committed, and the online store may lack some of its rows.
+    OnlinePending,
+    /// The online store has got the newest row of each record.
     CompleteOnline,
     /// Its files have all its rows.
     CompleteOffline,
@@ -159,35 +160,35 @@ impl LoadHistory {
         self.loads.iter().find(|load| load.id == id)
     }
 
-    /// A load that may still put rows, and that neither a later load nor a load of `files` starts anew with one of its files.
-    pub fn unfinished(&self, files: &[LoadedFile]) -> Option<&PastLoad> {
-        let is_unfinished = |(index, load): &(usize, &PastLoad)| {
-            let may_put = load.state == LoadState::PutsPending && !load.is_reverted && !load.erased.is_overflown;
-            may_put && !has_any(&self.loads[index + 1..], &load.files) && !has_any(std::slice::from_ref(load), files)
-        };
-        self.loads.iter().enumerate().find(is_unfinished).map(|(_, load)| load)
-    }
-
     /// The loads after the load with this [`PastLoad::call`]; all if there is none.
     pub(super) fn after(&self, call: Option<u64>) -> &[PastLoad] {
         &self.loads[self.loads.iter().position(|load| Some(load.call) == call).map_or(0, |index| index + 1)..]
     }
 
-    /// The load with this id, if its puts are pending.
+    /// The load with this id, if the online store may lack some of its rows.
     pub(super) fn pending(&mut self, id: &str) -> Option<&mut PastLoad> {
-        self.loads.iter_mut().find(|load| load.id == id && load.state == LoadState::PutsPending)
+        self.loads.iter_mut().find(|load| load.id == id && load.state == LoadState::OnlinePending)
     }
 
     /// Adds a load, and forgets the oldest loads while there are too many files.
     pub(super) fn push(&mut self, load: PastLoad) {
         self.loads.push(load);
-        let mut files = 0;
+        let (mut files, files_max) = (0, if self.runs.is_empty() { Self::FILES_MAX } else { RUN_LOADS_MAX });
         let last_forgotten = self.loads.iter().rposition(|load| {
             files += load.files.len();
-            files > Self::FILES_MAX
+            files > files_max
         });
         for forgotten in self.loads.drain(..last_forgotten.map_or(0, |index| index + 1)) {
             self.forgotten_until_ms = self.forgotten_until_ms.max(forgotten.loaded_at_ms);
+            if forgotten.state != LoadState::CompleteOffline {
+                self.older_loads.push(PastLoad { files: Vec::new(), ..forgotten });
+            }
+        }
+        // The rows that an incomplete load has not served stay in doubt forever, so such loads go last.
+        self.older_loads.sort_by_key(|load| load.state == LoadState::OnlinePending);
+        for load in self.older_loads.drain(..self.older_loads.len().saturating_sub(OLDER_LOADS_MAX)) {
+            let end = if load.state == LoadState::CompleteOnline { load.progress().stamp } else { i64::MAX };
+            self.stages_forgotten_until = self.stages_forgotten_until.max(Some(end));
         }
     }
 }
@@ -212,9 +213,22 @@ impl OfflineTable {
                 if number == 0 {
                     return Ok(LoadHistory::default());
                 }
+                if missing == Some(number) && self.group.schedule.is_some() {
+                    let reason = format!(
+                        "the run log {} is lost: restore it, or define a new version with SINCE",
+                        path_of(number)
+                    );
+                    return Err(Error::TableMismatch { group: self.group.id, reason });
+                }
                 if missing == Some(number) {
                     let forgotten_until_ms = self.warehouse.runtime().now_millis();
-                    return Ok(LoadHistory { loads: Vec::new(), forgotten_until_ms, number });
+                    let stages_forgotten_until = Some(forgotten_until_ms.cast_signed() * 1_000_000);
+                    return Ok(LoadHistory {
+                        forgotten_until_ms,
+                        number,
+                        stages_forgotten_until,
+                        ..LoadHistory::default()
+                    });
                 }
                 match self.delta.object_store().get(&path_of(number)).await {
                     // A later load deletes the document.
@@ -225,6 +239,20 @@ impl OfflineTable {
             }
             Err(Error::Busy { attempts })
         })
+    }
+
+    /// [`Self::load_history`] with only the stages and publications that the loaded version had, so that a join of this
+    /// version always has the same result.
+    ///
+    /// # Errors
+    /// Those of [`Self::load_history`].
+    pub async fn load_history_of_version(&self) -> Result<LoadHistory, Error> {
+        let (number, mut history) = (self.load_history_number().await?, self.clone().load_history().await?);
+        for load in history.loads.iter_mut().chain(&mut history.older_loads) {
+            load.stages.retain(|stage| stage.added_after < number);
+        }
+        history.runs.hide_publications_after(number);
+        Ok(history)
     }
 
     async fn parse_load_history(&self, number: i64, json: bytes::Bytes) -> Result<LoadHistory, Error> {
@@ -292,26 +320,43 @@ mod tests {
         PastLoad {
             id: loaded_at_ms.to_string(),
             loaded_at_ms,
-            merged_at_us: None,
-            state: LoadState::PutsPending,
+            write_times_us: 0..1,
+            is_merge: false,
+            rows: 1,
+            newest_event_us: None,
+            stages: Vec::new(),
+            state: LoadState::OnlinePending,
             is_reverted: false,
             principal: None,
             features: 2,
             dropped_features: 0,
             files: vec![LoadedFile::default(); files],
             fingerprint: None,
-            erased: ErasedSinceLoad::default(),
+            last_erasure: None,
             call: 0,
         }
     }
 
     #[test]
-    fn erased_records_are_remembered_up_to_a_bound() {
-        let mut load = load(1, 1);
-        assert!(load.add_erased(&["a"]) && !load.add_erased(&["a"]));
-        assert!(load.was_erased("a") && !load.was_erased("b") && !load.erased.is_overflown);
-        let many: Vec<String> = (0..ErasedSinceLoad::RECORDS_MAX).map(|number| number.to_string()).collect();
-        assert!(load.add_erased(&many.iter().map(String::as_str).collect::<Vec<_>>()) && load.erased.is_overflown);
+    fn a_slot_is_served_from_the_end_of_its_stage() {
+        let stages =
+            [(10, 7), (20, 9)].map(|(end_slot, stamp)| LoadStage { end_slot, stamp, ..LoadStage::default() }).into();
+        let load = PastLoad { stages, ..load(1, 1) };
+        assert_eq!([9, 10, 19, 20].map(|slot| load.served_from(Slot(slot))), [7, 9, 9, NOT_SERVED]);
+    }
+
+    #[test]
+    fn stages_are_kept_for_longer_than_files() {
+        let online = |stamp| PastLoad {
+            state: LoadState::CompleteOnline,
+            stages: vec![LoadStage { stamp, ..LoadStage::default() }],
+            ..load(1, 1)
+        };
+        let mut history =
+            LoadHistory { loads: (0..OLDER_LOADS_MAX as i64 + 2).map(online).collect(), ..LoadHistory::default() };
+        history.loads[0].state = LoadState::OnlinePending;
+        history.push(load(2, LoadHistory::FILES_MAX));
+        assert_eq!((history.older_loads.len(), history.stages_forgotten_until), (OLDER_LOADS_MAX, Some(2)));
     }
 
     #[test]

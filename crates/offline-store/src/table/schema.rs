@@ -44,7 +44,7 @@ pub const NO_ROW_STOOD: i64 = 0;
 pub const IS_ONLINE: &str = "granary_is_online";
 /// The stamp from which the row has had its effect on what is served, if that is not its write stamp.
 pub const EFFECTIVE_STAMP: &str = "granary_effective_stamp";
-/// The [`EFFECTIVE_STAMP`] of a row that a load has written together with a newer put. The row is never served, but a revert may restore a copy.
+/// The [`EFFECTIVE_STAMP`] that a join gives to a loaded row which has not reached the online store.
 pub const NOT_SERVED: i64 = i64::MAX;
 
 /// The type of a timestamp column.

@@ -32,6 +32,9 @@ pub(crate) fn group_of(version: u32, features: &[(&str, FeatureType, bool)]) -> 
         key_parts: Vec::new(),
         uses_write_time: false,
         view: None,
+        schedule: None,
+        view_version: None,
+        declared_retention_seconds: None,
         event_time: FeatureOrdinal(1),
         online: None,
         offline: Some(OfflineConfig {

@@ -1,23 +1,70 @@
-//! Scans for expired records, which the leader then removes by proposing entries (`docs/internals/adr/0014-expiry.md`).
+//! Scans for expired records and for dead cells, which the leader then removes by proposing entries
+//! (`docs/internals/adr/0014-expiry.md`, `docs/internals/adr/0050-dead-cells.md`).
 //!
-//! A scan reads a page of the tree in key order and finds the records that have expired at a given time. Each of them
-//! is then read again, and an expiry is proposed that is valid only if nothing has written to the record since.
-//! Apply checks that against the control state, as for an update ([`crate::state_machine::write_timestamps`]), and
-//! reads no clock.
+//! Each result has the stamp of its cell's last change. Apply checks that stamp, so a scan may be arbitrarily stale.
 
-use std::sync::atomic::Ordering;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use granary_proto::convert::write_from_wire;
-use granary_proto::internal as wire;
-use granary_row::RowView;
-use granary_types::ttl::expires_at;
-use granary_types::{EventTime, FeatureGroupId, Slot};
+use granary_proto::internal::{DeadCell, GroupCells};
+use granary_types::{EventTime, FeatureGroupId, Slot, Versioned, WriteStamp};
 
 use crate::inner::Inner;
-use crate::snapshot::overlay;
-use crate::storage::cell::{self, StoredCell};
+use crate::state_machine::group_cells::{recent, seconds};
+use crate::storage::cell::{self, PREFIX_LEN, StoredCell};
+use crate::storage::yielding::yielding;
+use crate::ttl::{expiry_of, has_passed};
 use crate::{Error, ShardStore};
+
+/// A page ends after this many bytes.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+/// After this many cells in a row that are not in the plan, a seek is cheaper than reading on.
+const SKIPPED_CELLS_MAX: usize = 256;
+
+/// When records and cells are removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SweepSettings {
+    /// How long an expired record keeps its row at least. Must be longer than the clocks of the cluster differ.
+    pub expiry_grace: Duration,
+    /// How long a dead cell is kept at least.
+    pub retention: Duration,
+    /// A feature group keeps all its dead cells in a shard while it has fewer than this, or fewer than it has records.
+    pub dead_cells_min: u64,
+}
+
+impl Default for SweepSettings {
+    fn default() -> Self {
+        Self { expiry_grace: Duration::from_secs(60), retention: Duration::from_secs(600), dead_cells_min: 1_000 }
+    }
+}
+
+/// What a sweep needs to know about a feature group.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SweptGroup {
+    /// The default time to live.
+    pub ttl_seconds: Option<u64>,
+    /// Whether the group has an offline store, from which a load or a revert can bring a record back.
+    pub has_history: bool,
+}
+
+/// What a sweep looks for.
+#[derive(Debug, Clone)]
+pub struct SweepPlan {
+    /// The time at which expiry is judged, in nanoseconds since the Unix epoch.
+    expired_at: u64,
+    /// The groups to scan. Those with a horizon forget dead cells.
+    groups: BTreeMap<FeatureGroupId, Option<Horizon>>,
+}
+
+/// A dead cell is forgotten if its last change and its event time are before these seconds since the Unix epoch.
+#[derive(Debug, Clone, Copy)]
+struct Horizon {
+    change: u64,
+    event: i64,
+    /// Such a cell is the only trace of its delete.
+    keeps_online_only_deletes: bool,
+}
 
 /// An expired record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,113 +77,131 @@ pub struct ExpiredRecord {
     pub record: Bytes,
     /// When it expired.
     pub expires_at: EventTime,
+    /// Its last change, on which the expiry must be based.
+    pub changed_at: WriteStamp,
 }
 
-/// The result of scanning one page of the tree.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+/// The result of scanning one page.
+#[derive(Debug, Clone, PartialEq, Default)]
 pub struct ScanPage {
     /// The expired records, in key order.
     pub expired: Vec<ExpiredRecord>,
-    /// The number of scanned cells.
+    /// The cells to forget, in key order.
+    pub dead: Vec<DeadCell>,
+    /// The number of scanned cells and tombstones.
     pub cells: usize,
-    /// The number of records with a time to live, expired or not.
-    pub with_ttl: u64,
-    /// The last scanned key; `None` at the end of the tree.
+    /// The key after which the next page begins; `None` at the end.
     pub last_key: Option<Bytes>,
 }
 
 impl ShardStore {
-    /// Scans up to `cells_max` cells of the tree after the key `after` for records that have expired at `now_nanos`
-    /// since the Unix epoch. Records in the memtable are found once they are in the tree. Must not be called on an
-    /// async thread, because it reads the tree.
-    ///
-    /// # Errors
-    /// Errors of reading the tree, after which the store has failed; `Closed`.
-    pub fn scan_for_expired(&self, after: &[u8], cells_max: usize, now_nanos: u64) -> Result<ScanPage, Error> {
-        self.inner.check_usable()?;
-        self.inner.scan_for_expired(after, cells_max, now_nanos).inspect_err(|error| self.inner.fail(error.clone()))
-    }
-
-    /// Returns the write to propose for `expiry`, which has the time of expiry as its event time. `None` if the record
-    /// no longer expires at that time, or has not expired at the message's `now_nanos`. Reads one cell.
-    ///
-    /// # Errors
-    /// Those of [`Self::merge_update`].
-    pub fn confirm_expiry(&self, expiry: wire::Write) -> Result<Option<wire::Write>, Error> {
-        let write =
-            write_from_wire(expiry.clone()).map_err(|error| Error::Entry { index: 0, detail: error.to_string() })?;
-        loop {
-            let replaced = self.inner.replaced.load(Ordering::SeqCst);
-            let based_on = self.inner.basis_of_expiry(&write, expiry.now_nanos)?;
-            // As in a read, a result is invalid if all rows were replaced in the meantime.
-            if self.inner.replaced.load(Ordering::SeqCst) == replaced {
-                return Ok(based_on.map(|(based_on, epoch)| wire::Write { epoch, based_on, now_nanos: 0, ..expiry }));
+    /// Plans a sweep at `now_nanos` since the Unix epoch, without reading a cell. `None` if it would find nothing.
+    /// A group that `describe` does not know keeps its dead cells.
+    pub fn plan_sweep(
+        &self,
+        settings: SweepSettings,
+        now_nanos: u64,
+        describe: impl Fn(FeatureGroupId) -> Option<SweptGroup>,
+    ) -> Option<SweepPlan> {
+        let expired_at = now_nanos.saturating_sub(settings.expiry_grace.as_nanos().try_into().unwrap_or(u64::MAX));
+        let (control, mut groups) = (self.inner.control.lock(), BTreeMap::new());
+        for cells in control.groups.iter() {
+            let group = FeatureGroupId(cells.feature_group);
+            let is_stored = !control.views.open.contains_key(&group.0) && !control.deleted_groups.contains(group.0);
+            let expires =
+                cells.first_expiry.is_some_and(|first| first <= seconds(WriteStamp(expired_at)).cast_signed());
+            let horizon =
+                describe(group).and_then(|group| Horizon::of(cells, group, settings, seconds(WriteStamp(now_nanos))));
+            if is_stored && (expires || horizon.is_some()) {
+                groups.insert(group, horizon);
             }
         }
+        (!groups.is_empty()).then_some(SweepPlan { expired_at, groups })
+    }
+
+    /// Scans up to `cells_max` cells after the key `after`. Cells in the memtable are found after their checkpoint. Must
+    /// not be called on an async thread, because it reads SSTables.
+    ///
+    /// # Errors
+    /// Errors of reading them, after which the store has failed; `Closed`.
+    pub fn scan_for_sweep(&self, plan: &SweepPlan, after: &[u8], cells_max: usize) -> Result<ScanPage, Error> {
+        self.inner.check_usable()?;
+        self.inner.scan_for_sweep(plan, after, cells_max).inspect_err(|error| self.inner.fail(error.clone()))
+    }
+}
+
+impl Horizon {
+    /// Keeps the watermark behind the writes that the group is known to get, so that these are not refused.
+    /// `None` if the group has too few cells to forget.
+    fn of(cells: &GroupCells, group: SweptGroup, settings: SweepSettings, now_seconds: u64) -> Option<Self> {
+        let kept = if group.has_history { cells.online_only_deletes } else { 0 };
+        let retained_from = now_seconds.saturating_sub(settings.retention.as_secs());
+        let lateness = recent(cells.lateness, now_seconds).max(group.ttl_seconds.unwrap_or(0));
+        (cells.dead - kept >= cells.live.max(settings.dead_cells_min)).then(|| Self {
+            change: retained_from.saturating_sub(recent(cells.load_duration, now_seconds)),
+            event: retained_from.cast_signed().saturating_sub_unsigned(lateness),
+            keeps_online_only_deletes: group.has_history,
+        })
     }
 }
 
 impl Inner {
-    fn scan_for_expired(&self, after: &[u8], cells_max: usize, now_nanos: u64) -> Result<ScanPage, Error> {
-        let mut page = ScanPage::default();
-        let mut from = after.to_vec();
-        if !from.is_empty() {
-            from.push(0);
-        }
-        for pair in self.rows.tree.scan(&from).take(cells_max) {
+    fn scan_for_sweep(&self, plan: &SweepPlan, after: &[u8], cells_max: usize) -> Result<ScanPage, Error> {
+        let (mut page, mut bytes, mut skipped) = (ScanPage::default(), 0, 0);
+        for pair in yielding(self.rows.sstables().scan_after(after)?) {
             let (key, stored) = pair?;
-            if !overlay::is_spilled(&key) {
-                page.add(&key, &stored, now_nanos)?;
+            let planned = plan.groups.get(&cell::group_id(&key));
+            skipped = if planned.is_some() { 0 } else { skipped + 1 };
+            if let Some(horizon) = planned.filter(|_| !cell::is_tombstone(&stored)) {
+                self.add_if_due(&mut page, &key, &stored, plan.expired_at, *horizon)?;
             }
-            page.last_key = Some(key);
-            page.cells += 1;
-        }
-        if page.cells < cells_max {
-            page.last_key = None;
+            (page.cells, bytes) = (page.cells + 1, bytes + key.len() + stored.len());
+            if skipped == SKIPPED_CELLS_MAX || page.cells == cells_max || bytes >= PAGE_BYTES_MAX {
+                page.last_key = if planned.is_some() { Some(key) } else { plan.next_group_after(&key) };
+                break;
+            }
         }
         Ok(page)
     }
 
-    /// The last stamp before the record was read and the slot's epoch, if the record still expires as the write says.
-    fn basis_of_expiry(&self, write: &granary_types::Write, now_nanos: u64) -> Result<Option<(u64, u64)>, Error> {
-        self.check_usable()?;
-        let based_on = self.control.lock().last_stamp;
-        // Not from the control state, which is still the old one while all rows are replaced.
-        let Some(epoch) = self.slots.read().epoch_of(write.slot) else { return Ok(None) };
-        let key = cell::key(write.slot, write.group, write.record.as_bytes());
-        // Read after the stamp, so the row is at least as new.
-        let live = self.live(&key).inspect_err(|error| self.fail(error.clone()))?;
-        let expiry = live.and_then(|(version, row)| expiry_of(version.event_time, &row));
-        let holds = expiry == Some(write.event_time) && has_passed(write.event_time, now_nanos);
-        Ok(holds.then_some((based_on.0, epoch.0)))
-    }
-}
-
-impl ScanPage {
-    fn add(&mut self, key: &Bytes, stored: &Bytes, now_nanos: u64) -> Result<(), Error> {
-        let latest = StoredCell::decode(key, stored)?.cell.latest;
-        let Some(expiry) = latest.and_then(|latest| expiry_of(latest.version.event_time, &latest.value?)) else {
-            return Ok(());
-        };
-        self.with_ttl += 1;
-        if !has_passed(expiry, now_nanos) {
-            return Ok(());
+    fn add_if_due(
+        &self,
+        page: &mut ScanPage,
+        key: &[u8],
+        stored: &Bytes,
+        expired_at: u64,
+        horizon: Option<Horizon>,
+    ) -> Result<(), Error> {
+        let (latest, changed_at) = (StoredCell::decode(key, stored)?.cell.latest, cell::changed_at(stored));
+        let is_current = || self.rows.memory.read().get(key).is_none_or(|newest| newest == *stored);
+        if let Some(Versioned { version, value: Some(row) }) = &latest {
+            let expiry = expiry_of(version.event_time, row);
+            if let Some(expires_at) = expiry.filter(|expiry| has_passed(*expiry, expired_at) && is_current()) {
+                let (group, record) = (cell::group_id(key), Bytes::copy_from_slice(&key[PREFIX_LEN..]));
+                page.expired.push(ExpiredRecord { slot: slot_of(key), group, record, expires_at, changed_at });
+            }
+        } else if let Some(horizon) = horizon
+            && !(horizon.keeps_online_only_deletes && cell::is_online_only_delete(stored))
+            && seconds(changed_at) < horizon.change
+            && latest.is_none_or(|latest| latest.version.event_time.seconds() < horizon.event)
+            && is_current()
+        {
+            page.dead.push(DeadCell { key: Bytes::copy_from_slice(key), changed_at: changed_at.0 });
         }
-        let mut record = key.clone();
-        let prefix = (record.try_get_u16(), record.try_get_u32());
-        let (Ok(slot), Ok(group)) = prefix else { return Err(Error::corrupt("key is too short for a record", key)) };
-        let (slot, group) = (Slot(slot), FeatureGroupId(group));
-        self.expired.push(ExpiredRecord { slot, group, record, expires_at: expiry });
         Ok(())
     }
 }
 
-/// When a record expires, if it has a time to live. A row that cannot be read never expires.
-fn expiry_of(event_time: EventTime, row: &Bytes) -> Option<EventTime> {
-    RowView::open(row).ok()?.ttl_seconds().map(|seconds| expires_at(event_time, seconds))
+impl SweepPlan {
+    /// Where the cells of the next planned group begin, after a key of a group that is not planned.
+    fn next_group_after(&self, key: &[u8]) -> Option<Bytes> {
+        Some(match self.groups.range(cell::group_id(key)..).next() {
+            Some((group, _)) => cell::key(slot_of(key), *group, &[]),
+            None => cell::key(Slot(slot_of(key).0.checked_add(1)?), *self.groups.keys().next()?, &[]),
+        })
+    }
 }
 
-/// Whether a time of expiry has passed at `now_nanos` since the Unix epoch.
-pub(crate) fn has_passed(expiry: EventTime, now_nanos: u64) -> bool {
-    expiry.nanos() <= i128::from(now_nanos)
+fn slot_of(mut key: &[u8]) -> Slot {
+    Slot(key.get_u16())
 }

@@ -29,7 +29,7 @@ impl ShardStore {
         results.pop().expect("there is a result for each key")
     }
 
-    /// Like [`Self::read`], for several records. Appends their results. Lookups in the tree may wait for the disk, so
+    /// Like [`Self::read`], for several records. Appends their results. Lookups below the row cache may wait for the disk, so
     /// it ends before a record that would need more than `tree_reads_max` of them.
     pub fn read_all(&self, wanted: &[RequestedKey<'_>], tree_reads_max: usize, results: &mut Vec<RowResult>) {
         let mut tree_reads_left = tree_reads_max;

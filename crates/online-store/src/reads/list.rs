@@ -18,9 +18,10 @@ use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 use crate::inner::Inner;
 use crate::state_machine::update::has_expired;
 use crate::storage::cell::{self, PREFIX_LEN, StoredCell};
+use crate::storage::rows::ScanCursors;
 use crate::{Error, ShardStore};
 
-/// The most work of one call, in cells read. Seeking the first key of a slot in the tree counts as several.
+/// The most work of one call, in cells read. Seeking the first key of a slot counts as several.
 const WORK_MAX: usize = 16_384;
 const SLOT_WORK: usize = 16;
 /// The most bytes of rows in one page. A larger row is returned alone.
@@ -28,7 +29,7 @@ const ROW_BYTES_MAX: usize = 1 << 20;
 
 impl ShardStore {
     /// Lists records after a position: those that exist, and soft-deleted ones if requested. Must not be called on an
-    /// async thread, because it may read the tree.
+    /// async thread, because it may read the disk.
     ///
     /// # Errors
     /// Errors of reading rows, after which the store has failed; `Closed`.
@@ -50,14 +51,14 @@ impl Inner {
             Ok(slots) => slots,
             Err(wrong) => return Ok(Listed::WrongSlot(wrong)),
         };
-        let mut page = ListPage::new(request);
+        let (mut page, mut cursors) = (ListPage::new(request), ScanCursors::default());
         for slot in slots {
             if !page.has_room() {
                 // Everything before this slot was read.
                 page.listed.end = Some(RecordPosition { slot: slot.0.into(), record: Bytes::new() });
                 break;
             }
-            self.list_slot(slot, &mut page)?;
+            self.list_slot(slot, &mut cursors, &mut page)?;
             if page.listed.end.is_some() {
                 break;
             }
@@ -85,8 +86,8 @@ impl Inner {
         Ok(slots)
     }
 
-    fn list_slot(&self, slot: Slot, page: &mut ListPage<'_>) -> Result<(), Error> {
-        let scanned = self.rows.scan_group(page.begin_slot(slot), |key, stored| {
+    fn list_slot(&self, slot: Slot, cursors: &mut ScanCursors, page: &mut ListPage<'_>) -> Result<(), Error> {
+        let scanned = self.rows.scan_group(cursors, page.begin_slot(slot), |key, stored| {
             if page.has_room() { page.add(key, stored).map(ControlFlow::Continue) } else { Ok(ControlFlow::Break(())) }
         })?;
         if scanned.is_break() {

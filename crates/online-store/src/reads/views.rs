@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use crate::error::Error;
 use crate::state_machine::views::OpenView;
 use crate::storage::cell::{self, PREFIX_LEN, StoredCell};
+use crate::storage::rows::ScanCursors;
 use crate::store::ShardStore;
 
 /// The most cells that one page of a listing looks at.
@@ -77,7 +78,7 @@ impl ShardStore {
     /// epoch.
     pub fn first_written_after(&self, sequence: u64, source: FeatureGroupId) -> Option<u64> {
         let outbox = self.inner.control.lock().views.outbox.clone();
-        outbox.after(sequence).find(|event| event.feature_group == source.0).map(|event| event.written_at)
+        outbox.after(sequence).find(|event| event.feature_group == source.0).map(|event| event.stamp)
     }
 
     /// Refuses a command that would stop the replicas, and so must not enter the Raft log.
@@ -104,7 +105,7 @@ impl ShardStore {
     }
 
     /// Fills in the cells of entities, and returns them with the state and the cursors that they belong to. Reads the
-    /// tree while apply waits, so there should be few entities.
+    /// disk while apply waits, so there should be few entities.
     ///
     /// # Errors
     /// Those of reading the rows.
@@ -126,7 +127,7 @@ impl ShardStore {
         })
     }
 
-    /// Lists the next entities of a view. Reads the tree.
+    /// Lists the next entities of a view. Reads the disk.
     ///
     /// # Errors
     /// Those of reading the rows.
@@ -134,9 +135,10 @@ impl ShardStore {
         let (mut page, mut seen, slots) = (ViewResponse::default(), 0, Arc::clone(&self.inner.slots.read()));
         let Some(view) = self.views().get(&id).cloned() else { return Ok(page) };
         let start_of = |slot: Slot| EntityCell { slot: slot.0.into(), ..EntityCell::default() };
+        let mut cursors = ScanCursors::default();
         let mut position = after.or_else(|| slots.after(None).map(start_of));
         while let Some(EntityCell { slot, entity, .. }) = position.filter(|_| page.next.is_none()) {
-            let _ = self.inner.rows.scan_group(cell::view_key(slot, id, &entity), |key, stored| {
+            let _ = self.inner.rows.scan_group(&mut cursors, cell::view_key(slot, id, &entity), |key, stored| {
                 let listed =
                     EntityCell { slot, entity: Bytes::copy_from_slice(&key[PREFIX_LEN..]), cell: Bytes::new() };
                 seen += 1;

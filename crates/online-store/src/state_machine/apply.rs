@@ -2,11 +2,6 @@
 //!
 //! A refused write leaves no trace: no id and no event. An accepted write gets a stamp that is later than all earlier
 //! ones, its id is remembered, and it creates exactly one event in the change log if it goes offline (CL-1).
-//!
-//! During a replay the rows may be ahead of the entry (see the crate's documentation). Then merging changes nothing,
-//! and the effects on the control state are the same as the first time. Only one of them depends on a row, and the cell
-//! remembers that decision. Whether an update or an expiry is still valid depends on the control state alone
-//! (`write_timestamps.rs`). Only the reply may differ, `SUPERSEDED` instead of `APPLIED`, and no caller waits for it.
 
 use std::sync::Arc;
 
@@ -23,8 +18,9 @@ use crate::change_log::Pressure;
 use crate::state_machine::apply_views::ApplyViews;
 use crate::state_machine::control::Control;
 use crate::state_machine::dedup::{DedupWindow, KnownId};
-use crate::storage::cell::{self, HardDelete, StoredCell};
+use crate::storage::cell::{self, StoredCell};
 use crate::storage::rows::{LOOKUP_BATCH_KEYS, Rows};
+use crate::ttl::is_expired;
 
 /// The state that one entry is applied to.
 #[derive(Debug)]
@@ -47,12 +43,14 @@ impl Apply<'_> {
         let mut reply = ShardReply::default();
         match command.command {
             Some(Command::Write(batch)) => reply.outcomes = self.batch(batch)?,
+            Some(Command::Load(piece)) => reply.load = Some(self.load(piece)?),
             Some(Command::Seal(seal)) => self.seal(WriteStamp(seal.stamp)),
             Some(Command::Trim(trim)) => self.trim(trim.sequence),
             Some(Command::OpenSlots(open)) => self.open_slots(&open)?,
             Some(Command::ForgetWriteIds(it)) => self.control.recent.forget(it.keep, WriteStamp(it.before_stamp)),
             Some(Command::Erase(erase)) => reply.outcomes = vec![self.erase(&erase)?],
             Some(Command::FreeDeletedGroups(free)) => self.free_deleted_groups(&free)?,
+            Some(Command::ForgetDeadCells(forget)) => self.forget_dead_cells(&forget)?,
             Some(Command::View(command)) => {
                 reply.view =
                     Some(ApplyViews { control: self.control, rows: self.rows, index: self.index }.command(command)?);
@@ -128,16 +126,15 @@ impl Apply<'_> {
             return Ok(outcome(Status::ChangeLogFull, 0, 0));
         }
         let key = write.targets.online.then_some(key);
+        let stored = key.as_ref().map(|key| self.rows.get(key)).transpose()?.flatten();
         // A put or a delete is conditional if it is the online write of a revert.
         let based_on = write.kind.based_on().or((message.based_on != 0).then_some(WriteStamp(message.based_on)));
-        if let (Some(based_on), Some(key)) = (based_on, &key)
-            && self.control.write_timestamps.last(key) > based_on
+        if let Some(based_on) = based_on.filter(|_| key.is_some())
+            && stored.as_deref().map_or(self.control.last_removal, cell::changed_at) > based_on
             && !is_planted(Mutant::UpdatesBlindly)
         {
             return Ok(outcome(Status::Raced, 0, 0));
         }
-        // Assigned even if a hard delete turns out to be stale. So a stamp belongs to one write, by which a cell that
-        // is ahead during a replay knows the decision on that write, and no stamp depends on a row.
         let proposed = if is_planted(Mutant::ApplyReadsClock) { from_own_clock() } else { proposed };
         let mut stamp = self.control.last_stamp.next(proposed);
         if message.revert.is_some() {
@@ -147,18 +144,17 @@ impl Apply<'_> {
         self.control.last_stamp = stamp;
         let (write, message) = with_write_time(write, message, stamp).map_err(|detail| self.entry_error(detail))?;
         let (status, newer) = match key {
-            Some(key) => {
-                // Recorded whatever the outcome of the write, because it must not depend on the row.
-                self.control.write_timestamps.record(&key, stamp);
-                self.online(key, &write, stamp, message.revert)?
-            }
+            Some(key) => self.online(key, stored, &write, message.revert, proposed)?,
             // The write only goes to the offline store.
             None => (Status::Superseded, None),
         };
-        if status == Status::StaleHardDelete {
+        if matches!(status, Status::StaleHardDelete | Status::BeforeWatermark) {
             return Ok(outcome(status, 0, 0).with_newer(newer));
         }
-        self.control.recent.insert(write.idempotency, stamp, self.window);
+        // An expiry is never retried, and millions of them must not displace the ids of other writes.
+        if !matches!(write.kind, WriteKind::Expiry { .. }) {
+            self.control.recent.insert(write.idempotency, stamp, self.window);
+        }
         if write.targets.offline {
             self.control.views.capture(&write, &message, self.control.change_log.last_sequence() + 1, stamp, budget);
             self.control.change_log.append(stamp, event_of(message));
@@ -181,28 +177,31 @@ impl Apply<'_> {
     fn online(
         &mut self,
         key: Bytes,
+        stored: Option<Bytes>,
         write: &Write,
-        stamp: WriteStamp,
         revert: Option<wire::OnlineRevert>,
+        now: WriteStamp,
     ) -> Result<(Status, Option<EventTime>), Error> {
-        let stored = self.rows.get(&key)?;
+        let stamp = self.control.last_stamp;
         let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?.unwrap_or_default();
         let version = Version { event_time: write.event_time, stamp };
-        let is_ahead = old.changed_at() >= stamp;
-        let new = match (write.kind, revert) {
-            // The control state has decided that these are valid. A cell that is ahead already has their effect.
-            (WriteKind::Expiry { .. }, _) | (_, Some(_)) if is_ahead => return Ok((Status::Applied, None)),
+        let (watermark, old_deletes) = (self.control.groups.watermark(write.group), Vec::from_iter(old.hard_deletes()));
+        let mut new = match (write.kind, revert) {
             (WriteKind::Expiry { .. }, _) if old.cell.live().is_none() => return Ok((Status::Applied, None)),
             (WriteKind::Expiry { .. }, _) => old.expire(stamp),
             (_, Some(revert)) => old.revert(stamp, reverted_to(write, revert)),
-            (WriteKind::HardDelete, None) => match old.hard_delete(stamp, write.event_time) {
-                HardDelete::Reset => old.delete(version),
-                HardDelete::Done => return Ok((Status::Applied, None)),
-                HardDelete::Stale => return Ok((Status::StaleHardDelete, newer_event_time(&old, write))),
-                HardDelete::Unknown => return Err(Error::RowsAhead { index: self.index }),
+            (WriteKind::HardDelete, None) => match newer_event_time(&old, write) {
+                None => old.delete(version),
+                newer => return Ok((Status::StaleHardDelete, newer)),
             },
             _ if !old.cell.accepts(&version) && !is_planted(Mutant::ForgetsEventTime) => {
                 return Ok((Status::Superseded, newer_event_time(&old, write)));
+            }
+            // After a delete or an expired put the record is absent, whatever was forgotten.
+            (WriteKind::Put, None)
+                if is_in_doubt(version, &old, watermark) && !is_expired(write.event_time, &write.row, now.0) =>
+            {
+                return Ok((Status::BeforeWatermark, watermark));
             }
             (WriteKind::Put | WriteKind::Update { .. }, None) => old.write(version, Some(write.row.clone())),
             (WriteKind::SoftDelete, None) => old.write(version, None),
@@ -212,12 +211,12 @@ impl Apply<'_> {
         check(Invariant::NothingSupersedesOnline, is_stored, || {
             format!("{version:?} supersedes what was stored for it at index {}", self.index)
         });
-        let encoded = new.encode(&key);
-        match stored {
-            Some(stored) => self.control.rows.hash.replace(cell::digest(&stored), cell::digest(&encoded)),
-            None => self.control.rows.hash.add(cell::digest(&encoded)),
+        new.is_online_only |= !write.targets.offline && revert.is_none();
+        // A revert or many older hard deletes have displaced a hard delete, which a running load may still need.
+        for delete in old_deletes.into_iter().filter(|delete| Some(delete.event_time) > new.newest_delete_time()) {
+            self.control.groups.forget_hard_delete(write.group, delete);
         }
-        self.rows.put(key, encoded);
+        self.control.put_cell(self.rows, key, stored.as_ref(), &new);
         Ok((Status::Applied, None))
     }
 
@@ -225,16 +224,15 @@ impl Apply<'_> {
     fn erase(&mut self, erase: &wire::EraseRecords) -> Result<WriteOutcome, Error> {
         let stamp = self.control.last_stamp.next(WriteStamp(erase.stamp));
         self.control.last_stamp = stamp;
-        self.control.rows.erased_at = self.index;
+        // A conditional write that has read before must not bring a record back, even if the record has no cell.
+        self.control.last_removal = stamp;
+        self.control.last_erasure = stamp;
         self.control.deleted_groups.forget_identifier();
         for record in &erase.keys {
             let slot = Slot(u16::try_from(record.slot).unwrap_or_default());
             let key = cell::key(slot, FeatureGroupId(record.feature_group), &record.record);
-            // An update that was merged before must not bring the values back.
-            self.control.write_timestamps.record(&key, stamp);
             if let Some(stored) = self.rows.get(&key)? {
-                self.control.rows.hash.remove(cell::verify(&key, &stored)?);
-                self.rows.put(key, cell::tombstone(stamp));
+                self.control.remove_cell(self.rows, &key, &stored)?;
             }
         }
         Ok(outcome(Status::Applied, 0, stamp.0))
@@ -242,7 +240,7 @@ impl Apply<'_> {
 
     /// Records the deleted groups, and removes the next cells of those that have some.
     fn free_deleted_groups(&mut self, free: &wire::FreeDeletedGroups) -> Result<(), Error> {
-        let Control { deleted_groups, change_log, slots, last_stamp, rows: marker, views, .. } = &mut *self.control;
+        let Control { deleted_groups, change_log, slots, last_stamp, views, .. } = &mut *self.control;
         for group in &free.feature_groups {
             views.close(*group);
             if deleted_groups.insert(*group) && change_log.last_trimmed(*group).is_some() {
@@ -252,13 +250,22 @@ impl Apply<'_> {
         let cells = deleted_groups.take_cells(self.rows, slots, free.work_max as usize)?;
         if !cells.is_empty() {
             *last_stamp = last_stamp.next(WriteStamp(free.stamp));
-            (marker.erased_at, deleted_groups.freed_at) = (self.index, self.index);
+            deleted_groups.freed_at = self.index;
             deleted_groups.removed_cells += cells.len() as u64;
         }
-        for (key, stored) in cells {
-            marker.hash.remove(cell::verify(&key, &stored)?);
-            // A copy, because a key from the engine may be part of a larger buffer.
-            self.rows.put(Bytes::copy_from_slice(&key), cell::tombstone(*last_stamp));
+        cells.iter().try_for_each(|(key, stored)| self.control.remove_cell(self.rows, key, stored))?;
+        self.control.groups.retain(|group| !self.control.deleted_groups.has_no_cells(group));
+        Ok(())
+    }
+
+    fn forget_dead_cells(&mut self, forget: &wire::ForgetDeadCells) -> Result<(), Error> {
+        self.control.last_stamp = self.control.last_stamp.next(WriteStamp(forget.stamp));
+        for wire::DeadCell { key, changed_at } in &forget.cells {
+            let is_unchanged = |stored: &Bytes| cell::is_dead(stored) && cell::changed_at(stored).0 == *changed_at;
+            if let Some(stored) = self.rows.get(key)?.filter(is_unchanged) {
+                self.control.groups.forget(key, &StoredCell::decode(key, &stored)?);
+                self.control.remove_cell(self.rows, key, &stored)?;
+            }
         }
         Ok(())
     }
@@ -290,6 +297,16 @@ impl Apply<'_> {
         self.control.change_log.set_stream(stream);
         Ok(())
     }
+}
+
+/// Whether a forgotten version of a record may outrank a new version. The cell of an absent record may be from after the
+/// forgetting, so it proves nothing unless a revert or a hard delete has replaced all earlier versions.
+pub(super) fn is_in_doubt(new: Version, old: &StoredCell, watermark: Option<EventTime>) -> bool {
+    let is_absent =
+        |it: &Versioned<Bytes>| it.value.as_ref().is_none_or(|row| is_expired(it.version.event_time, row, new.stamp.0));
+    watermark > old.delete_time.max(Some(new.event_time))
+        && !old.is_reverted
+        && old.cell.latest.as_ref().is_none_or(is_absent)
 }
 
 /// The event whose version the online write of a revert gives its record; `None` if the record is to have no version.

@@ -1,7 +1,4 @@
 //! Applies the commands of window views.
-//!
-//! Each command gets a stamp and changes a cell at most once. A cell ignores a stamp that is not later than its own, so
-//! a replay onto rows that are ahead counts nothing twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -127,10 +124,6 @@ impl ApplyViews<'_> {
     }
 
     fn sweep(&mut self, id: u32, view: &OpenView, sweep: &SweepCells) -> Result<(), Error> {
-        // A cell that was removed has no stamp, so rows that are ahead of this entry must be rebuilt.
-        self.control.rows.erased_at = self.index;
-        // This makes the node take a snapshot, after which a restart can use the rows again.
-        self.control.deleted_groups.freed_at = self.index;
         let edit = Edit::Sweep { ends_rebuild: sweep.ends_rebuild };
         sweep.cells.iter().try_for_each(|it| self.edit(view, cell::view_key(it.slot, id, &it.entity), edit))
     }
@@ -138,18 +131,11 @@ impl ApplyViews<'_> {
     fn edit(&mut self, view: &OpenView, key: Bytes, edit: Edit<'_>) -> Result<(), Error> {
         let (stamp, stored) = (self.control.last_stamp, self.rows.get(&key)?);
         let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?.unwrap_or_default();
-        if old.changed_at() >= stamp && !is_planted(Mutant::CellIgnoresStamp) {
-            return Ok(());
-        }
         let edited = edited(view, old.windows(), edit, stamp).map_err(|error| self.error(error))?;
-        let hash = &mut self.control.rows.hash;
-        stored.iter().for_each(|stored| hash.remove(cell::digest(stored)));
         if let Some(bytes) = edited {
-            let new = StoredCell::of_windows(bytes.into(), stamp).encode(&key);
-            hash.add(cell::digest(&new));
-            self.rows.put(key, new);
-        } else if stored.is_some() {
-            self.rows.put(key, cell::tombstone(stamp));
+            self.control.put_cell(self.rows, key, stored.as_ref(), &StoredCell::of_windows(bytes.into(), stamp));
+        } else if let Some(stored) = stored {
+            self.control.remove_cell(self.rows, &key, &stored)?;
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use granary_proto::internal as wire;
 use granary_types::WriteStamp;
 use granary_types::mutants::{Mutant, is_planted};
@@ -11,10 +12,11 @@ use crate::change_log::ChangeLog;
 use crate::state_hash::StateHash;
 use crate::state_machine::dedup::{DedupSnapshot, RecentWrites};
 use crate::state_machine::deleted_groups::DeletedGroups;
+use crate::state_machine::group_cells::CellsByGroup;
 use crate::state_machine::slots::Slots;
 use crate::state_machine::views::Views;
-use crate::state_machine::write_timestamps::WriteTimestamps;
-use crate::storage::marker::Marker;
+use crate::storage::cell::{self, StoredCell};
+use crate::storage::rows::Rows;
 
 /// The control state of a replica.
 #[derive(Debug, Default)]
@@ -26,36 +28,46 @@ pub(crate) struct Control {
     pub(crate) last_stamp: WriteStamp,
     pub(crate) change_log: ChangeLog,
     pub(crate) recent: RecentWrites,
-    pub(crate) write_timestamps: WriteTimestamps,
+    /// The stamp at which a cell was last removed. A key without a cell has not changed since.
+    pub(crate) last_removal: WriteStamp,
+    /// The stamp of the last erasure of records.
+    pub(crate) last_erasure: WriteStamp,
+    /// The last entry at which a bulk load changed a row, or 0.
+    pub(crate) last_load_index: u64,
     pub(crate) deleted_groups: DeletedGroups,
     pub(crate) views: Views,
-    /// The marker of the rows, which may be ahead of `applied_index` during a replay.
-    pub(crate) rows: Marker,
+    pub(crate) groups: CellsByGroup,
+    /// The hash of the rows.
+    pub(crate) hash: StateHash,
 }
 
 impl Control {
-    /// The marker for a checkpoint of the current rows.
-    pub(crate) fn marker(&self) -> Marker {
-        Marker { index: self.rows.index.max(self.applied_index), ..self.rows }
+    /// Replaces the cell of a key, which is `old`. The new cell must have the last stamp as its last change.
+    pub(crate) fn put_cell(&mut self, rows: &Rows, key: Bytes, old: Option<&Bytes>, new: &StoredCell) {
+        old.inspect(|old| self.groups.remove(&key, old));
+        self.groups.add(&key, new, old.is_none());
+        let new = new.encode(&key);
+        old.inspect(|old| self.hash.remove(&key, old));
+        self.hash.add(&key, &new);
+        rows.put(key, new);
     }
 
-    /// The last entry that any of the rows may contain.
-    pub(crate) fn rows_ahead_to(&self) -> u64 {
-        self.rows.index.max(self.rows.comparable_from)
+    /// Removes the cell of a key, which is `old`. The last stamp must be later than the cell's last change.
+    pub(crate) fn remove_cell(&mut self, rows: &Rows, key: &[u8], old: &[u8]) -> Result<(), Error> {
+        cell::verify(key, old)?;
+        self.hash.remove(key, old);
+        self.groups.remove(key, old);
+        self.last_removal = self.last_stamp;
+        rows.put(Bytes::copy_from_slice(key), cell::tombstone(self.last_stamp));
+        Ok(())
     }
 
-    /// Whether the rows may contain an erasure that has not been applied yet, so that they must be rebuilt.
-    pub(crate) fn has_later_erasure(&self) -> bool {
-        self.rows.erased_at > self.applied_index
+    /// About how long the control state is in a snapshot.
+    pub(crate) fn large_parts_bytes(&self) -> u64 {
+        self.change_log.bytes() + self.views.outbox.bytes() + (self.recent.len() * super::dedup::WIRE_LEN) as u64
     }
 
-    /// Whether the rows and their state hash belong to the applied index, and can be compared with other replicas.
-    pub(crate) fn is_comparable(&self) -> bool {
-        self.applied_index >= self.rows_ahead_to()
-    }
-
-    /// A snapshot of the control state, which shares the large parts. It matches the rows only if the state is
-    /// comparable.
+    /// A snapshot of the control state, which shares the large parts.
     pub(crate) fn snapshot(&mut self) -> ControlSnapshot {
         ControlSnapshot {
             applied_index: self.applied_index,
@@ -63,10 +75,12 @@ impl Control {
             last_stamp: self.last_stamp,
             change_log: self.change_log.snapshot(),
             recent: self.recent.snapshot(),
-            write_timestamps: self.write_timestamps.clone(),
+            last_removal: self.last_removal,
+            last_erasure: self.last_erasure,
+            last_load_index: self.last_load_index,
             deleted_groups: self.deleted_groups.clone(),
             views: self.views.clone(),
-            rows: self.rows,
+            groups: self.groups.clone(),
         }
     }
 
@@ -74,10 +88,8 @@ impl Control {
     ///
     /// # Errors
     /// `Snapshot` or `Segment`.
-    pub(crate) fn from_wire(mut state: wire::ShardControlState, comparable_from: u64) -> Result<Self, Error> {
+    pub(crate) fn from_wire(mut state: wire::ShardControlState, hash: StateHash) -> Result<Self, Error> {
         let wrong = |what: &str| Error::Snapshot(format!("control state has wrong {what}"));
-        let hash: [u8; 16] = state.state_hash.as_ref().try_into().map_err(|_| wrong("state hash"))?;
-        let hash = StateHash::from_parts(u128::from_be_bytes(hash), state.cell_count);
         Ok(Self {
             applied_index: state.applied_index,
             slots: Arc::new(Slots::from_wire(&state.slots).ok_or_else(|| wrong("slots"))?),
@@ -88,11 +100,13 @@ impl Control {
             } else {
                 RecentWrites::from_wire(state.recent_writes).ok_or_else(|| wrong("recent writes"))?
             },
-            write_timestamps: WriteTimestamps::from_wire(state.write_timestamps)
-                .ok_or_else(|| wrong("write timestamps"))?,
+            last_removal: WriteStamp(state.last_removal),
+            last_erasure: WriteStamp(state.last_erasure),
+            last_load_index: state.last_load_index,
             deleted_groups: DeletedGroups::from_wire(state.deleted_groups.unwrap_or_default()),
             views: Views::from_wire(state.views.unwrap_or_default(), state.outbox).ok_or_else(|| wrong("views"))?,
-            rows: Marker { index: state.applied_index, comparable_from, hash, erased_at: state.erased_at },
+            groups: CellsByGroup::from_wire(state.group_cells),
+            hash,
         })
     }
 }
@@ -100,21 +114,23 @@ impl Control {
 /// The control state at the moment of a snapshot.
 #[derive(Debug, Clone)]
 pub(crate) struct ControlSnapshot {
-    pub(crate) applied_index: u64,
+    applied_index: u64,
     slots: Arc<Slots>,
     last_stamp: WriteStamp,
     change_log: ChangeLog,
     recent: DedupSnapshot,
-    write_timestamps: WriteTimestamps,
+    last_removal: WriteStamp,
+    last_erasure: WriteStamp,
+    last_load_index: u64,
     deleted_groups: DeletedGroups,
     views: Views,
-    pub(crate) rows: Marker,
+    groups: CellsByGroup,
 }
 
 impl ControlSnapshot {
     /// The number of [`Self::parts`].
     pub(crate) fn parts_count(&self) -> usize {
-        self.change_log.segments().count() + self.views.outbox.chunks().len() + 4
+        self.change_log.segments().count() + self.views.outbox.chunks().len() + 3
     }
 
     /// The control state as messages that merge into one. None of them is much larger than a segment.
@@ -123,11 +139,12 @@ impl ControlSnapshot {
             applied_index: self.applied_index,
             slots: self.slots.to_wire(),
             last_stamp: self.last_stamp.0,
-            state_hash: self.rows.hash.value().to_be_bytes().to_vec().into(),
-            cell_count: self.rows.hash.cells(),
-            erased_at: self.rows.erased_at,
+            last_removal: self.last_removal.0,
+            last_erasure: self.last_erasure.0,
+            last_load_index: self.last_load_index,
             deleted_groups: self.deleted_groups.to_wire(),
             views: self.views.to_wire(),
+            group_cells: self.groups.iter().copied().collect(),
             ..Default::default()
         };
         self.change_log.scalars_to_wire(&mut scalars);
@@ -143,11 +160,7 @@ impl ControlSnapshot {
             recent_writes: self.recent.to_wire(),
             ..Default::default()
         });
-        let write_timestamps = std::iter::once_with(|| wire::ShardControlState {
-            write_timestamps: self.write_timestamps.to_wire(),
-            ..Default::default()
-        });
         let outbox = self.views.outbox.chunks().map(|outbox| wire::ShardControlState { outbox, ..Default::default() });
-        std::iter::once(scalars).chain(segments).chain(open).chain(recent).chain(write_timestamps).chain(outbox)
+        std::iter::once(scalars).chain(segments).chain(open).chain(recent).chain(outbox)
     }
 }

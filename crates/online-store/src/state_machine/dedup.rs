@@ -23,7 +23,7 @@ const TABLES: usize = 64;
 /// Ids are stored by age in chunks that snapshots share: pinning a snapshot of a million ids copies a few hundred
 /// pointers.
 const CHUNK_LEN: usize = 4_096;
-const WIRE_LEN: usize = 16 + 8 + 8;
+pub(super) const WIRE_LEN: usize = 16 + 8 + 8;
 
 // How long ids are remembered is part of the state machine: replicas that disagree about it diverge (RG-2). To change
 // any of these is to change the format of the state, for all replicas of a shard at the same entry.

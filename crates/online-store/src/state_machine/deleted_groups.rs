@@ -2,8 +2,7 @@
 //! (`docs/internals/adr/0035-deleted-groups.md`).
 //!
 //! The shard refuses writes to a deleted group. Each entry `FreeDeletedGroups` then removes a bounded number of the
-//! group's cells, in key order. The entry names no keys: every replica finds the same ones. That holds during a replay
-//! too, because an entry that removes a cell counts as an erasure, and rows with a later erasure are rebuilt.
+//! group's cells, in key order. The entry names no keys: every replica finds the same ones.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -16,7 +15,7 @@ use granary_types::{FeatureGroupId, Slot};
 use crate::Error;
 use crate::state_machine::slots::Slots;
 use crate::storage::cell;
-use crate::storage::rows::Rows;
+use crate::storage::rows::{Rows, ScanCursors};
 
 /// A part of the control state. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -76,18 +75,18 @@ impl DeletedGroups {
     /// removes them.
     ///
     /// # Errors
-    /// The engine's.
+    /// Those of reading the SSTables.
     pub(crate) fn take_cells(
         &mut self,
         rows: &Rows,
         slots: &Slots,
         work_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let (mut cells, mut searched_slots) = (Vec::new(), 0);
+        let (mut cells, mut searched_slots, mut cursors) = (Vec::new(), 0, ScanCursors::default());
         while let Some(&group) = self.pending.first().filter(|_| cells.len() + searched_slots < work_max) {
             let current = self.position.first_chunk().map(|slot| Slot(u16::from_be_bytes(*slot)));
             if current.is_some() {
-                let scanned = rows.scan_group(self.position.clone(), |key, cell| {
+                let scanned = rows.scan_group(&mut cursors, self.position.clone(), |key, cell| {
                     cells.push((key.clone(), cell.clone()));
                     Ok(if cells.len() + searched_slots < work_max {
                         ControlFlow::Continue(())
@@ -115,9 +114,9 @@ impl DeletedGroups {
         DeletedGroupsStatus { pending: self.pending.len(), freed_at: self.freed_at, removed_cells }
     }
 
-    /// `None` if no group is deleted, and no cell of a view was removed.
+    /// `None` if no group is deleted.
     pub(crate) fn to_wire(&self) -> Option<wire::DeletedGroupsState> {
-        (!self.deleted.is_empty() || self.freed_at > 0).then(|| wire::DeletedGroupsState {
+        (!self.deleted.is_empty()).then(|| wire::DeletedGroupsState {
             deleted: self.deleted.iter().copied().collect(),
             pending: self.pending.iter().copied().collect(),
             position: self.position.clone(),

@@ -1,8 +1,8 @@
 //! Merges an update into its record at the leader, before it is proposed (`docs/internals/adr/0011-update-record.md`).
 //!
 //! The result is a write of the whole merged row, with the last stamp before the record was read. Apply accepts it only
-//! if nothing was written to the record after that stamp, so the decision never depends on the row. The online
-//! write of a revert is checked against its record in the same way (`docs/internals/adr/0033-revert.md`).
+//! if the record's cell has not changed after that stamp. The online write of a revert is checked against its record in
+//! the same way (`docs/internals/adr/0033-revert.md`).
 
 use std::sync::atomic::Ordering;
 
@@ -17,9 +17,9 @@ use granary_types::ttl::expires_at;
 use granary_types::{EventTime, Version, WriteKind, WriteStamp};
 
 use crate::inner::Inner;
-use crate::reads::expiry::has_passed;
 use crate::state_machine::dedup::KnownId;
 use crate::storage::cell::{self, StoredCell};
+use crate::ttl::has_passed;
 use crate::{Error, ShardStore};
 
 /// The result of merging an update.

@@ -1,4 +1,4 @@
-//! The control state of window views (`docs/internals/adr/0044-window-views.md`). None of it depends on a cell.
+//! The control state of window views (`docs/internals/adr/0044-window-views.md`).
 //!
 //! A shard has two parts in a view. As a source, it keeps the puts of its records in an [`Outbox`]. As the owner of
 //! entities, it has a cursor for each source shard, by which it adds each event exactly once.
@@ -68,19 +68,17 @@ impl Views {
         stamp: WriteStamp,
         budget: u64,
     ) {
-        let is_restore = message.revert.is_some() && message.backdated_stamp.is_none();
         if self.open.values().any(|view| view.definition.source == write.group)
             && matches!(write.kind, WriteKind::Put | WriteKind::Update { .. })
             && message.reverted_stamp.is_none()
-            && !is_restore
+            && message.revert.is_none()
             && let Some(time) = nanos_of(write.event_time)
         {
             self.outbox.push(SourceEvent {
                 sequence,
                 feature_group: write.group.0,
                 time,
-                stamp: message.backdated_stamp.unwrap_or(stamp.0),
-                written_at: stamp.0,
+                stamp: stamp.0,
                 record_hash: record_hash(write.record.as_bytes()),
                 // A copy, because the row is part of a whole Raft entry.
                 row: Bytes::copy_from_slice(&write.row),

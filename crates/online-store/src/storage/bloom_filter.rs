@@ -1,8 +1,8 @@
 //! A Bloom filter over the keys in the tree, about 10 bits per key.
 //!
 //! Every put asks, at every replica, for the previous cell, and an engine takes microseconds to find that it has none.
-//! So each key is inserted here before its cell is written to the tree. No key is ever removed from the filter, because
-//! cells are only removed all at once.
+//! So each key is inserted here before its cell is written to the tree. No key is ever removed from the filter: a tree
+//! gets a new filter when it is attached, and when most keys of its filter are gone.
 //!
 //! A Bloom filter has a fixed size, so there are several layers. Each new layer makes room for four times as many keys.
 
@@ -40,20 +40,13 @@ impl Layer {
     }
 }
 
+impl Default for BloomFilter {
+    fn default() -> Self {
+        Self { layers: RwLock::new(vec![Layer::new(FIRST_KEYS)]) }
+    }
+}
+
 impl BloomFilter {
-    /// Creates the filter of an empty tree, with room for the `expected` number of keys.
-    pub(crate) fn new(expected: u64) -> Self {
-        let filter = Self { layers: RwLock::default() };
-        filter.reset(expected);
-        filter
-    }
-
-    /// Removes all keys, because the tree was cleared, and makes room for the `expected` number of new ones.
-    pub(crate) fn reset(&self, expected: u64) {
-        let keys = usize::try_from(expected).unwrap_or(usize::MAX).max(FIRST_KEYS);
-        *self.layers.write() = if keys > KEYS_MAX { Vec::new() } else { vec![Layer::new(keys)] };
-    }
-
     /// Whether the tree may contain the key. Ask after the memtable, from which a key is removed only once it is in the
     /// filter.
     pub(crate) fn may_contain(&self, key: &[u8]) -> bool {
@@ -73,6 +66,12 @@ impl BloomFilter {
         if let Some(keys) = full {
             self.grow(keys);
         }
+    }
+
+    /// Whether the filter has grown, and has more than four times as many keys as the replica has cells.
+    pub(crate) fn is_oversized_for(&self, cells: u64) -> bool {
+        let keys: usize = self.layers.read().iter().map(|layer| layer.keys.load(Ordering::Relaxed)).sum();
+        keys > FIRST_KEYS && keys as u64 / 4 > cells
     }
 
     /// Adds a layer so that there is room for four times the current maximum of `keys`, or for [`KEYS_MAX`].
@@ -99,23 +98,19 @@ mod tests {
 
     #[test]
     fn inserted_keys_are_found_and_few_others() {
-        let filter = BloomFilter::new(0);
+        let filter = BloomFilter::default();
         let count = 5 * FIRST_KEYS as u64;
         (0..count).for_each(|key| filter.insert(&key.to_le_bytes()));
         assert!((0..count).all(|key| filter.may_contain(&key.to_le_bytes())));
         assert_eq!(filter.layers.read().len(), 3);
         let wrong = (count..2 * count).filter(|key| filter.may_contain(&key.to_le_bytes())).count() as u64;
         assert!(wrong < count / 25, "{wrong} of {count}");
-        filter.reset(7);
-        assert!(!filter.may_contain(&0_u64.to_le_bytes()));
+        assert!(filter.is_oversized_for(count / 5) && !filter.is_oversized_for(count / 3));
     }
 
     #[test]
     fn filter_with_too_many_keys_excludes_none() {
-        let filter = BloomFilter::new(u64::MAX);
-        filter.insert(b"one");
-        assert!(filter.may_contain(b"another"));
-        let filter = BloomFilter::new(0);
+        let filter = BloomFilter::default();
         filter.grow(KEYS_MAX - 10);
         assert_eq!(filter.layers.read().last().map(|layer| layer.keys_max), Some(10), "no more keys than the maximum");
         assert!(!filter.may_contain(b"another"));

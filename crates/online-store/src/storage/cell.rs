@@ -7,22 +7,21 @@
 //! | bytes | what |
 //! |---|---|
 //! | 16 | digest: xxh3-128 of everything that follows, seeded with xxh3-64 of the key |
-//! | 1 | format version, 3 |
-//! | 1 | flags: 1 has a reset, 2 has a latest version, 4 that version has no row, 8 even earlier resets are forgotten, 16 the version has expired, 32 the reset is a revert's, 64 has an origin, 128 has the event time of a hard delete |
-//! | 1 | n, the number of earlier resets |
+//! | 1 | format version, 4; plus 16 for each earlier hard delete; plus 128 if the newest event went only to the online store |
+//! | 1 | flags: 1 has a reset, 2 has a latest version, 4 that version has no row, 8 the version came from a bulk load, 16 the version has expired, 32 the reset is a revert's, 64 has an origin, 128 has the event time of a hard delete |
 //! | 8 | the reset's stamp, if there is one |
-//! | 8 n | stamps of earlier resets, ascending |
 //! | 20 | the latest version, if there is one: event time seconds (i64), nanoseconds (u32), stamp (u64) |
 //! | 8 | the origin, if there is one: the stamp of the version's event |
 //! | 12 | the event time of the hard delete, if the reset is one |
+//! | 20 each | the versions of earlier hard deletes |
 //! | rest | the row of a live record, or the state of a view's entity |
 //!
 //! The digest is both a checksum and an identity. It verifies that the cell is intact and stored under its own key. And
 //! the state hash is a sum of digests, so that replacing a cell does not require hashing the old one.
 //!
-//! A hard delete leaves a cell with a reset, and an expiry leaves the version without its row. Only an erasure, of a
-//! record or of a deleted group, removes a cell. In the memtable a tombstone then takes its place, which consists of
-//! the erasure's stamp.
+//! A hard delete leaves a cell with a reset, and an expiry leaves the version without its row. Such a dead cell may be
+//! forgotten, and any cell may be erased. In the memtable and in SSTables, a tombstone then takes its place, which consists
+//! of the removal's stamp.
 
 use bytes::{Buf, BufMut, Bytes};
 use granary_types::{Cell, EventTime, FeatureGroupId, Slot, Version, Versioned, WriteStamp};
@@ -33,23 +32,24 @@ use crate::Error;
 /// Slot and feature group in front of a record's identifier.
 pub(crate) const PREFIX_LEN: usize = 6;
 
-const FORMAT: u8 = 3;
+/// The most [`StoredCell::earlier_deletes`].
+const EARLIER_DELETES_MAX: usize = 7;
+
+const FORMAT: u8 = 4;
+const EARLIER_DELETE: u8 = 16;
+const ONLINE_ONLY: u8 = 128;
 const DIGEST_LEN: usize = 16;
-const HEADER_LEN: usize = DIGEST_LEN + 3;
+const HEADER_LEN: usize = DIGEST_LEN + 2;
 const TIME_LEN: usize = 12;
 const VERSION_LEN: usize = TIME_LEN + 8;
 const HAS_RESET: u8 = 1;
 const HAS_LATEST: u8 = 2;
 const NO_ROW: u8 = 4;
-const FORGOT_RESETS: u8 = 8;
+const LOADED: u8 = 8;
 const EXPIRED: u8 = 16;
 const REVERTED: u8 = 32;
 const HAS_ORIGIN: u8 = 64;
 const HAS_DELETE_TIME: u8 = 128;
-
-/// How many resets before the last one a cell remembers. Only this many hard deletes of one record between two
-/// snapshots can be replayed when the rows are ahead. With more, the rows are rebuilt ([`Error::RowsAhead`]).
-const EARLIER_RESETS: usize = 8;
 
 /// The key of a record's cell.
 pub(crate) fn key(slot: Slot, group: FeatureGroupId, record: &[u8]) -> Bytes {
@@ -70,14 +70,49 @@ pub(crate) fn prefix(key: &[u8]) -> &[u8] {
     key.get(..PREFIX_LEN).unwrap_or(key)
 }
 
+/// The bytes of a key that name its feature group.
+pub(crate) fn group(key: &[u8]) -> &[u8] {
+    &key[size_of::<Slot>()..PREFIX_LEN]
+}
+
+/// The feature group of a key.
+pub(crate) fn group_id(key: &[u8]) -> FeatureGroupId {
+    FeatureGroupId(group(key).get_u32())
+}
+
+/// Whether a value is a cell without a row, which a delete, an expiry or a revert has left.
+pub(crate) fn is_dead(value: &[u8]) -> bool {
+    value.get(DIGEST_LEN + 1).is_some_and(|flags| flags & (HAS_LATEST | NO_ROW) != HAS_LATEST)
+}
+
+/// Whether a value is the cell of a deleted record, and the history lacks the record's newest event.
+pub(crate) fn is_online_only_delete(value: &[u8]) -> bool {
+    is_dead(value) && value[DIGEST_LEN] & ONLINE_ONLY != 0 && value[DIGEST_LEN + 1] & EXPIRED == 0
+}
+
 /// The tombstone of an erasure.
 pub(crate) fn tombstone(stamp: WriteStamp) -> Bytes {
     Bytes::copy_from_slice(&stamp.0.to_le_bytes())
 }
 
-/// Whether a value of the memtable is a tombstone. Cells are longer.
+/// Whether a value of the memtable or of an SSTable is a tombstone. Cells are longer.
 pub(crate) fn is_tombstone(value: &[u8]) -> bool {
     value.len() == size_of::<u64>()
+}
+
+/// The value, if it is a cell.
+pub(crate) fn unless_erased(value: Bytes) -> Option<Bytes> {
+    (!is_tombstone(&value)).then_some(value)
+}
+
+/// Whether a value is a cell that came from a bulk load.
+pub(crate) fn is_loaded(value: &[u8]) -> bool {
+    value.get(DIGEST_LEN + 1).is_some_and(|flags| flags & LOADED != 0)
+}
+
+/// Whether a value is a cell that the storage engine holds.
+pub(crate) fn belongs_in_engine(value: &[u8]) -> bool {
+    !is_tombstone(value) && !is_loaded(value)
 }
 
 /// The digest in an encoded cell, which is the cell's part of the state hash. Zero for bytes that are too short for a
@@ -96,64 +131,52 @@ pub(crate) fn changed_at(cell: &[u8]) -> WriteStamp {
 }
 
 fn read_changed_at(cell: &[u8]) -> Option<WriteStamp> {
-    let (flags, earlier_count) = (*cell.get(DIGEST_LEN + 1)?, usize::from(*cell.get(DIGEST_LEN + 2)?));
+    let flags = *cell.get(DIGEST_LEN + 1)?;
     let has = |flag| flags & flag != 0;
     let stamp = |position: usize| {
         let bytes = cell.get(position..)?.first_chunk()?;
         Some(WriteStamp(u64::from_le_bytes(*bytes)))
     };
-    let latest = HEADER_LEN + 8 * (usize::from(has(HAS_RESET)) + earlier_count);
+    let latest = HEADER_LEN + 8 * usize::from(has(HAS_RESET));
     let reset = if has(HAS_RESET) { stamp(HEADER_LEN)? } else { WriteStamp::default() };
     let latest = if has(HAS_LATEST) { stamp(latest + VERSION_LEN - 8)? } else { WriteStamp::default() };
     Some(reset.max(latest))
 }
 
-/// Checks an encoded cell against its digest, and returns the digest.
+/// Checks an encoded cell against its digest.
 ///
 /// # Errors
 /// `Corrupt`.
-pub(crate) fn verify(key: &[u8], cell: &[u8]) -> Result<u128, Error> {
-    let digest = digest(cell);
-    if cell.len() < HEADER_LEN || digest != digest_of(key, &cell[DIGEST_LEN..]) {
+pub(crate) fn verify(key: &[u8], cell: &[u8]) -> Result<(), Error> {
+    if cell.len() < HEADER_LEN || digest(cell) != digest_of(key, &cell[DIGEST_LEN..]) {
         return Err(Error::corrupt("cell fails its checksum", key));
     }
-    Ok(digest)
+    Ok(())
 }
 
 fn digest_of(key: &[u8], body: &[u8]) -> u128 {
     xxh3_128_with_seed(body, xxh3_64(key))
 }
 
-/// The outcome of a hard delete.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum HardDelete {
-    /// It resets the cell.
-    Reset,
-    /// It has already reset the cell, which is ahead of the entry.
-    Done,
-    /// It is older than the latest version, or was when it was first applied.
-    Stale,
-    /// The cell is too far ahead to know the outcome.
-    Unknown,
-}
-
-/// A cell as stored, with the resets that a replay needs (see the crate's documentation).
+/// A cell as stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct StoredCell {
     /// Has no shadowed versions.
     pub(crate) cell: Cell<Bytes>,
-    /// The newest resets before `cell.reset`, ascending.
-    earlier_resets: Vec<WriteStamp>,
-    /// Whether there were even earlier resets.
-    forgot_resets: bool,
+    /// Whether the latest version came from a bulk load. Such a cell is not written to the storage engine.
+    pub(crate) is_loaded: bool,
     /// Whether the latest version has no row because it has expired, and not because it is a soft delete.
     pub(crate) is_expired: bool,
     /// Whether the reset is that of a revert, and not a hard delete.
     pub(crate) is_reverted: bool,
-    /// The stamp of the latest version's event, if an expiry or a revert has given the version a later stamp.
+    /// The stamp of the latest version's event, if a load, an expiry or a revert has given the version a later stamp.
     pub(crate) origin: Option<WriteStamp>,
-    /// The event time of the reset, if that is a hard delete. No write is compared with it.
+    /// The event time of the reset, if that is a hard delete. Only the rows of loads are compared with it.
     pub(crate) delete_time: Option<EventTime>,
+    /// The hard deletes that came before that hard delete and have a newer event time, in the order of their stamps.
+    pub(crate) earlier_deletes: Vec<Version>,
+    /// Whether the history may lack the latest version, or a hard delete with a newer event time.
+    pub(crate) is_online_only: bool,
 }
 
 impl StoredCell {
@@ -170,14 +193,27 @@ impl StoredCell {
 
     /// Merges a put or, without a row, a soft delete. The caller must have checked [`Cell::accepts`].
     pub(crate) fn write(self, version: Version, row: Option<Bytes>) -> Self {
-        Self { cell: self.cell.merge(Cell::of(version, row)).drop_shadowed(), is_expired: false, origin: None, ..self }
+        Self {
+            is_online_only: self.is_online_only && self.newest_delete_time() > Some(version.event_time),
+            cell: self.cell.merge(Cell::of(version, row)).drop_shadowed(),
+            is_expired: false,
+            is_loaded: false,
+            origin: None,
+            ..self
+        }
     }
 
     /// Frees the row of the latest version. The version keeps its event time, so it still outranks older events.
     pub(crate) fn expire(self, stamp: WriteStamp) -> Self {
         let Some(Versioned { version, .. }) = self.cell.latest else { return self };
         let origin = Some(self.origin.unwrap_or(version.stamp));
-        Self { is_expired: true, origin, ..self.write(Version { stamp, ..version }, None) }
+        Self {
+            is_expired: true,
+            is_loaded: self.is_loaded,
+            is_online_only: self.is_online_only,
+            origin,
+            ..self.write(Version { stamp, ..version }, None)
+        }
     }
 
     /// Replaces the latest version by `event`, however old that is, or by none. No write may have the stamp just before
@@ -188,64 +224,44 @@ impl StoredCell {
         Self { is_reverted: true, origin: Some(version.stamp), ..reverted }
     }
 
-    /// The stamp of the last change; zero for a cell that was never written to.
-    pub(crate) fn changed_at(&self) -> WriteStamp {
-        self.cell.latest.as_ref().map(|latest| latest.version.stamp).max(self.cell.reset).unwrap_or_default()
-    }
-
     /// Merges a hard delete.
     pub(crate) fn delete(self, Version { event_time, stamp }: Version) -> Self {
-        Self { delete_time: Some(event_time), ..self.reset(stamp) }
+        let mut earlier_deletes: Vec<_> = self.hard_deletes().filter(|delete| delete.event_time > event_time).collect();
+        earlier_deletes.drain(..earlier_deletes.len().saturating_sub(EARLIER_DELETES_MAX));
+        let is_online_only = self.is_online_only && !earlier_deletes.is_empty();
+        Self { delete_time: Some(event_time), earlier_deletes, is_online_only, ..self.reset(stamp) }
     }
 
-    fn reset(mut self, stamp: WriteStamp) -> Self {
-        if let Some(earlier) = self.cell.reset {
-            self.earlier_resets.push(earlier);
-            let surplus = self.earlier_resets.len().saturating_sub(EARLIER_RESETS);
-            self.forgot_resets |= surplus > 0;
-            self.earlier_resets.drain(..surplus);
-        }
-        let cell = self.cell.merge(Cell::reset_at(stamp)).drop_shadowed();
-        Self { cell, is_expired: false, is_reverted: false, origin: None, delete_time: None, ..self }
+    /// The hard deletes since the last revert. Their stamps ascend, and their event times descend.
+    pub(crate) fn hard_deletes(&self) -> impl Iterator<Item = Version> {
+        let last = self.delete_time.zip(self.cell.reset).map(|(event_time, stamp)| Version { event_time, stamp });
+        self.earlier_deletes.iter().copied().chain(last)
     }
 
-    /// Decides the outcome of a hard delete with `stamp`, or reads the earlier decision from the cell if the cell is
-    /// ahead.
-    ///
-    /// A stamp belongs to one write, even to a refused hard delete, and a cell changes in the order of stamps. So if a
-    /// cell has anything later than `stamp`, the decision was made before: it was a reset if and only if the cell
-    /// remembers that reset.
-    pub(crate) fn hard_delete(&self, stamp: WriteStamp, event_time: EventTime) -> HardDelete {
-        if self.cell.reset == Some(stamp) || self.earlier_resets.contains(&stamp) {
-            return HardDelete::Done;
-        }
-        if self.cell.reset > Some(stamp) {
-            let forgotten = self.forgot_resets && self.earlier_resets.first().is_some_and(|oldest| stamp < *oldest);
-            return if forgotten { HardDelete::Unknown } else { HardDelete::Stale };
-        }
-        match &self.cell.latest {
-            Some(latest) if latest.version.stamp > stamp => HardDelete::Stale,
-            Some(latest) if latest.version.event_time > event_time => HardDelete::Stale,
-            _ => HardDelete::Reset,
-        }
+    /// The newest event time of these hard deletes.
+    pub(crate) fn newest_delete_time(&self) -> Option<EventTime> {
+        self.hard_deletes().next().map(|delete| delete.event_time)
+    }
+
+    fn reset(self, stamp: WriteStamp) -> Self {
+        Self { cell: self.cell.merge(Cell::reset_at(stamp)).drop_shadowed(), ..Self::default() }
     }
 
     /// Encodes the cell for storage.
     pub(crate) fn encode(&self, key: &[u8]) -> Bytes {
         let row = self.cell.live();
-        let stamps = self.cell.reset.iter().chain(&self.origin).count() + self.earlier_resets.len();
-        let times = VERSION_LEN + self.delete_time.map_or(0, |_| TIME_LEN);
+        let stamps = self.cell.reset.iter().chain(&self.origin).count();
+        let times = VERSION_LEN * (1 + self.earlier_deletes.len()) + self.delete_time.map_or(0, |_| TIME_LEN);
         let mut out = Vec::with_capacity(HEADER_LEN + 8 * stamps + times + row.map_or(0, Bytes::len));
         out.put_bytes(0, DIGEST_LEN);
-        out.put_u8(FORMAT);
+        let online_only = if self.is_online_only { ONLINE_ONLY } else { 0 };
+        out.put_u8(FORMAT + EARLIER_DELETE * self.earlier_deletes.len() as u8 + online_only);
         out.put_u8(self.flags());
-        out.put_u8(u8::try_from(self.earlier_resets.len()).expect("at most EARLIER_RESETS"));
-        for reset in self.cell.reset.iter().chain(&self.earlier_resets) {
+        if let Some(reset) = self.cell.reset {
             out.put_u64_le(reset.0);
         }
         if let Some(Versioned { version, .. }) = &self.cell.latest {
-            put_time(&mut out, version.event_time);
-            out.put_u64_le(version.stamp.0);
+            put_version(&mut out, version);
         }
         if let Some(origin) = self.origin {
             out.put_u64_le(origin.0);
@@ -253,6 +269,7 @@ impl StoredCell {
         if let Some(time) = self.delete_time {
             put_time(&mut out, time);
         }
+        self.earlier_deletes.iter().for_each(|delete| put_version(&mut out, delete));
         if let Some(row) = row {
             out.put_slice(row);
         }
@@ -267,7 +284,7 @@ impl StoredCell {
             (HAS_RESET, self.cell.reset.is_some()),
             (HAS_LATEST, latest.is_some()),
             (NO_ROW, latest.is_some_and(|latest| latest.value.is_none())),
-            (FORGOT_RESETS, self.forgot_resets),
+            (LOADED, self.is_loaded),
             (EXPIRED, self.is_expired),
             (REVERTED, self.is_reverted),
             (HAS_ORIGIN, self.origin.is_some()),
@@ -288,32 +305,38 @@ impl StoredCell {
     fn decode_body(mut body: Bytes) -> Option<Self> {
         let format = body.try_get_u8().ok()?;
         let flags = body.try_get_u8().ok()?;
-        let earlier_count = body.try_get_u8().ok()?;
-        if format != FORMAT {
+        if format % EARLIER_DELETE != FORMAT {
             return None;
         }
         let has = |flag| flags & flag != 0;
         let stamp = |body: &mut Bytes| body.try_get_u64_le().ok().map(WriteStamp);
         let reset = if has(HAS_RESET) { Some(stamp(&mut body)?) } else { None };
-        let earlier_resets = (0..earlier_count).map(|_| stamp(&mut body)).collect::<Option<_>>()?;
-        let version = if has(HAS_LATEST) {
-            Some(Version { event_time: get_time(&mut body)?, stamp: stamp(&mut body)? })
-        } else {
-            None
-        };
+        let version = if has(HAS_LATEST) { Some(get_version(&mut body)?) } else { None };
         let origin = if has(HAS_ORIGIN) { Some(stamp(&mut body)?) } else { None };
         let delete_time = if has(HAS_DELETE_TIME) { Some(get_time(&mut body)?) } else { None };
+        let earlier_deletes = (0..format % ONLINE_ONLY / EARLIER_DELETE).map(|_| get_version(&mut body));
+        let earlier_deletes = earlier_deletes.collect::<Option<_>>()?;
         let latest = version.map(|version| Versioned { version, value: (!has(NO_ROW)).then_some(body) });
         Some(Self {
             cell: Cell { reset, latest, shadowed: Vec::new() },
-            earlier_resets,
-            forgot_resets: has(FORGOT_RESETS),
+            is_loaded: has(LOADED),
             is_expired: has(EXPIRED),
             is_reverted: has(REVERTED),
             origin,
             delete_time,
+            earlier_deletes,
+            is_online_only: format & ONLINE_ONLY != 0,
         })
     }
+}
+
+fn put_version(out: &mut Vec<u8>, version: &Version) {
+    put_time(out, version.event_time);
+    out.put_u64_le(version.stamp.0);
+}
+
+fn get_version(body: &mut Bytes) -> Option<Version> {
+    Some(Version { event_time: get_time(body)?, stamp: WriteStamp(body.try_get_u64_le().ok()?) })
 }
 
 fn put_time(out: &mut Vec<u8>, time: EventTime) {
@@ -347,14 +370,14 @@ mod tests {
         let live = put(StoredCell::default().reset(WriteStamp(1)).delete(delete), -5, 3);
         let deleted =
             live.clone().write(Version { event_time: time(9), stamp: WriteStamp(4) }, None).reset(WriteStamp(5));
-        let forgetful = (1..=20).fold(StoredCell::default(), |cell, stamp| cell.reset(WriteStamp(stamp)));
+        let loaded = StoredCell { is_loaded: true, ..live.clone() };
         let earlier =
             Versioned { version: Version { event_time: time(-9), stamp: WriteStamp(1) }, value: Some("x".into()) };
         let reverted = live.clone().revert(WriteStamp(9), Some(earlier));
         let (expired, emptied) = (reverted.clone().expire(WriteStamp(10)), live.clone().revert(WriteStamp(9), None));
-        assert_eq!((expired.origin, expired.changed_at()), (Some(WriteStamp(1)), WriteStamp(10)));
-        for cell in [StoredCell::default(), live, deleted, forgetful, reverted, expired, emptied] {
-            assert_eq!(changed_at(&cell.encode(&key)), cell.changed_at());
+        assert_eq!((expired.origin, changed_at(&expired.encode(&key))), (Some(WriteStamp(1)), WriteStamp(10)));
+        for cell in [StoredCell::default(), live, deleted, loaded, reverted, expired, emptied] {
+            assert_eq!(is_loaded(&cell.encode(&key)), cell.is_loaded);
             assert_eq!(StoredCell::decode(&key, &cell.encode(&key)).expect("own bytes"), cell);
         }
     }
@@ -397,32 +420,20 @@ mod tests {
     }
 
     #[test]
-    fn cell_that_is_ahead_repeats_earlier_decisions_on_hard_deletes() {
-        // Put 10, hard delete 5 (stale), hard delete 20 (reset), put 3, hard delete 1 (stale), hard delete 4 (reset).
-        let mut cell = put(StoredCell::default(), 10, 1);
-        assert_eq!(cell.hard_delete(WriteStamp(2), time(5)), HardDelete::Stale);
-        assert_eq!(cell.hard_delete(WriteStamp(3), time(20)), HardDelete::Reset);
-        cell = put(cell.reset(WriteStamp(3)), 3, 4);
-        assert_eq!(cell.hard_delete(WriteStamp(5), time(1)), HardDelete::Stale);
-        cell = put(cell.reset(WriteStamp(6)), 0, 7);
-        let decided = [(2, 5), (3, 20), (5, 1), (6, 4)]
-            .map(|(stamp, seconds)| cell.hard_delete(WriteStamp(stamp), time(seconds)));
-        assert_eq!(decided, [HardDelete::Stale, HardDelete::Done, HardDelete::Stale, HardDelete::Done]);
-    }
-
-    #[test]
-    fn cell_that_is_too_far_ahead_does_not_guess() {
-        let reset_to = |last| (2..=last).fold(StoredCell::default(), |cell, stamp| cell.reset(WriteStamp(stamp)));
-        // As many as the cell remembers, including the last one: it knows that there was no earlier reset.
-        let cell = reset_to(10);
-        assert_eq!(cell.earlier_resets.len(), EARLIER_RESETS);
-        assert_eq!(cell.hard_delete(WriteStamp(1), time(1)), HardDelete::Stale);
-        assert_eq!(cell.hard_delete(WriteStamp(2), time(1)), HardDelete::Done);
-        assert_eq!(reset_to(11).hard_delete(WriteStamp(1), time(1)), HardDelete::Unknown);
-        assert_eq!(reset_to(11).hard_delete(WriteStamp(3), time(1)), HardDelete::Done);
-        let cell = reset_to(20);
-        assert_eq!(cell.hard_delete(WriteStamp(1), time(1)), HardDelete::Unknown);
-        assert_eq!(cell.hard_delete(WriteStamp(15), time(1)), HardDelete::Done);
-        assert_eq!(cell.hard_delete(WriteStamp(21), time(1)), HardDelete::Reset);
+    fn cell_has_its_golden_bytes() {
+        let deleted = StoredCell::default().delete(Version { event_time: time(4), stamp: WriteStamp(2) });
+        let cell = StoredCell { is_loaded: true, origin: Some(WriteStamp(1)), ..put(deleted, 5, 3) };
+        let stored = cell.encode(&key(Slot(7), FeatureGroupId(3), b"r"));
+        let hex: String = stored.iter().map(|byte| format!("{byte:02x}")).collect();
+        let fields = [
+            "9de8f8332105152d7e38241cef053013",         // digest
+            "04cb",                                     // format and flags
+            "0200000000000000",                         // reset
+            "0500000000000000070000000300000000000000", // version
+            "0100000000000000",                         // origin
+            "040000000000000007000000",                 // time of the delete
+            "726f772033",                               // row
+        ];
+        assert_eq!(hex, fields.concat());
     }
 }

@@ -1,36 +1,35 @@
-//! The checkpointer flushes the memtable to the tree. It is the only writer of a replica's tree.
+//! The checkpointer flushes the memtable. It is the only writer of a replica's tree and of its current SSTables.
 //!
-//! It freezes the memtable when that is large or old enough, writes the cells in key order and the marker last, puts
-//! the cells into the row cache and drops them from the memtable. Apply never waits for it; it takes the control lock
-//! only to swap a map. It continues while a snapshot is pinned, and first saves the cells that the snapshot still needs
-//! (see `overlay`).
+//! It freezes the memtable when that is large or old enough, and writes its cells ([`flush`]). Apply never waits for
+//! that; the checkpointer takes the control lock only to swap a map. In between, it merges SSTables ([`merging`]) and
+//! verifies a tree that was attached.
 //!
-//! It is a state machine: [`Inner::step`] does one bounded piece of work. It is driven by a thread that stores share
-//! ([`thread`]), or by the owner of the store ([`crate::ShardStore::open_stepped`]); in the second case, a
-//! function that waits for the checkpointer drives it too. When the engine fails or panics, the store has failed
-//! permanently and the checkpointer ends.
+//! It is a state machine: [`Inner::step`] does one bounded piece of each kind of work. It is driven by a thread that
+//! stores share ([`thread`]), or by the owner of the store ([`crate::ShardStore::open_stepped`]); in the second case, a
+//! function that waits for the checkpointer drives it too. After an error or a panic, the store has failed permanently
+//! and the checkpointer ends.
 //!
-//! Lock order, each optional: worker, control, checkpointer state, memtable, and the snapshot overlay last. The engine
-//! is only called while no lock but the worker's is held, which also keeps the checkpointer from running during a
-//! restore.
+//! Lock order, each optional: worker, control, checkpointer state, and then the locks of the rows. Files and the tree
+//! are written while no exclusive lock but the worker's is held, which also keeps the checkpointer from running during a restore.
 
+mod flush;
+mod merging;
 pub(crate) mod state;
 pub(crate) mod thread;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use parking_lot::MutexGuard;
 
-use crate::Error;
+use self::state::{CheckpointerState, Driver, Worker};
+use crate::error::Error;
 use crate::inner::Inner;
-use crate::snapshot::overlay::copy_on_write::copy_on_write;
-use crate::storage::marker::WriteIntent;
-use crate::storage::memtable;
-use crate::storage::rows::unless_erased;
-use crate::storage::yielding::yielding;
-use state::{CheckpointerState, Driver, Flush, Stop, Worker};
+
+/// With this many SSTables, checkpoints wait for a running merge, and so writes slow down.
+const SSTABLES_MAX: usize = 64;
+/// How often a merge that could not begin is tried again.
+const MERGE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The result of one step of the checkpointer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,20 +38,11 @@ pub enum Progress {
     Worked,
     /// There is nothing to do before `until`, unless something changes.
     Idle {
-        /// When the rows in the memtable will be old enough to be written; `None` when the step was not given the time.
+        /// When the next step is due; `None` when no step was given the time.
         until: Option<Instant>,
     },
     /// The checkpointer has ended, because the store was closed or dropped, or has failed.
     Ended,
-}
-
-/// The next piece of work.
-enum Action {
-    Write,
-    Freeze,
-    CleanUp,
-    End,
-    Nothing { until: Option<Instant> },
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
@@ -67,29 +57,79 @@ impl Inner {
     }
 
     fn step_with(&self, mut worker: MutexGuard<'_, Worker>, now: Option<Instant>) -> Progress {
-        let step = match self.next_action(&mut worker, now) {
-            Action::Nothing { until } => return Progress::Idle { until },
-            Action::Write => self.work(|| self.write_batch(&mut worker)),
-            Action::CleanUp => self.work(|| self.clean_up_spilled(&mut worker)),
-            Action::Freeze => self.work(|| {
-                self.freeze();
-                Ok(())
-            }),
-            Action::End if worker.ended || self.finish(&mut worker) => Progress::Ended,
-            Action::End => Progress::Worked,
-        };
-        if step == Progress::Ended {
-            worker.ended = true;
+        if self.check_usable().is_err() {
+            // Other stores may wait for the permit of a merge.
+            *worker = Worker::default();
             self.ended();
+            return Progress::Ended;
         }
-        step
-    }
-
-    fn work(&self, work: impl FnOnce() -> Result<(), Error>) -> Progress {
-        self.run_contained(work);
+        match catch_unwind(AssertUnwindSafe(|| self.work(&mut worker, now))) {
+            Ok(Ok(true)) => {}
+            Ok(Ok(false)) => {
+                let retry_at = now.filter(|_| self.is_merge_due(&worker)).map(|now| now + MERGE_RETRY_INTERVAL);
+                return Progress::Idle { until: retry_at.or(worker.flush_at) };
+            }
+            Ok(Err(error)) => self.fail(error),
+            Err(panic) => self.fail(Error::EnginePanicked(panic_text(panic.as_ref()))),
+        }
         self.notify(&mut self.checkpointer.lock());
         self.capacity.notify_waiters();
         Progress::Worked
+    }
+
+    /// Returns whether there was anything to do.
+    fn work(&self, worker: &mut Worker, now: Option<Instant>) -> Result<bool, Error> {
+        let is_old = self.ends_interval(worker, now);
+        self.freeze_if_due(is_old);
+        let merged = self.continue_merges(worker)?;
+        let is_stalled = merged && self.rows.sstables().tables.len() >= SSTABLES_MAX;
+        let flushed = !is_stalled && self.continue_checkpoint(worker)?;
+        Ok(self.continue_verification()? || flushed || merged)
+    }
+
+    /// Whether the rows in the memtable are old enough to be written. If so, the next interval begins.
+    fn ends_interval(&self, worker: &mut Worker, now: Option<Instant>) -> bool {
+        let Some(now) = now else { return false };
+        let has_ended = worker.flush_at.is_some_and(|flush_at| now >= flush_at);
+        if has_ended || worker.flush_at.is_none() {
+            worker.flush_at = Some(now + Duration::from_millis(self.settings().checkpoint_age_ms.max(1)));
+        }
+        if has_ended {
+            worker.is_at_rest = std::mem::take(&mut worker.interval_bytes) < self.settings().checkpoint_bytes;
+            worker.lacks_space = false;
+        }
+        has_ended
+    }
+
+    fn freeze_if_due(&self, is_old: bool) {
+        if self.rows.memory.read().oldest_immutable().is_some() {
+            return;
+        }
+        let is_requested = std::mem::take(&mut self.checkpointer.lock().requested);
+        let bytes = self.rows.memory.read().active_bytes();
+        if bytes > 0 && (is_requested || is_old || bytes >= self.settings().checkpoint_bytes) {
+            // Between two entries, so that the hash is exact.
+            let control = self.control.lock();
+            self.checkpointer.lock().requested = false;
+            self.rows.memory.write().freeze(control.applied_index, control.hash);
+        }
+    }
+
+    fn continue_verification(&self) -> Result<bool, Error> {
+        let cells = self.rows.sstables().hash.cells;
+        if self.rows.engine.read().as_ref().is_some_and(|engine| engine.keys.is_oversized_for(cells)) {
+            self.rows.verify_tree_again();
+        }
+        let repaired = match &*self.rows.engine.read() {
+            Some(engine) if !engine.is_verified() => engine.verify_next(&self.rows.sstables(), self.step_cells())?,
+            _ => return Ok(false),
+        };
+        self.checkpointer.lock().repaired_cells += repaired;
+        Ok(true)
+    }
+
+    fn step_cells(&self) -> usize {
+        self.settings().checkpoint_step_cells.max(1)
     }
 
     fn ended(&self) {
@@ -100,159 +140,29 @@ impl Inner {
         self.capacity.notify_waiters();
     }
 
-    /// Waits while `condition` holds. The checkpointer's work must eventually end it.
-    pub(crate) fn wait_while(
-        &self,
-        condition: impl Fn(&CheckpointerState) -> bool,
-    ) -> MutexGuard<'_, CheckpointerState> {
+    /// Waits while `condition` holds and the checkpointer runs. The checkpointer's work must eventually end the condition.
+    ///
+    /// # Errors
+    /// `Closed` or the store's failure.
+    pub(crate) fn wait_while(&self, condition: impl Fn(&CheckpointerState) -> bool) -> Result<(), Error> {
         let mut state = self.checkpointer.lock();
-        while condition(&state) {
+        while !state.stopped && condition(&state) {
             match self.driver {
                 Driver::Thread { .. } => self.changed.wait(&mut state),
-                Driver::Steps => {
-                    MutexGuard::unlocked(&mut state, || self.step(None));
-                }
+                Driver::Steps => _ = MutexGuard::unlocked(&mut state, || self.step(None)),
             }
         }
-        state
-    }
-
-    /// Runs work on the engine. An error or a panic fails the store.
-    fn run_contained(&self, work: impl FnOnce() -> Result<(), Error>) {
-        let done = catch_unwind(AssertUnwindSafe(work));
-        let result = done.unwrap_or_else(|panic| Err(Error::EnginePanicked(panic_text(panic.as_ref()))));
-        if let Err(error) = result {
-            self.fail(error);
-        }
-    }
-
-    fn next_action(&self, worker: &mut Worker, now: Option<Instant>) -> Action {
-        let mut state = self.checkpointer.lock();
-        if worker.ended || self.has_failed() || state.stop == Stop::Immediate {
-            return Action::End;
-        }
-        let (has_immutable, active_bytes) = {
-            let memory = self.rows.memory.read();
-            (memory.oldest_immutable().is_some(), memory.active_bytes())
-        };
-        let old = self.is_old(worker, now);
-        let draining = state.stop == Stop::Drain;
-        if draining {
-            // A pinned snapshot does not delay a clean stop: it is abandoned.
-            *self.overlay.lock() = None;
-        }
-        if has_immutable {
-            return Action::Write;
-        }
-        if active_bytes == 0 {
-            state.requested = false;
-        } else if draining || state.requested || old || active_bytes >= self.settings().checkpoint_bytes {
-            return Action::Freeze;
-        }
-        if worker.has_spilled_cells && self.overlay.lock().is_none() {
-            return Action::CleanUp;
-        }
-        if draining { Action::End } else { Action::Nothing { until: worker.flush_at } }
-    }
-
-    /// Whether the rows in the memtable are old enough to be written. If so, the next interval begins.
-    fn is_old(&self, worker: &mut Worker, now: Option<Instant>) -> bool {
-        let Some(now) = now else { return false };
-        let old = worker.flush_at.is_some_and(|flush_at| now >= flush_at);
-        if old || worker.flush_at.is_none() {
-            worker.flush_at = Some(now + Duration::from_millis(self.settings().checkpoint_age_ms.max(1)));
-        }
-        old
-    }
-
-    /// Finishes the tree before the checkpointer ends. Returns `false` when an entry that was being applied has left
-    /// more to write.
-    fn finish(&self, worker: &mut Worker) -> bool {
-        if matches!(self.failure(), Some(Error::RowsAhead { .. })) {
-            // The store must be rebuilt when it is opened again.
-            self.run_contained(|| Ok(self.rows.tree.clear()?));
-        } else if !self.has_failed() && self.checkpointer.lock().stop == Stop::Drain {
-            // The stop was requested before this lock is taken, so an entry that held it until now was the last one.
-            let marker = self.control.lock().marker();
-            if !self.rows.memory.read().is_empty() || worker.has_spilled_cells {
-                return false;
-            }
-            // Written even if no row was: after a crash, the marker in the tree does not cover what an interrupted
-            // checkpoint left, and a clean stop guarantees that it does.
-            self.run_contained(|| Ok(self.rows.tree.write(&mut std::iter::empty(), &marker.encode())?));
-            if !self.has_failed() {
-                self.checkpointer.lock().written_index = marker.index;
-            }
-        }
-        true
-    }
-
-    /// Freezes the memtable between two entries, so that its marker is exact.
-    fn freeze(&self) {
-        let control = self.control.lock();
-        self.checkpointer.lock().requested = false;
-        self.rows.memory.write().freeze(control.marker());
-    }
-
-    /// Writes a batch of the oldest immutable memtable, and with the last batch its marker.
-    fn write_batch(&self, worker: &mut Worker) -> Result<(), Error> {
-        if worker.flush.is_none() {
-            // Sorted without the lock, because apply waits for it.
-            let oldest =
-                self.rows.memory.read().oldest_immutable().map(|immutable| (immutable.marker, immutable.slots()));
-            worker.flush = oldest.map(|(marker, slots)| Flush { marker, cells: memtable::sorted(&slots).into_iter() });
-        }
-        let Some(mut flush) = worker.flush.take() else { return Ok(()) };
-        let batch: Vec<_> = flush.cells.by_ref().take(self.settings().checkpoint_step_cells.max(1)).collect();
-        let next = flush.cells.as_slice().first();
-        copy_on_write(self, worker, &batch)?;
-        let intent = WriteIntent::new(yielding(batch.iter()), |key| self.rows.stored(key))?;
-        // Set before any cell of the batch is written: after a crash, some cells may contain entries up to this index,
-        // and nothing else would show that, because the end of the Raft log may be lost too.
-        worker.marker.comparable_from = worker.marker.comparable_from.max(flush.marker.index);
-        worker.marker.erased_at = worker.marker.erased_at.max(flush.marker.erased_at);
-        self.rows.tree.write(&mut std::iter::empty(), &worker.marker.with_intent(&intent))?;
-        worker.marker.hash = intent.applied_to(worker.marker.hash);
-        if next.is_none() {
-            // Apply has computed the expected hash cell by cell. It differs if the tree has lost cells since.
-            if worker.marker.hash != flush.marker.hash {
-                return Err(Error::corrupt("rows do not match the hash that apply computed", &[]));
-            }
-            worker.marker = flush.marker;
-        }
-        batch.iter().for_each(|(key, _)| self.rows.keys.insert(key));
-        let pair = |(key, cell): &(Bytes, Bytes)| (key.clone(), unless_erased(cell.clone()));
-        self.rows.tree.write(&mut yielding(batch.iter()).map(pair), &worker.marker.encode())?;
-        // The row cache must get the cells before the memtable drops them: see `row_cache`.
-        for (key, cell) in yielding(batch.into_iter()) {
-            match unless_erased(cell) {
-                Some(cell) => self.rows.cache.put(key, cell),
-                None => self.rows.cache.remove(&key),
-            }
-        }
-        if let Some((next, _)) = next {
-            let released = self.rows.memory.write().release_before(next);
-            drop(released);
-            worker.flush = Some(flush);
-        } else {
-            let released = self.rows.memory.write().release_oldest();
-            drop(released);
-            let mut state = self.checkpointer.lock();
-            state.written_index = state.written_index.max(flush.marker.index);
-        }
-        Ok(())
+        drop(state);
+        self.check_usable()
     }
 
     /// Stops the checkpointer and waits until it has ended.
-    pub(crate) fn stop(&self, how: Stop) {
+    pub(crate) fn stop(&self) {
         let mut state = self.checkpointer.lock();
-        if state.stop == Stop::No {
-            state.stop = how;
-        }
+        state.stop = true;
         self.notify(&mut state);
         drop(state);
-        drop(self.wait_while(|state| !state.stopped));
-        self.capacity.notify_waiters();
+        drop(self.wait_while(|_| true));
     }
 
     /// Requests a checkpoint.

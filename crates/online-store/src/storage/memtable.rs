@@ -1,19 +1,19 @@
-//! The memtable: the newest cells, which are not in the tree yet.
+//! The memtable: the newest cells, which are not in the SSTables and the tree yet.
 //!
-//! Apply writes to the active map. A freeze makes it immutable and gives it a marker; the checkpointer writes immutable
-//! memtables to the tree, oldest first, and drops them. There are at most two: one that is being written and one that a
-//! snapshot has frozen. The one that is being written shrinks slot by slot, so that apply gets capacity as fast as the
-//! tree is written and never waits for a whole map. A lookup finds the newest cell: first in the active map, then in
-//! the immutable ones from new to old, then in the layers below.
+//! Apply writes to the active map. A freeze makes it immutable; the checkpointer writes immutable memtables, oldest
+//! first, and drops them. The one that is being written shrinks slot by slot, so that apply gets capacity as fast as
+//! the tree is written and never waits for a whole map. A lookup finds the newest cell: first in the active map, then
+//! in the immutable ones from new to old, then in the layers below.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hint::black_box;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ahash::RandomState;
 use bytes::Bytes;
 
-use crate::storage::marker::Marker;
+use crate::state_hash::StateHash;
+use crate::storage::sstable::set::SstableSet;
 
 /// The memory of an entry in addition to key and cell: two handles, two allocations, unused space of the map.
 const ENTRY_OVERHEAD: usize = 160;
@@ -73,12 +73,21 @@ fn slot_of(key: &[u8]) -> [u8; 2] {
     key.first_chunk().copied().unwrap_or_default()
 }
 
-/// A frozen map that will be written to the tree.
+/// A frozen map that waits for its checkpoint.
 #[derive(Debug)]
 pub(crate) struct ImmutableMemtable {
     cells: Cells,
-    /// The marker of the tree once these cells are written.
-    pub(crate) marker: Marker,
+    pub(crate) checkpoint: Arc<Checkpoint>,
+}
+
+/// The rows at the moment of a freeze.
+#[derive(Debug)]
+pub(crate) struct Checkpoint {
+    /// The last applied entry.
+    pub(crate) index: u64,
+    pub(crate) hash: StateHash,
+    /// Exactly these rows, once they are written.
+    pub(crate) sstables: OnceLock<Arc<SstableSet>>,
 }
 
 impl ImmutableMemtable {
@@ -145,11 +154,14 @@ impl Memtable {
         self.active.insert(key, cell);
     }
 
-    /// Makes the active map immutable, unless it is empty.
-    pub(crate) fn freeze(&mut self, marker: Marker) {
-        if !self.active.is_empty() {
-            self.immutable.push_back(ImmutableMemtable { cells: std::mem::take(&mut self.active), marker });
-        }
+    /// Makes the active map immutable, even if it is empty.
+    pub(crate) fn freeze(&mut self, index: u64, hash: StateHash) -> Arc<Checkpoint> {
+        let checkpoint = Arc::new(Checkpoint { index, hash, sstables: OnceLock::new() });
+        self.immutable.push_back(ImmutableMemtable {
+            cells: std::mem::take(&mut self.active),
+            checkpoint: Arc::clone(&checkpoint),
+        });
+        checkpoint
     }
 
     /// The immutable memtable to be written next.
@@ -157,7 +169,7 @@ impl Memtable {
         self.immutable.front()
     }
 
-    /// Removes the slots before that of `key` from the oldest immutable memtable, because they are in the tree now.
+    /// Removes the slots before that of `key` from the oldest immutable memtable, because they are written.
     #[must_use = "drop it after the lock on the memtable was released, because that takes long"]
     pub(crate) fn release_before(&mut self, key: &[u8]) -> Vec<Arc<SlotCells>> {
         let Some(ImmutableMemtable { cells, .. }) = self.immutable.front_mut() else { return Vec::new() };
@@ -167,7 +179,7 @@ impl Memtable {
         released
     }
 
-    /// Removes the oldest immutable memtable, which is in the tree now.
+    /// Removes the oldest immutable memtable, which is written.
     #[must_use = "drop it after the lock on the memtable was released, because that takes long"]
     pub(crate) fn release_oldest(&mut self) -> Option<ImmutableMemtable> {
         self.immutable.pop_front()
@@ -206,7 +218,7 @@ mod tests {
         for key in ["s1b", "s1d", "s1f", "s2a", "s1a", "s1c"] {
             table.put(bytes(key), bytes("old"));
         }
-        table.freeze(Marker::default());
+        table.freeze(0, StateHash::default());
         for key in ["s1e", "s1c", "s1g", "s1h"] {
             table.put(bytes(key), bytes("new"));
         }
@@ -227,15 +239,14 @@ mod tests {
             table.put(bytes("a"), bytes(cell));
         }
         assert_eq!(table.active_bytes(), ENTRY_OVERHEAD + 6);
-        table.freeze(Marker::default());
+        table.freeze(0, StateHash::default());
         table.put(bytes("a"), bytes("four"));
         table.put(bytes("b"), bytes("five"));
-        table.freeze(Marker::default());
-        table.freeze(Marker::default());
+        table.freeze(0, StateHash::default());
+        table.freeze(0, StateHash::default());
         table.put(bytes("b"), bytes("six"));
         assert_eq!(table.get(b"a"), Some(bytes("four")));
         assert_eq!(table.get(b"b"), Some(bytes("six")));
-        assert_eq!(table.immutable.len(), 2, "an empty map is not frozen");
         drop((table.release_oldest(), table.release_oldest()));
         assert_eq!(table.get(b"a"), None);
         assert_eq!(table.bytes(), table.active_bytes());
@@ -249,7 +260,7 @@ mod tests {
         for key in ["s1a", "s1b", "s2a", "s3a"] {
             table.put(bytes(key), bytes("cell"));
         }
-        table.freeze(Marker::default());
+        table.freeze(0, StateHash::default());
         let (whole, slots) = (table.bytes(), table.oldest_immutable().expect("it was frozen").slots());
         let keys: Vec<_> = sorted(&slots).into_iter().map(|(key, _)| key).collect();
         assert_eq!(keys, ["s1a", "s1b", "s2a", "s3a"]);

@@ -1,19 +1,20 @@
-//! The row cache: recently read or written cells of the tree, bounded in bytes.
+//! The row cache: recently read or written cells, bounded in bytes.
 //!
 //! Apply makes decisions based on cells that it reads here, so a stale cell would cause a wrong state, not only a wrong
-//! response. The invariant is: if a key is not in the memtable, its cached cell equals that in the tree. Two rules
+//! response. The invariant is: if a key is not in the memtable, its cached cell equals that on disk. Two rules
 //! ensure it.
 //!
-//! - The checkpointer, the only writer of the tree, puts the cells that it has written here *before* the memtable drops
+//! - The checkpointer, the only writer of the disk, puts the cells that it has written here *before* the memtable drops
 //!   them.
 //! - A reader that found the key neither in the memtable nor here fills the cache only with a [`Ticket`] that it took
 //!   *before* the lookup in the memtable. Every put and clear invalidates the tickets of its shard. Suppose a reader
-//!   has read an old cell from the tree. If the newer cell was in the memtable at the lookup, the reader found it there
+//!   has read an old cell from disk. If the newer cell was in the memtable at the lookup, the reader found it there
 //!   and fills nothing. If not, the newer cell is put here after the ticket was taken. If that happens before the fill,
 //!   the ticket is invalid; if after, it replaces the old cell. In between, the newer cell is in the memtable, which
 //!   every reader checks first.
 //!
 //! Eviction uses the clock algorithm: a cell that was read since the hand last passed it stays for another round.
+//! Only reads evict, so an ingest or a load leaves the hot records in the cache.
 
 use std::collections::HashMap;
 use std::hint::black_box;
@@ -28,7 +29,7 @@ const SHARDS: usize = 64;
 /// As in the memtable, plus the entry's slot of the clock.
 const ENTRY_OVERHEAD: usize = 200;
 
-/// Permits a reader to fill the cache with a cell that it reads from the tree after it took the ticket.
+/// Permits a reader to fill the cache with a cell that it reads from disk after it took the ticket.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ticket {
     shard: usize,
@@ -94,7 +95,7 @@ impl RowCache {
         }
     }
 
-    /// Caches a cell that was read from the tree, if the ticket is still valid.
+    /// Caches a cell that was read from disk, if the ticket is still valid.
     pub(crate) fn fill(&self, key: Bytes, cell: Bytes, ticket: Ticket) {
         let mut shard = self.shards[ticket.shard].write();
         if self.generations[ticket.shard].load(Ordering::Acquire) == ticket.generation {
@@ -102,7 +103,7 @@ impl RowCache {
         }
     }
 
-    /// Forgets a cell that was just removed from the tree.
+    /// Forgets a cell that was just removed.
     pub(crate) fn remove(&self, key: &[u8]) {
         let index = Self::shard_index(key);
         let mut shard = self.shards[index].write();
@@ -112,15 +113,27 @@ impl RowCache {
         }
     }
 
-    /// Caches a cell that was just written to the tree.
+    /// Caches a cell that was just written, if its key is cached or there is room.
     pub(crate) fn put(&self, key: Bytes, cell: Bytes) {
-        let position = Self::shard_index(&key);
-        let mut shard = self.shards[position].write();
-        self.generations[position].fetch_add(1, Ordering::Release);
-        shard.insert(key, cell);
+        self.write(key, cell, true);
     }
 
-    /// Removes all cells, because the tree was replaced.
+    /// Caches a cell that was just written, if its key is cached.
+    pub(crate) fn replace(&self, key: Bytes, cell: Bytes) {
+        self.write(key, cell, false);
+    }
+
+    fn write(&self, key: Bytes, cell: Bytes, may_add: bool) {
+        let index = Self::shard_index(&key);
+        let mut shard = self.shards[index].write();
+        self.generations[index].fetch_add(1, Ordering::Release);
+        let has_room = shard.bytes + key.len() + cell.len() + ENTRY_OVERHEAD <= shard.bytes_max;
+        if (may_add && has_room) || shard.positions.contains_key(&key) {
+            shard.insert(key, cell);
+        }
+    }
+
+    /// Removes all cells, because all rows were replaced.
     pub(crate) fn clear(&self) {
         for (shard, generation) in self.shards.iter().zip(&self.generations) {
             let mut shard = shard.write();
@@ -173,10 +186,12 @@ struct Shard {
 
 impl Shard {
     fn insert(&mut self, key: Bytes, cell: Bytes) {
+        let mut is_referenced = false;
         if let Some(position) = self.positions.get(&key).copied() {
+            is_referenced = self.slots[position].as_ref().is_some_and(|old| old.referenced.load(Ordering::Relaxed));
             self.remove(position);
         }
-        let entry = Entry { key: key.clone(), cell, referenced: AtomicBool::new(false) };
+        let entry = Entry { key: key.clone(), cell, referenced: AtomicBool::new(is_referenced) };
         if entry.bytes() > self.bytes_max {
             return;
         }
@@ -280,7 +295,8 @@ mod tests {
         cache.put(bytes("hot"), bytes("cell"));
         for round in 0..5_000 {
             assert!(cache.get(b"hot").is_some(), "round {round}");
-            cache.put(bytes(format!("{round:010}")), bytes("0123456789"));
+            let key = bytes(format!("{round:010}"));
+            cache.fill(key.clone(), bytes("0123456789"), cache.ticket(&key));
             assert!(cache.shards.iter().all(|shard| shard.read().bytes <= shard.read().bytes_max));
         }
         assert!(cache.bytes() > 64 * 5 * (ENTRY_OVERHEAD + 20), "the capacity is used");

@@ -18,7 +18,7 @@ const YIELD_DIVISOR: u32 = 3;
 pub(crate) fn yielding<I: Iterator>(cells: I) -> impl Iterator<Item = I::Item> {
     let (mut resumed, mut run_for) = (Instant::now(), Duration::ZERO);
     cells.enumerate().map(move |(position, cell)| {
-        if position % CELLS_PER_YIELD == 0 && resumed.elapsed() >= run_for {
+        if (position + 1) % CELLS_PER_YIELD == 0 && resumed.elapsed() >= run_for {
             let yielded = Instant::now();
             thread::yield_now();
             resumed = Instant::now();

@@ -1,10 +1,13 @@
 //! Helpers: builds commands, by hand and at random, applies them, and reads the state of a store.
 
 use std::collections::HashMap;
+use std::ops::Deref;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
-use granary_online_store::{CheckpointerThread, DedupWindow, Recovery, Settings, ShardStore};
+use granary_online_store::{CheckpointerThread, DedupWindow, Progress, Settings, ShardStore};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
     EraseRecords, FreeDeletedGroups, OnlineRevert, OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand,
@@ -16,6 +19,7 @@ use granary_types::{
 };
 use proptest::prelude::*;
 use prost::Message;
+use tempfile::TempDir;
 
 use crate::tree::TestTree;
 
@@ -30,7 +34,7 @@ pub(crate) const SETTINGS: Settings = Settings {
     // Checkpoints only on request.
     checkpoint_age_ms: 3_600_000,
     checkpoint_step_cells: 4,
-    snapshot_overlay_bytes: 1 << 20,
+    index_cache_bytes: 1 << 20,
     row_cache_bytes: 64 * 2_000,
     change_log_budget_bytes: BUDGET,
 };
@@ -168,25 +172,75 @@ pub(crate) fn any_entries() -> impl Strategy<Value = Vec<(u64, Bytes)>> {
     })
 }
 
-pub(crate) fn open(tree: &Arc<TestTree>, recovery: Recovery) -> Arc<ShardStore> {
-    open_as(tree, recovery, SETTINGS)
+/// A store with its temporary directory.
+pub(crate) struct TestStore {
+    store: Arc<ShardStore>,
+    dir: TempDir,
 }
 
-pub(crate) fn open_as(tree: &Arc<TestTree>, recovery: Recovery, settings: Settings) -> Arc<ShardStore> {
-    ShardStore::open_with_window(
-        Arc::clone(tree) as _,
-        recovery,
-        settings,
-        &CheckpointerThread::start().expect("starts"),
-        WINDOW,
-    )
-    .expect("opens")
+impl Deref for TestStore {
+    type Target = ShardStore;
+
+    fn deref(&self) -> &ShardStore {
+        &self.store
+    }
 }
 
-pub(crate) fn fresh() -> (Arc<TestTree>, Arc<ShardStore>) {
-    let tree = Arc::new(TestTree::default());
-    let store = open(&tree, Recovery::Rebuild);
+impl TestStore {
+    /// An empty store without a tree, whose checkpointer the test steps. It remembers as many ids as a real shard.
+    pub(crate) fn stepped(settings: Settings) -> Self {
+        let dir = temp_dir();
+        Self { store: ShardStore::open_stepped(dir.path(), settings).expect("opens"), dir }
+    }
+
+    /// Replaces the store by one like [`Self::stepped`] on the same files. The caller restores a snapshot.
+    pub(crate) fn restart(&mut self, settings: Settings) {
+        self.store.close();
+        self.store = ShardStore::open_stepped(self.dir.path(), settings).expect("opens");
+    }
+
+    /// Attaches a tree, and waits until reads use it.
+    pub(crate) fn attach(&self, tree: &Arc<TestTree>) {
+        self.attach_tree(Arc::clone(tree) as _);
+        self.wait_until_verified().expect("is verified");
+    }
+
+    /// Steps the checkpointer until it has nothing more to do.
+    pub(crate) fn step_until_idle(&self) {
+        while self.step(Instant::now()) == Progress::Worked {}
+    }
+
+    /// The files in the store's directory, oldest first.
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(self.dir.path()).expect("exists");
+        let mut files: Vec<_> = entries.map(|entry| entry.expect("is listed").path()).collect();
+        files.sort();
+        files
+    }
+
+    /// Removes the files that neither the store nor these local snapshots need.
+    pub(crate) fn keep_only(&self, bodies: &[&[u8]]) {
+        let mut bodies: Vec<_> = bodies.iter().map(|body| Box::new(std::io::Cursor::new(body.to_vec())) as _).collect();
+        self.remove_unused_files(&mut bodies).expect("are removed");
+    }
+}
+
+/// In memory where that is possible, because the tests sync thousands of files.
+fn temp_dir() -> TempDir {
+    TempDir::new_in("/dev/shm").or_else(|_| TempDir::new()).expect("is created")
+}
+
+/// An empty store with a checkpointer thread and a verified tree.
+pub(crate) fn fresh_as(settings: Settings) -> (Arc<TestTree>, TestStore) {
+    let (tree, dir, thread) = (Arc::default(), temp_dir(), CheckpointerThread::start().expect("starts"));
+    let store = ShardStore::open_with_window(dir.path(), settings, &thread, WINDOW).expect("opens");
+    let store = TestStore { store, dir };
+    store.attach(&tree);
     (tree, store)
+}
+
+pub(crate) fn fresh() -> (Arc<TestTree>, TestStore) {
+    fresh_as(SETTINGS)
 }
 
 pub(crate) fn apply(store: &ShardStore, index: u64, command: &Bytes) -> Vec<WriteOutcome> {
@@ -213,14 +267,19 @@ pub(crate) fn read(store: &ShardStore, record: &str) -> RowResult {
     store.read(&key(record), &[])
 }
 
-/// The whole state, byte for byte: the store's snapshot without the index from which it is comparable.
-pub(crate) fn state_bytes(store: &ShardStore) -> Vec<u8> {
-    let mut body = snapshot(store);
-    body.drain(8..16);
-    body
+/// An exported snapshot: the whole state, byte for byte, which any store can restore.
+pub(crate) fn snapshot(store: &ShardStore) -> Vec<u8> {
+    export(store, &local_snapshot(store))
 }
 
-pub(crate) fn snapshot(store: &ShardStore) -> Vec<u8> {
+pub(crate) fn export(store: &ShardStore, mut local: &[u8]) -> Vec<u8> {
+    let mut exported = Vec::new();
+    store.export_snapshot(&mut local, &mut exported).expect("is exported");
+    exported
+}
+
+/// A snapshot that refers to the store's files.
+pub(crate) fn local_snapshot(store: &ShardStore) -> Vec<u8> {
     let mut body = Vec::new();
     store.pin_snapshot().expect("is pinned").write_to(&mut body).expect("is written");
     body

@@ -1,18 +1,21 @@
-//! Apply, reads, checkpoints and snapshots at the same time.
+//! Apply, reads, checkpoints, merges and snapshots at the same time.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use granary_online_store::{Error, Recovery, Settings, ShardStore};
+use granary_online_store::{Error, Settings, ShardStore};
 use granary_proto::internal::{Write, row_result};
 use parking_lot::Mutex;
 
-use crate::commands::{SETTINGS, apply, batch_within, fresh, key, open_as, open_slots, put, read, snapshot};
+use crate::commands::{
+    SETTINGS, TestStore, apply, batch_within, export, fresh, fresh_as, key, open_slots, put, read, snapshot,
+};
 use crate::tree::TestTree;
 
-/// Settings with constant checkpoints.
-const BUSY: Settings = Settings { checkpoint_bytes: 2_000, change_log_budget_bytes: 0, ..SETTINGS };
+/// Settings with constant checkpoints, and a row cache that has room for only some of the records.
+const BUSY: Settings =
+    Settings { checkpoint_bytes: 2_000, row_cache_bytes: 64 * 300, change_log_budget_bytes: 0, ..SETTINGS };
 
 /// Stops the threads of a test, even if it fails.
 struct Ends<'a>(&'a AtomicBool);
@@ -23,9 +26,8 @@ impl Drop for Ends<'_> {
     }
 }
 
-fn busy() -> (Arc<TestTree>, Arc<ShardStore>) {
-    let tree = Arc::new(TestTree::default());
-    let store = open_as(&tree, Recovery::Rebuild, BUSY);
+fn busy() -> (Arc<TestTree>, TestStore) {
+    let (tree, store) = fresh_as(BUSY);
     apply(&store, 1, &open_slots());
     (tree, store)
 }
@@ -41,7 +43,7 @@ fn write_round(store: &ShardStore, index: u64) {
 
 #[test]
 fn reads_never_return_an_older_row_than_before() {
-    let (_tree, store) = busy();
+    let (tree, store) = busy();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _ends = Ends(&done);
@@ -58,9 +60,6 @@ fn reads_never_return_an_older_row_than_before() {
                     let mut all = Vec::new();
                     store.read_all(&records.iter().map(|key| (key, &[][..])).collect::<Vec<_>>(), usize::MAX, &mut all);
                     for (key, found) in records.into_iter().zip(all) {
-                        if found.status() != row_result::Status::Found {
-                            continue;
-                        }
                         let last = newest.insert(key.record, found.stamp).unwrap_or(0);
                         assert!(found.stamp >= last, "{last} then {}", found.stamp);
                         // The event time of each write is the index of its entry.
@@ -73,12 +72,19 @@ fn reads_never_return_an_older_row_than_before() {
                 }
             });
         }
-        for index in 2..4_000 {
+        for index in 2..2_000 {
             write_round(&store, index);
+            if index % 20 == 0 {
+                store.checkpoint().expect("is written");
+            }
+            match index % 500 {
+                100 => store.detach_tree(),
+                200 => store.attach_tree(Arc::clone(&tree) as _),
+                _ => {}
+            }
         }
     });
-    // After a clean stop, the tree must have the rows that apply has computed.
-    store.close().expect("is written");
+    assert_eq!(store.scrub().expect("the rows are those that apply has computed"), (1_999, 40));
 }
 
 #[test]
@@ -94,22 +100,22 @@ fn snapshot_during_writes_is_the_state_at_its_index() {
                 index += 1;
                 let mut hashes = hashes.lock();
                 write_round(&store, index);
-                hashes.insert(index, store.status().state_hash.expect("comparable"));
+                hashes.insert(index, store.status().state_hash);
             }
         });
-        for _ in 0..60 {
+        for _ in 0..25 {
             let pinned = loop {
-                let pinned = store.pin_snapshot().expect("none is pinned");
+                let pinned = store.pin_snapshot().expect("is pinned");
                 if pinned.index() > 1 {
                     break pinned;
                 }
             };
-            assert!(matches!(store.pin_snapshot(), Err(Error::SnapshotPinned)));
             let (index, mut body) = (pinned.index(), Vec::new());
             pinned.write_to(&mut body).expect("is written");
-            let (_tree, other) = fresh();
-            other.restore(index, false, &mut body.as_slice()).expect("is restored");
-            assert_eq!(other.status().state_hash, hashes.lock().get(&index).copied());
+            store.keep_only(&[]);
+            let ((_tree, other), body) = (fresh(), export(&store, &body));
+            other.restore(index, &mut body.as_slice()).expect("is restored");
+            assert_eq!(other.status().state_hash, hashes.lock()[&index]);
         }
     });
 }
@@ -122,7 +128,7 @@ fn reads_during_a_restore_return_no_partial_state() {
     }
     let body = snapshot(&source);
     let (_tree, store) = fresh();
-    store.restore(59, false, &mut body.as_slice()).expect("is restored");
+    store.restore(59, &mut body.as_slice()).expect("is restored");
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _ends = Ends(&done);
@@ -136,8 +142,8 @@ fn reads_during_a_restore_return_no_partial_state() {
             }
         });
         for index in 60..160 {
-            let pinned = store.pin_snapshot().expect("none is pinned");
-            store.restore(index, false, &mut body.as_slice()).expect("is restored");
+            let pinned = store.pin_snapshot().expect("is pinned");
+            store.restore(index, &mut body.as_slice()).expect("is restored");
             let late = pinned.write_to(&mut Vec::new());
             assert!(matches!(late, Err(Error::SnapshotReplaced)), "{late:?}");
         }
@@ -148,9 +154,8 @@ fn reads_during_a_restore_return_no_partial_state() {
 fn clean_stop_does_not_wait_for_a_pinned_snapshot() {
     let (_tree, store) = busy();
     write_round(&store, 2);
-    let pinned = store.pin_snapshot().expect("none is pinned");
+    let pinned = store.pin_snapshot().expect("is pinned");
     write_round(&store, 3);
-    store.close().expect("is written");
+    store.close();
     assert!(matches!(pinned.write_to(&mut Vec::new()), Err(Error::Closed)));
-    assert_eq!(store.status().written_index, 3);
 }

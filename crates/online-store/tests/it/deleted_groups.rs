@@ -1,18 +1,12 @@
-//! The rows of a deleted feature group are freed in bounded steps. `replay` and `pinned` have such steps among their
+//! The rows of a deleted feature group are freed in bounded steps. `replay` and `model` have such steps among their
 //! random entries.
 
-use std::sync::Arc;
-use std::time::Instant;
-
-use granary_online_store::{Progress, Recovery, Settings, ShardStore};
+use granary_online_store::ShardStore;
 use granary_proto::internal::Write;
 use granary_proto::internal::write_outcome::Status;
 use granary_types::FeatureGroupId;
 
-use crate::commands::{
-    SETTINGS, SLOT, apply, batch_within, erase, free, fresh, open_slots, put, seal, snapshot, statuses, trim,
-};
-use crate::tree::TestTree;
+use crate::commands::{SLOT, apply, batch_within, erase, free, fresh, open_slots, put, seal, snapshot, statuses, trim};
 
 const DELETED: u32 = 2;
 const RECORDS: u128 = 3_000;
@@ -75,21 +69,4 @@ fn an_erasure_leaves_no_identifier_in_the_position_of_the_removal() {
     assert!(mentions(&store, "person"));
     apply(&store, 4, &erase(30, "person"));
     assert!(!mentions(&store, "person"));
-}
-
-#[test]
-fn a_snapshot_has_the_cells_that_are_removed_after_its_pin_without_keeping_them_in_memory() {
-    let (tree, settings) = (Arc::new(TestTree::default()), Settings { snapshot_overlay_bytes: 5_000, ..SETTINGS });
-    let store = ShardStore::open_stepped(tree as _, Recovery::Rebuild, settings).expect("opens");
-    apply(&store, 1, &open_slots());
-    apply(&store, 2, &batch_within(0, 10, [puts(DELETED, 0, "gone"), puts(3, RECORDS, "kept")].concat()));
-    let (expected, pinned) = (snapshot(&store), store.pin_snapshot().expect("is pinned"));
-    apply(&store, 3, &free(20, &[DELETED], u32::MAX));
-    store.checkpoint().expect("is written");
-    assert!(store.status().snapshot_overlay_bytes <= 5_000);
-    let mut body = Vec::new();
-    pinned.write_to(&mut body).expect("is written");
-    assert!(body == expected);
-    while store.step(Instant::now()) == Progress::Worked {}
-    assert_eq!(store.scrub().expect("is intact"), (3, 3_000));
 }

@@ -1,22 +1,20 @@
-//! Expired records are found in the tree, removed only if nothing wrote to them since, and logged by a marker.
+//! Expired records are found in the SSTables, removed only if they have not changed since, and logged by a marker.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use granary_online_store::{ExpiredRecord, Recovery, ShardStore, decode_segment};
+use granary_online_store::{ExpiredRecord, ShardStore, SweepPlan, SweepSettings, decode_segment};
 use granary_proto::internal::row_result::Status as Found;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{Write, WriteKind};
-use granary_types::{EventTime, FeatureGroupId, Slot};
+use granary_types::{EventTime, FeatureGroupId, Slot, WriteStamp};
 
-use crate::commands::{
-    SLOT, apply, batch, delete, fresh, open, open_slots, put, put_row, read, seal, snapshot, statuses,
-};
+use crate::commands::{SLOT, TestStore, apply, batch, delete, fresh, open_slots, put, put_row, read, seal, statuses};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A store with two records in the tree: `r`, put at 10 s with 60 s to live, and `lasting`, which never expires.
-fn with_records() -> Arc<ShardStore> {
+/// A store with two records on disk: `r`, put at 10 s with 60 s to live, and `lasting`, which never expires.
+fn with_records() -> TestStore {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
     let lasting = Write { record: Bytes::from_static(b"lasting"), ..put_row(2, 10, &[(0, "lasting")], None) };
@@ -25,17 +23,29 @@ fn with_records() -> Arc<ShardStore> {
     store
 }
 
+fn plan(store: &ShardStore, seconds: u64) -> Option<SweepPlan> {
+    let settings = SweepSettings { expiry_grace: Duration::from_secs(5), ..SweepSettings::default() };
+    store.plan_sweep(settings, (seconds + 5) * SECOND, |_| Some(Default::default()))
+}
+
+/// The expired records, and the number of scanned cells.
+fn scan(store: &ShardStore, seconds: u64, page_cells: usize) -> (Vec<ExpiredRecord>, usize) {
+    let (mut position, mut expired, mut cells) = (Some(Bytes::new()), Vec::new(), 0);
+    while let (Some(plan), Some(after)) = (plan(store, seconds), position) {
+        let page = store.scan_for_sweep(&plan, &after, page_cells).expect("the store is whole");
+        expired.extend(page.expired);
+        (position, cells) = (page.last_key, cells + page.cells);
+    }
+    (expired, cells)
+}
+
 fn found(store: &ShardStore, seconds: u64) -> Vec<ExpiredRecord> {
-    store.scan_for_expired(&[], 1_000, seconds * SECOND).expect("the tree is whole").expired
+    scan(store, seconds, 1_000).0
 }
 
-/// An expiry as the leader passes it to the store, with the time of expiry and the leader's clock.
-fn expiry(id: u128, at: i64, now: u64) -> Write {
-    Write { now_nanos: now * SECOND, epoch: 0, ..delete(id, "r", at, WriteKind::Expiry) }
-}
-
-fn confirmed(store: &ShardStore, id: u128) -> Write {
-    store.confirm_expiry(expiry(id, 70, 70)).expect("the store is whole").expect("it has expired")
+/// The expiry of `r`, as the leader proposes it.
+fn expiry(store: &ShardStore, id: u128) -> Write {
+    Write { based_on: found(store, 70)[0].changed_at.0, ..delete(id, "r", 70, WriteKind::Expiry) }
 }
 
 #[test]
@@ -44,7 +54,13 @@ fn expired_records_are_found_exact_to_the_second() {
     assert_eq!(found(&store, 69), []);
     let expires_at = EventTime::from_parts(70, 0).expect("in range");
     let slot = Slot(u16::try_from(SLOT).expect("small"));
-    let record = ExpiredRecord { slot, group: FeatureGroupId(1), record: Bytes::from_static(b"r"), expires_at };
+    let record = ExpiredRecord {
+        slot,
+        group: FeatureGroupId(1),
+        record: Bytes::from_static(b"r"),
+        expires_at,
+        changed_at: WriteStamp(100_000),
+    };
     assert_eq!(found(&store, 70), [record]);
 }
 
@@ -60,26 +76,19 @@ fn scan_continues_after_the_last_page() {
     }
     store.checkpoint().expect("is written");
     for page_cells in [1, 7, 24, 25, 26] {
-        let (mut after, mut records, mut with_ttl, mut cells) = (Bytes::new(), Vec::new(), 0, 0);
-        loop {
-            let page = store.scan_for_expired(&after, page_cells, 70 * SECOND).expect("the tree is whole");
-            with_ttl += page.with_ttl;
-            cells += page.cells;
-            records.extend(page.expired.into_iter().map(|expired| expired.record));
-            let Some(reached) = page.last_key else { break };
-            after = reached;
-        }
+        let (expired, cells) = scan(&store, 70, page_cells);
+        let records: Vec<_> = expired.into_iter().map(|expired| expired.record).collect();
         let expected: Vec<_> = (0..25).filter(|n| n % 5 != 0).map(|n| Bytes::from(format!("record {n:02}"))).collect();
-        assert_eq!((records, with_ttl, cells), (expected, 20, 25), "in pages of {page_cells}");
+        assert_eq!((records, cells), (expected, 25), "in pages of {page_cells}");
     }
 }
 
 #[test]
 fn expired_record_loses_its_row_and_still_outranks_older_events() {
     let store = with_records();
-    let write = confirmed(&store, 5);
-    assert_eq!((write.based_on, write.epoch, write.now_nanos), (101_000, crate::commands::EPOCH, 0));
-    assert_eq!(statuses(&apply(&store, 3, &batch(200_000, vec![write]))), [Status::Applied]);
+    let twice = vec![expiry(&store, 5); 2];
+    assert_eq!(statuses(&apply(&store, 3, &batch(200_000, twice))), [Status::Applied, Status::Raced]);
+    assert_eq!(store.status().recent_writes, 2, "only the puts have their ids remembered");
     assert_eq!(read(&store, "r").status(), Found::NotFound);
     assert_eq!(read(&store, "lasting").status(), Found::Found);
     store.checkpoint().expect("is written");
@@ -105,13 +114,12 @@ fn record_written_in_the_meantime_is_kept() {
         put_row(6, 11, &[(0, "r")], Some(60)),
         // The same event time, like an update that extends the time to live.
         put_row(6, 10, &[(0, "r")], Some(600)),
-        put_row(6, 3, &[(0, "r")], None),
         delete(6, "r", 11, WriteKind::SoftDelete),
         delete(6, "r", 11, WriteKind::HardDelete),
     ];
     for write in between {
         let store = with_records();
-        let expiry = confirmed(&store, 5);
+        let expiry = expiry(&store, 5);
         apply(&store, 3, &batch(200_000, vec![write.clone()]));
         let before = (read(&store, "r"), store.status().state_hash, store.change_log().last_sequence);
         assert_eq!(statuses(&apply(&store, 4, &batch(300_000, vec![expiry]))), [Status::Raced], "{write:?}");
@@ -121,41 +129,23 @@ fn record_written_in_the_meantime_is_kept() {
 }
 
 #[test]
-fn expiry_is_confirmed_only_at_the_records_own_time() {
+fn record_expires_by_its_latest_row() {
     let store = with_records();
-    let asked = |write: Write| store.confirm_expiry(write).expect("the store is whole");
-    assert!(asked(expiry(5, 70, 70)).is_some());
-    assert_eq!(asked(expiry(5, 70, 69)), None, "not yet");
-    assert_eq!(asked(expiry(5, 71, 80)), None, "another time");
-    assert_eq!(asked(Write { record: Bytes::from_static(b"lasting"), ..expiry(5, 70, 70) }), None);
-    assert_eq!(asked(Write { record: Bytes::from_static(b"nobody"), ..expiry(5, 70, 70) }), None);
-    assert_eq!(asked(Write { slot: SLOT + 1, ..expiry(5, 70, 70) }), None, "not this shard's");
     apply(&store, 3, &batch(200_000, vec![put_row(6, 20, &[(0, "r")], Some(60))]));
-    assert_eq!(asked(expiry(5, 70, 79)), None, "the tree's row is not the latest one");
-    assert!(asked(expiry(5, 80, 80)).is_some());
-    assert!(store.failure().is_none());
+    assert_eq!(found(&store, 79), [], "the row in the SSTable is not the latest one");
+    store.checkpoint().expect("is written");
+    assert_eq!((found(&store, 79).len(), found(&store, 80).len()), (0, 1));
 }
 
 #[test]
-fn expiry_replayed_into_rows_that_are_ahead_changes_nothing() {
-    let (tree, store) = fresh();
-    let first = put_row(1, 10, &[(0, "r")], Some(60));
-    let mut entries = vec![open_slots(), batch(100_000, vec![first])];
-    apply_all(&store, &entries);
+fn groups_without_expired_records_are_not_scanned() {
+    let store = with_records();
+    let other =
+        |n: u32| Write { feature_group: n % 2 * 2, offline: false, ..put(u128::from(n) + 10, &n.to_string(), 1) };
+    let in_last_slot = Write { slot: 4000, ..put_row(3, 10, &[(0, "r")], Some(60)) };
+    apply(&store, 3, &batch(200_000, (0..2_000).map(other).chain([in_last_slot]).collect()));
     store.checkpoint().expect("is written");
-    let expired = batch(200_000, vec![confirmed(&store, 5)]);
-    let later = batch(300_000, vec![put_row(6, 15, &[(0, "r")], None), delete(7, "r", 16, WriteKind::HardDelete)]);
-    entries.extend([expired, later, batch(400_000, vec![put(8, "r", 9)])]);
-    apply_all(&store, &entries);
-    let before = snapshot(&store);
-    store.close().expect("is written");
-    let store = open(&tree, Recovery::Clean);
-    apply_all(&store, &entries);
-    assert_eq!(snapshot(&store), before);
-}
-
-fn apply_all(store: &ShardStore, entries: &[Bytes]) {
-    for (index, entry) in (1..).zip(entries) {
-        store.apply(index, entry).expect("is applied");
-    }
+    assert!(plan(&store, 69).is_none());
+    let (expired, cells) = scan(&store, 70, 1_000);
+    assert!(expired.len() == 2 && cells < 600, "{expired:?} {cells}");
 }

@@ -2,12 +2,11 @@
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use granary_online_store::{Error, Pressure, Progress, Recovery, RequestedKey, Settings, ShardStore};
+use granary_online_store::{Error, Pressure, Progress, RequestedKey, Settings};
 use granary_proto::internal::WriteKind::{HardDelete, SoftDelete};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{RecordKey, ShardCommand, Write, row_result};
@@ -17,9 +16,9 @@ use granary_types::{
 use prost::Message;
 
 use crate::commands::{
-    EPOCH, SETTINGS, SLOT, apply, batch, delete, fresh, key, open_as, open_slots, put, read, seal, statuses, trim,
+    EPOCH, SETTINGS, SLOT, TestStore, apply, batch, delete, fresh, fresh_as, key, open_slots, put, read, seal,
+    statuses, trim,
 };
-use crate::tree::TestTree;
 
 #[test]
 fn retry_is_recognised_and_has_no_effect() {
@@ -39,9 +38,8 @@ fn retry_is_recognised_and_has_no_effect() {
 #[test]
 fn retry_is_recognised_after_a_leaders_clock_jumped() {
     const HOUR: u64 = 3_600_000_000_000;
-    let tree = Arc::new(TestTree::default());
     // With the window of real shards.
-    let store = ShardStore::open(tree, Recovery::Rebuild, SETTINGS).expect("opens");
+    let store = TestStore::stepped(SETTINGS);
     apply(&store, 1, &open_slots());
     apply(&store, 2, &batch(100_000, vec![put(1, "r", 1)]));
     let outcomes = apply(&store, 3, &batch(100_000 + HOUR, vec![put(2, "r", 2), put(1, "r", 1)]));
@@ -159,9 +157,8 @@ fn unknown_command_stops_the_replica() {
 
 #[tokio::test]
 async fn apply_waits_for_the_checkpointer_when_the_memtable_is_full() {
-    let tree = Arc::new(TestTree::default());
     let settings = Settings { memtable_bytes: 64 << 10, checkpoint_bytes: 16 << 10, ..SETTINGS };
-    let store = open_as(&tree, Recovery::Rebuild, settings);
+    let (tree, store) = fresh_as(settings);
     apply(&store, 1, &open_slots());
     tree.hold();
     let mut index = 1;
@@ -176,7 +173,8 @@ async fn apply_waits_for_the_checkpointer_when_the_memtable_is_full() {
     tree.release();
     room.await;
     assert!(store.status().memtable_bytes < settings.memtable_bytes);
-    store.close().expect("is written");
+    store.checkpoint().expect("is written");
+    store.close();
     assert_eq!(tree.len() as u64, store.status().cells);
     assert!(matches!(store.apply(index + 1, &open_slots()), Err(Error::Closed)));
 }
@@ -184,8 +182,7 @@ async fn apply_waits_for_the_checkpointer_when_the_memtable_is_full() {
 #[tokio::test]
 async fn capacity_is_freed_before_a_whole_memtable_is_written() {
     let settings = Settings { memtable_bytes: 64 << 10, checkpoint_bytes: 16 << 10, ..SETTINGS };
-    let tree = Arc::new(TestTree::default());
-    let store = ShardStore::open_stepped(tree, Recovery::Rebuild, settings).expect("opens");
+    let store = TestStore::stepped(settings);
     apply(&store, 1, &open_slots());
     let mut index = 1;
     while store.status().memtable_bytes < settings.memtable_bytes {
@@ -215,7 +212,6 @@ async fn failed_tree_fails_the_store_and_wakes_all_waiters() {
     store.wait_for_capacity().await;
     assert!(store.apply(3, &batch(1, vec![put(2, "r", 1)])).is_err());
     assert_eq!(read(&store, "r").status(), row_result::Status::Corrupt);
-    assert!(store.close().is_err());
 }
 
 #[test]
@@ -240,8 +236,7 @@ fn read_projects_the_row_and_reports_an_unreadable_one() {
 
 #[test]
 fn batch_read_equals_single_reads_and_ends_at_the_limit_of_tree_reads() {
-    let tree = Arc::new(TestTree::default());
-    let store = open_as(&tree, Recovery::Rebuild, Settings { row_cache_bytes: 0, ..SETTINGS });
+    let (_tree, store) = fresh_as(Settings { row_cache_bytes: 0, ..SETTINGS });
     apply(&store, 1, &open_slots());
     let put_all = |index: u64, numbers: Vec<u32>| {
         let write = |number: &u32| {

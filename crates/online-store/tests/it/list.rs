@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use granary_online_store::{Error, Recovery, Settings, ShardStore};
+use granary_online_store::{Error, Settings, ShardStore};
 use granary_proto::internal::shard_list_response::Result as Listed;
 use granary_proto::internal::{
     OpenSlots, OwnedSlots, Projection, RecordPosition, ShardListRequest, StreamId, Write, WriteKind,
@@ -12,8 +12,7 @@ use granary_proto::internal::{
 };
 use granary_types::{EventTime, Record, RecordIdentifier, SchemaVersion, Ttl, TtlUnit};
 
-use crate::commands::{EPOCH, SETTINGS, SLOT, apply, batch_within, delete, encode, fresh, open_as, open_slots, put};
-use crate::tree::TestTree;
+use crate::commands::{EPOCH, SETTINGS, SLOT, apply, batch_within, delete, encode, fresh, fresh_as, open_slots, put};
 
 const SLOTS: [u32; 2] = [SLOT, 4000];
 
@@ -60,7 +59,7 @@ fn put_row(id: u128, slot: u32, record: &str, seconds: i64) -> Write {
 }
 
 #[test]
-fn every_page_size_lists_the_same_records_from_memory_and_tree() {
+fn every_page_size_lists_the_same_records_from_memory_and_sstables() {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
     let mut expected = Vec::new();
@@ -77,7 +76,7 @@ fn every_page_size_lists_the_same_records_from_memory_and_tree() {
     apply(&store, 2, &batch_within(0, 1, older.to_vec()));
     store.checkpoint().expect("is written");
     apply(&store, 3, &batch_within(0, 100, newer.to_vec()));
-    // Half of the older records are written again, so that they are in tree and memory.
+    // Half of the older records are written again, so that they are in SSTables and memory.
     let again = older.iter().step_by(2).map(|write| Write { id: Bytes::from(vec![write.id[15]; 16]), ..write.clone() });
     apply(&store, 4, &batch_within(0, 200, again.collect()));
     for written in [false, true] {
@@ -150,17 +149,17 @@ fn empty_slots_are_skipped_in_bounded_pages() {
 }
 
 #[test]
-fn slot_with_many_cells_in_memory_and_tree_is_listed_completely() {
+fn slot_with_many_cells_in_memory_and_sstables_is_listed_completely() {
     const RECORDS: u32 = 5_000;
     let roomy = Settings { memtable_bytes: 64 << 20, checkpoint_bytes: 64 << 20, ..SETTINGS };
-    let store = open_as(&std::sync::Arc::new(TestTree::default()), Recovery::Rebuild, roomy);
+    let (_tree, store) = fresh_as(roomy);
     apply(&store, 1, &open_slots());
     let record = |number: u32| format!("record {number:04}");
     let puts = |id: u128, numbers: Vec<u32>| {
         let put = |number: u32| put_row(id << 64 | u128::from(number), SLOT, &record(number), 1);
         batch_within(0, 1, numbers.into_iter().map(put).collect())
     };
-    // One third of the cells is only in the tree, one third only in memory, and one third in both.
+    // One third of the cells is only in SSTables, one third only in memory, and one third in both.
     apply(&store, 2, &puts(1, (0..RECORDS).filter(|number| number % 3 != 1).collect()));
     store.checkpoint().expect("is written");
     apply(&store, 3, &puts(2, (0..RECORDS).filter(|number| number % 3 != 0).collect()));
@@ -174,7 +173,7 @@ fn slot_with_many_cells_in_memory_and_tree_is_listed_completely() {
 fn closed_store_lists_nothing_and_has_not_failed() {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
-    store.close().expect("is written");
+    store.close();
     assert!(matches!(store.list(&request(10)), Err(Error::Closed)));
     assert!(store.failure().is_none());
 }
@@ -198,9 +197,8 @@ fn many_tombstones_are_skipped_in_bounded_pages() {
 
 #[test]
 fn lasting_record_is_listed_once_while_others_come_and_go() {
-    let tree = std::sync::Arc::new(TestTree::default());
     let busy = Settings { checkpoint_bytes: 2_000, change_log_budget_bytes: 0, ..SETTINGS };
-    let store = open_as(&tree, Recovery::Rebuild, busy);
+    let (_tree, store) = fresh_as(busy);
     apply(&store, 1, &open_slots());
     let stays: BTreeSet<String> = (0..60).map(|number| format!("record {:03}", number * 5)).collect();
     let puts = (0_u128..).zip(&stays).map(|(id, record)| put_row(id, SLOT, record, 1));
@@ -224,7 +222,7 @@ fn lasting_record_is_listed_once_while_others_come_and_go() {
             let number = index * 7 % 300;
             let record = format!("record {number:03}");
             let id = u128::from(1_000 + index);
-            // The lasting records are written too, so that their cells move between memory and tree.
+            // The lasting records are written too, so that their cells move between memory and disk.
             let write = match index % 3 {
                 0 if number % 5 != 0 => Write { offline: false, ..delete(id, &record, 1 << 30, WriteKind::HardDelete) },
                 _ => put_row(id, SLOT, &record, i64::try_from(index).expect("small")),

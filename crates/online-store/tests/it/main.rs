@@ -4,12 +4,15 @@
 
 mod commands;
 mod concurrency;
+mod costs;
 mod damage;
+mod dead_cells;
 mod deleted_groups;
 mod expiry;
 mod limits;
 mod list;
-mod pinned;
+mod load;
+mod model;
 mod purity;
 mod replay;
 mod stamps;

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use granary_online_store::{Recovery, Settings, ShardStore, StateDigest};
+use granary_online_store::{Settings, StateDigest};
 use granary_proto::internal::Segment;
 use granary_store::memory::MemoryEngine;
 use granary_store::{Engine as _, Tree};
 use proptest::prelude::*;
 
-use crate::commands::{SETTINGS, any_entries, apply, batch_within, open_slots, put, seal, snapshot, trim};
+use crate::commands::{
+    SETTINGS, TestStore, any_entries, apply, batch_within, local_snapshot, open_slots, put, seal, snapshot, trim,
+};
 use crate::tree::TestTree;
 
 /// Everything that must be equal on all replicas.
@@ -38,8 +40,8 @@ struct Replica {
 
 impl Replica {
     fn live(&self, entries: &[(u64, Bytes)]) -> Seen {
-        let open = |recovery| ShardStore::open_stepped(Arc::clone(&self.tree), recovery, self.settings).expect("opens");
-        let mut store = open(Recovery::Rebuild);
+        let mut store = TestStore::stepped(self.settings);
+        store.attach_tree(Arc::clone(&self.tree));
         let (mut now, mut replies, mut segments) = (Instant::now(), Vec::new(), Vec::<Segment>::new());
         for (place, (index, command)) in (1..).zip(entries) {
             replies.push(store.apply(*index, command).expect("is applied"));
@@ -50,10 +52,10 @@ impl Replica {
                 store.step(now);
             }
             if place % self.restart_every == 0 {
-                let body = snapshot(&store);
-                drop(store);
-                store = open(Recovery::Rebuild);
-                store.restore(*index, true, &mut body.as_slice()).expect("is restored");
+                let body = local_snapshot(&store);
+                store.restart(self.settings);
+                store.attach_tree(Arc::clone(&self.tree));
+                store.restore(*index, &mut body.as_slice()).expect("is restored");
             }
         }
         store.scrub().expect("rows are intact");
@@ -93,8 +95,7 @@ proptest! {
 
 #[test]
 fn digests_are_taken_at_the_same_indexes_on_every_replica() {
-    let open = || ShardStore::open_stepped(Arc::new(TestTree::default()), Recovery::Rebuild, SETTINGS);
-    let (straight, late) = (open().expect("opens"), open().expect("opens"));
+    let (straight, late) = (TestStore::stepped(SETTINGS), TestStore::stepped(SETTINGS));
     let command = |index: u64| match index {
         1 => open_slots(),
         // Indexes are not dense, because blank and membership entries are not applied here.
@@ -107,7 +108,7 @@ fn digests_are_taken_at_the_same_indexes_on_every_replica() {
         apply(&straight, index, &command(index));
         if index == 1_500 {
             let body = snapshot(&straight);
-            late.restore(index, false, &mut body.as_slice()).expect("is restored");
+            late.restore(index, &mut body.as_slice()).expect("is restored");
         } else if index > 1_500 {
             apply(&late, index, &command(index));
         }

@@ -1,8 +1,8 @@
-//! A tree in memory that can interrupt or block writes, be damaged, and call a hook in the middle of a scan.
+//! A tree in memory that can interrupt or block writes, and be damaged.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use granary_store::{Error, Pairs, Tree};
@@ -11,8 +11,7 @@ use parking_lot::{Condvar, Mutex};
 #[derive(Debug, Default)]
 struct State {
     pairs: BTreeMap<Bytes, Bytes>,
-    marker: Option<Bytes>,
-    /// Writes fail after this many more pairs and markers, as in a crash.
+    /// Writes fail after this many more pairs, as in a crash.
     tear_after: Option<usize>,
     held: bool,
     /// The number of pairs written since the tree was created.
@@ -20,7 +19,7 @@ struct State {
 }
 
 impl State {
-    /// Fails when the next pair or marker is the one that a crash prevents.
+    /// Fails when the next pair is the one that a crash prevents.
     fn tear(&mut self) -> Result<(), Error> {
         match &mut self.tear_after {
             Some(0) => Err(Error::Io("torn".to_owned())),
@@ -33,51 +32,24 @@ impl State {
     }
 }
 
-type ScanHook = Box<dyn FnMut(usize) + Send>;
-
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct TestTree {
     state: Mutex<State>,
     released: Condvar,
-    /// Called before a scan continues, with the number of pairs it has returned. Not called in scans that the hook
-    /// starts.
-    on_scan: Mutex<Option<ScanHook>>,
-    /// Called once, before the next lookup.
-    on_get: Mutex<Option<Box<dyn FnOnce() + Send>>>,
-}
-
-impl fmt::Debug for TestTree {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("TestTree").field("state", &self.state).finish_non_exhaustive()
-    }
 }
 
 impl TestTree {
-    /// Makes writes fail after `pairs` more pairs or markers.
+    pub(crate) fn with_pairs(pairs: BTreeMap<Bytes, Bytes>) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::new(State { pairs, ..State::default() }), released: Condvar::new() })
+    }
+
+    pub(crate) fn pairs(&self) -> BTreeMap<Bytes, Bytes> {
+        self.state.lock().pairs.clone()
+    }
+
+    /// Makes writes fail after `pairs` more pairs.
     pub(crate) fn tear_after(&self, pairs: usize) {
         self.state.lock().tear_after = Some(pairs);
-    }
-
-    /// Sets the hook for scans.
-    pub(crate) fn on_scan(&self, hook: impl FnMut(usize) + Send + 'static) {
-        *self.on_scan.lock() = Some(Box::new(hook));
-    }
-
-    /// Sets the hook for the next lookup.
-    pub(crate) fn on_get(&self, hook: impl FnOnce() + Send + 'static) {
-        *self.on_get.lock() = Some(Box::new(hook));
-    }
-
-    pub(crate) fn remove_scan_hook(&self) {
-        *self.on_scan.lock() = None;
-    }
-
-    fn scanned(&self, pairs: usize) {
-        let hook = self.on_scan.lock().take();
-        if let Some(mut hook) = hook {
-            hook(pairs);
-            *self.on_scan.lock() = Some(hook);
-        }
     }
 
     /// Writes wait until [`Self::release`].
@@ -121,12 +93,10 @@ impl TestTree {
 
 impl Tree for TestTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let hook = self.on_get.lock().take();
-        hook.into_iter().for_each(|hook| hook());
         Ok(self.state.lock().pairs.get(key).cloned())
     }
 
-    fn write(&self, pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>, marker: &[u8]) -> Result<(), Error> {
+    fn write(&self, pairs: &mut dyn Iterator<Item = (Bytes, Option<Bytes>)>) -> Result<(), Error> {
         let mut last_key = Bytes::new();
         loop {
             // One lock for each pair, so that reads are possible in between, as with a real engine.
@@ -146,40 +116,17 @@ impl Tree for TestTree {
                 None => state.pairs.remove(&key),
             };
         }
-        let mut state = self.state.lock();
-        state.tear()?;
-        state.marker = Some(Bytes::copy_from_slice(marker));
         Ok(())
-    }
-
-    fn marker(&self) -> Result<Option<Bytes>, Error> {
-        let mut state = self.state.lock();
-        // Read when the tree is opened again, so the crash is over.
-        state.tear_after = None;
-        Ok(state.marker.clone())
     }
 
     /// Reads pair by pair, so that concurrent writes are visible, as with a real engine.
-    fn scan_within(&self, from: &[u8], prefix_len: usize) -> Pairs<'_> {
-        let prefix = from[..prefix_len].to_vec();
+    fn scan(&self, from: &[u8]) -> Pairs<'_> {
         let mut after = Bound::Included(Bytes::copy_from_slice(from));
-        let mut given = 0;
         Box::new(std::iter::from_fn(move || {
-            self.scanned(given);
             let state = self.state.lock();
             let (key, value) = state.pairs.range((after.clone(), Bound::Unbounded)).next()?;
-            if !key.starts_with(&prefix) {
-                return None;
-            }
-            (after, given) = (Bound::Excluded(key.clone()), given + 1);
+            after = Bound::Excluded(key.clone());
             Some(Ok((key.clone(), value.clone())))
         }))
-    }
-
-    fn clear(&self) -> Result<(), Error> {
-        let mut state = self.state.lock();
-        state.marker = None;
-        state.pairs.clear();
-        Ok(())
     }
 }

@@ -1,16 +1,15 @@
 //! Updates are merged into the current record, and applied only if that record has not changed since.
 
 use bytes::Bytes;
-use granary_online_store::{MergeResult, Recovery, ShardStore, decode_segment};
+use granary_online_store::{MergeResult, ShardStore, decode_segment};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{Write, WriteKind};
 use granary_row::RowView;
 use granary_types::record::RecordUpdate;
-use granary_types::{RecordIdentifier, SchemaVersion, Slot, Ttl, TtlUnit};
+use granary_types::{RecordIdentifier, SchemaVersion, Ttl, TtlUnit};
 
 use crate::commands::{
-    BUDGET, apply, batch, batch_within, delete, fresh, open, open_slots, put, put_row, read, seal, snapshot,
-    state_bytes, statuses, values,
+    TestStore, apply, batch, delete, erase, fresh, open_slots, put, put_row, read, seal, snapshot, statuses, values,
 };
 
 /// An update as a router sends it.
@@ -49,7 +48,7 @@ fn texts(row: &[u8]) -> Vec<(u16, String)> {
 }
 
 /// A store whose record `r` is put at 10 seconds with the features 0, 1 and 3.
-fn with_record() -> std::sync::Arc<ShardStore> {
+fn with_record() -> TestStore {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
     let first = put_row(1, 10, &[(0, "r"), (1, "one"), (3, "three")], Some(60));
@@ -126,23 +125,20 @@ fn unreadable_row_is_not_a_missing_record() {
 }
 
 #[test]
-fn updates_are_not_merged_while_rows_are_replaced() {
-    let (tree, store) = fresh();
-    apply(&store, 1, &open_slots());
-    apply(&store, 2, &batch(100_000, vec![put_row(1, 10, &[(0, "r")], None)]));
+fn update_during_a_restore_finds_its_record_or_is_redirected() {
+    let store = with_record();
     let body = snapshot(&store);
-    let meanwhile = std::thread::scope(|scope| {
-        tree.hold();
-        scope.spawn(|| store.restore(2, false, &mut body.as_slice()).expect("is restored"));
-        while store.owner_epoch(Slot(3)).is_some() {
-            std::thread::yield_now();
+    std::thread::scope(|scope| {
+        let restores =
+            scope.spawn(|| (0..50).for_each(|_| store.restore(2, &mut body.as_slice()).expect("is restored")));
+        while !restores.is_finished() {
+            if let MergeResult::Settled(outcome) =
+                store.merge_update(&update(2, None, &[(1, "x")], None)).expect("whole")
+            {
+                assert_eq!(outcome.status(), Status::WrongShard);
+            }
         }
-        let meanwhile = store.merge_update(&update(2, None, &[(1, "x")], None));
-        tree.release();
-        meanwhile
     });
-    let Ok(MergeResult::Settled(outcome)) = meanwhile else { panic!("{meanwhile:?}") };
-    assert_eq!(outcome.status(), Status::WrongShard);
     merged(&store, &update(2, None, &[(1, "x")], None));
 }
 
@@ -160,14 +156,13 @@ fn retry_is_recognised_before_any_other_check() {
 }
 
 #[test]
-fn any_write_in_between_requires_another_merge() {
+fn any_change_in_between_requires_another_merge() {
     type Between = (&'static str, Write);
-    let between: [Between; 5] = [
+    let between: [Between; 4] = [
         ("a newer put", put(5, "r", 11)),
-        ("an older put, which the row does not show", put(5, "r", 3)),
+        ("a put of the same event time", put(5, "r", 10)),
         ("a soft delete", delete(5, "r", 11, WriteKind::SoftDelete)),
         ("a hard delete", delete(5, "r", 11, WriteKind::HardDelete)),
-        ("a hard delete that is refused as stale", delete(5, "r", 3, WriteKind::HardDelete)),
     ];
     for (what, write) in between {
         let store = with_record();
@@ -187,7 +182,12 @@ fn any_write_in_between_requires_another_merge() {
     // Writes that do not change the record's online value do not matter.
     let store = with_record();
     let entry = merged(&store, &update(2, Some(20), &[(1, "x")], None));
-    let others = vec![put(5, "another", 11), Write { online: false, ..put(6, "r", 30) }];
+    let others = vec![
+        put(5, "another", 11),
+        Write { online: false, ..put(6, "r", 30) },
+        put(7, "r", 3),
+        delete(8, "r", 3, WriteKind::HardDelete),
+    ];
     apply(&store, 3, &batch(200_000, others));
     assert_eq!(statuses(&apply(&store, 4, &batch(300_000, vec![entry]))), [Status::Applied]);
 }
@@ -204,54 +204,15 @@ fn first_of_two_updates_of_a_record_in_one_entry_is_applied() {
     assert_eq!(texts(&read(&store, "r").row), expected);
 }
 
-/// The row cannot decide this case, because during a replay it has later values.
 #[test]
-fn replay_into_a_row_that_is_ahead_has_the_same_outcomes_and_events() {
-    let live = |end_at: usize| {
-        let (tree, store) = fresh();
-        let mut entries = vec![(1_u64, open_slots())];
-        let mut newest = None;
-        let first = put_row(1, 10, &[(0, "r"), (1, "one")], None);
-        entries.push((2, batch(100_000, vec![first])));
-        for (index, command) in &entries {
-            apply(&store, *index, command);
-        }
-        for round in 0_u64..12 {
-            let index = 3 + round;
-            let one = merged(&store, &update(u128::from(10 + 2 * round), None, &[(1, "winner")], None));
-            let two = merged(&store, &update(u128::from(11 + 2 * round), Some(50), &[(1, "loser")], None));
-            let mut writes = vec![one, two];
-            if round % 4 == 3 {
-                writes.push(delete(u128::from(100 + round), "r", 60, WriteKind::HardDelete));
-                writes.push(put_row(u128::from(200 + round), 10, &[(0, "r"), (1, "again")], None));
-            }
-            let command = batch_within(BUDGET, 1_000 * (round + 1), writes);
-            apply(&store, index, &command);
-            entries.push((index, command));
-            if entries.len() == end_at {
-                newest = Some((index, snapshot(&store)));
-            }
-        }
-        entries.push((15, seal(20_000)));
-        apply(&store, 15, &entries.last().expect("pushed").1);
-        let end = (state_bytes(&store), store.status().state_hash, store.segments_after(0, usize::MAX));
-        store.close().expect("is written");
-        (tree, entries, newest, end)
-    };
-    for end_at in [0, 3, 5, 8, 13] {
-        let (tree, entries, newest, end) = live(end_at);
-        let store = open(&tree, Recovery::Clean);
-        if let Some((index, body)) = &newest {
-            store.restore(*index, true, &mut body.as_slice()).expect("is restored");
-        }
-        for (index, command) in &entries {
-            let raced = apply(&store, *index, command);
-            let updates = raced.iter().filter(|outcome| outcome.status() == Status::Raced).count();
-            let skipped = newest.as_ref().is_some_and(|(snapshot, _)| index <= snapshot);
-            assert_eq!(updates, usize::from(!skipped && (3..15).contains(index)), "entry {index}");
-        }
-        assert_eq!(store.segments_after(0, usize::MAX), end.2, "snapshot after {end_at}");
-        assert_eq!(store.status().state_hash, end.1);
-        assert!(state_bytes(&store) == end.0, "snapshot after {end_at}");
+fn update_does_not_bring_an_erased_record_back() {
+    let store = with_record();
+    let entry = merged(&store, &update(2, None, &[(1, "x")], None));
+    apply(&store, 3, &erase(200_000, "r"));
+    // An exported snapshot has no tombstones.
+    let (_tree, restored) = fresh();
+    restored.restore(3, &mut snapshot(&store).as_slice()).expect("is restored");
+    for store in [store, restored] {
+        assert_eq!(statuses(&apply(&store, 4, &batch(300_000, vec![entry.clone()]))), [Status::Raced]);
     }
 }

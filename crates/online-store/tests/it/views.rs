@@ -33,7 +33,7 @@ fn a_snapshot_keeps_the_events_that_are_not_delivered() {
     for (entry, index) in entries.iter().zip(1..) {
         apply(&store, index, entry);
     }
-    restored.restore(4, false, &mut snapshot(&store).as_slice()).expect("is restored");
+    restored.restore(4, &mut snapshot(&store).as_slice()).expect("is restored");
     assert!(restored.outbox_after(0, 1_000).events.iter().map(|event| event.sequence).eq(11..=600));
     assert_eq!(restored.outbox_after(0, 1_000).events, store.outbox_after(0, 1_000).events);
 }

@@ -1,11 +1,16 @@
 //! Finds the variables of an expression in a definition, and its type.
 
+use std::sync::Arc;
+
 use datafusion::sql::sqlparser::ast::Ident;
 use granary_types::computed::{Expression, Variable};
 use granary_types::{Error, Feature, FeatureGroup};
 
 use super::text::Phrase;
 use crate::expressions::{Planner, visit_names};
+
+/// Finds a feature group by its name or its reference, without regard to case.
+pub(super) type FindGroup<'a> = &'a dyn Fn(&str) -> Result<Arc<FeatureGroup>, Error>;
 
 /// Finds a variable by its table, if the name has one, and its name.
 type Resolve<'a> = &'a mut dyn FnMut(Option<&str>, &str) -> Result<Variable, Error>;

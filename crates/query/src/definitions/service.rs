@@ -1,26 +1,33 @@
 //! `CREATE FEATURE SERVICE name [(inputs)] AS SELECT features [FROM group [AS role] [KEY (keys)] [LOOK BACK duration],
 //! ...]`.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use datafusion::sql::sqlparser::ast::Expr;
-use granary_expressions::FindGroup;
+
 use granary_proto::convert::{expression_to_wire, type_to_wire};
 use granary_proto::internal::DefineService;
+use granary_proto::v1::value::Kind;
 use granary_proto::{signature, v1};
 use granary_types::computed::{COMPUTED_AT, REQUEST, REQUEST_TIME, Variable};
-use granary_types::feature_group::{check_feature_name, check_name};
-use granary_types::feature_type::parse_type_name;
-use granary_types::{Error, Feature, FeatureGroup, FeatureOrdinal, FeatureType};
+use granary_types::feature_group::check_feature_name;
+use granary_types::{Error, Feature, FeatureGroup, FeatureGroupId, FeatureOrdinal, FeatureType};
 
-use super::scope::{check, find_feature};
+use super::scope::{FindGroup, check, find_feature};
+use super::statement::{Declaration, Statement};
 use super::text::Phrase;
 use crate::expressions::Planner;
 
 /// The most request inputs, and the most expressions.
 const COUNT_MAX: usize = 500;
 
+/// The place of each feature in its group's statement. `group.*` follows it, so that the same files give a model the same
+/// columns in every store, in whatever order the features were added.
+pub(super) type FeatureOrder = HashMap<(FeatureGroupId, FeatureOrdinal), usize>;
+
 struct ServiceBuilder<'a> {
+    order: &'a FeatureOrder,
     planner: &'a Planner,
     find_group: FindGroup<'a>,
     /// The cut-off, and then the request inputs.
@@ -41,27 +48,31 @@ struct Table {
     inputs: Vec<String>,
 }
 
-/// Parses what follows `CREATE FEATURE SERVICE` in the statement `whole`.
+/// The service of a statement, without its options.
 pub(super) fn parse(
     planner: &Planner,
-    whole: Phrase<'_>,
-    mut rest: Phrase<'_>,
+    statement: &Statement<'_>,
     find_group: FindGroup<'_>,
+    order: &FeatureOrder,
 ) -> Result<DefineService, Error> {
-    let (named, name) = (rest, rest.name()?);
-    check_name("feature service", &name).map_err(|error| named.locate(error))?;
+    let &Statement { whole, body: mut rest, .. } = statement;
     let request = vec![Feature::new(FeatureOrdinal(0), REQUEST_TIME, FeatureType::Timestamp)];
-    let mut builder =
-        ServiceBuilder { planner, find_group, request, tables: Vec::new(), names: Vec::new(), computed: Vec::new() };
-    if rest.sql().starts_with('(') {
-        builder.add_inputs(rest.parenthesized()?)?;
-    }
-    rest.expect("AS SELECT")?;
+    let mut builder = ServiceBuilder {
+        order,
+        planner,
+        find_group,
+        request,
+        tables: Vec::new(),
+        names: Vec::new(),
+        computed: Vec::new(),
+    };
+    statement.declarations()?.0.into_iter().try_for_each(|input| builder.add_input(input))?;
+    rest.expect("SELECT")?;
     let (items, from) = rest.split_once("FROM");
     let from = from.map(|from| from.split(",")).unwrap_or_default();
     from.iter().try_for_each(|table| builder.declare_table(*table))?;
     items.split(",").into_iter().try_for_each(|item| builder.add_item(item))?;
-    let service = builder.finish(name, whole.sql());
+    let service = builder.finish(statement.name.clone(), whole.sql());
     match service.selections.iter().position(|selection| selection.feature_names.is_empty()) {
         Some(unused) => Err(from.get(unused).unwrap_or(&items).error("no feature of this group is used: leave it out")),
         None if service.selections.is_empty() => {
@@ -72,28 +83,14 @@ pub(super) fn parse(
 }
 
 impl ServiceBuilder<'_> {
-    /// `name Type, ...`, where a type may have a comma, too.
-    fn add_inputs(&mut self, list: Phrase<'_>) -> Result<(), Error> {
-        let mut parts = list.split(",").into_iter().filter(|_| !list.is_empty());
-        while let Some(mut rest) = parts.next() {
-            let (named, name, mut kind) = (rest, rest.name()?, rest.sql().to_owned());
-            if kind.contains('<') && !kind.contains('>') {
-                kind = format!("{kind},{}", parts.next().map_or("", Phrase::sql));
-            }
-            let types = || FeatureType::ALL.map(FeatureType::name).join(", ");
-            let wrong = || rest.error(format!("expected one of the types {}, List<String> or Vector<384>", types()));
-            let (kind, collection) = parse_type_name(&kind.replace(' ', "")).ok_or_else(wrong)?;
-            check_feature_name(&name)
-                .and(collection.map_or(Ok(()), |it| it.check_definition(&name, kind)))
-                .map_err(|it| named.locate(it))?;
-            if self.request.iter().any(|input| input.name.eq_ignore_ascii_case(&name)) {
-                return Err(named.error(format!("request.{name} exists already: choose another name")));
-            }
-            if self.request.len() > COUNT_MAX {
-                return Err(named.error(format!("a feature service has at most {COUNT_MAX} request inputs")));
-            }
-            self.request.push(Feature { collection, ..Feature::new(FeatureOrdinal(0), name, kind) });
+    fn add_input(&mut self, Declaration { place, feature, .. }: Declaration<'_>) -> Result<(), Error> {
+        if feature.name.eq_ignore_ascii_case(REQUEST_TIME) {
+            return Err(place.error(format!("request.{} exists already: choose another name", feature.name)));
         }
+        if self.request.len() > COUNT_MAX {
+            return Err(place.error(format!("a feature service has at most {COUNT_MAX} request inputs")));
+        }
+        self.request.push(feature);
         Ok(())
     }
 
@@ -113,8 +110,7 @@ impl ServiceBuilder<'_> {
                 .join("+");
         }
         rest.expect_end("AS, KEY, LOOK BACK or a comma: a feature service has no JOIN and no WHERE")?;
-        selection.look_back_seconds =
-            look_back.map(Phrase::duration).transpose()?.map_or(0, |(seconds, _)| seconds.into());
+        selection.look_back_seconds = look_back.map(Phrase::duration).transpose()?.unwrap_or(0);
         self.add_table(&group, selection).map(drop).map_err(|error| phrase.locate(error))
     }
 
@@ -130,14 +126,16 @@ impl ServiceBuilder<'_> {
         {
             return Err(Error::invalid(format!("the name {name:?} is taken: give the group a role with AS")));
         }
-        let selection = v1::FeatureSelection { feature_group: group.name.clone(), ..selection };
+        let selection = v1::FeatureSelection { feature_group: group.reference(), ..selection };
         self.tables.push(Table { name, group, selection, inputs: Vec::new() });
         Ok(self.tables.len() - 1)
     }
 
     /// The index of a table. A group that is not after `FROM` is added at its first use.
     fn table(&mut self, name: &str) -> Result<usize, Error> {
-        let known = self.tables.iter().position(|table| table.name.eq_ignore_ascii_case(name));
+        let is_version =
+            |table: &Table| table.selection.role.is_empty() && table.selection.feature_group.eq_ignore_ascii_case(name);
+        let known = self.tables.iter().position(|table| table.name.eq_ignore_ascii_case(name) || is_version(table));
         known.map_or_else(|| self.add_table(name, v1::FeatureSelection::default()), Ok)
     }
 
@@ -150,6 +148,7 @@ impl ServiceBuilder<'_> {
             return self.select_all(&table).map_err(|error| item.locate(error));
         }
         let (phrase, alias) = item.split_once("AS");
+        let (phrase, default) = phrase.split_once("DEFAULT");
         if phrase.sql() == "*" {
             return Err(phrase.error("name the group, as in users.*"));
         }
@@ -158,11 +157,17 @@ impl ServiceBuilder<'_> {
             && let [table, name] = &parts[..]
         {
             if !table.value.eq_ignore_ascii_case(REQUEST) {
-                return self
-                    .select(&table.value, &name.value, alias.unwrap_or_default())
-                    .map_err(|error| item.locate(error));
+                let output = v1::FeatureOutput {
+                    alias: alias.unwrap_or_default(),
+                    default_value: default.map(literal).transpose()?,
+                    position: 0,
+                };
+                return self.select(&table.value, &name.value, output).map_err(|error| item.locate(error));
             }
             alias.get_or_insert_with(|| name.value.clone());
+        }
+        if let Some(default) = default {
+            return Err(default.error("only a stored feature has a DEFAULT: write coalesce(expression, value)"));
         }
         let expression = check(self.planner, phrase, &mut |table, name| self.variable(table, name))?;
         let name = alias.ok_or_else(|| phrase.error("an expression needs a name: add AS and the name"))?;
@@ -182,16 +187,16 @@ impl ServiceBuilder<'_> {
 
     fn select_all(&mut self, table: &str) -> Result<(), Error> {
         let index = self.table(table)?;
-        Arc::clone(&self.tables[index].group)
-            .value_features()
-            .try_for_each(|it| self.select(table, &it.name, String::new()))
+        let group = Arc::clone(&self.tables[index].group);
+        let mut features: Vec<_> = group.value_features().collect();
+        features.sort_by_key(|it| self.order.get(&(group.id, it.ordinal)).unwrap_or(&usize::MAX));
+        features.into_iter().try_for_each(|it| self.select(table, &it.name, v1::FeatureOutput::default()))
     }
 
-    fn select(&mut self, table: &str, feature: &str, alias: String) -> Result<(), Error> {
+    fn select(&mut self, table: &str, feature: &str, mut output: v1::FeatureOutput) -> Result<(), Error> {
         let index = self.table(table)?;
         let Table { group, selection, .. } = &self.tables[index];
-        let (feature, mut output) =
-            (find_feature(group, feature)?.name.clone(), v1::FeatureOutput { alias, ..Default::default() });
+        let feature = find_feature(group, feature)?.name.clone();
         if selection.feature_names.contains(&feature) {
             return Err(Error::invalid(format!("{table}.{feature} is selected twice")));
         }
@@ -266,11 +271,25 @@ impl ServiceBuilder<'_> {
             computed_features: self.computed,
             output_count,
         };
-        DefineService {
-            name,
-            selections: self.tables.into_iter().map(complete).collect(),
-            statement: Some(statement),
-            replaces: false,
-        }
+        DefineService { name, selections: self.tables.into_iter().map(complete).collect(), statement: Some(statement) }
     }
+}
+
+/// The value after `DEFAULT`. The catalog checks that the value fits its feature.
+fn literal(phrase: Phrase<'_>) -> Result<v1::Value, Error> {
+    let scalar = |phrase: Phrase<'_>| {
+        let word = phrase.sql().to_lowercase();
+        let number = word.parse().map(Kind::Integral).or_else(|_| word.parse().map(Kind::Fractional)).ok();
+        let kind = number.or(word.parse().map(Kind::Boolean).ok()).or_else(|| phrase.string().map(Kind::Text).ok());
+        kind.ok_or_else(|| phrase.error("expected a number, a text, true, false, or a list such as [0, 0]"))
+    };
+    let mut rest = phrase;
+    if !rest.eat("[") {
+        return Ok(v1::Value { kind: Some(scalar(phrase)?) });
+    }
+    let (list, after) = rest.split_once("]");
+    after.ok_or_else(|| phrase.error("this bracket is not closed"))?.expect_end("AS or a comma")?;
+    let text = |item: Phrase<'_>| scalar(item).map(|_| item.string().unwrap_or_else(|_| item.sql().to_lowercase()));
+    let texts = list.items().into_iter().map(text).collect::<Result<_, _>>()?;
+    Ok(v1::Value { kind: Some(Kind::List(v1::TextList { texts })) })
 }

@@ -16,9 +16,14 @@ const OPERATORS_MAX: usize = 64;
 
 /// How much of a line an error shows, before and after the place.
 const CONTEXT_CHARS: usize = 60;
+/// The units of durations, with their seconds.
+const UNITS: [(char, u64); 5] = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400), ('w', 7 * 86_400)];
+const DURATION: &str = "expected a duration such as '90s', '5m', '1h', '30d' or '2w'";
 
 /// A text without its spaces and comments.
 pub(super) struct Text<'a> {
+    /// Empty for statements that are in no file.
+    path: &'a str,
     sql: &'a str,
     /// Each with its bytes in `sql`.
     tokens: Vec<(TokenWithSpan, Range<usize>)>,
@@ -33,9 +38,10 @@ pub(super) struct Phrase<'a> {
 }
 
 impl<'a> Text<'a> {
-    pub(super) fn new(sql: &'a str) -> Result<Self, Error> {
+    pub(super) fn new(path: &'a str, sql: &'a str) -> Result<Self, Error> {
+        let sql = sql.trim_start_matches('\u{feff}');
         let tokens = Tokenizer::new(&ParserDialect, sql).tokenize_with_location();
-        let tokens = tokens.map_err(|error| pointing_at(sql, error.location, Error::invalid(error.message)))?;
+        let tokens = tokens.map_err(|error| pointing_at(path, sql, error.location, Error::invalid(error.message)))?;
         let (mut letters, mut reached) = (sql.char_indices(), Location::new(1, 1));
         let mut offset_of = |place: Location| {
             while reached < place
@@ -54,6 +60,7 @@ impl<'a> Text<'a> {
             (token, bytes)
         };
         Ok(Self {
+            path,
             sql,
             tokens: tokens.into_iter().filter(|it| !matches!(it.token, Token::Whitespace(_))).map(with_bytes).collect(),
         })
@@ -81,17 +88,63 @@ impl<'a> Phrase<'a> {
             .map_or("", |(first, last)| &self.text.sql[first.1.start..last.1.end])
     }
 
+    pub(super) fn start(self) -> Location {
+        let (first, last) = (self.text.tokens.get(self.start), self.text.tokens.last());
+        first.map(|it| it.0.span.start).or(last.map(|it| it.0.span.end)).unwrap_or(Location::new(1, 1))
+    }
+
+    /// As `path:line`.
+    pub(super) fn place(self) -> String {
+        match (self.text.path, self.start().line) {
+            ("", line) => format!("line {line}"),
+            (path, line) => format!("{path}:{line}"),
+        }
+    }
+
     /// Adds the phrase's place to an error.
     pub(super) fn locate(self, error: Error) -> Error {
-        let (first, last) = (self.text.tokens.get(self.start), self.text.tokens.last());
-        self.locate_at(
-            first.map(|it| it.0.span.start).or(last.map(|it| it.0.span.end)).unwrap_or(Location::new(1, 1)),
-            error,
-        )
+        self.locate_at(self.start(), error)
+    }
+
+    /// The phrase from each of its tokens on.
+    pub(super) fn tails(self) -> impl Iterator<Item = Self> {
+        (self.start..self.end).map(move |start| Self { start, ..self })
+    }
+
+    /// The phrase from the first use of a name on, or the whole phrase if it does not have the name.
+    pub(super) fn at_name(self, name: &str) -> Self {
+        self.tails().find(|&(mut tail)| tail.name().is_ok_and(|it| it.eq_ignore_ascii_case(name))).unwrap_or(self)
+    }
+
+    /// What is before `rest`, which is a later state of this phrase.
+    pub(super) fn before(self, rest: Self) -> Self {
+        Self { end: rest.start, ..self }
+    }
+
+    /// Takes one token, if there is one.
+    pub(super) fn token(&mut self) -> Self {
+        let whole = *self;
+        self.start = self.end.min(self.start + 1);
+        whole.before(*self)
+    }
+
+    /// The phrase as a text in single quotes.
+    pub(super) fn string(self) -> Result<String, Error> {
+        match self.tokens() {
+            [(TokenWithSpan { token: Token::SingleQuotedString(text), .. }, _)] => Ok(text.clone()),
+            _ => Err(self.error("expected a text in single quotes")),
+        }
+    }
+
+    /// The parts of a list, which may be empty or end with a comma.
+    pub(super) fn items(self) -> Vec<Self> {
+        let mut items = self.split(",");
+        items.pop_if(|last| last.is_empty());
+        items
     }
 
     pub(super) fn locate_at(self, place: Location, error: Error) -> Error {
-        pointing_at(self.text.sql, place, error)
+        pointing_at(self.text.path, self.text.sql, place, error)
     }
 
     pub(super) fn error(self, problem: impl Display) -> Error {
@@ -129,19 +182,18 @@ impl<'a> Phrase<'a> {
         self.expect_end("a comma, or a name in double quotes").map(|()| name)
     }
 
-    /// The phrase as a duration such as `'7d'`: its seconds, and its text without the quotes.
-    pub(super) fn duration(self) -> Result<(u32, &'a str), Error> {
-        let text = self.sql().strip_prefix('\'').and_then(|text| text.strip_suffix('\'')).unwrap_or_default();
-        let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400), ('w', 7 * 86_400)];
-        let seconds = units
+    /// The phrase as a duration such as `'7d'`, in seconds. It may be 0.
+    pub(super) fn seconds(self) -> Result<u64, Error> {
+        let text = self.string().unwrap_or_default();
+        let seconds = UNITS
             .into_iter()
-            .find_map(|(unit, seconds)| text.strip_suffix(unit)?.parse::<u32>().ok()?.checked_mul(seconds));
-        Ok((
-            seconds
-                .filter(|it| *it > 0)
-                .ok_or_else(|| self.error("expected a duration such as '90s', '5m', '1h', '30d' or '2w'"))?,
-            text,
-        ))
+            .find_map(|(unit, seconds)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds));
+        seconds.ok_or_else(|| self.error(DURATION))
+    }
+
+    /// As [`Self::seconds`], but above 0 and in the range of `T`.
+    pub(super) fn duration<T: TryFrom<u64>>(self) -> Result<T, Error> {
+        Some(self.seconds()?).filter(|it| *it > 0).and_then(|it| it.try_into().ok()).ok_or_else(|| self.error(DURATION))
     }
 
     /// Takes a pair of parentheses, and returns what is between them.
@@ -199,8 +251,29 @@ impl<'a> Phrase<'a> {
     }
 }
 
-/// Adds line and column to an error, and the line with a mark below the place.
-fn pointing_at(sql: &str, Location { line, column }: Location, error: Error) -> Error {
+/// A duration as statements write it, such as `'90m'` or `'14d'`.
+pub fn duration_literal(seconds: u64) -> String {
+    let (unit, length) = UNITS[..4].iter().rfind(|(_, length)| seconds.is_multiple_of(*length)).unwrap_or(&UNITS[0]);
+    format!("'{}{unit}'", seconds / length)
+}
+
+/// A text in single quotes.
+pub fn string_literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// A text that is equal for SQL which differs only in spaces, in comments, and in the case of words without quotes.
+pub(super) fn canonical(sql: &str) -> String {
+    let Ok(text) = Text::new("", sql) else { return sql.to_owned() };
+    let token = |(token, bytes): &(TokenWithSpan, Range<usize>)| match &token.token {
+        Token::Word(word) if word.quote_style.is_none() => word.value.to_lowercase(),
+        _ => text.sql[bytes.clone()].to_owned(),
+    };
+    text.tokens.iter().map(token).collect::<Vec<_>>().join(" ")
+}
+
+/// Adds file, line and column to an error, and the line with a mark below the place.
+fn pointing_at(path: &str, sql: &str, Location { line, column }: Location, error: Error) -> Error {
     let before = column.saturating_sub(1) as usize;
     let skipped = before.saturating_sub(CONTEXT_CHARS);
     let letters = sql
@@ -211,8 +284,7 @@ fn pointing_at(sql: &str, Location { line, column }: Location, error: Error) -> 
         .skip(skipped)
         .take(2 * CONTEXT_CHARS);
     let shown: String = letters.map(|letter| if letter.is_control() { ' ' } else { letter }).collect();
-    Error::new(
-        error.kind,
-        format!("line {line}, column {column}: {}\n  {shown}\n  {}^", error.message, " ".repeat(before - skipped)),
-    )
+    let place =
+        if path.is_empty() { format!("line {line}, column {column}") } else { format!("{path}:{line}:{column}") };
+    Error::new(error.kind, format!("{place}: {}\n  {shown}\n  {}^", error.message, " ".repeat(before - skipped)))
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::sql::sqlparser::ast::Expr;
-use granary_expressions::FindGroup;
+
 use granary_proto::convert::{feature_group_from_wire, type_to_wire, view_to_wire};
 use granary_proto::v1;
 use granary_types::composite_key::RECORD_KEY;
@@ -11,11 +11,12 @@ use granary_types::computed::{
     AGGREGATE_COUNT_MAX, Aggregate, COMPUTED_AT, Expression, Function, LAST_COUNT_MAX, Variable, WINDOW_SECONDS,
     WindowView,
 };
-use granary_types::feature_group::{check_feature_name, check_name};
+use granary_types::feature_group::check_feature_name;
 use granary_types::{CollectionType, Error, FeatureGroup, FeatureType};
 use granary_windows::{CELL_BYTES_MAX, Layout};
 
-use super::scope::{check, find_feature, typed};
+use super::scope::{FindGroup, check, find_feature, typed};
+use super::statement::Statement;
 use super::text::Phrase;
 use crate::expressions::Planner;
 
@@ -28,16 +29,14 @@ struct ViewBuilder<'a> {
     features: Vec<v1::Feature>,
 }
 
-/// Parses what follows `CREATE FEATURE VIEW` in the statement `whole`.
+/// The view of a statement, without its options.
 pub(super) fn parse(
     planner: &Planner,
-    whole: Phrase<'_>,
-    mut rest: Phrase<'_>,
+    statement: &Statement<'_>,
     find_group: FindGroup<'_>,
 ) -> Result<FeatureGroup, Error> {
-    let (named, name) = (rest, rest.name()?);
-    check_name("feature view", &name).map_err(|error| named.locate(error))?;
-    rest.expect("AS SELECT")?;
+    let &Statement { whole, named, body: mut rest, .. } = statement;
+    rest.expect("SELECT")?;
     let (items, from) = rest.split_once("FROM");
     let (from, group_by) = from
         .ok_or_else(|| items.error("expected FROM and a feature group after this list, whose parentheses must match"))?
@@ -67,11 +66,13 @@ pub(super) fn parse(
 
     let (aggregates, keys): (Vec<_>, Vec<_>) = items.split(",").into_iter().partition(|item| is_aggregate(*item));
     if aggregates.is_empty() {
-        return Err(items.error(format!("a view needs an aggregate, such as {EXAMPLE}")));
+        return Err(items.error(format!(
+            "a view needs an aggregate, such as {EXAMPLE}; for any other query, write EVERY before AS"
+        )));
     }
     builder.add_keys(&keys, group_by.split(","), condition)?;
     aggregates.into_iter().try_for_each(|item| builder.add_aggregates(item))?;
-    builder.finish(name).map_err(|error| named.locate(error))
+    builder.finish(statement.name.clone()).map_err(|error| named.locate(error))
 }
 
 fn find_source(from: Phrase<'_>, find_group: FindGroup<'_>) -> Result<Arc<FeatureGroup>, Error> {
@@ -229,7 +230,7 @@ impl ViewBuilder<'_> {
             self.view.arguments.iter().position(|known| *known == argument).unwrap_or(self.view.arguments.len());
         self.view.arguments.extend((known == self.view.arguments.len()).then_some(argument));
         for window in windows.split(",") {
-            let (window_seconds, suffix) = window.duration()?;
+            let (window_seconds, suffix) = (window.duration()?, window.string()?);
             if !WINDOW_SECONDS.contains(&window_seconds) {
                 return Err(window.error("a window is from '1m' to '90d' long"));
             }

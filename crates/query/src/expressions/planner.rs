@@ -9,7 +9,7 @@ use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
+use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::Optimizer;
 use datafusion::optimizer::simplify_expressions::SimplifyExpressions;
 use datafusion::physical_expr::PhysicalExpr;
@@ -23,6 +23,7 @@ use granary_types::{ApiError, CollectionType, FeatureType};
 use parking_lot::Mutex;
 
 use crate::error::Error;
+use crate::sql::functions::is_changing;
 use crate::sql::parser_dialect::ParserDialect;
 use crate::sql::rewrite::ast::{folded, parse_query};
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_expression};
@@ -121,7 +122,7 @@ fn check_node(node: &Expr) -> Result<TreeNodeRecursion> {
         _ => return Ok(TreeNodeRecursion::Continue),
     };
     let name = call.name();
-    if call.func.signature().volatility != Volatility::Immutable || name == "version" {
+    if is_changing(&call.func) {
         return plan_err!(
             "{name}() would differ between training and serving: a feature service has the time as request.time, and takes other values as request inputs"
         );
@@ -129,7 +130,8 @@ fn check_node(node: &Expr) -> Result<TreeNodeRecursion> {
     Ok(TreeNodeRecursion::Continue)
 }
 
-fn feature_type(kind: &DataType) -> Option<(FeatureType, Option<CollectionType>)> {
+/// The type of a feature that holds the values of a type of SQL.
+pub(crate) fn feature_type(kind: &DataType) -> Option<(FeatureType, Option<CollectionType>)> {
     let scalar = match kind {
         DataType::List(element) | DataType::LargeList(element) | DataType::FixedSizeList(element, _) => {
             return feature_type(element.data_type())

@@ -27,7 +27,7 @@ pub(super) struct Event {
 impl Event {
     /// Whether the row is in no change log.
     pub(super) fn is_imported(&self) -> bool {
-        matches!(self.source, Source::File | Source::SupersededInLoad)
+        matches!(self.source, Source::File | Source::NotServed)
     }
 
     /// Whether the row has arrived after the stamp of its version.
@@ -49,9 +49,9 @@ pub(super) enum Source {
     ChangeLog,
     /// A load or an external file.
     File,
-    /// A load that has put a newer row of the record.
-    SupersededInLoad,
-    /// A put that completes an interrupted load.
+    /// A load or a run that has not brought the row to the online store yet.
+    NotServed,
+    /// A load or a run, which has brought the row to the online store after its stamp.
     Backdated,
     /// A revert, which has made the row the online version.
     Restore,
@@ -117,8 +117,9 @@ impl EventColumns {
         let ttl_seconds = *seconds.to_le_bytes().first_chunk().expect("the seconds of i64 microseconds have 45 bits");
         let (mut operation, restored) = operation(operations.value(row))?;
         let source = match (is_imported, self.effective(row), restored) {
-            (true, Some(NOT_SERVED), _) => Source::SupersededInLoad,
-            (true, ..) => Source::File,
+            (true, Some(NOT_SERVED), _) => Source::NotServed,
+            (true, Some(_), _) => Source::Backdated,
+            (true, None, _) => Source::File,
             (false, None, _) => Source::ChangeLog,
             (false, Some(_), None) => Source::Backdated,
             (false, Some(_), Some(restored)) => {

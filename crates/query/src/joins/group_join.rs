@@ -114,7 +114,7 @@ impl<'a> GroupJoin<'a> {
 /// Whether an event competes with the other versions of its record.
 fn is_version(spec: &JoinSpec, event: &Event) -> bool {
     match event.operation {
-        Operation::Put | Operation::Delete => event.source != Source::SupersededInLoad,
+        Operation::Put | Operation::Delete => event.source != Source::NotServed,
         // An older event that was written later became the online value.
         Operation::Reset => !spec.only_written_by_cut_off,
         Operation::Marker => false,

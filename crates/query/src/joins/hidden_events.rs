@@ -110,7 +110,7 @@ impl HiddenEvents {
     ) {
         let (key, mut start) = (lookups.end, lookups.start);
         let end = self.reverted_from(key, event.version.stamp).min(self.restored_from(key, arrival));
-        // The put of an interrupted load counts as made before the hard deletes since the load's commit.
+        // The row of an online load counts as put before the hard deletes since its stamp.
         let written = if event.source == Source::Restore { arrival } else { event.version.stamp };
         for reset in self.resets_hiding(key, event, written) {
             if start >= end {
@@ -144,7 +144,7 @@ impl HiddenEvents {
         self.restores.get(next).filter(|(key_of, ..)| *key_of == key).map_or(key, |(.., first)| *first)
     }
 
-    /// The hard deletes that hide an event, by their first lookups. Loaded and imported rows have never been online, so the
+    /// The hard deletes that hide an event, by their first lookups. Rows from files have never been online, so the
     /// time of their writing does not matter: an old file must not bring back a deleted record.
     fn resets_hiding<'a>(&'a self, key: Key, event: &'a Event, written: WriteStamp) -> impl Iterator<Item = &'a Reset> {
         let hides = move |version: &Version, stamp: WriteStamp| {

@@ -13,6 +13,7 @@ use futures::StreamExt;
 use granary_offline_store::{OfflineTable, OptimizeScope, arrow_schema};
 use granary_types::{EventTime, FeatureGroup};
 
+use super::arrivals::effective_stamps;
 use super::group_join::output_schema;
 use super::hidden_events::HiddenEvents;
 use super::key_index::KeyRange;
@@ -39,6 +40,8 @@ pub(super) struct History {
     pub(super) identifier: DataType,
     /// Set if the group is a view. The table is then that of its source.
     pub(super) view: Option<Arc<ViewJoin>>,
+    /// The stamp before which the table no longer knows which loaded rows were served.
+    stages_forgotten_until: Option<i64>,
 }
 
 impl History {
@@ -63,7 +66,21 @@ impl History {
             updates.check_nothing_undone(&source.name)?;
             spec.updates = spec.only_written_by_cut_off.then(|| (source.name.clone(), updates));
         }
-        Ok(Self { group, table, version, spec, identifier, view: None })
+        Self { group, table, version, spec, identifier, view: None, stages_forgotten_until: None }
+            .with_publications(session)
+            .await
+    }
+
+    /// A model gets the rows of a load or a run some time after their commit. Gives the rows that time as their effective
+    /// stamp, if the join asks what was known. A window view gets these rows from the table, whatever the online store has.
+    async fn with_publications(self, session: &Session) -> Result<Self, Error> {
+        let is_needed = self.spec.only_written_by_cut_off && self.group.view.is_none();
+        let Some(version) = self.version.as_ref().filter(|_| is_needed) else { return Ok(self) };
+        let loads = version.load_history_of_version().await?;
+        let stages_forgotten_until = loads.stages_forgotten_until;
+        let Some(served_from) = effective_stamps(&self.group, loads)? else { return Ok(self) };
+        let table = session.read(self.table)?.with_column(provenance::EFFECTIVE_STAMP, served_from)?.into_view();
+        Ok(Self { table, stages_forgotten_until, ..self })
     }
 
     /// Plans the expressions of a view.
@@ -119,7 +136,7 @@ impl History {
         if paths.is_empty() {
             return Ok(None);
         }
-        Ok(Some(Self { table: session.files(version, &paths).await?, ..self.clone() }))
+        Self { table: session.files(version, &paths).await?, ..self.clone() }.with_publications(session).await.map(Some)
     }
 
     /// The columns of an event, as the scans return them: the features, and then those that say what the event is.
@@ -188,6 +205,14 @@ impl History {
         lookups: &Lookups,
         (first, last): (EventTime, EventTime),
     ) -> Result<SendableRecordBatchStream, Error> {
+        if let Some(until) = self.stages_forgotten_until.filter(|until| first.nanos() < i128::from(*until)) {
+            let (name, until) = (&self.group.name, EventTime::from_nanos(until.into())?);
+            let message = format!(
+                "feature group {name:?} no longer remembers which loaded rows were served before {until}: \
+                 leave out older labels, or `only_written_by_cut_off`"
+            );
+            return Err(granary_types::Error::invalid(message).into());
+        }
         let mut filter = self.is_not_after(last)?;
         let oldest = self.spec.look_back_seconds.map(|seconds| first.nanos() - i128::from(seconds) * 1_000_000_000);
         if let Some(oldest) = oldest.and_then(|nanos| i64::try_from(nanos.div_euclid(1_000)).ok()) {

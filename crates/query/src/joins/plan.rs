@@ -70,11 +70,11 @@ impl JoinPlan {
         self.computed.as_ref().map(|computed| &computed.statement)
     }
 
-    /// The id of each joined view, by the index of its join.
+    /// The id of each joined version of a view, by the index of its join.
     pub(crate) fn view_ids(&self) -> impl Iterator<Item = (u32, u32)> {
         (0..)
             .zip(&self.histories)
-            .filter(|(_, history)| history.view.is_some())
+            .filter(|(_, history)| history.group.view_version.is_some())
             .map(|(index, history)| (index, history.group.id.0))
     }
 
@@ -181,7 +181,7 @@ impl fmt::Debug for JoinPlan {
             let look_back = spec.look_back_seconds.map(|seconds| format!(", look_back_seconds={seconds}"));
             let (key, features, look_back) = (spec.key_name(), spec.features.len(), look_back.unwrap_or_default());
             let ignore_ttl = if spec.ignores_ttl { ", ignore_ttl=true" } else { "" };
-            format!("{}(key={key}, features={features}{look_back}{ignore_ttl}{version})", group.name)
+            format!("{}(key={key}, features={features}{look_back}{ignore_ttl}{version})", group.short_reference())
         };
         let groups: Vec<String> = self.histories.iter().map(describe).collect();
         write!(f, "cut_off={}, groups=[{}]", self.cut_off_column, groups.join(", "))

@@ -63,7 +63,8 @@ pub(crate) fn statement_of(catalog: &CatalogView, options: &TrainingSetOptions) 
 ///
 /// # Errors
 /// `NotFound` for a feature group, `Invalid` for an unknown feature, and for no groups or more than `joins_max`.
-/// `Forbidden` for a group or a named feature that the caller may not read.
+/// `Forbidden` for a group or a named feature that the caller may not read. `Unavailable` for a scheduled view that is
+/// not ready.
 pub(crate) fn joined_groups(
     access: &GroupAccess,
     joins: &[JoinedFeatureGroup],
@@ -105,6 +106,7 @@ fn joined_group(
     let name = &join.feature_group;
     let group = access.group(Action::ReadHistory, name)?;
     let hidden = access.caller().authorize_read(Action::ReadHistory, group)?;
+    group.check_has_runs()?;
     let identifier = group.record_identifier_feature().name.clone();
     let feature = |name: &String| -> Result<JoinedFeature, ApiError> {
         let feature = group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name))?;

@@ -28,11 +28,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) use self::decoder::Streams;
 use self::decoder::{Decoder, EventBatch, RowKey, column, number_at};
-use self::versions::{ALWAYS, Identities, Version, Versions, identity};
+use self::versions::{ALWAYS, Version, Versions};
 use super::event::{EventColumns, Operation, Source};
 use super::provenance::{self, EVENT_NANOS, EVENT_TIME, REVERTED_STAMP};
 use crate::error::Error;
 use crate::expressions::{Planner, SqlProgram};
+use crate::repeats::{Identities, identity};
 use crate::sql::Session;
 
 /// The memory for a row in the second scan.
@@ -211,7 +212,7 @@ impl ViewScan {
                 return Ok(None);
             }
         }
-        Ok(all.into_repeats(bytes_max / VERSION_BYTES))
+        Ok(all.into_repeats(bytes_max / VERSION_BYTES).map(|identities| Versions { identities, ..Versions::default() }))
     }
 
     /// The second scan.

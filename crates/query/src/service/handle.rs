@@ -1,6 +1,7 @@
 //! What jobs need from the query service: its threads, memory and temporary files, the history of a group, and the
 //! statistics and saved training sets, which must follow a change of a table.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -10,22 +11,22 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_auth::{Action, Caller};
-use granary_offline_store::Mentions;
+use granary_offline_store::{Mentions, RunLog};
 use granary_proto::v1::WaitForOfflineRequest;
 use granary_runtime::Runtime;
 use granary_shard_client::ReplicaClient;
 use granary_statistics::ProfileOptions;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, StreamId};
 use granary_views::{Source, SourceTable};
-use object_store::path::Path;
 
 use super::Inner;
 use super::table_history::TableHistory;
 use super::training_sets::saved::reads_group;
 use crate::joins::{JoinPlan, JoinedGroup, PointInTimeJoinExec, SeenFiles, ViewTable};
-use crate::spool::{Spool, SpooledRows};
-use crate::sql::Cancellation;
+use crate::spool::{Spool, SpooledRows, TemporaryFile};
+use crate::sql::scheduled_runs::{RunQueries, run_log, stored_rows};
 use crate::sql::tables::open_tables::Scannable;
+use crate::sql::{Cancellation, Session};
 use crate::{Error, InputZone};
 
 /// A handle of a query service for jobs. Its calls take no permit, have no deadline, and check no permission unless they
@@ -37,6 +38,10 @@ impl QueryHandle {
     /// The runtime whose threads are for long computations.
     pub fn runtime(&self) -> Runtime {
         self.0.query_runtime()
+    }
+
+    fn trusted_session(&self) -> Result<Session, Error> {
+        self.0.session(&Caller::trusted(), Cancellation::default())
     }
 
     /// Calls the replicas of shards.
@@ -61,7 +66,13 @@ impl QueryHandle {
 
     /// Waits until the offline tables have every event that was acknowledged.
     pub async fn wait_until_flushed(&self) -> Result<(), ApiError> {
-        let waited = self.0.offline_waiter.wait(&Caller::trusted(), &WaitForOfflineRequest::default(), None).await?;
+        self.wait_for_table("").await
+    }
+
+    /// As [`Self::wait_until_flushed`] for the group with this name, or for all groups if the name is empty.
+    pub async fn wait_for_table(&self, group: &str) -> Result<(), ApiError> {
+        let request = WaitForOfflineRequest { feature_group: group.to_owned(), ..Default::default() };
+        let waited = self.0.offline_waiter.wait(&Caller::trusted(), &request, None).await?;
         let message = || format!("the offline store is behind, see `granary status`: events={}", waited.pending_events);
         if waited.caught_up { Ok(()) } else { Err(ApiError::new(ErrorKind::Unavailable, message())) }
     }
@@ -79,7 +90,7 @@ impl QueryHandle {
     /// Opens the newest version of a group's table for a query.
     pub fn history<'a>(&'a self, group: &'a Arc<FeatureGroup>) -> BoxFuture<'a, Result<TableHistory, Error>> {
         Box::pin(async move {
-            let session = self.0.session(&Caller::trusted(), Cancellation::default())?;
+            let session = self.trusted_session()?;
             let Scannable { provider, table } = session.table(group, None).await?;
             Ok(TableHistory { table, group: Arc::clone(group), rows: session.read(provider)? })
         })
@@ -94,7 +105,7 @@ impl QueryHandle {
         (rows, cut_off_column): (&'a SpooledRows, &'a str),
     ) -> BoxFuture<'a, Result<BoxStream<'static, Result<RecordBatch, Error>>, Error>> {
         Box::pin(async move {
-            let session = self.0.session(&Caller::trusted(), Cancellation::default())?;
+            let session = self.trusted_session()?;
             let (environment, groups) = (Arc::clone(&self.0.joins), vec![JoinedGroup::of_columns(group, columns)]);
             let plan = JoinPlan::open(environment, session.clone(), "load", groups, cut_off_column.to_owned()).await?;
             let join = PointInTimeJoinExec::of_joined_rows(rows.scan()?, Arc::new(plan))?;
@@ -105,6 +116,25 @@ impl QueryHandle {
     /// The source of a view, for its repair. Keeping it makes the next repair cheaper.
     pub fn view_source(&self, view: Arc<FeatureGroup>) -> Box<dyn Source> {
         Box::new(ViewSource { query: self.clone(), view, seen: Arc::default() })
+    }
+
+    /// Opens the inputs of a scheduled view, at their newest versions.
+    pub fn run_queries<'a>(&'a self, view: &'a FeatureGroup) -> BoxFuture<'a, Result<RunQueries, Error>> {
+        Box::pin(async move { RunQueries::open(self.trusted_session()?, view.as_scheduled()?.clone()).await })
+    }
+
+    /// All features of the rows that a scheduled view has for the runs with some ends, including the rows of nulls.
+    pub fn rows_of_runs<'a>(
+        &'a self,
+        view: &'a Arc<FeatureGroup>,
+        ends: RangeInclusive<i64>,
+    ) -> BoxFuture<'a, Result<BoxStream<'static, Result<RecordBatch, Error>>, Error>> {
+        Box::pin(async move { stored_rows(self.trusted_session()?, view, ends).await })
+    }
+
+    /// The runs that a scheduled view has.
+    pub fn run_log<'a>(&'a self, view: &'a Arc<FeatureGroup>) -> BoxFuture<'a, Result<RunLog, Error>> {
+        Box::pin(async move { run_log(self.trusted_session()?, view).await })
     }
 
     /// Computes the select list of a query for each of `rows`, in their order.
@@ -133,9 +163,9 @@ impl QueryHandle {
         Spool::create(self.0.engine.temporary_file()?, schema)
     }
 
-    /// Copies rows that [`SpooledRows::upload`] has stored in the warehouse into a temporary file.
-    pub async fn download_rows(&self, path: &Path) -> Result<SpooledRows, Error> {
-        SpooledRows::download(self.0.engine.temporary_file()?, &*self.0.warehouse.object_store(), path).await
+    /// An empty temporary file for bytes.
+    pub fn temporary_file(&self) -> Result<TemporaryFile, Error> {
+        TemporaryFile::create(self.0.engine.temporary_file()?)
     }
 
     /// Makes the nodes forget their samples of a group's served records.
@@ -178,7 +208,7 @@ impl Source for ViewSource {
 
     async fn open(&self) -> Result<Box<dyn SourceTable>, ApiError> {
         self.query.check_cluster()?;
-        let session = self.query.0.session(&Caller::trusted(), Cancellation::default())?;
+        let session = self.query.trusted_session()?;
         Ok(Box::new(ViewTable::open(&self.query.0.joins, session, &self.view, Arc::clone(&self.seen)).await?))
     }
 }

@@ -12,7 +12,7 @@ impl Inner {
         if !error.message.contains("not found") {
             return error;
         }
-        let groups: Vec<_> = self.catalog.borrow().groups().cloned().collect();
+        let groups: Vec<_> = self.catalog.borrow().groups_with_versions().cloned().collect();
         for group in groups {
             let Ok(directory) = self.warehouse.group_directory(&group) else { continue };
             let Some(file) = file_below(&error.message, &format!("{directory}/data/")) else { continue };

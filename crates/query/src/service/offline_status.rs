@@ -37,7 +37,7 @@ pub(crate) async fn offline_status(
     let access = GroupAccess::new(caller, catalog)?;
     let groups = match name {
         _ if request.only_deleted => Vec::new(),
-        "" => access.visible().groups().filter(|group| group.offline.is_some()).cloned().collect(),
+        "" => access.visible().groups_with_versions().filter(|group| group.offline.is_some()).cloned().collect(),
         _ if deleted.is_empty() => vec![find_group(&access, name)?],
         _ => access.visible().group(name).filter(|group| group.offline.is_some()).into_iter().cloned().collect(),
     };
@@ -123,7 +123,7 @@ async fn table_status(
     if !may_read_files(caller, group).unwrap_or(false) {
         (status.imported, status.refused, status.removed) = (Vec::new(), Vec::new(), Vec::new());
     }
-    OfflineTableStatus { feature_group: group.name.clone(), location, ..status }
+    OfflineTableStatus { feature_group: group.short_reference(), location, ..status }
 }
 
 async fn status_of_table(table: &OfflineTable) -> Result<OfflineTableStatus, granary_offline_store::Error> {

@@ -1,6 +1,6 @@
 //! The queries over the whole history of a feature group that jobs need.
 
-use std::ops::{Range, RangeInclusive};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -12,13 +12,14 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::{
     EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, MERGED_STAMP, OPERATION, OfflineTable,
-    Operation, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP, WRITE_TIME,
+    Operation, PRINCIPAL, PastLoad, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_STAMP, WRITE_TIME,
 };
 use granary_proto::v1::RevertRequest;
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
 
 use crate::Error;
-use crate::sql::tables::valid_rows::is_restore;
+use crate::joins::arrivals::effective_stamps;
+use crate::sql::tables::valid_rows::{is_restore, without_reverts};
 
 /// The column that says whether a request selects an event.
 pub const SELECTED: &str = "granary_selected";
@@ -43,7 +44,12 @@ impl TableHistory {
     pub fn of_selected_records(self, request: &RevertRequest) -> BoxFuture<'_, Result<Batches, Error>> {
         Box::pin(async move {
             let group = &self.group;
-            let history = self.rows.filter(ident(OPERATION).not_eq(lit(Operation::Expire.as_str())))?;
+            let mut history = self.rows.filter(ident(OPERATION).not_eq(lit(Operation::Expire.as_str())))?;
+            if let Some(table) = &self.table
+                && let Some(served_from) = effective_stamps(group, table.load_history_of_version().await?)?
+            {
+                history = history.with_column(EFFECTIVE_STAMP, served_from)?;
+            }
             let is_selected = is_selected_by(request);
             let identifier = &group.record_identifier_feature().name;
             let key = match group.record_identifier_feature().kind {
@@ -77,27 +83,56 @@ impl TableHistory {
         })
     }
 
-    /// The events that have one of these write ids, for which [`SELECTED`] is true, and the hard deletes in both stores
-    /// and markers of reverts after the stamp `since`. The columns are the record identifier, [`SELECTED`], and the event's
-    /// time, stamp and reverted stamp.
+    /// The rows of a load that the table still has. The columns are the features, the event time, the stamp and the expiry.
     ///
     /// # Errors
     /// If the query cannot be planned.
-    pub fn writes_with_ids_or_since(
-        self,
-        ids: Range<u128>,
-        since: WriteStamp,
-    ) -> BoxFuture<'static, Result<Batches, Error>> {
+    pub fn rows_of_load(self, load: &PastLoad) -> BoxFuture<'_, Result<Batches, Error>> {
         Box::pin(async move {
-            let has_id = has_write_id(ids);
-            let is_later = ident(WRITE_STAMP).gt(lit(since.0.cast_signed()));
-            let is_delete = ident(OPERATION).eq(lit(Operation::Reset.as_str())).and(ident(IS_ONLINE));
-            let is_delete_or_marker = is_delete.or(ident(REVERTED_STAMP).is_not_null());
-            let is_wanted = has_id.clone().or(is_later.and(is_delete_or_marker));
+            let features = self.group.schema.features().iter().map(|feature| feature.name.as_str());
+            let columns: Vec<Expr> =
+                features.chain([EVENT_TIME, EVENT_NANOS, WRITE_STAMP, EXPIRES_AT]).map(ident).collect();
+            execute(self.rows.filter(is_since(load).and(ident(STREAM).eq(lit(load.stream()))))?.select(columns)?).await
+        })
+    }
+
+    /// The puts and deletes in both stores since a load began, unless they were reverted. The first columns are the record
+    /// identifier, the event time and the stamp.
+    ///
+    /// # Errors
+    /// If the query cannot be planned.
+    pub fn writes_since(self, load: &PastLoad) -> BoxFuture<'_, Result<Batches, Error>> {
+        let is_write = is_any_of(&[Operation::Put, Operation::Delete, Operation::Reset]);
+        self.online_versions(is_since(load).and(ident(SEQUENCE).is_not_null()), is_write)
+    }
+
+    /// Like [`Self::writes_since`], for the events from the event time `first_us` on that have left a dead cell: soft deletes,
+    /// puts that have expired at `now_us`, and the hard deletes since a stamp.
+    ///
+    /// # Errors
+    /// If the query cannot be planned.
+    pub fn endings(
+        self,
+        first_us: i64,
+        now_us: i64,
+        hard_deletes_since: WriteStamp,
+    ) -> BoxFuture<'static, Result<Batches, Error>> {
+        let time = |micros| lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())));
+        let is_expired = is_any_of(&[Operation::Put, Operation::RestorePut]).and(ident(EXPIRES_AT).lt_eq(time(now_us)));
+        let is_reset =
+            is_any_of(&[Operation::Reset]).and(ident(WRITE_STAMP).gt_eq(lit(hard_deletes_since.0.cast_signed())));
+        let is_ending = is_any_of(&[Operation::Delete, Operation::RestoreDelete]).or(is_expired).or(is_reset);
+        self.online_versions(ident(EVENT_TIME).gt_eq(time(first_us)), is_ending)
+    }
+
+    /// `scope` must also hold for the markers that revert the wanted events.
+    fn online_versions(self, scope: Expr, is_wanted: Expr) -> BoxFuture<'static, Result<Batches, Error>> {
+        Box::pin(async move {
             let identifier = self.group.record_identifier_feature().name.as_str();
+            let is_needed = ident(IS_ONLINE).and(is_wanted).or(ident(REVERTED_STAMP).is_not_null());
             let columns = [identifier, EVENT_TIME, EVENT_NANOS, WRITE_STAMP, REVERTED_STAMP].map(ident);
-            let columns: Vec<Expr> = columns.into_iter().chain([has_id.is_true().alias(SELECTED)]).collect();
-            execute(self.rows.filter(is_wanted)?.select(columns)?).await
+            let (state, rows) = self.rows.filter(scope.and(is_needed))?.select(columns)?.into_parts();
+            execute(DataFrame::new(state, without_reverts(rows, &self.group, lit(true))?)).await
         })
     }
 
@@ -110,23 +145,6 @@ impl TableHistory {
             let [first, last] = [stamps.start(), stamps.end()].map(|stamp| lit(stamp.0.cast_signed()));
             let columns = [self.group.record_identifier_feature().name.as_str(), WRITE_STAMP].map(ident);
             execute(self.rows.filter(ident(WRITE_STAMP).between(first, last))?.select(columns)?).await
-        })
-    }
-
-    /// Whether `request` selects a row of a load: a row with this `granary_stream`, or a put with one of these write ids.
-    ///
-    /// # Errors
-    /// If the query fails.
-    pub fn has_selected_row_of_load(
-        self,
-        request: &RevertRequest,
-        stream: String,
-        ids: Range<u128>,
-    ) -> BoxFuture<'_, Result<bool, Error>> {
-        Box::pin(async move {
-            let is_of_load = ident(STREAM).eq(lit(stream)).or(has_write_id(ids));
-            let rows = self.rows.filter(is_selected_by(request).and(is_of_load))?.select([ident(WRITE_STAMP)])?;
-            Ok(rows.limit(0, Some(1))?.count().await? > 0)
         })
     }
 }
@@ -144,9 +162,12 @@ fn is_selected_by(request: &RevertRequest) -> Expr {
     }
 }
 
-fn has_write_id(ids: Range<u128>) -> Expr {
-    let [from, until] = [ids.start, ids.end].map(|id| lit(format!("{id:032x}")));
-    ident(WRITE_ID).gt_eq(from).and(ident(WRITE_ID).lt(until))
+fn is_any_of(operations: &[Operation]) -> Expr {
+    ident(OPERATION).in_list(operations.iter().map(|operation| lit(operation.as_str())).collect(), false)
+}
+
+fn is_since(load: &PastLoad) -> Expr {
+    ident(WRITE_STAMP).gt_eq(lit(load.write_times_us.start * 1_000))
 }
 
 async fn execute(query: DataFrame) -> Result<Batches, Error> {

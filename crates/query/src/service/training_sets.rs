@@ -111,7 +111,11 @@ impl Inner {
         let version = self.catalog.borrow().version;
         let is_known = |catalog: &CatalogView| {
             let joins = joins_of(caller, catalog, &options);
-            joins.is_ok_and(|(_, joins)| joins.iter().all(|join| catalog.group(&join.feature_group).is_some()))
+            joins.is_ok_and(|(_, joins)| {
+                joins
+                    .iter()
+                    .all(|join| catalog.group(&join.feature_group).is_some_and(|it| it.can_serve(&join.feature_names)))
+            })
         };
         if !is_known(&self.catalog.borrow()) {
             self.update_catalog(version).await;

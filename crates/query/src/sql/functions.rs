@@ -5,3 +5,10 @@
 
 pub(crate) mod arithmetic;
 pub(crate) mod intervals;
+
+use datafusion::logical_expr::{ScalarUDF, Volatility};
+
+/// Whether a function can give different results for the same arguments.
+pub(crate) fn is_changing(function: &ScalarUDF) -> bool {
+    function.signature().volatility != Volatility::Immutable || function.name() == "version"
+}

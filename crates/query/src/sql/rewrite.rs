@@ -4,6 +4,7 @@
 //! On the parsed statement, with a [`visitor`]:
 //! * [`describe`] supports `DESCRIBE` and `SHOW CREATE TABLE` with SQL names of types.
 //! * [`time_travel`] supports `FOR VERSION AS OF` and `FOR TIMESTAMP AS OF`.
+//! * [`event_functions`] supports `events(group)` and `latest(group)`.
 //! * [`views`] reads a feature view as a table of its present values.
 //! * [`with_names`] refuses a table name that differs only in case from a name in `WITH`.
 //! * [`column_case`] finds columns without regard to case.
@@ -33,6 +34,7 @@ pub(crate) mod constants;
 pub(crate) mod conversion;
 pub(crate) mod describe;
 pub(crate) mod duplicate_columns;
+pub(crate) mod event_functions;
 pub(crate) mod event_time_order;
 pub(crate) mod expressions;
 mod interval_literals;

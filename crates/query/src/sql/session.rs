@@ -20,10 +20,8 @@ use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::session_state::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream, execute_stream};
-use datafusion::prelude::{SQLOptions, SessionContext};
-use datafusion::sql::parser::{DFParserBuilder, Statement};
-use datafusion::sql::sqlparser::parser::ParserError;
-use datafusion::sql::sqlparser::tokenizer::Tokenizer;
+use datafusion::prelude::SessionContext;
+use datafusion::sql::parser::Statement;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_auth::{Action, Resource};
@@ -32,13 +30,10 @@ use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, suggest};
 
 use super::limits::check_size;
 use super::local_times::{self, InputZone};
-use super::parser_dialect::ParserDialect;
-use super::rewrite::{
-    self, column_case, constant_rows, describe, duplicate_columns, nan_texts, time_travel, with_names,
-};
+use super::rewrite::{self, nan_texts, time_travel, with_names};
 use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
-use super::{CATALOG, Dialect, SCHEMA, workarounds};
+use super::{CATALOG, SCHEMA, statements, workarounds};
 use crate::{Error, GroupAccess};
 
 /// The catalog, the schema and the table that have the rows of [`Session::select`].
@@ -136,25 +131,26 @@ impl Session {
         check_size(sql)?;
         self.tables.prepare_for(sql);
         let mut state = self.context.state();
-        let mut statement = parse(sql)?;
+        let mut statement = statements::parse(sql)?;
         time_travel::resolve(&state, &mut statement)?;
         rewrite::views::expand(self.access().visible(), &mut statement)?;
         workarounds::repair_statement(&mut statement)?;
         with_names::check(&mut statement)?;
         let added_columns = self.extension.prepare(self, &mut state, &mut statement).await?;
-        let create_table = describe::to_describe(&mut statement);
-        let tables = duplicate_columns::columns_of_tables(&state, &statement).await?;
-        let mut columns = column_case::Columns::of(&tables);
-        added_columns.iter().for_each(|name| columns.add(name));
-        column_case::restore(&mut statement, &columns);
-        let names = duplicate_columns::make_unique(&mut statement, &tables, Dialect::Native)?;
-        let plan = rewrite::plan(&state, statement).await.map_err(|error| self.with_existing_tables(error))?;
+        let plan = statements::plan(&state, statement, &added_columns)
+            .await
+            .map_err(|error| self.with_existing_tables(error))?;
         self.tables.check_plan(&plan)?;
-        let only_queries = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
-        only_queries.verify_plan(&plan)?;
-        let plan = describe::with_type_names(plan, create_table.as_ref())?;
-        let plan = duplicate_columns::restore_names(plan, names.as_ref())?;
-        Ok(self.context.execute_logical_plan(constant_rows::to_tables(plan)?).await?)
+        Ok(self.context.execute_logical_plan(plan).await?)
+    }
+
+    /// A copy of the state, for planning a query over other tables.
+    pub(super) fn state(&self) -> SessionState {
+        self.context.state()
+    }
+
+    pub(super) fn tables(&self) -> &QueryTables {
+        &self.tables
     }
 
     /// Adds the names of existing tables to an error about an unknown table. A caller who could not read a group of
@@ -210,16 +206,5 @@ impl Session {
     /// Creates a query over a table, without SQL.
     pub(crate) fn read(&self, table: Arc<dyn TableProvider>) -> Result<DataFrame, Error> {
         Ok(self.context.read_table(table)?)
-    }
-}
-
-fn parse(sql: &str) -> Result<Statement, DataFusionError> {
-    let tokens = Tokenizer::new(&ParserDialect, sql).tokenize_with_location().map_err(ParserError::from)?;
-    let tokens = time_travel::to_arguments(tokens, &ParserDialect)?;
-    let mut statements = DFParserBuilder::new(tokens).with_dialect(&ParserDialect).build()?.parse_statements()?;
-    match (statements.pop_front(), statements.is_empty()) {
-        (Some(statement), true) => Ok(statement),
-        (Some(_), false) => Err(DataFusionError::Plan("a query is a single SQL statement".to_owned())),
-        (None, _) => Err(DataFusionError::Plan("the statement is empty".to_owned())),
     }
 }

@@ -65,7 +65,8 @@ struct Listing {
 #[tonic::async_trait]
 impl ListTables for Listing {
     async fn schemas(&self) -> Result<Vec<String>> {
-        let of_groups = self.catalog.groups().filter_map(|group| Some(catalog_name(group)?.0.to_lowercase()));
+        let of_groups =
+            self.catalog.groups_with_versions().filter_map(|group| Some(catalog_name(group)?.0.to_lowercase()));
         let listed = self.users.listed().await.map_err(|error| DataFusionError::External(Box::new(error)))?;
         let names = of_groups.chain(listed.into_iter().map(|table| table.schema)).chain(["default".to_owned()]);
         Ok(names.collect::<BTreeSet<_>>().into_iter().collect())
@@ -73,7 +74,7 @@ impl ListTables for Listing {
 
     async fn tables(&self) -> Result<Vec<ListedTable>> {
         let mut tables = self.users.listed().await.map_err(|error| DataFusionError::External(Box::new(error)))?;
-        tables.extend(self.catalog.groups().filter_map(|group| {
+        tables.extend(self.catalog.groups_with_versions().filter_map(|group| {
             let (schema, name) = catalog_name(group)?;
             let schema_of = arrow_schema(group);
             let columns = schema_of.fields().iter().filter(|field| !field.name().starts_with(RESERVED_FEATURE_PREFIX));
@@ -96,7 +97,8 @@ fn trino_type(kind: &DataType) -> DataType {
 
 impl CatalogProvider for TrinoCatalog {
     fn schema_names(&self) -> Vec<String> {
-        let groups = self.catalog.groups().filter_map(|group| Some(catalog_name(group)?.0.to_lowercase()));
+        let groups =
+            self.catalog.groups_with_versions().filter_map(|group| Some(catalog_name(group)?.0.to_lowercase()));
         let names: BTreeSet<String> = groups.chain(["default".to_owned()]).collect();
         names.into_iter().collect()
     }
@@ -146,7 +148,7 @@ impl Database {
     }
 
     fn group(&self, name: &str) -> Option<&Arc<FeatureGroup>> {
-        self.catalog.groups().find(|group| self.is_table_of(name, group))
+        self.catalog.groups_with_versions().find(|group| self.is_table_of(name, group))
     }
 
     fn is_table_of(&self, name: &str, group: &FeatureGroup) -> bool {
@@ -200,7 +202,7 @@ fn renamed_column(field: &Field) -> Expr {
 impl SchemaProvider for Database {
     /// Only has the feature groups. `SHOW TABLES` and Glue list users' tables.
     fn table_names(&self) -> Vec<String> {
-        let names = self.catalog.groups().filter_map(|group| catalog_name(group));
+        let names = self.catalog.groups_with_versions().filter_map(|group| catalog_name(group));
         names
             .filter(|(database, _)| database.eq_ignore_ascii_case(&self.name))
             .map(|(_, table)| table.to_lowercase())

@@ -56,6 +56,13 @@ impl ChangeLog for Service {
 
 #[tonic::async_trait]
 impl Shard for Service {
+    async fn load(
+        &self,
+        _: Request<internal::ShardLoadRequest>,
+    ) -> Result<Response<internal::ShardLoadResponse>, Status> {
+        Err(Status::unimplemented("only jobs load"))
+    }
+
     async fn read(
         &self,
         request: Request<internal::ShardReadRequest>,

@@ -94,12 +94,7 @@ impl Router {
             feature_groups_max: settings.feature_groups_max,
             ..CreateGroup::default()
         };
-        let defaults = OfflineDefaults {
-            account: settings.account_id.clone(),
-            region: settings.region.clone(),
-            s3_uri: settings.default_s3_uri.clone(),
-        };
-        resolve_offline(&mut create, &defaults)?;
+        resolve_offline(&mut create, &self.offline_defaults())?;
         check_new(&create)?;
         self.authorize_location(&create.resolved_uri)?;
         let response = self.propose(Command::CreateFeatureGroup(create), deadline).await?;
@@ -122,8 +117,17 @@ impl Router {
         }
     }
 
+    pub(super) fn offline_defaults(&self) -> OfflineDefaults {
+        let settings = &self.context.settings;
+        OfflineDefaults {
+            account: settings.account_id.clone(),
+            region: settings.region.clone(),
+            s3_uri: settings.default_s3_uri.clone(),
+        }
+    }
+
     /// A group imports the files in its directory, so a new group below it would write to its history.
-    fn authorize_location(&self, uri: &str) -> Result<(), Error> {
+    pub(super) fn authorize_location(&self, uri: &str) -> Result<(), Error> {
         // A directory can have several URIs, but each ends in its unique `<name>-<seconds>/data`.
         let is_above = |directory: &str| uri.rsplit('/').skip(2).any(|part| part.eq_ignore_ascii_case(directory));
         for group in self.context.view().groups_with_deleted() {

@@ -52,14 +52,15 @@ impl Router {
     ) -> Result<v1::FeatureService, Error> {
         let now_ms = self.context.runtime.now_millis();
         let audit = self.authorize_selections(Action::UpdateFeatureService, &request.name, &request.selections).await?;
-        let command = Command::UpdateFeatureService(UpdateService { request: Some(request), now_ms });
+        let command = Command::UpdateFeatureService(UpdateService { request: Some(request), now_ms, tags: None });
         self.execute_change("update_feature_service", audit, command, service_of, |_| None).await
     }
 
     /// Deletes a feature service, or one of its older versions. When this returns, reads of it are refused.
     ///
     /// # Errors
-    /// `NotFound`; `Invalid` for the newest version; `Unavailable` or `Unknown` if the meta group did not respond.
+    /// `NotFound`; `Invalid` for the newest version; `InUse` for the current version; `Unavailable` or `Unknown` if
+    /// the meta group did not respond.
     pub async fn delete_feature_service(&self, request: v1::DeleteFeatureServiceRequest) -> Result<(), Error> {
         let (name, version) = (request.name.clone(), request.version);
         let details = json!({ "version": version });
@@ -72,7 +73,7 @@ impl Router {
         self.execute_change("delete_feature_service", audit, command, done, find_applied).await
     }
 
-    /// A version of a feature service; 0 for the newest.
+    /// A version of a feature service; 0 for the current version.
     ///
     /// # Errors
     /// `NotFound` for the service or the version; `Unavailable` if the catalog could not be brought up to date.
@@ -118,7 +119,7 @@ impl Router {
         self.caller.authorize_change(action, Resource::Service(name), json!({ "feature_groups": groups }))
     }
 
-    /// What a read of a version of a feature service needs, where 0 is the newest: the number of the version, its
+    /// What a read of a version of a feature service needs, where 0 is the current version: its number, its
     /// selections, which name their lists of keys, and its expressions with the request `inputs`.
     ///
     /// # Errors

@@ -99,7 +99,7 @@ impl WriteBatcher {
         let rounds = move || rounds_of_leader(&finder, shard, class);
         let runtime = context.runtime.background();
         let batcher = Batcher::in_rounds(runtime, "router-write", limits, rounds, move |batch| {
-            Box::pin(send_writes(Arc::clone(&sender), shard, batch))
+            Box::pin(send_writes(Arc::clone(&sender), shard, class, batch))
         });
         Self { context: Arc::clone(context), batcher, bytes, bytes_max }
     }
@@ -146,7 +146,7 @@ fn rounds_of_leader(context: &Context, shard: ShardId, class: WriteClass) -> Opt
 }
 
 /// Sends a batch to the shard in one request, and gives each caller the outcomes of its writes.
-async fn send_writes(context: Arc<Context>, shard: ShardId, mut batch: Vec<PendingWrites>) {
+async fn send_writes(context: Arc<Context>, shard: ShardId, class: WriteClass, mut batch: Vec<PendingWrites>) {
     let dequeued = batch.iter().map(|pending| pending.responder.count).sum();
     context.metrics.queued_writes.sub(gauge_value(dequeued));
     // The callers of these have stopped waiting, and they were not sent.
@@ -158,7 +158,8 @@ async fn send_writes(context: Arc<Context>, shard: ShardId, mut batch: Vec<Pendi
         responders.push(pending.responder);
     }
     context.metrics.batch_writes.observe(writes.len() as f64);
-    match write_to_shard(&context, ShardWriteRequest { shard: shard.0, writes }, deadline).await {
+    let request = ShardWriteRequest { shard: shard.0, writes, is_bulk: class == WriteClass::Bulk };
+    match write_to_shard(&context, request, deadline).await {
         Ok(ShardResponse { response: written, may_have_run_before }) => {
             let (index, mut outcomes) = (written.raft_index, written.outcomes.into_iter());
             for responder in responders {

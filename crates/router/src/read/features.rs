@@ -135,8 +135,11 @@ impl Router {
     }
 
     async fn read_features(&self, command: FeaturesCommand) -> Result<Features, Error> {
-        let FeaturesCommand { keys, selections, consistency, timeout, tensor, computed, at } = command;
+        let FeaturesCommand { keys, mut selections, consistency, timeout, tensor, computed, at } = command;
         let _permit = self.admit_lists(&keys, selections.iter().map(|selection| selection.keys))?;
+        if selections.len() > 1 {
+            self.pin_versions(&mut selections, |it| (&mut it.group, it.features.as_slice())).await?;
+        }
         let mut selected = Vec::with_capacity(selections.len());
         for Selection { group, features, look_back_seconds, .. } in &selections {
             let resolve = |group, hidden: HiddenFeatures| {
@@ -151,6 +154,8 @@ impl Router {
         }
         if selections.iter().any(|selection| !selection.role.is_empty() || !selection.outputs.is_empty()) {
             apply_signature(&selections, &mut selected)?;
+        } else {
+            signature::check_versions(selected.iter().map(|resolved| &*resolved.projection.group))?;
         }
         let lists = selections.iter().map(|selection| selection.keys);
         let selected: Vec<_> = selected.iter().zip(lists).collect();
@@ -321,7 +326,8 @@ impl ResolvedSelection {
     /// Looks up `features`, or all but the record identifier if none is named.
     ///
     /// # Errors
-    /// `Invalid` for an unknown feature, a feature named twice, or a group without online store.
+    /// `Invalid` for an unknown feature, a feature named twice, or a group without online store; `Unavailable` for a
+    /// scheduled view that is not ready.
     pub fn of(group: Arc<FeatureGroup>, features: &[String], look_back_seconds: Option<u64>) -> Result<Self, Error> {
         // The values of a view have no age.
         let look_back_seconds = look_back_seconds.filter(|_| group.view.is_none());

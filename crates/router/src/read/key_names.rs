@@ -8,6 +8,7 @@ use granary_auth::Action;
 use granary_proto::signature::{key_name, split_key_name};
 use granary_proto::v1::{EntityKeys, FeatureSelection};
 use granary_types::composite_key::join_lists;
+use granary_types::computed::without_version;
 use granary_types::{Error, FeatureGroup};
 
 use crate::{FeaturesCommand, Router, Selection};
@@ -23,7 +24,7 @@ impl Router {
     pub async fn match_keys(
         &self,
         keys: Vec<EntityKeys>,
-        selections: Vec<FeatureSelection>,
+        mut selections: Vec<FeatureSelection>,
     ) -> Result<(FeaturesCommand, Vec<String>), Error> {
         let most = self.context.settings.read_keys_max;
         if keys.len().max(selections.len()) > most {
@@ -37,6 +38,10 @@ impl Router {
         }
         // The usual read of one group needs no name, and so no second check of its permission.
         let is_plain = names == [""] && selections.len() == 1;
+        if !is_plain {
+            // Another version of a view may have other keys.
+            self.pin_versions(&mut selections, |it| (&mut it.feature_group, it.feature_names.as_slice())).await?;
+        }
         let (mut wanted, mut matched) = (Vec::with_capacity(selections.len()), Vec::with_capacity(selections.len()));
         let mut composite = Vec::new();
         for selection in selections {
@@ -60,11 +65,11 @@ impl Router {
             let keys = if names == [""] && wanted.first().is_none_or(|first| *first == name) {
                 0
             } else if parts.len() > 1 {
-                composite.push(join_keys(&keys, &names, &parts, &group)?);
+                composite.push(join_keys(&keys, &names, &parts, without_version(&group))?);
                 check_total(&composite, most)?;
                 keys.len() + composite.len() - 1
             } else {
-                find(&names, &name, &group)?
+                find(&names, &name, without_version(&group))?
             };
             let look_back_seconds = (look_back_seconds > 0).then_some(look_back_seconds);
             matched.push(Selection { group, features: feature_names, keys, look_back_seconds, role, outputs });

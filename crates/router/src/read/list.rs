@@ -138,7 +138,9 @@ impl Router {
         let deadline = self.context.deadline(command.timeout);
         let features = command.features.as_deref().unwrap_or_default();
         let resolve = |group: Arc<FeatureGroup>, hidden| {
-            group.check_not_view("listed, except with SQL")?;
+            if group.schedule.is_none() {
+                group.check_not_view("listed, except with SQL")?;
+            }
             if command.features.is_some() {
                 self.caller.authorize_read(Action::GetRecord, &group)?;
             }

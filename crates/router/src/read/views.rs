@@ -145,7 +145,8 @@ impl<'a> ViewReader<'a> {
     }
 }
 
-pub(super) fn not_ready(FeatureGroup { name, .. }: &FeatureGroup) -> Error {
+pub(super) fn not_ready(view: &FeatureGroup) -> Error {
+    let name = view.short_reference();
     let message = format!(
         "feature view {name:?} is being filled from its source's history: see `granary feature-view wait {name}`"
     );

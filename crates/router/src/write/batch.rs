@@ -3,6 +3,7 @@
 //! Only the first attempt is common. Each put that it leaves without an outcome is retried alone, with its own pauses.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::join_all;
 use granary_auth::Action;
@@ -13,10 +14,18 @@ use granary_types::{Error, ShardId, Slot, Write};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::refuse_if_all_forbidden;
+use crate::write::BULK_RETRY_PAUSE;
+use crate::write::outcome::AttemptError;
 use crate::{PutCommand, Router, Settings, WriteAck, WriteClass};
 
 /// Puts of a batch that are validated before other tasks get a turn on the thread: about 0.1 ms of work.
 const PUTS_PER_YIELD: usize = 8;
+/// A batch with this many puts, or bytes of rows, yields to other writes as a stream does. Clients split data frames into
+/// such batches.
+const BULK_PUTS_MIN: usize = 250;
+const BULK_BYTES_MIN: usize = 1 << 20;
+/// A batch that was held back is sent again only with this much time left, so that its outcome does not become unknown.
+const BULK_ATTEMPT_TIME: Duration = Duration::from_secs(2);
 
 impl Router {
     /// Puts records independently of each other: some may fail while others are acknowledged. Results are in order of
@@ -94,9 +103,11 @@ impl Router {
     ) -> Vec<Result<WriteAck, Error>> {
         let began = self.context.runtime.instant();
         let (mut by_shard, mut results) = (BatchByShard::default(), vec![None; puts.len()]);
+        let (has_many, mut row_bytes) = (puts.len() >= BULK_PUTS_MIN, 0);
         for (index, put) in puts.enumerate() {
-            match self.context.admit(1).and_then(|permit| Ok((permit, validate(put)?))) {
+            match self.context.admit_batched(has_many).and_then(|permit| Ok((permit, validate(put)?))) {
                 Ok((permit, write)) => {
+                    row_bytes += write.row.len();
                     let mut message = write_to_wire(&write);
                     let shard = self.route(write.slot, &mut message);
                     let put = BatchedPut { index, slot: write.slot, message, permit };
@@ -110,7 +121,8 @@ impl Router {
             }
         }
         drop(validate);
-        let sent = join_all(by_shard.into_batches().map(|batch| self.send_batch(batch, deadline))).await;
+        let class = if has_many || row_bytes >= BULK_BYTES_MIN { WriteClass::Bulk } else { WriteClass::Plain };
+        let sent = join_all(by_shard.into_batches().map(|batch| self.send_batch(batch, class, deadline))).await;
         for (index, result) in sent.into_iter().flatten() {
             results[index] = Some(result);
         }
@@ -121,14 +133,27 @@ impl Router {
 
     /// Sends a batch to its shard, and retries each put that was not acknowledged. Returns results with the indexes of
     /// their puts.
-    async fn send_batch(&self, batch: ShardBatch, deadline: Deadline) -> Vec<(usize, Result<WriteAck, Error>)> {
+    async fn send_batch(
+        &self,
+        batch: ShardBatch,
+        class: WriteClass,
+        deadline: Deadline,
+    ) -> Vec<(usize, Result<WriteAck, Error>)> {
         let ShardBatch { shard, puts, .. } = batch;
-        let _share = match self.context.admit_to_shard(shard, puts.len()) {
+        let _share = match self.context.admit_to_shard(shard, class, puts.len()) {
             Ok(share) => share,
             Err(full) => return puts.iter().map(|put| (put.index, Err(full.clone()))).collect(),
         };
-        let messages = puts.iter().map(|put| put.message.clone()).collect();
-        let results = self.send_to_shard(shard, WriteClass::Plain, messages, deadline).await;
+        let results = loop {
+            let messages = puts.iter().map(|put| put.message.clone()).collect();
+            let results = self.send_to_shard(shard, class, messages, deadline).await;
+            let is_held_back = class == WriteClass::Bulk
+                && results.iter().all(|it| it.as_ref().is_err_and(AttemptError::is_overloaded));
+            if !is_held_back || self.context.runtime.instant() + BULK_ATTEMPT_TIME > deadline.0 {
+                break results;
+            }
+            self.context.runtime.sleep(BULK_RETRY_PAUSE).await;
+        };
         let (mut ended, mut retries) = (Vec::with_capacity(puts.len()), Vec::new());
         for (BatchedPut { index, slot, message, permit }, result) in puts.into_iter().zip(results) {
             match result {

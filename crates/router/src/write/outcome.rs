@@ -26,6 +26,11 @@ impl AttemptError {
         Self { error, reason, may_have_run: false, is_final: false }
     }
 
+    /// Whether the write found no room, and certainly had no effect.
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.error.kind == ErrorKind::Overloaded && !self.may_have_run
+    }
+
     pub(super) fn permanent(reason: &'static str, error: Error) -> Self {
         Self { is_final: true, ..Self::retryable(reason, error) }
     }
@@ -78,6 +83,14 @@ fn write_result(
         Status::StaleHardDelete => {
             let message = format!("a hard delete needs an event time that is not older than the record's{}", named());
             return Err(AttemptError::permanent("stale_hard_delete", Error::invalid(message)));
+        }
+        Status::BeforeWatermark => {
+            let message = format!(
+                "the record may have been deleted or have expired after this event time, because the online store has \
+                 forgotten such records up to its watermark{}: use a later event time, or write to the offline store only",
+                named()
+            );
+            return Err(AttemptError::permanent("before_watermark", Error::invalid(message)));
         }
         Status::NoRecord => {
             let message = "the record does not exist, is deleted or has expired";
@@ -177,7 +190,7 @@ mod tests {
             let written = result(status).expect("written");
             assert_eq!((written.became_online, written.newer_event_time), (false, Some(newer)));
         }
-        for status in [Status::StaleHardDelete, Status::OlderEventTime] {
+        for status in [Status::StaleHardDelete, Status::OlderEventTime, Status::BeforeWatermark] {
             let message = result(status).expect_err("refused").error.message;
             assert!(message.contains("2113-01-31T08:30:00Z"), "{message}");
         }

@@ -8,9 +8,7 @@ use std::time::Duration;
 use granary_row::Cells;
 use granary_row::columns::{PutColumn, Validity};
 use granary_types::record;
-use granary_types::{
-    Error, ErrorKind, EventTime, Feature, FeatureGroup, FeatureGroupId, FeatureOrdinal, Targets, Ttl, WriteId,
-};
+use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, Targets, Ttl, WriteId};
 
 use crate::write::encoded_record::{EncodedRecord, TypedValue};
 use crate::write::validate::{resolve_targets, resolve_ttl};
@@ -21,8 +19,6 @@ use crate::{Router, WriteAck};
 pub struct PutRecordsCommand {
     /// The name of the feature group.
     pub group: String,
-    /// The id that the group must have, so that nothing is put into a new group with the same name.
-    pub group_id: Option<FeatureGroupId>,
     /// One column for each feature, in any order.
     pub columns: Vec<PutColumn>,
     /// The stores to write to; `None` for all that the group has.
@@ -43,14 +39,12 @@ impl Router {
     /// `NotFound` for an unknown group; `Invalid` for none or too many records, a feature that is unknown or given
     /// twice, and columns of different lengths.
     pub async fn put_records(&self, command: PutRecordsCommand) -> Result<Vec<Result<WriteAck, Error>>, Error> {
-        let PutRecordsCommand { group, group_id, columns, targets, ttl, write_id, timeout } = command;
+        let PutRecordsCommand { group, columns, targets, ttl, write_id, timeout } = command;
         let deadline = self.context.deadline(timeout);
         let names = columns.iter().map(|column| column.feature.as_str()).collect();
         let group = self.group_to_put(&group, names).await?;
-        if group_id.is_some_and(|id| id != group.id) {
-            return Err(Error::new(ErrorKind::NotFound, format!("feature group {:?} was deleted", group.name)));
-        }
-        let (targets, ttl) = (resolve_targets(&group, targets)?, resolve_ttl(&group, ttl)?);
+        let targets = resolve_targets(&group, targets)?;
+        let ttl = resolve_ttl(&group, ttl)?;
         let records = columns.first().map_or(0, |column| column.values.len());
         self.check_batch(records)?;
         let table = Table::of(&group, columns)?;

@@ -1,5 +1,4 @@
-//! The reads and writes of a revert (`docs/internals/adr/0033-revert.md`), with which an interrupted load is completed
-//! too.
+//! The reads and writes of a revert (`docs/internals/adr/0033-revert.md`).
 
 use std::sync::Arc;
 
@@ -45,26 +44,6 @@ pub enum RevertTarget {
         /// The stamp of the event whose version the record gets.
         origin: WriteStamp,
     },
-    /// Adds a put to the history that counts as written earlier, so that it loses against the corrections since.
-    Backdated {
-        /// The write stamp of the put.
-        stamp: WriteStamp,
-        /// If the put also replaces the online version: [`OnlineState::changed_at`], which must still hold.
-        changed_at: Option<WriteStamp>,
-        /// The stamp of the event from which the put has some of its values.
-        merged: Option<WriteStamp>,
-    },
-}
-
-impl RevertTarget {
-    fn online_revert(self) -> Option<OnlineRevert> {
-        let (changed_at, origin) = match self {
-            Self::History { .. } => return None,
-            Self::Online { changed_at, origin } => (changed_at, origin),
-            Self::Backdated { stamp, changed_at, .. } => (changed_at?, stamp),
-        };
-        Some(OnlineRevert { changed_at: changed_at.0, origin: origin.0 })
-    }
 }
 
 /// Where the online value of a record has come from.
@@ -128,17 +107,14 @@ impl Router {
         self.caller.authorize(action, Resource::Group(&group))?;
         let record =
             EncodedRecord { kind, ..EncodedRecord::from_named(&group, values, ttl_seconds.map(Ttl::at_least))? };
-        let online = target.online_revert();
-        let targets = Targets { online: online.is_some(), offline: true };
+        let targets = Targets { online: matches!(target, RevertTarget::Online { .. }), offline: true };
         let write = self.complete_unchecked(&group, record, targets, Some(write_id));
         let mut message = write_to_wire(&write);
-        message.revert = online;
         match target {
             RevertTarget::History { reverted } => message.reverted_stamp = Some(reverted.0),
-            RevertTarget::Backdated { stamp, merged, .. } => {
-                (message.backdated_stamp, message.merged_stamp) = (Some(stamp.0), merged.map(|merged| merged.0));
+            RevertTarget::Online { changed_at, origin } => {
+                message.revert = Some(OnlineRevert { changed_at: changed_at.0, origin: origin.0 });
             }
-            RevertTarget::Online { .. } => {}
         }
         let class = if targets.online { WriteClass::Updates } else { WriteClass::Plain };
         self.write(class, write.slot, message, self.context.deadline(None)).await.map(drop)

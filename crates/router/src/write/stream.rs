@@ -2,7 +2,8 @@
 //! order in which they were sent ([`key_order`](crate::write::key_order)).
 //!
 //! An outcome is final: the write was applied, or it is invalid. Temporary errors are not outcomes. A write that finds
-//! no leader or a full queue is retried until its deadline. Then the stream ends, without outcomes for the writes that
+//! no room waits for as long as that takes, and empty lists of outcomes tell the client so. A write that finds
+//! no leader is retried until its deadline. Then the stream ends, without outcomes for the writes that
 //! are still open. The client opens another stream, to any router, and sends those writes again with the same write
 //! ids. Writes that were applied are recognised, and the order holds, because no write is sent before the one that it
 //! waits for has its outcome.
@@ -15,10 +16,10 @@ use futures::{FutureExt, Stream, StreamExt, stream};
 use granary_auth::Action;
 use granary_proto::convert::write_to_wire;
 use granary_types::{Error, ErrorKind, Write};
+use tokio::time::Instant;
 
-use crate::attempts::Attempts;
-use crate::write::event_time_text;
 use crate::write::key_order::{KeyOrder, SequencedWrite};
+use crate::write::{BULK_RETRY_PAUSE, event_time_text};
 use crate::{DeleteCommand, PutCommand, Router, WriteAck, WriteClass};
 
 /// An item of a stream of writes.
@@ -54,6 +55,7 @@ pub struct IngestOutcome {
 impl Router {
     /// Executes the writes in `items` and returns their outcomes, as many at a time as there are. It reads no further
     /// items while the settings allow no more open writes. Nothing happens unless the stream is polled.
+    /// While the cluster holds all writes back, an empty list is returned every few seconds.
     ///
     /// # Errors
     /// The stream ends with an error, after which the items without an outcome may be sent again, in another stream and
@@ -72,6 +74,7 @@ impl Router {
             open_writes: 0,
             open_bytes: 0,
             end: None,
+            responded_at: self.context.runtime.instant(),
         };
         stream::unfold(ingest, async |mut ingest| Some((ingest.next().await?, ingest)))
     }
@@ -91,11 +94,14 @@ struct IngestStream<S> {
     open_bytes: usize,
     /// The error with which the stream ends before its items do.
     end: Option<Error>,
+    responded_at: Instant,
 }
 
 /// More open writes than this would not make the Raft entries cheaper, and only take memory.
 const OPEN_WRITES_PER_SHARD: usize = 256;
 const SHARDS_MIN: usize = 16;
+/// How often a stream whose writes are held back shows that it is alive.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An item whose write has ended, or that was invalid.
 struct CompletedItem {
@@ -124,7 +130,9 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
                 biased;
                 Some(completed) = self.in_flight.next() => {
                     let outcomes = self.complete(completed);
-                    if !outcomes.is_empty() {
+                    let is_silent = self.end.is_none() && self.responded_at.elapsed() >= KEEP_ALIVE_INTERVAL;
+                    if !outcomes.is_empty() || is_silent {
+                        self.responded_at = runtime.instant();
                         return Some(Ok(outcomes));
                     }
                 }
@@ -182,8 +190,7 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
     }
 
     fn send(&self, write: SequencedWrite) {
-        let router = self.router.clone();
-        self.in_flight.push(async move { router.write_from_stream(write).await }.boxed());
+        self.in_flight.push(self.router.clone().write_from_stream(write.number, write.write).boxed());
     }
 
     /// The event time that prevented a write from becoming the online value, unless it belongs to a later write of the
@@ -195,10 +202,17 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
 
     /// Returns the outcome of `first` with all others that are available now.
     fn complete(&mut self, first: CompletedItem) -> Vec<IngestOutcome> {
-        let mut outcomes = Vec::new();
-        let mut next = Some(first);
-        while let Some(completed) = next {
-            let CompletedItem { number, write, result } = completed;
+        let (mut outcomes, mut held_back) = (Vec::new(), Vec::new());
+        let mut first = Some(first);
+        while let Some(completed) = first.take().or_else(|| self.in_flight.next().now_or_never().flatten()) {
+            let CompletedItem { number, mut write, result } = completed;
+            if is_overloaded(&result)
+                && !self.router.context.runtime.is_shutting_down()
+                && let Some(write) = write.take()
+            {
+                held_back.push(self.router.clone().write_from_stream(number, write).boxed());
+                continue;
+            }
             if let Err(error) = &result
                 && is_temporary(error.kind)
             {
@@ -215,14 +229,19 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
                     self.send(write);
                 }
             }
-            next = self.in_flight.next().now_or_never().flatten();
         }
+        self.in_flight.extend(held_back);
         outcomes
     }
 }
 
 async fn next_of<S: Stream + Unpin>(items: &mut Option<S>) -> Option<S::Item> {
     items.as_mut()?.next().await
+}
+
+/// Whether a write found no room. It had no effect then.
+fn is_overloaded(result: &Result<WriteAck, Error>) -> bool {
+    result.as_ref().is_err_and(|error| error.kind == ErrorKind::Overloaded)
 }
 
 /// Whether a write that failed with such an error may succeed later.
@@ -245,26 +264,22 @@ impl Router {
         }
     }
 
-    /// Executes a write of a stream until it has its outcome or its deadline passes. Unlike a single write, it waits
-    /// for capacity.
-    async fn write_from_stream(&self, write: SequencedWrite) -> CompletedItem {
+    /// Executes a write of a stream until it has its outcome or its deadline passes. If the write finds no room, returns
+    /// after a pause.
+    async fn write_from_stream(self, number: u64, write: Write) -> CompletedItem {
         let context = &self.context;
         let began = context.runtime.instant();
-        let deadline = context.deadline(None);
-        let SequencedWrite { number, write, .. } = write;
-        let message = write_to_wire(&write);
-        let mut attempts = Attempts::new(&context.settings);
-        let result = loop {
-            let result = match context.admit_stream_write(write.slot, deadline).await {
-                Ok(_permit) => self.write(WriteClass::Streams, write.slot, message.clone(), deadline).await,
-                Err(full) => Err(full),
-            };
-            let is_full = result.as_ref().is_err_and(|error| error.kind == ErrorKind::Overloaded);
-            let pause = attempts.next_pause(&context.runtime, deadline).filter(|_| is_full);
-            let Some(pause) = pause else { break result };
-            context.runtime.sleep(pause.max(Duration::from_millis(1))).await;
+        let result = match context.admit_stream_write(write.slot, context.deadline(None)).await {
+            Ok(_permit) => {
+                self.write(WriteClass::Bulk, write.slot, write_to_wire(&write), context.deadline(None)).await
+            }
+            Err(full) => Err(full),
         };
-        context.metrics.observe_request("ingest", began.elapsed().as_secs_f64(), &result);
+        if is_overloaded(&result) {
+            context.runtime.sleep(BULK_RETRY_PAUSE).await;
+        } else {
+            context.metrics.observe_request("ingest", began.elapsed().as_secs_f64(), &result);
+        }
         CompletedItem { number, write: Some(write), result }
     }
 }

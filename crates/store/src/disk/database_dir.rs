@@ -3,11 +3,10 @@
 //! ```text
 //! <parent>/<name>.lock           locked while the engine is open
 //! <parent>/<name>/db-<n>/        the engine's files
-//! <parent>/<name>/incomplete     exists while the trees are copied into the newest database, and has its number
 //! <parent>/<name>/clean          exists between a clean shutdown and the next open
 //! <parent>/<name>/boot_id        the machine's boot id when the database was last opened
 //! <parent>/<name>/condemned      exists if the database is corrupt, and says why
-//! <parent>/<name>/starts         how often it was opened since it was last written or closed
+//! <parent>/<name>/starts         how often it was opened since it was last read completely or closed
 //! <parent>/<name>.untrusted-<n>/ a quarantined directory; only the newest is kept
 //! ```
 //!
@@ -24,10 +23,9 @@ use super::Error;
 const CLEAN: &str = "clean";
 const BOOT_ID: &str = "boot_id";
 const CORRUPT: &str = "condemned";
-const INCOMPLETE: &str = "incomplete";
 const STARTS: &str = "starts";
-/// After this many processes have opened the database and ended before writing to it, it is quarantined. An engine may
-/// abort the process when it meets damage, which cannot be caught, and the next process would abort in the same way.
+/// After this many processes have opened the database and ended before reading all of it, it is quarantined. An engine
+/// may abort the process when it meets damage, which cannot be caught, and the next process would abort in the same way.
 const STARTS_MAX: u32 = 5;
 const DATABASE: &str = "db-";
 const QUARANTINED: &str = "untrusted-";
@@ -100,14 +98,12 @@ impl DatabaseDir {
         if let Ok(reason) = fs::read_to_string(self.dir.join(CORRUPT)) {
             return Ok(PreviousRun::Unusable(format!("its data was found to be corrupt: {reason}")));
         }
-        let incomplete = self.incomplete_copy();
-        let numbers = names.iter().filter_map(|name| parse_number(name, DATABASE));
-        let Some(number) = numbers.filter(|number| Some(*number) != incomplete).max() else {
+        let Some(number) = names.iter().filter_map(|name| parse_number(name, DATABASE)).max() else {
             return Ok(PreviousRun::Unusable("it contains no database".into()));
         };
         if self.start_count() >= STARTS_MAX {
             return Ok(PreviousRun::Unusable(format!(
-                "{STARTS_MAX} processes in a row opened it and ended before writing to it"
+                "{STARTS_MAX} processes in a row opened it and ended before reading all of it"
             )));
         }
         let database = self.database_path(number);
@@ -130,7 +126,7 @@ impl DatabaseDir {
         sync_dir(&self.dir)
     }
 
-    /// Resets the count of opens, once the database was written: opening it does not end the process.
+    /// Resets the count of opens, once the database was read completely: reading it does not end the process.
     ///
     /// # Errors
     /// `Io`.
@@ -154,49 +150,17 @@ impl DatabaseDir {
         Ok(database)
     }
 
-    /// Creates the directory of a database that will replace the present one. Until [`Self::complete_copy`], the next
-    /// process deletes it and opens the present one.
-    pub(super) fn begin_copy(&self) -> Result<PathBuf, Error> {
-        let number = self.next_number()?;
-        self.write_file(INCOMPLETE, number.to_string().as_bytes())?;
-        let database = self.database_path(number);
+    /// Replaces all data by an empty database that is closed.
+    pub(super) fn reset(&self) -> Result<(), Error> {
+        let database = self.database_path(self.next_number()?);
+        // One step, so that no engine opens what a crash has left half deleted.
+        if self.dir.exists() {
+            self.quarantine()?;
+        }
+        self.remove_data()?;
         fs::create_dir_all(&database).map_err(io_error("create directory", &database))?;
-        Ok(database)
-    }
-
-    fn incomplete_copy(&self) -> Option<u64> {
-        fs::read_to_string(self.dir.join(INCOMPLETE)).ok()?.parse().ok()
-    }
-
-    /// Deletes a copy that was not completed.
-    pub(super) fn remove_incomplete_copy(&self) -> Result<(), Error> {
-        if let Some(path) = self.incomplete_copy().map(|number| self.database_path(number)).filter(|path| path.exists())
-        {
-            fs::remove_dir_all(&path).map_err(io_error("remove", &path))?;
-            sync_dir(&self.dir)?;
-        }
-        remove_if_there(&self.dir.join(INCOMPLETE))
-    }
-
-    /// Makes the copy the database. Deletes the old one, which must be closed, and what was quarantined.
-    pub(super) fn complete_copy(&self, copy: &Path) -> Result<(), Error> {
-        remove_if_there(&self.dir.join(INCOMPLETE))?;
-        sync_dir(&self.dir)?;
-        self.remove_other_databases(copy)?;
-        for (_, path) in self.quarantined()? {
-            fs::remove_dir_all(&path).map_err(io_error("remove", &path))?;
-        }
+        self.mark_clean(&database)?;
         sync_dir(&self.parent)
-    }
-
-    /// Deletes all databases but one, which an interrupted copy has left.
-    pub(super) fn remove_other_databases(&self, kept: &Path) -> Result<(), Error> {
-        let numbers = file_names(&self.dir)?.into_iter().filter_map(|name| parse_number(&name, DATABASE));
-        for path in numbers.map(|number| self.database_path(number)).filter(|path| path != kept) {
-            fs::remove_dir_all(&path).map_err(io_error("remove", &path))?;
-            sync_dir(&self.dir)?;
-        }
-        remove_if_there(&self.dir.join(INCOMPLETE))
     }
 
     /// Renames the directory as quarantined and removes the one quarantined before it.
@@ -231,6 +195,12 @@ impl DatabaseDir {
     /// # Errors
     /// `Io`.
     pub fn remove(self) -> Result<(), Error> {
+        self.remove_data()?;
+        remove_if_there(&sibling(&self.parent, &self.name, LOCK))?;
+        sync_dir(&self.parent)
+    }
+
+    fn remove_data(&self) -> Result<(), Error> {
         let quarantined = self.quarantined()?.into_iter().map(|(_, path)| path);
         for path in quarantined.chain([self.dir.clone()]) {
             match fs::remove_dir_all(&path) {
@@ -238,8 +208,7 @@ impl DatabaseDir {
                 removed => removed.map_err(io_error("remove", &path))?,
             }
         }
-        remove_if_there(&sibling(&self.parent, &self.name, LOCK))?;
-        sync_dir(&self.parent)
+        Ok(())
     }
 
     /// Marks the database as corrupt.
@@ -295,6 +264,14 @@ pub(super) fn exists(dir: &Path) -> Result<bool, Error> {
     Ok(file_names(parent)?
         .iter()
         .any(|found| *found == *name.to_string_lossy() || parse_number(found, &prefix).is_some()))
+}
+
+/// The length of a file, or of all files below a directory. What cannot be read counts as empty.
+pub(super) fn total_bytes(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| total_bytes(&entry.path())).sum(),
+        Err(_) => fs::metadata(path).map_or(0, |file| file.len()),
+    }
 }
 
 fn boot_id() -> Option<String> {

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::database_dir::DatabaseDir;
 use super::guard;
@@ -15,13 +14,12 @@ pub struct Health {
     engine: &'static str,
     dir: DatabaseDir,
     corruption: OnceLock<String>,
-    written: AtomicBool,
 }
 
 impl Health {
     /// The health of an engine that was opened successfully.
     pub fn new(engine: &'static str, dir: DatabaseDir) -> Self {
-        Self { engine, dir, corruption: OnceLock::new(), written: AtomicBool::new(false) }
+        Self { engine, dir, corruption: OnceLock::new() }
     }
 
     /// Makes a call into the engine and catches its panic. The first sign of damage (a panic or `Corrupt`) marks the
@@ -40,17 +38,6 @@ impl Health {
     /// The directory of the database.
     pub(super) fn dir(&self) -> &DatabaseDir {
         &self.dir
-    }
-
-    /// Records that a tree was written.
-    ///
-    /// # Errors
-    /// `Io`.
-    pub fn record_write(&self) -> Result<(), Error> {
-        if self.written.swap(true, Ordering::Relaxed) {
-            return Ok(());
-        }
-        self.dir.reset_start_count().map_err(|error| Error::Io(error.to_string()))
     }
 
     /// Fails if the directory is marked as corrupt.
@@ -124,13 +111,12 @@ mod tests {
             (Health::new("fjall", database_dir), previous)
         };
         for _ in 0..2 {
-            // The first start counts the process that created the database, or the one that wrote to it and ended.
+            // The first start counts the process that created the database, or the one that read all of it and ended.
             (0..4).for_each(|_| assert!(matches!(start().1, PreviousRun::Unclean { .. })));
             let (health, previous) = start();
             let PreviousRun::Unusable(reason) = previous else { panic!("{previous:?}") };
             assert!(reason.contains("processes in a row"), "{reason}");
-            health.record_write().expect("removes");
-            health.record_write().expect("nothing to do");
+            health.dir().reset_start_count().expect("removes");
             drop(health);
             assert!(matches!(start().1, PreviousRun::Unclean { .. }));
         }

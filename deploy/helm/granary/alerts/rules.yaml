@@ -311,6 +311,17 @@ groups:
         annotations:
           summary: "Corrections do not reach a feature view."
           runbook_url: docs/operations/runbooks/GranaryViewRepairFailing.md
+      # A run may be late by its period, but at least by 15 minutes and at most by two hours.
+      - alert: GranaryScheduledViewLate
+        expr: >-
+          max by (job, view) (granary_jobs_scheduled_view_failing{job="granary"}) == 1
+          or max by (job, view) (granary_jobs_scheduled_view_overdue_seconds{job="granary"})
+          > clamp(max by (job, view) (granary_jobs_scheduled_view_period_seconds{job="granary"}), 900, 7200)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The runs of the view {{ $labels.view }} fail or are late."
+          runbook_url: docs/operations/runbooks/GranaryScheduledViewLate.md
 
   - name: granary-security
     rules:

@@ -112,6 +112,14 @@ ONLINE = [
         f"topk(20, {gauge('sum', 'granary_node_view_unready_shards', 'feature_group')})",
     ),
     graph("Repairs of views", "ops", rate("granary_jobs_view_repairs_total", "outcome")),
+    graph(
+        "Overdue runs, worst scheduled views",
+        "s",
+        f"topk(20, {gauge('max', 'granary_jobs_scheduled_view_overdue_seconds', 'view')})",
+    ),
+    graph(
+        "Failing scheduled views", "short", f"topk(20, {gauge('max', 'granary_jobs_scheduled_view_failing', 'view')})"
+    ),
 ]
 CONSENSUS = [
     LEADERLESS,
@@ -135,6 +143,8 @@ CONSENSUS = [
     graph("Entries with writes", "ops", rate("granary_node_writes_per_entry_count", "instance")),
     graph("Replicas catching up", "short", gauge("sum", "granary_node_is_catching_up", "instance")),
     graph("Raft log", "bytes", gauge("sum", "granary_node_raft_log_bytes", "instance")),
+    graph("SSTables", "bytes", gauge("sum", "granary_node_sstable_bytes", "instance")),
+    graph("Storage engine", "bytes", gauge("sum", "granary_node_engine_bytes", "instance")),
     graph("Failed snapshots", "ops", rate("granary_node_snapshot_failures_total", "instance")),
     graph("Running moves", "short", gauge("max", "granary_node_running_moves")),
 ]

@@ -1,5 +1,6 @@
 //! Disk faults under a working node: slow, hanging, failing and full disks.
 
+use std::fs;
 use std::ops::Range;
 
 use granary_history::model::{FaultPhase, Installed};
@@ -37,6 +38,7 @@ impl FaultInjector<'_> {
             }
             Fault::HangingLeaderDisk | Fault::HangingAnyDisk => self.inject_and_survive(fault, node, hang("")).await,
             Fault::HangingLeaderEngine => self.inject_and_survive(fault, node, hang(&engine)).await,
+            Fault::DamagedSstables => self.damage_sstables(node).await,
             Fault::FullSnapshots => self.fill_disk_for_snapshots(node).await,
             Fault::FailingSync => self.inject_and_crash(fault, node, once(Op::Sync), "the raft log failed").await,
             Fault::FailingWrite => self.inject_and_crash(fault, node, once(Op::Write), "the raft log failed").await,
@@ -69,6 +71,37 @@ impl FaultInjector<'_> {
         self.record_fault(fault, FaultPhase::Once, &[name], Installed::Yes, evidence);
         self.end_disk_fault(fault, node)?;
         self.cluster.wait_until_caught_up(node).await
+    }
+
+    /// Flips a bit in the first block of each SSTable of shard 1, which a restore does not read.
+    async fn damage_sstables(&mut self, node: usize) -> anyhow::Result<()> {
+        let (fault, name) = (Fault::DamagedSstables, Host::Node(node).to_string());
+        let each_has_one = async || self.cluster.lowest_snapshot_index(node).await > 0;
+        eventually(TIMEOUT, "every shard of the node has a snapshot", each_has_one).await?;
+        let replicas = self.cluster.wait_for_status(node).await?.replicas;
+        self.cluster.kill(node)?;
+        for replica in replicas.iter().filter(|replica| replica.shard == 1) {
+            for file in
+                fs::read_dir(self.cluster.data_dir(node).join(format!("shards/1-{}/sstables", replica.replica)))?
+            {
+                let path = file?.path();
+                let mut bytes = fs::read(&path)?;
+                if let Some(first) = bytes.first_mut() {
+                    *first ^= 1;
+                }
+                fs::write(path, bytes)?;
+            }
+        }
+        let log_length = self.cluster.log_length(&name);
+        self.cluster.restart(node)?;
+        let line = self.cluster.wait_for_log_line(&name, log_length, &["sstable fails a checksum"]).await?;
+        self.record_fault(fault, FaultPhase::Once, &[name], Installed::Yes, line);
+        let has_healed = async || {
+            let replicas = self.cluster.status(node).await.map(|status| status.replicas).unwrap_or_default();
+            replicas.iter().any(|replica| replica.shard == 1 && replica.engine_verified)
+        };
+        eventually(TIMEOUT, "the replica has read all its sstables", has_healed).await?;
+        self.cluster.ready().await
     }
 
     /// Leaves no space for snapshots. The process must postpone them, keep running, and take one once there is space.

@@ -52,6 +52,10 @@ impl FaultInjector<'_> {
         let is_empty =
             async || data.join("shards").read_dir().into_iter().flatten().count() == 0 && !data.join("meta").exists();
         eventually(TIMEOUT, "the drained node has deleted its replicas", is_empty).await?;
+        // The workload's identifiers.
+        let search = || std::process::Command::new("grep").args(["-rqaE", "key-[0-9]"]).arg(&data).status();
+        let has_no_record = async || search().is_ok_and(|status| status.code() == Some(1));
+        eventually(TIMEOUT, "no file of the drained node has a record", has_no_record).await?;
         self.cluster.change(drain(false)).await
     }
 }

@@ -1,4 +1,5 @@
-//! Truncates or flips a bit in every file of an engine's directory, after a clean shutdown and after a crash.
+//! Truncates or flips a bit in every file of an engine's directory, after a clean shutdown and after a crash, and in
+//! every SSTable.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,7 +12,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use crate::process::{Job, Process, Report};
-use crate::support::{assert_recovers, copy, rng, scaled_count, seed, silence_engine_panics, tempdir};
+use crate::support::{assert_recovers, copy, rng, run_to, scaled_count, seed, silence_engine_panics, tempdir};
 
 /// Corruptions for each engine and kind of shutdown, spread over all files. Half of them truncate a file.
 const CORRUPTIONS: u64 = 48;
@@ -24,6 +25,30 @@ fn corrupt_sled_data_is_never_served() {
 #[test]
 fn corrupt_fjall_data_is_never_served() {
     corruption(EngineKind::Fjall);
+}
+
+#[test]
+fn a_corrupt_sstable_is_never_served_and_the_snapshot_of_a_peer_replaces_it() {
+    const INDEX: u64 = 240;
+    let (kind, mut rng, mut oracle) = (EngineKind::Sled, rng(seed("sstables")), Oracle::default());
+    let (intact, damaged, mut refusals) = (tempdir(), tempdir(), 0);
+    run_to(kind, intact.path(), INDEX);
+    let (dir, rounds) = (damaged.path(), scaled_count(CORRUPTIONS) / 2);
+    for (round, (path, len)) in (0..rounds).zip(targets(intact.path(), "sstables").iter().cycle()) {
+        let corruption = Corruption::any(&mut rng, *len, round % 4 == 0);
+        copy(intact.path(), dir);
+        corruption.apply(&dir.join(path));
+        let (what, start) =
+            (format!("{} {corruption:?}", path.display()), || Process::start(Job::Recover, kind, dir, 0, &[]));
+        // No snapshot refers to a replaced footer, or to the output of an unfinished merge.
+        if start().checked_report(&mut oracle, &what).is_none() {
+            refusals += 1;
+            assert_eq!(start().next_message(), None, "{what}: the snapshot is restored again");
+            fs::write(dir.join(format!("snapshots/{INDEX}")), oracle.image(INDEX)).expect("writes");
+            assert!(start().checked_report(&mut oracle, &what).is_some(), "{what}: the replica stays damaged");
+        }
+    }
+    assert!(refusals * 8 > rounds, "the damage hardly ever hit a snapshot: {refusals} of {rounds}");
 }
 
 /// How a file is corrupted.
@@ -51,12 +76,11 @@ impl Corruption {
     }
 }
 
-/// The files of the engine's database, without empty ones.
-fn targets(dir: &Path) -> Vec<(PathBuf, usize)> {
-    let files = Files::read(&dir.join("engine")).expect("reads").0.into_iter();
-    let in_database = files.filter(|(path, _)| path.starts_with("db-1"));
-    let sized = in_database.filter_map(|(path, node)| match node {
-        Node::File(bytes) if !bytes.is_empty() => Some((Path::new("engine").join(path), bytes.len())),
+/// The files below a part of the directory, without empty ones.
+fn targets(dir: &Path, part: &str) -> Vec<(PathBuf, usize)> {
+    let files = Files::read(&dir.join(part)).expect("reads").0.into_iter();
+    let sized = files.filter_map(|(path, node)| match node {
+        Node::File(bytes) if !bytes.is_empty() => Some((Path::new(part).join(path), bytes.len())),
         _ => None,
     });
     sized.collect()
@@ -73,7 +97,7 @@ fn corruption(kind: EngineKind) {
         fs::create_dir(&intact).expect("makes");
         let job = if closed { Job::FillAndClose } else { Job::Fill };
         assert!(Process::start(job, kind, &intact, 0, &[]).succeeds());
-        let (targets, mut oracle) = (targets(&intact), Oracle::default());
+        let (targets, mut oracle) = (targets(&intact, "engine/db-1"), Oracle::default());
         assert!(targets.len() > 2, "{targets:?}");
         println!("{}: {} files, closed={closed}", kind.name(), targets.len());
         let each = scaled_count(CORRUPTIONS).div_ceil(targets.len() as u64).max(2);
@@ -96,9 +120,8 @@ fn outcome(report: &Report, starts: u32) -> &'static str {
     match &report.state[..] {
         _ if starts > 2 => "crashed processes until it was quarantined",
         _ if starts > 1 => "detected while running, then rebuilt",
-        _ if report.kept_rows() => "harmless, or an older state that replay brings up to date",
-        _ if report.emptied => "detected by the scan",
         "rebuilt" => "detected by the engine",
-        _ => "older than the snapshot",
+        _ if report.repaired > 0 => "repaired by the scan",
+        _ => "harmless",
     }
 }

@@ -1,5 +1,5 @@
-//! The disk fails under the engine (EIO), once or permanently, while entries are applied or while a directory is
-//! opened.
+//! The disk fails under the engine or the SSTables (EIO), once or permanently, while entries are applied or while a
+//! replica starts.
 //!
 //! The replica must either end with an error or not be affected. What its files can be relied on for is decided at the
 //! next start on a disk that works, as after any other crash.
@@ -13,9 +13,8 @@ use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
 use rand::Rng;
 use rand::rngs::StdRng;
-use xxhash_rust::xxh3::xxh3_64;
 
-use crate::process::{Job, Process, Report};
+use crate::process::{Job, Process};
 use crate::support::{assert_recovers, copy, rng, scaled_count, seed, silence_engine_panics, tempdir};
 
 /// Repetitions for each engine and operation, while entries are applied.
@@ -25,19 +24,28 @@ const FAILURES_DURING_START: u64 = 12;
 /// A process that sends this many messages after its disk began to fail counts as not affected: there are checkpoints
 /// every few messages.
 const LINES_MAX: usize = 600;
-/// Only the engine's files fail. The Raft log and the snapshots belong to the test.
+/// The files that can fail. The Raft log and the snapshots belong to the test.
 const ENGINE: &str = "/engine/";
+const SSTABLES: &str = "/sstables/";
 
 #[test]
 fn sled_fails_safely_on_disk_errors() {
-    let outcomes = failures(EngineKind::Sled);
+    let outcomes = failures(EngineKind::Sled, ENGINE);
     assert_eq!(outcomes.get(&("at work", "Write", "continued")), None, "{outcomes:?}");
 }
 
 #[test]
 fn fjall_fails_safely_on_disk_errors() {
-    let outcomes = failures(EngineKind::Fjall);
+    let outcomes = failures(EngineKind::Fjall, ENGINE);
     assert_eq!(outcomes.get(&("at work", "Write", "continued")), None, "{outcomes:?}");
+}
+
+#[test]
+fn a_disk_error_under_an_sstable_ends_the_replica() {
+    let outcomes = failures(EngineKind::Sled, SSTABLES);
+    for op in ["Read", "Write", "Sync"] {
+        assert_eq!(outcomes.get(&("at work", op, "ended")), Some(&scaled_count(FAILURES_DURING_WORK)), "{outcomes:?}");
+    }
 }
 
 /// How often each outcome followed the failure of an operation at a given time.
@@ -55,18 +63,20 @@ fn name(op: Op) -> &'static str {
 /// A replica's directory on a disk that can fail.
 struct FailingDisk {
     kind: EngineKind,
+    /// A part of the paths that fail.
+    part: &'static str,
     root: PathBuf,
     disk: Disk,
 }
 
 impl FailingDisk {
-    fn new(kind: EngineKind, shim: &Shim, base: &Path) -> Self {
+    fn new(kind: EngineKind, part: &'static str, shim: &Shim, base: &Path) -> Self {
         let root = base.join("root");
         if root.exists() {
             fs::remove_dir_all(&root).expect("removes");
         }
         let disk = Disk::unrecorded(shim, &root, &base.join("run")).expect("is taken");
-        Self { kind, root, disk }
+        Self { kind, part, root, disk }
     }
 
     fn start(&self, job: Job, seed: u64) -> Process {
@@ -74,7 +84,7 @@ impl FailingDisk {
     }
 
     fn fail(&self, op: Op, nth: u64, once: bool) {
-        let fault = Fault::fail(op, errno::EIO, ENGINE).nth(nth).times(u64::from(once));
+        let fault = Fault::fail(op, errno::EIO, self.part).nth(nth).times(u64::from(once));
         self.disk.set_faults(&[fault]).expect("sets");
     }
 
@@ -89,7 +99,7 @@ impl FailingDisk {
     }
 }
 
-fn failures(kind: EngineKind) -> OutcomeCounts {
+fn failures(kind: EngineKind, part: &'static str) -> OutcomeCounts {
     silence_engine_panics();
     let seed = seed(kind.name());
     let mut rng = rng(seed);
@@ -97,26 +107,26 @@ fn failures(kind: EngineKind) -> OutcomeCounts {
     let base = fs::canonicalize(temp.path()).expect("is there");
     let shim = Shim::build(&base).expect("compiles");
     let mut outcomes = OutcomeCounts::new();
-    for op in [Op::Read, Op::Write, Op::Sync, Op::SyncRange] {
+    for op in [Op::Read, Op::Write, Op::Sync].into_iter().chain((part == ENGINE).then_some(Op::SyncRange)) {
         for round in 0..scaled_count(FAILURES_DURING_WORK) {
-            let outcome = fail_during_work(&FailingDisk::new(kind, &shim, &base), op, round % 2 == 0, &mut rng);
+            let outcome = fail_during_work(&FailingDisk::new(kind, part, &shim, &base), op, round % 2 == 0, &mut rng);
             *outcomes.entry(("at work", name(op), outcome)).or_default() += 1;
         }
     }
-    for job in [Job::Fill, Job::FillAndClose] {
+    for job in [Job::Fill].into_iter().chain((part == ENGINE).then_some(Job::FillAndClose)) {
         let intact = base.join(format!("{job:?}"));
         fs::create_dir(&intact).expect("makes");
         assert!(Process::start(job, kind, &intact, 0, &[]).succeeds());
         for op in [Op::Read, Op::Write] {
             for round in 0..scaled_count(FAILURES_DURING_START) {
-                let failing = FailingDisk::new(kind, &shim, &base);
+                let failing = FailingDisk::new(kind, part, &shim, &base);
                 copy(&intact, &failing.root);
                 let outcome = fail_during_start(&failing, op, round % 2 == 0, &mut rng);
                 *outcomes.entry(("at the start", name(op), outcome)).or_default() += 1;
             }
         }
     }
-    println!("{} on a disk that fails: {outcomes:?}", kind.name());
+    println!("{} on a disk that fails under {part}: {outcomes:?}", kind.name());
     outcomes
 }
 
@@ -145,22 +155,16 @@ fn fail_during_work(failing: &FailingDisk, op: Op, once: bool, rng: &mut StdRng)
 }
 
 fn fail_during_start(failing: &FailingDisk, op: Op, once: bool, rng: &mut StdRng) -> &'static str {
-    failing.fail(op, rng.random_range(1..30), once);
-    let (mut process, mut oracle) = (failing.start(Job::Recover, 0), Oracle::default());
-    let report = std::iter::from_fn(|| process.next_message()).find_map(|message| Report::parse(&message));
-    drop(process);
+    // A start writes little.
+    let operations = if matches!(op, Op::Write) { 4 } else { 30 };
+    failing.fail(op, rng.random_range(1..operations), once);
+    let (mut oracle, what) = (Oracle::default(), format!("{op:?} failed at the start, once: {once}"));
+    let report = failing.start(Job::Recover, 0).checked_report(&mut oracle, &what);
     let failed = failing.has_failed();
-    if let Some(report) = &report {
-        assert_eq!(
-            report.image,
-            xxh3_64(&oracle.image(report.applied)),
-            "{op:?} failed, and the state differs: {report:?}"
-        );
-    }
-    failing.assert_recovers(&mut oracle, &format!("{op:?} failed at the start, once: {once}"));
+    failing.assert_recovers(&mut oracle, &what);
     match report {
         Some(_) if !failed => "not reached",
-        Some(report) if report.kept_rows() => "continued",
+        Some(report) if report.kept_rows => "continued",
         Some(_) => "recovered without the rows",
         None => "ended",
     }

@@ -1,18 +1,11 @@
-//! A replica can change from one engine to the other, and never uses a tree that is too old.
+//! A replica can change from one engine to the other, and repairs a tree that is too old or too new.
 
 use std::path::Path;
 
 use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
-use granary_test_engines::replica::Replica;
 
-use crate::support::{copy, recover_in_process, tempdir};
-
-fn advance_to(replica: &mut Replica, index: u64) {
-    while replica.applied() < index {
-        replica.advance().expect("goes on");
-    }
-}
+use crate::support::{assert_recovers, copy, run_to, tempdir};
 
 /// Removes the engine's directory, as a node does when its configuration names another engine.
 fn remove_engine(dir: &Path) {
@@ -26,40 +19,24 @@ fn a_replica_can_change_its_engine_and_change_back() {
     let dir = temp.path();
     let mut oracle = Oracle::default();
     for (round, kind) in (1_u64..).zip([EngineKind::Sled, EngineKind::Fjall, EngineKind::Sled]) {
-        let (mut replica, start) = recover_in_process(kind, dir, &mut oracle);
-        assert_eq!(start.found, 0, "the new engine starts empty");
-        advance_to(&mut replica, round * 200);
-        replica.snapshot().expect("is written");
-        advance_to(&mut replica, round * 200 + 50);
-        replica.close().expect("closes");
+        let (report, _) = assert_recovers(kind, dir, &mut oracle, kind.name());
+        assert!(!report.kept_rows, "the new engine starts empty");
+        run_to(kind, dir, round * 200);
         remove_engine(dir);
     }
 }
 
 #[test]
-fn a_tree_older_than_the_snapshot_is_not_used() {
+fn a_tree_that_is_older_or_newer_than_the_state_is_repaired() {
     for kind in EngineKind::ALL {
-        let temp = tempdir();
-        let (dir, old) = (temp.path().join("replica"), temp.path().join("old"));
-        std::fs::create_dir(&dir).expect("makes");
-        let mut replica = Replica::start(kind, &dir).expect("is new");
-        advance_to(&mut replica, 100);
-        replica.close().expect("closes");
-        copy(&dir.join("engine"), &old);
-        let mut replica = Replica::start(kind, &dir).expect("recovered");
-        advance_to(&mut replica, 150);
-        replica.close().expect("closes");
-        // There is no snapshot yet, so replay starts with the first entry and the old rows can be used.
-        copy(&old, &dir.join("engine"));
-        let mut oracle = Oracle::default();
-        let (mut replica, start) = recover_in_process(kind, &dir, &mut oracle);
-        assert!(start.kept_rows() && start.found == 100, "{start:?}");
-        replica.snapshot().expect("is written");
-        advance_to(&mut replica, 200);
-        replica.close().expect("closes");
-        // The Raft log before the snapshot is gone, so rows from before it cannot be brought up to date.
-        copy(&old, &dir.join("engine"));
-        let (_, start) = recover_in_process(kind, &dir, &mut oracle);
-        assert!(!start.kept_rows() && start.found == 100 && start.snapshot == 150, "{start:?}");
+        let (old, new, mixed) = (tempdir(), tempdir(), tempdir());
+        run_to(kind, old.path(), 100);
+        run_to(kind, new.path(), 150);
+        for (state, tree, is_wrong) in [(&new, &new, false), (&new, &old, true), (&old, &new, true)] {
+            copy(state.path(), mixed.path());
+            copy(&tree.path().join("engine"), &mixed.path().join("engine"));
+            let (report, _) = assert_recovers(kind, mixed.path(), &mut Oracle::default(), kind.name());
+            assert!(report.kept_rows && (report.repaired > 0) == is_wrong, "{report:?}");
+        }
     }
 }

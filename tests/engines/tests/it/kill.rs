@@ -1,12 +1,11 @@
-//! Kills the process with SIGKILL at random moments: while it opens, restores, replays, checkpoints, compacts or writes
-//! a snapshot.
+//! Kills the process with SIGKILL at random moments: while it restores, replays, opens or repairs its engine,
+//! checkpoints, merges, writes a snapshot or removes SSTables.
 
 use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
 use rand::Rng;
-use xxhash_rust::xxh3::xxh3_64;
 
-use crate::process::{Job, Process, Report};
+use crate::process::{Job, Process, check};
 use crate::support::{assert_recovers, rng, scaled_count, seed, tempdir};
 
 /// Kills for each engine.
@@ -31,22 +30,16 @@ fn kills(kind: EngineKind) {
     let total = scaled_count(KILLS);
     while killed < total {
         let dir = tempdir();
-        let (mut oracle, mut reached) = (Oracle::default(), 0);
+        let mut oracle = Oracle::default();
         for _ in 0..KILLS_PER_DIRECTORY.min(total - killed) {
             let mut process = Process::start(Job::RunUntilKilled, kind, dir.path(), rng.random(), &[]);
-            let lines = if rng.random_bool(0.4) { rng.random_range(1..5) } else { rng.random_range(5..60) };
+            let lines = if rng.random_bool(0.4) { rng.random_range(1..8) } else { rng.random_range(8..60) };
             for _ in 0..lines {
                 let message = process
                     .next_message()
                     .unwrap_or_else(|| panic!("the process ended by itself after {killed} kills"));
-                if let Some(report) = Report::parse(&message) {
-                    assert!(report.applied >= reached, "the log does not lose entries");
-                    let expected = xxh3_64(&oracle.image(report.applied));
-                    assert_eq!(
-                        report.image, expected,
-                        "after {killed} kills the state is wrong without an error: {report:?}"
-                    );
-                    (reached, recovered, kept) = (report.applied, recovered + 1, kept + u64::from(report.kept_rows()));
+                if let Some(report) = check(&message, &mut oracle, &format!("after {killed} kills")) {
+                    (recovered, kept) = (recovered + 1, kept + u64::from(report.kept_rows));
                 }
             }
             std::thread::sleep(std::time::Duration::from_micros(rng.random_range(0..2_000)));
@@ -56,7 +49,5 @@ fn kills(kind: EngineKind) {
         assert_recovers(kind, dir.path(), &mut oracle, "after the last kill");
     }
     println!("{}: {killed} kills; recovered {recovered} times, {kept} times with the rows of the engine", kind.name());
-    // Most of the time rows are kept. On a busy machine, more kills hit the steps after which a replica must start
-    // over.
-    assert!(kept * 5 > recovered, "rows are hardly ever kept: {kept} of {recovered}");
+    assert!(kept * 2 > recovered, "rows are hardly ever kept: {kept} of {recovered}");
 }

@@ -1,4 +1,5 @@
-//! Simulates power cuts: writes that were not synced are lost, either from the end or page by page.
+//! Simulates power cuts: writes that were not synced are lost, either from the end or page by page. The cuts hit
+//! the engine, the snapshots and the SSTables alike.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -40,7 +41,7 @@ fn cuts(kind: EngineKind) -> BTreeMap<&'static str, u64> {
     let files = granary_test_disk::Files::read(&root).expect("reads");
     assert!(journal.files(journal.len()) == files, "everything that {} does is recorded", kind.name());
 
-    let mut outcomes = BTreeMap::new();
+    let (mut outcomes, mut oracle) = (BTreeMap::new(), Oracle::default());
     for cut in 0..scaled_count(CUTS) * 2 {
         let order = if cut % 2 == 0 { Order::Done } else { Order::Any };
         let cut = PowerCut::random(&journal, order, rng.random());
@@ -55,14 +56,13 @@ fn cuts(kind: EngineKind) -> BTreeMap<&'static str, u64> {
         assert!(found >= noted, "{cut:?}: a snapshot is durable: {found} {noted}");
         // In a node the Raft log is synced before entries are applied. Here it is computed, so all of it is there.
         fs::write(dir.join("log"), 500_u64.to_be_bytes()).expect("writes");
-        let (report, starts) = assert_recovers(kind, &dir, &mut Oracle::default(), &format!("{cut:?}"));
+        let (report, starts) = assert_recovers(kind, &dir, &mut oracle, &format!("{cut:?}"));
         let what = match &report.state[..] {
-            "clean" if report.kept_rows() => "closed",
-            _ if report.kept_rows() => "kept",
-            _ if report.emptied => "cleared after the scan",
+            "clean" if report.kept_rows => "closed",
+            _ if report.kept_rows => "kept",
             "rebuilt" if kind == EngineKind::Sled => "quarantined",
             "rebuilt" => "rejected by the engine",
-            _ => "older than its snapshot, or new",
+            _ => "empty",
         };
         *outcomes.entry(what).or_default() += 1;
         assert!(starts == 1, "{cut:?}: {} processes ended before one recovered", starts - 1);

@@ -9,6 +9,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use granary_store::disk::OpenState;
 use granary_test_disk::note;
 use granary_test_engines::engine_kind::EngineKind;
+use granary_test_engines::oracle::Oracle;
 use granary_test_engines::replica::{Replica, ReplicaError, newest_snapshot};
 use rand::Rng;
 use xxhash_rust::xxh3::xxh3_64;
@@ -72,6 +73,20 @@ impl Process {
         self.lines.by_ref().find_map(|line| line.expect("text").strip_prefix("process ").map(str::to_owned))
     }
 
+    /// Waits until it has recovered, and compares all that it reports with the oracle. `None` if it ends before.
+    pub(crate) fn checked_report(mut self, oracle: &mut Oracle, what: &str) -> Option<Report> {
+        let mut states = Vec::new();
+        loop {
+            let message = self.next_message()?;
+            states.extend(message.strip_prefix("read ").and_then(|rest| rest.split(' ').next()).map(str::to_owned));
+            if let Some(report) = check(&message, oracle, what) {
+                states.dedup();
+                assert_eq!(states, ["Detached", "Verifying", "Verified"], "{what}: reads were checked in each state");
+                return Some(report);
+            }
+        }
+    }
+
     pub(crate) fn kill(mut self) {
         self.child.kill().expect("kills");
     }
@@ -119,55 +134,45 @@ fn process() {
 /// The state of a replica after its recovery, as reported to the parent process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Report {
-    pub(crate) applied: u64,
-    pub(crate) image: u64,
-    /// The index of the rows in the engine's directory.
-    pub(crate) found: u64,
-    pub(crate) snapshot: u64,
+    /// Whether the engine had rows when it was opened.
+    pub(crate) kept_rows: bool,
+    /// How many cells of the engine the scan has repaired.
+    pub(crate) repaired: u64,
     /// The state in which the engine's directory was found.
     pub(crate) state: String,
-    /// Whether the tree was cleared although the directory was trusted.
-    pub(crate) emptied: bool,
 }
 
-impl Report {
-    /// Parses the message of [`recover_and_report`]; `None` for other messages.
-    pub(crate) fn parse(message: &str) -> Option<Self> {
-        let ["recovered", applied, image, found, snapshot, state, emptied] = message.split(' ').collect::<Vec<_>>()[..]
-        else {
-            return None;
-        };
-        let number = |word: &str| word.parse().expect("a number");
-        Some(Self {
-            applied: number(applied),
-            image: number(image),
-            found: number(found),
-            snapshot: number(snapshot),
-            state: state.to_owned(),
-            emptied: emptied == "true",
-        })
-    }
-
-    /// Whether the rows in the engine were kept.
-    pub(crate) fn kept_rows(&self) -> bool {
-        self.found > 0 && self.found >= self.snapshot
+/// Compares the reads or the state in a message with the oracle. Returns the report, if the message is one.
+pub(crate) fn check(message: &str, oracle: &mut Oracle, what: &str) -> Option<Report> {
+    let number = |word: &str| word.parse::<u64>().expect("a number");
+    match message.split(' ').collect::<Vec<_>>()[..] {
+        ["read", _, applied, answered, hash] => {
+            let expected = oracle.reads(number(applied))[number(answered) as usize - 1];
+            assert_eq!(number(hash), expected, "{what}: a read is wrong without an error: {message}");
+            None
+        }
+        ["recovered", applied, image, kept_rows, repaired, state] => {
+            let expected = xxh3_64(&oracle.image(number(applied)));
+            assert_eq!(number(image), expected, "{what}: the state is wrong without an error: {message}");
+            Some(Report { kept_rows: kept_rows == "true", repaired: number(repaired), state: state.to_owned() })
+        }
+        _ => None,
     }
 }
 
 fn recover_and_report(kind: EngineKind, dir: &Path) -> Result<Replica, ReplicaError> {
     silence_engine_panics();
-    let replica = Replica::start_with_progress(kind, dir, &mut send)?;
+    let replica = Replica::start_with_progress(kind, dir, send)?;
     let image = xxh3_64(&replica.image()?);
-    let start = &replica.start;
-    let state = match start.state {
+    let state = match replica.engine_state {
         OpenState::CleanShutdown => "clean",
         OpenState::ProcessCrash => "same-boot",
         OpenState::PowerLoss => "power-cut",
         OpenState::New => "fresh",
         OpenState::Quarantined { .. } => "rebuilt",
     };
-    let (found, snapshot, emptied) = (start.found, start.snapshot, start.emptied.is_some());
-    send(&format!("recovered {} {image} {found} {snapshot} {state} {emptied}", replica.applied()));
+    let (kept_rows, repaired) = (replica.kept_rows, replica.store().status().repaired_cells);
+    send(&format!("recovered {} {image} {kept_rows} {repaired} {state}", replica.applied()));
     Ok(replica)
 }
 
@@ -199,7 +204,7 @@ fn fill(kind: EngineKind, dir: &Path, close: bool) {
             replica = Replica::start(kind, dir).expect("recovered");
         }
     }
-    // With nothing left in memory, replay writes nothing again.
+    // The engine gets all rows, so that it needs a repair only if it loses some.
     replica.store().checkpoint().expect("is written");
     if close {
         replica.close().expect("closes");
@@ -226,6 +231,7 @@ fn run_recorded(kind: EngineKind, dir: &Path, seed: u64) {
             replica = Replica::start(kind, dir).expect("starts after a clean shutdown");
         }
     }
+    assert!(replica.store().status().loaded_bytes > 0, "the history has loads");
     send("ends");
     std::process::exit(0);
 }

@@ -8,10 +8,10 @@ use std::sync::Once;
 use granary_test_disk::Files;
 use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
-use granary_test_engines::replica::{Recovery, Replica};
+use granary_test_engines::replica::Replica;
+pub(crate) use granary_test_engines::replica::tempdir;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::process::{Job, Process, Report};
 
@@ -50,12 +50,6 @@ pub(crate) fn silence_engine_panics() {
     });
 }
 
-/// A temporary directory, in memory if possible: the tests decide what is durable, not the disk.
-pub(crate) fn tempdir() -> tempfile::TempDir {
-    let in_memory = tempfile::tempdir_in("/dev/shm");
-    in_memory.or_else(|_| tempfile::tempdir()).expect("temp dir")
-}
-
 /// Replaces a directory by a copy of another.
 pub(crate) fn copy(from: &Path, to: &Path) {
     if to.exists() {
@@ -80,24 +74,20 @@ const STARTS_MAX: u32 = 7;
 /// Returns the report and the number of processes that it took.
 pub(crate) fn assert_recovers(kind: EngineKind, dir: &Path, oracle: &mut Oracle, what: &str) -> (Report, u32) {
     for starts in 1..=STARTS_MAX {
-        let mut process = Process::start(Job::Recover, kind, dir, 0, &[]);
-        let Some(report) = std::iter::from_fn(|| process.next_message()).find_map(|message| Report::parse(&message))
-        else {
-            continue;
-        };
-        assert!(
-            xxh3_64(&oracle.image(report.applied)) == report.image,
-            "{what}: the state is wrong without an error; {report:?}"
-        );
-        return (report, starts);
+        if let Some(report) = Process::start(Job::Recover, kind, dir, 0, &[]).checked_report(oracle, what) {
+            return (report, starts);
+        }
     }
     panic!("{what}: no process recovers");
 }
 
-/// Like [`assert_recovers`], but in this process, which can then continue with the replica.
-pub(crate) fn recover_in_process(kind: EngineKind, dir: &Path, oracle: &mut Oracle) -> (Replica, Recovery) {
-    let replica = Replica::start(kind, dir).expect("recovered");
-    let start = replica.start.clone();
-    assert!(oracle.image(replica.applied()) == replica.image().expect("is written"), "the state differs; {start:?}");
-    (replica, start)
+/// Runs a replica in this process up to `index`, takes a snapshot, and stops cleanly.
+pub(crate) fn run_to(kind: EngineKind, dir: &Path, index: u64) {
+    let mut replica = Replica::start(kind, dir).expect("recovers");
+    while replica.applied() < index {
+        replica.advance().expect("goes on");
+    }
+    replica.store().checkpoint().expect("is written");
+    replica.snapshot().expect("is written");
+    replica.close().expect("closes");
 }

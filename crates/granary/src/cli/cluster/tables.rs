@@ -1,7 +1,7 @@
 //! Formats the description of a cluster as tables and as JSON.
 
 use granary_proto::internal::{
-    ClusterDescription, MoveDescription, NodeDescription, ReplicaDescription, ShardDescription,
+    ClusterDescription, DiskState, MoveDescription, NodeDescription, ReplicaDescription, ShardDescription,
 };
 use serde_json::json;
 
@@ -11,6 +11,7 @@ pub(super) fn nodes(output: Output, cluster: &ClusterDescription) -> String {
     let row = |node: &NodeDescription| {
         let drain = match (node.draining, node.replicas) {
             (false, _) => "",
+            (true, 0) if matches!(node.disk(), DiskState::Cleaning | DiskState::Overdue) => ", cleaning its disk",
             (true, 0) => ", drained",
             (true, _) => ", draining",
         };
@@ -71,6 +72,7 @@ pub(super) fn to_json(cluster: &ClusterDescription) -> serde_json::Value {
         json!({
             "node": it.id, "address": it.address, "zone": it.zone, "state": it.state, "draining": it.draining,
             "replicas": it.replicas, "leaders": it.leaders, "supported_version": it.supported_version,
+            "disk": it.disk().as_str_name().trim_start_matches("DISK_STATE_").to_lowercase(),
         })
     };
     let replica = |it: &ReplicaDescription| json!({ "replica": it.replica, "node": it.node, "state": it.state });

@@ -28,9 +28,9 @@ pub(super) async fn show(warehouse: &Warehouse, version: Option<u64>, output: Ou
         time_text(stored_at_ms.cast_unsigned()),
         stored.len()
     );
-    let services = catalog.services().map(|service| catalog.describe_service(service, 0));
+    let services = catalog.services().map(|service| catalog.describe_service(service, service.newest().version));
     let services = services.collect::<Result<Vec<_>, _>>()?;
-    let groups = describe(warehouse, catalog.groups().collect()).await;
+    let groups = describe(warehouse, catalog.groups_with_versions().collect()).await;
     let deleted_groups = describe(warehouse, catalog.deleted_groups()).await;
     output.write_result(
         || format!("{heading}\n{}", text(warehouse, &catalog)),
@@ -58,10 +58,10 @@ pub(super) async fn read(warehouse: &Warehouse, owner: Owner, version: u64) -> R
 
 fn text(warehouse: &Warehouse, catalog: &CatalogView) -> String {
     let row = |group: &FeatureGroup, note: &str| {
-        vec![format!("{}{note}", group.name), table_url(warehouse, group).unwrap_or_default()]
+        vec![format!("{}{note}", group.reference()), table_url(warehouse, group).unwrap_or_default()]
     };
     let deleted = catalog.deleted_groups().into_iter().map(|group| row(group, " (deleted)"));
-    let groups: Vec<_> = catalog.groups().map(|group| row(group, "")).chain(deleted).collect();
+    let groups: Vec<_> = catalog.groups_with_versions().map(|group| row(group, "")).chain(deleted).collect();
     let list = |names: Vec<&str>| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     format!(
         "feature services: {}\npolicies: {}\n\n{}",
@@ -76,7 +76,6 @@ async fn describe(warehouse: &Warehouse, groups: Vec<&Arc<FeatureGroup>>) -> Vec
     for group in groups {
         let mut json = feature_group::to_json(&feature_group_to_wire(group));
         json["table_url"] = table_url(warehouse, group).into();
-        json["sql"] = group.view.as_ref().map(|view| view.sql.as_str()).into();
         // A damaged table must not hide the catalog.
         match imported_files(warehouse, group).await {
             Ok(files) => json["imported_files"] = files,

@@ -138,7 +138,7 @@ impl WarehouseCommand<'_> {
 
 /// Of two external files that wait for their import, the later one wins. A copy changes the times that tell which is the later one.
 async fn check_no_files_wait(warehouse: &Warehouse, catalog: &CatalogView) -> Result<(), Error> {
-    for group in catalog.groups().filter(|group| group.offline.is_some()) {
+    for group in catalog.groups_with_versions().filter(|group| group.offline.is_some()) {
         let Some(table) = warehouse.existing_table(group).await.map_err(typed)? else { continue };
         let files = table.count_waiting_files().await.map_err(typed)?;
         if files > 1 {

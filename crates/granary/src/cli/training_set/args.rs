@@ -38,7 +38,7 @@ pub(crate) struct TrainingSetArgs {
     /// column of the spine with its record identifiers; can be repeated
     #[arg(long = "with", required_unless_present = "service", value_name = SELECTION)]
     pub(super) with: Vec<SelectionArg>,
-    /// Join the features of this feature service, whose keys are columns of the spine [default: its newest version]
+    /// Join the features of this feature service, whose keys are columns of the spine [default: its current version]
     #[arg(long, conflicts_with_all = ["with", "keys", "look_back", "default", "ignore_ttl", "as_of"], value_name = "NAME[@VERSION]")]
     pub(super) service: Option<ServiceArg>,
     /// Column of the spine that holds a group's record identifiers [default: the one with that feature's name]

@@ -1,24 +1,14 @@
 //! The state of the checkpointer: its own, and what it shares with the store.
 
+use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::SyncSender;
 use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::storage::marker::Marker;
-
-/// Whether and how the checkpointer must stop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Stop {
-    /// It must not stop.
-    #[default]
-    No,
-    /// It must write everything first: a clean stop.
-    Drain,
-    /// It must stop immediately, as in a crash.
-    Immediate,
-}
+use crate::storage::merge::Merge;
+use crate::storage::sstable::writer::SstableWriter;
 
 /// What drives the checkpointer.
 #[derive(Debug)]
@@ -32,46 +22,33 @@ pub(crate) enum Driver {
 /// The state that the checkpointer shares with the store: requests to it, and its progress.
 #[derive(Debug, Default)]
 pub(crate) struct CheckpointerState {
-    pub(crate) stop: Stop,
+    /// Whether it must end.
+    pub(crate) stop: bool,
     /// Whether it has ended.
     pub(crate) stopped: bool,
-    /// Whether a snapshot is pinned. There is at most one.
-    pub(crate) pinned: bool,
     /// Whether a checkpoint was requested.
     pub(crate) requested: bool,
-    /// The tree contains every entry up to this one.
+    /// The memtable has nothing of the entries up to this one.
     pub(crate) written_index: u64,
+    /// The cells that were missing, wrong or surplus in the engine since the store was opened.
+    pub(crate) repaired_cells: u64,
 }
 
 /// The checkpointer's own state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Worker {
-    /// When the rows in the memtable will be old enough to be written.
+    /// When the current interval ends, and the rows in the memtable are old enough to be written.
     pub(super) flush_at: Option<Instant>,
-    pub(super) flush: Option<Flush>,
-    /// The marker of the rows in the tree; during a checkpoint, that of the last batch.
-    pub(crate) marker: Marker,
-    /// Whether spilled cells of a snapshot's overlay may still be in the tree.
-    pub(crate) has_spilled_cells: bool,
-    pub(super) ended: bool,
-}
-
-impl Worker {
-    pub(crate) fn new(marker: Marker) -> Self {
-        Self { flush_at: None, flush: None, marker, has_spilled_cells: false, ended: false }
-    }
-
-    /// Abandons the current checkpoint, because the rows were replaced.
-    pub(crate) fn reset(&mut self, marker: Marker) {
-        (self.flush, self.marker, self.has_spilled_cells) = (None, marker, false);
-    }
-}
-
-/// An immutable memtable that is being written to the tree.
-#[derive(Debug)]
-pub(super) struct Flush {
-    /// The marker of the tree once all cells are written.
-    pub(super) marker: Marker,
-    /// The cells that are not in the tree yet, in key order.
-    pub(super) cells: std::vec::IntoIter<(Bytes, Bytes)>,
+    /// The bytes that checkpoints have written in the current interval.
+    pub(super) interval_bytes: usize,
+    /// Whether little was written in the last interval, and since.
+    pub(super) is_at_rest: bool,
+    /// Whether the disk had no room for a merge in the current interval.
+    pub(super) lacks_space: bool,
+    /// The cells of the current checkpoint that the engine and the row cache have yet to get, in key order.
+    pub(super) flush: Option<std::vec::IntoIter<(Bytes, Bytes)>>,
+    /// The SSTables that loads append to, each for one feature group. The most recently used is last.
+    pub(super) loads: VecDeque<SstableWriter>,
+    /// Only the last merge runs. A merge of new, small SSTables thus interrupts a long merge.
+    pub(super) merges: Vec<Merge>,
 }

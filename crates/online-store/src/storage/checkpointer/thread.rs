@@ -5,11 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use tokio::sync::Semaphore;
+
 use super::Progress;
 use super::state::Driver;
 use crate::inner::Inner;
 
-/// How often the thread looks at a store whose rows are being restored from a snapshot.
+/// How often the thread looks at a store whose worker another thread has locked.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A thread for the checkpointers of any number of stores. It ends when this and all those stores are gone.
@@ -17,6 +19,7 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 pub struct CheckpointerThread {
     wake: mpsc::SyncSender<()>,
     add: mpsc::Sender<Scheduled>,
+    pub(crate) large_merges: Arc<Semaphore>,
 }
 
 /// A store of the thread. On drop it marks the checkpointer as ended, even if it never ran or the thread panicked.
@@ -42,7 +45,7 @@ impl CheckpointerThread {
     pub fn start() -> io::Result<Self> {
         let ((wake, woken), (add, added)) = (mpsc::sync_channel(1), mpsc::channel());
         std::thread::Builder::new().name("granary-checkpoint".to_owned()).spawn(move || run(&woken, &added))?;
-        Ok(Self { wake, add })
+        Ok(Self { wake, add, large_merges: Arc::new(Semaphore::new(1)) })
     }
 
     pub(crate) fn driver(&self) -> Driver {

@@ -4,19 +4,20 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
-use arrow::datatypes::{Int32Type, Int64Type, TimestampMicrosecondType};
+use arrow::datatypes::{Int32Type, TimestampMicrosecondType};
 use granary_ingest::columns::scalar_at;
 use granary_offline_store::STREAM;
 use granary_types::computed::WindowView;
-use granary_types::{EventTime, NumberText, Scalar, ShardId};
+use granary_types::{EventTime, Scalar, ShardId};
 use granary_views::{EventColumns as ViewColumns, TableEvent};
-use granary_windows::{Event, EventOrder, Layout, nanos_of_parts, record_hash};
+use granary_windows::{Event, EventOrder, Layout, nanos_of_parts};
 
 use crate::error::Error;
 use crate::expressions::SqlProgram;
 use crate::joins;
 use crate::joins::event::{EventColumns, Operation, Source, event_time};
 use crate::joins::provenance::{EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, SEQUENCE};
+use crate::repeats::record_hashes;
 
 /// The shard of each change log. Without any, events have no positions.
 pub(in crate::joins) type Streams = HashMap<String, ShardId, ahash::RandomState>;
@@ -139,23 +140,6 @@ impl EventBatch {
         let event_time = EventTime::from_nanos(row.order.time.into()).expect("i64 nanoseconds end in 2262");
         joins::Error::Undecidable(granary_offline_store::Error::RowsTied { identifier, event_time }).into()
     }
-}
-
-/// The hash of each record identifier. The usual types have loops of their own, which are faster.
-fn record_hashes(identifiers: &dyn Array) -> Vec<Option<u64>> {
-    let mut text = NumberText::default();
-    if let Some(texts) = identifiers.as_string_opt::<i32>() {
-        return texts.iter().map(|it| Some(record_hash(it?.as_bytes()))).collect();
-    }
-    if let Some(numbers) = identifiers.as_primitive_opt::<Int64Type>() {
-        return numbers.iter().map(|it| Some(record_hash(text.integer(it?).as_bytes()))).collect();
-    }
-    let canonical = |row| match scalar_at(identifiers, row)? {
-        // The sum makes 0 of -0, which is the same record.
-        Scalar::Fractional(number) => Some(Scalar::Fractional(number + 0.0)),
-        other => Some(other),
-    };
-    (0..identifiers.len()).map(|row| Some(record_hash(canonical(row)?.text_in(&mut text).as_bytes()))).collect()
 }
 
 pub(super) fn column<'a>(batch: &'a RecordBatch, name: &str) -> &'a ArrayRef {

@@ -32,57 +32,10 @@ pub(super) struct Standing {
 /// The rows of a part of a table that are not the only row of their event.
 #[derive(Debug, Default)]
 pub(super) struct Versions {
-    /// The [`identity`] of all such events.
+    /// The [`identity`](crate::repeats::identity) of all such events.
     pub(super) identities: HashSet<u64, ahash::RandomState>,
     /// Those of their rows that count at some cut-off.
     pub(super) standing: HashMap<EventOrder, Standing, ahash::RandomState>,
-}
-
-/// A hash of an event time and a record's hash.
-#[inline]
-pub(super) fn identity(time: i64, record: u64) -> u64 {
-    record ^ time.cast_unsigned().wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(32)
-}
-
-/// The [`identity`] of each row of a part, in buckets by the first byte. A bucket grows in small steps, and is searched
-/// for repeats within the processor's cache.
-#[derive(Debug)]
-pub(super) struct Identities(Vec<Vec<u64>>);
-
-impl Default for Identities {
-    fn default() -> Self {
-        Self(vec![Vec::new(); 256])
-    }
-}
-
-impl Identities {
-    #[inline]
-    pub(super) fn push(&mut self, identity: u64) {
-        let bucket = &mut self.0[(identity >> 56) as usize];
-        if bucket.len() == bucket.capacity() {
-            bucket.reserve_exact(1 + bucket.len() / 4);
-        }
-        bucket.push(identity);
-    }
-
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.0.iter().map(Vec::capacity).sum::<usize>() * size_of::<u64>()
-    }
-
-    /// The identities that have several rows; `None` if these are more than `rows_max` rows.
-    pub(super) fn into_repeats(self, rows_max: usize) -> Option<Versions> {
-        let (mut versions, mut seen, mut rows) = (Versions::default(), HashSet::<_, ahash::RandomState>::default(), 0);
-        for bucket in self.0 {
-            seen.clear();
-            for repeat in bucket.into_iter().filter(|identity| !seen.insert(*identity)) {
-                rows += 1 + usize::from(versions.identities.insert(repeat));
-            }
-            if rows > rows_max {
-                return None;
-            }
-        }
-        Some(versions)
-    }
 }
 
 /// Sorts the rows, and returns those of each event, the last write first.

@@ -15,7 +15,8 @@ use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::OfflineTable;
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::{
-    ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet, TrainingSetOptions,
+    JoinedFeatureGroup, ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet,
+    TrainingSetOptions,
 };
 use granary_statistics::StatisticsStore;
 use granary_types::names::{check_path_name, other_case_exists};
@@ -282,9 +283,10 @@ impl Inner {
         Box::pin(async move {
             let set = self.own_set(&caller, &name).await?;
             self.check_not_lost(&set).await?;
+            let joins = pinned_joins(&self.catalog.borrow(), &set)?;
             let options = TrainingSetOptions {
                 cut_off_column: set.cut_off_column.clone(),
-                joins: set.joins.clone(),
+                joins,
                 only_written_by_cut_off: set.only_written_by_cut_off,
                 ..TrainingSetOptions::default()
             };
@@ -383,9 +385,9 @@ impl Inner {
         }
         for ((group, join), index) in self.groups_of(set).into_iter().zip(&set.joins).zip(0..) {
             let name = &join.feature_group;
-            let group = group.filter(|_| {
-                set.view_ids.get(&index).is_none_or(|id| live_group(&self.catalog.borrow(), *id).is_some())
-            });
+            if set.view_ids.get(&index).is_some_and(|id| live_group(&self.catalog.borrow(), *id).is_none()) {
+                return Ok(Some(format!("its version of feature view {name:?} was deleted")));
+            }
             let Some(group) = group else { return Ok(Some(format!("feature group {name:?} was deleted"))) };
             let Some(table) = session.table(&group, None).await?.table else { continue };
             if has_lost_version(set, &table).await? {
@@ -463,6 +465,18 @@ impl Inner {
     fn labels_path(&self, set: &SavedTrainingSet) -> Result<Path, Error> {
         Ok(self.sets_directory()?.join("labels").join(format!("{}.arrows", set.id)))
     }
+}
+
+/// The joins of a set, which name the versions of views that the set has read.
+fn pinned_joins(catalog: &CatalogView, set: &SavedTrainingSet) -> Result<Vec<JoinedFeatureGroup>, ApiError> {
+    let mut joins = set.joins.clone();
+    for (join, index) in joins.iter_mut().zip(0..) {
+        let Some(id) = set.view_ids.get(&index) else { continue };
+        let deleted =
+            || ApiError::new(ErrorKind::NotFound, format!("feature view {:?} was deleted", join.feature_group));
+        join.feature_group = live_group(catalog, *id).ok_or_else(deleted)?.reference();
+    }
+    Ok(joins)
 }
 
 /// The versions of a table that a set reads.

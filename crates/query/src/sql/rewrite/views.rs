@@ -49,7 +49,7 @@ impl Rewriter for Views<'_> {
             path.len() <= 2 && path.iter().rev().zip([SCHEMA, CATALOG]).all(|(part, own)| folded(part) == own);
         if is_group
             && !(path.is_empty() && self.with_names.contains(&name.value.to_lowercase()))
-            && let Some(group) = self.catalog.views().find(|group| group.name.eq_ignore_ascii_case(&name.value))
+            && let Some(group) = self.catalog.group_in_any_case(&name.value)
             && let Some(view) = &group.view
         {
             let alias =
@@ -63,7 +63,8 @@ impl Rewriter for Views<'_> {
 }
 
 fn query_of(group: &FeatureGroup, view: &WindowView) -> String {
-    let (name, source, seconds) = (&group.name, &view.source_name, Layout::of(view).longest_window().reach() / SECOND);
+    let (name, source, seconds) =
+        (group.reference(), &view.source_name, Layout::of(view).longest_window().reach() / SECOND);
     let keys: String = view
         .keys
         .iter()

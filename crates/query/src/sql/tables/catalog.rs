@@ -1,7 +1,7 @@
 //! A DataFusion catalog with the feature groups as tables.
 //!
 //! A feature group has two names: its own in the schema `feature_groups`, and the one in its data catalog, such as
-//! `sagemaker_featurestore.<table>`, which the AWS SDKs write.
+//! `sagemaker_featurestore.<table>`, which the AWS SDKs write. `"cards@2"` finds a version of a view, but is not listed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use granary_auth::Action;
 use granary_catalog::CatalogView;
 use granary_offline_store::arrow_schema;
 use granary_types::FeatureGroup;
+use granary_types::computed::without_version;
 
 use super::information_schema::{INFORMATION_SCHEMA, InformationSchema, ListTables, ListedTable};
 use super::open_tables::QueryTables;
@@ -35,7 +36,8 @@ impl GroupCatalog {
 
     /// In lower case, as in Glue.
     fn databases(&self) -> BTreeSet<String> {
-        let entries = self.catalog.groups().filter_map(|group| group.offline.as_ref()?.data_catalog.as_ref());
+        let entries =
+            self.catalog.groups_with_versions().filter_map(|group| group.offline.as_ref()?.data_catalog.as_ref());
         entries.map(|entry| entry.database.to_lowercase()).collect()
     }
 }
@@ -87,12 +89,12 @@ struct GroupSchema {
 impl GroupSchema {
     /// The names and groups of all tables. Groups without an offline store have no table.
     fn entries(&self) -> impl Iterator<Item = (&str, &Arc<FeatureGroup>)> {
-        self.catalog.groups().filter_map(move |group| Some((self.table_name(group)?, group)))
+        self.catalog.groups_with_versions().filter_map(move |group| Some((self.table_name(group)?, group)))
     }
 
     fn table_name<'a>(&self, group: &'a FeatureGroup) -> Option<&'a str> {
         match (&self.database, &group.offline.as_ref()?.data_catalog) {
-            (None, _) => Some(&group.name),
+            (None, _) if group.is_current() => Some(&group.name),
             (Some(database), Some(entry)) if entry.database.to_lowercase() == *database => Some(&entry.table),
             _ => None,
         }
@@ -110,14 +112,16 @@ impl GroupSchema {
 
     /// Finds a group without regard to case. The catalog has no two names that differ only in case.
     fn find(&self, name: &str) -> Option<&Arc<FeatureGroup>> {
+        if self.database.is_none() {
+            return self.catalog.group_in_any_case(name).filter(|group| group.offline.is_some());
+        }
         self.entries().find(|(entry, _)| entry.eq_ignore_ascii_case(name)).map(|(_, group)| group)
     }
 
     /// Returns a specific error for a group that exists but has no offline store. Other unknown names are no error
     /// here, because DataFusion also looks up names of functions and of tables that a statement creates.
     fn check_offline(&self, name: &str) -> Result<()> {
-        let group = self.catalog.groups().find(|group| group.name.eq_ignore_ascii_case(name));
-        match group {
+        match self.catalog.group_in_any_case(name) {
             Some(group) if self.database.is_none() && group.view.is_some() => Err(DataFusionError::Plan(format!(
                 "feature view {:?} has no stored table: select its present values, or use point_in_time_join for earlier values",
                 group.name
@@ -140,8 +144,9 @@ impl SchemaProvider for GroupSchema {
         let parts = TableName::parse(name);
         let name = parts.base;
         let Some(group) = self.find(name) else {
-            let is_named =
-                |group: &FeatureGroup| self.table_name(group).is_some_and(|it| it.eq_ignore_ascii_case(name));
+            let is_named = |group: &FeatureGroup| {
+                self.table_name(group).is_some_and(|it| it.eq_ignore_ascii_case(without_version(name)))
+            };
             let checked = self.tables.access().check_concealed(Action::ReadHistory, is_named);
             checked.map_err(|error| DataFusionError::External(Box::new(error)))?;
             self.check_offline(name)?;

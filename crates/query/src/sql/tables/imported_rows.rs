@@ -55,6 +55,10 @@ struct Import {
 }
 
 impl Imports {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_url.is_empty()
+    }
+
     /// Reads the imports from the loaded version of `table`.
     pub(crate) async fn of(table: &OfflineTable) -> Result<Self, Error> {
         let stamps = table.import_stamps().await?;

@@ -20,6 +20,7 @@ use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGr
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard};
 
+use super::event_table::{EventSource, EventTable, Reading};
 use super::file_columns::{FileMetadata, may_use_file_columns};
 use super::imported_rows::{self, Imports};
 use super::permitted_columns::PermittedColumns;
@@ -284,14 +285,12 @@ impl QueryTables {
         let TableName { content, as_of, .. } = name;
         Box::pin(async move {
             match (content, as_of) {
-                (Content::Rows, _) => {
-                    let Scannable { provider, table } = self.open_scannable(group, as_of).await?;
-                    let Some(table) = table else { return Ok(provider) };
-                    let markers = table.markers().await?;
-                    if markers.iter().any(|markers| markers.has_unordered) {
-                        return Err(naming(group, granary_offline_store::Error::RowsUnordered));
-                    }
-                    Ok(valid_rows::provider(provider, group, &markers, table.overdue_until_us()?)?)
+                (Content::Rows, _) => Ok(self.open_valid_rows(group, as_of).await?.provider),
+                (Content::Events | Content::Latest, _) => {
+                    let (events, now_us) =
+                        (self.open_events(group, as_of).await?, self.tables.warehouse.runtime().now_micros());
+                    let reading = if content == Content::Events { Reading::Events } else { Reading::Latest };
+                    Ok(Arc::new(EventTable::new(events, reading, i64::MIN..now_us, None)?) as _)
                 }
                 (Content::RawRows, _) => Ok(self.open_scannable(group, as_of).await?.provider),
                 (Content::Versions, _) => self.open_versions(group, as_of).await,
@@ -301,6 +300,39 @@ impl QueryTables {
                     Err(ApiError::invalid("statistics have no versions").into())
                 }
             }
+        })
+    }
+
+    async fn open_valid_rows(&self, group: &Arc<FeatureGroup>, as_of: Option<AsOf>) -> Result<Scannable, Error> {
+        let all = self.open_scannable(group, as_of).await?;
+        let Some(table) = &all.table else { return Ok(all) };
+        let markers = table.markers().await?;
+        if markers.iter().any(|markers| markers.has_unordered) {
+            return Err(naming(group, granary_offline_store::Error::RowsUnordered));
+        }
+        Ok(Scannable {
+            provider: valid_rows::provider(all.provider, group, &markers, table.overdue_until_us()?)?,
+            ..all
+        })
+    }
+
+    /// Opens a group for [`EventTable`]s.
+    ///
+    /// # Errors
+    /// Those of [`Self::open_scannable`].
+    pub(crate) fn open_events<'a>(
+        &'a self,
+        group: &'a Arc<FeatureGroup>,
+        as_of: Option<AsOf>,
+    ) -> BoxFuture<'a, Result<Arc<EventSource>, Error>> {
+        Box::pin(async move {
+            let Scannable { provider, table } = self.open_valid_rows(group, as_of).await?;
+            let mut source = EventSource::new(Arc::clone(group), provider);
+            if let Some(table) = table {
+                source.has_imports = !Imports::of(&table).await?.is_empty();
+                source.removed = table.removed_history()?;
+            }
+            Ok(Arc::new(source))
         })
     }
 

@@ -3,6 +3,7 @@
 //! DataFusion identifies a table by its name alone. So each version that a statement asks for gets a name of its own,
 //! `users@v3` or `users@t1700000000000000`. `users$history` lists the versions, and can have such a suffix too.
 //! `users$statistics` has the statistics of its features. `users$raw` also has the rows that no longer count.
+//! `users$events` and `users$latest` are the [event tables](super::event_table).
 
 use granary_offline_store::AsOf;
 
@@ -11,12 +12,19 @@ use granary_offline_store::AsOf;
 pub(crate) enum Content {
     Rows,
     RawRows,
+    Events,
+    Latest,
     Versions,
     Statistics,
 }
 
-const SUFFIXES: [(&str, Content); 3] =
-    [("$raw", Content::RawRows), ("$history", Content::Versions), ("$statistics", Content::Statistics)];
+const SUFFIXES: [(&str, Content); 5] = [
+    ("$events", Content::Events),
+    ("$latest", Content::Latest),
+    ("$raw", Content::RawRows),
+    ("$history", Content::Versions),
+    ("$statistics", Content::Statistics),
+];
 
 /// The parts of a table's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

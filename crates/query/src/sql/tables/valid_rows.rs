@@ -91,7 +91,7 @@ fn join_ranges(mut ranges: Vec<(WriteStamp, WriteStamp)>) -> Vec<(WriteStamp, Wr
 }
 
 /// Sorts each marker of a revert directly before the events that it names, and leaves out both.
-fn without_reverts(rows: LogicalPlan, group: &FeatureGroup, may_be_reverted: Expr) -> Result<LogicalPlan> {
+pub(crate) fn without_reverts(rows: LogicalPlan, group: &FeatureGroup, may_be_reverted: Expr) -> Result<LogicalPlan> {
     let columns: Vec<Expr> = rows.schema().fields().iter().map(|field| ident(field.name())).collect();
     let (reverted, stamp) = (ident(REVERTED_STAMP), ident(WRITE_STAMP));
     let order = [coalesce(vec![reverted.clone(), stamp.clone()]), reverted.clone()];
