@@ -9,6 +9,9 @@ pub(crate) enum Error {
     /// An error that has its kind already.
     #[error(transparent)]
     Refused(#[from] granary_types::Error),
+    /// Rows of a load are older than writes that neither store remembers, so the same load would fail again.
+    #[error("{0}")]
+    Forgotten(String),
     /// A table could not be read or changed.
     #[error("open offline table")]
     Table(#[from] granary_offline_store::Error),
@@ -42,6 +45,7 @@ impl From<Error> for granary_types::Error {
     fn from(error: Error) -> Self {
         match error {
             Error::Refused(error) => error,
+            Error::Forgotten(message) => Self::new(ErrorKind::Conflict, message),
             Error::Table(error) => Self::new(error.kind(), with_causes(&error)),
             Error::Arrow(_) | Error::Sort(_) => Self::new(ErrorKind::Internal, with_causes(&error)),
         }

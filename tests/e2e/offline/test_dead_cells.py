@@ -66,5 +66,6 @@ def test_space_comes_back_and_nothing_forgotten_is_served(tmp_path):
         server.granary("offline", "retention", "users", "1h")
         wait_until(lambda: not server.rows("sql", 'SELECT 1 FROM "users$raw" LIMIT 1'), 60, "the retention")
         (tmp_path / "old.csv").write_text(f"user_id,event_time\nsoft,{day(1)}")
-        assert "has removed the deletes" in server.run("load", "users", tmp_path / "old.csv", "--online").stderr
+        refusal = server.run("load", "users", tmp_path / "old.csv", "--online").stderr
+        assert "has removed the deletes" in refusal and "load only the newer rows" in refusal and "repeat" not in refusal
         assert not get("soft").get("Record")

@@ -166,7 +166,7 @@ impl<'a> BulkWriter<'a> {
     }
 
     /// Refuses a row that would be served, although both stores may have forgotten a newer delete.
-    fn check_retention(&self, rows: &[LoadedRow]) -> Result<(), ApiError> {
+    fn check_retention(&self, rows: &[LoadedRow]) -> Result<(), Error> {
         let Some(until) = *self.removed_until.lock() else { return Ok(()) };
         let now_us = self.context.runtime.now_micros();
         for row in rows {
@@ -177,7 +177,7 @@ impl<'a> BulkWriter<'a> {
                     "the retention has removed the deletes up to {until}, and the online store has forgotten some, \
                      so older rows cannot be loaded with `online`"
                 );
-                return Err(ApiError::new(ErrorKind::Conflict, message));
+                return Err(Error::Forgotten(message));
             }
         }
         Ok(())
@@ -245,19 +245,23 @@ impl<'a> BulkWriter<'a> {
         piece.checked_until = self.checked_until.lock().get(&shard).copied().unwrap_or(0);
         let deadline = Deadline(runtime.instant() + SHARD_TIMEOUT);
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-        loop {
+        let reply = loop {
             self.job.check_not_stopped()?;
             if self.has_failed.load(Ordering::Relaxed) {
                 return Err(ApiError::new(ErrorKind::Unavailable, "another shard has failed").into());
             }
             piece.last_erasure = self.last_replies.lock().get(&shard).map_or(0, |reply| reply.last_erasure);
-            let Err(error) = self.attempt(shard, &piece, deadline).await else { break };
+            let error = match self.attempt(shard, &piece, deadline).await {
+                Ok(reply) => break reply,
+                Err(error) => error,
+            };
             let may_pass = matches!(error.kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown);
             if !may_pass || runtime.instant() + ATTEMPT_TIMEOUT >= deadline.0 {
                 return Err(error.into());
             }
             runtime.sleep(backoff.next_pause(runtime)).await;
-        }
+        };
+        check_none_refused(&reply)?;
         self.job.advance(piece.rows.len());
         Ok(())
     }
@@ -273,7 +277,7 @@ impl<'a> BulkWriter<'a> {
         Ok(())
     }
 
-    async fn attempt(&self, shard: ShardId, piece: &LoadPiece, deadline: Deadline) -> Result<(), ApiError> {
+    async fn attempt(&self, shard: ShardId, piece: &LoadPiece, deadline: Deadline) -> Result<LoadReply, ApiError> {
         let group = &self.job.groups[0];
         let deleted = || ApiError::new(ErrorKind::NotFound, format!("feature group {:?} was deleted", group.name));
         let present = self.context.catalog.borrow().group(&group.reference()).filter(|it| it.id == group.id).cloned();
@@ -299,7 +303,7 @@ impl<'a> BulkWriter<'a> {
         }
         self.last_replies.lock().insert(shard, reply);
         match Status::try_from(reply.status) {
-            Ok(Status::Applied) => check_none_refused(&reply),
+            Ok(Status::Applied) => Ok(reply),
             Ok(Status::GroupDeleted) => Err(deleted()),
             Ok(Status::BeforeWatermark) => {
                 let message = "the shards forget deletes faster than the load reads them from the history: raise \
@@ -313,12 +317,12 @@ impl<'a> BulkWriter<'a> {
     }
 }
 
-fn check_none_refused(reply: &LoadReply) -> Result<(), ApiError> {
+fn check_none_refused(reply: &LoadReply) -> Result<(), Error> {
     let Some(second) = reply.refused_until else { return Ok(()) };
     let message = format!(
         "the online store has forgotten expired puts up to {} that went only to the online store, so older rows of \
          absent records cannot be loaded with `online`",
         EventTime::from_parts(second, 0)?
     );
-    Err(ApiError::new(ErrorKind::Conflict, message))
+    Err(Error::Forgotten(message))
 }

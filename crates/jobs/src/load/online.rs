@@ -105,14 +105,16 @@ impl Context {
 pub(super) fn incomplete(load: &PastLoad, error: Error) -> Error {
     let [from, until] = [load.write_times_us.start, load.write_times_us.end]
         .map(|us| EventTime::from_micros(us).unwrap_or(EventTime::MAX));
+    let revert = format!("revert what was written between {from} and {until}");
+    let advice = match error {
+        Error::Forgotten(_) => format!("{revert}, and then load only the newer rows with `online`"),
+        _ => format!("repeat it, or {revert}"),
+    };
     let error = ApiError::from(error);
     // The feature group was deleted, so nothing can be done.
     if error.kind == ErrorKind::NotFound {
         return error.into();
     }
-    let message = format!(
-        "{}; the load is in the history, but not completely online: repeat it, or revert what was written between {from} and {until}",
-        error.message
-    );
+    let message = format!("{}; the load is in the history, but not completely online: {advice}", error.message);
     ApiError { message, ..error }.into()
 }
