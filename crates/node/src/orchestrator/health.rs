@@ -174,3 +174,39 @@ impl<'a> ClusterHealth<'a> {
         layout
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use granary_catalog::CatalogState;
+    use granary_proto::internal::meta_command::Command;
+    use granary_proto::internal::{MetaCommand, RegisterNode};
+    use granary_types::ClusterId;
+
+    use super::*;
+
+    #[test]
+    fn the_wait_for_a_clean_disk_ends_also_if_the_node_is_slow_or_lost() {
+        let (node, mut state) = (NodeId(100), CatalogState::new(ClusterId(1)));
+        let register = RegisterNode { node: 0, uuid: vec![7; 16].into(), address: "n4:4".to_owned() };
+        let command = MetaCommand { command: Some(Command::RegisterNode(register)) };
+        state.apply(1, &command).expect("is known");
+        let (view, start, mut report) = (state.view(), Instant::now(), NodeReport::default());
+        for (minute, is_disk_clean, expected) in [
+            (0, Some(false), DiskState::Cleaning),
+            (4, Some(false), DiskState::Cleaning),
+            (5, Some(false), DiskState::Overdue),
+            (6, None, DiskState::Overdue),
+            (16, None, DiskState::Unknown),
+            (17, Some(true), DiskState::Clean),
+            (18, None, DiskState::Clean),
+            (60, None, DiskState::Clean),
+        ] {
+            let now = start + Duration::from_mins(minute);
+            let response = is_disk_clean.map(|is_disk_clean| HeartbeatResponse { is_disk_clean, ..Default::default() });
+            report.record(response, false, now);
+            let reports = BTreeMap::from([(node, report.clone())]);
+            let health = ClusterHealth::new(&view, reports, BTreeSet::new(), now, Duration::from_mins(10));
+            assert_eq!(health.disk(node), expected, "in minute {minute}");
+        }
+    }
+}
