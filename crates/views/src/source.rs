@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use granary_types::{Error, ShardId};
 use granary_windows::Event;
 
@@ -23,21 +24,27 @@ pub trait Source: Send + Sync {
 }
 
 /// One version of the source's table. Rows that belong to no entity are not visited.
-#[async_trait]
+///
+/// With `async_trait`, the compiler took 25 s to prove that the futures of the query service's implementation are `Send`.
 pub trait SourceTable: Send + Sync {
     /// What the version contains.
     fn state(&self) -> &TableState;
 
     /// The event times of the oldest and of the newest row, to the microsecond.
-    async fn time_range(&self) -> Result<Option<(i64, i64)>, Error>;
+    fn time_range(&self) -> BoxFuture<'_, Result<Option<(i64, i64)>, Error>>;
 
     /// Visits the events from the time `from` on: of the rows with one record identifier and event time, the last write
     /// that is not reverted, unless that is a delete.
-    async fn events(&self, from: i64, visit: Visitor<'_>) -> Result<(), Error>;
+    fn events<'a>(&'a self, from: i64, visit: Visitor<'a>) -> BoxFuture<'a, Result<(), Error>>;
 
     /// Visits the puts from the time `from` on that share their record identifier and event time with other rows, if
     /// one of all these rows is after the offsets `checked`.
-    async fn rewritten_events(&self, from: i64, checked: &Offsets, visit: Visitor<'_>) -> Result<(), Error>;
+    fn rewritten_events<'a>(
+        &'a self,
+        from: i64,
+        checked: &'a Offsets,
+        visit: Visitor<'a>,
+    ) -> BoxFuture<'a, Result<(), Error>>;
 }
 
 /// What a version of a table contains.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use granary_expressions::{Engine, Evaluated, NoEngine, Plan, Program, Scope, Store};
 use granary_proto::convert::view_from_wire;
 use granary_proto::internal::meta_command::Command;
@@ -265,28 +266,31 @@ impl Source for Table {
     }
 }
 
-#[tonic::async_trait]
 impl SourceTable for Table {
     fn state(&self) -> &TableState {
         &self.state
     }
 
-    async fn time_range(&self) -> Result<Option<(i64, i64)>, Error> {
-        Ok(self.events.first().zip(self.events.last()).map(|(oldest, newest)| (oldest.1, newest.1)))
+    fn time_range(&self) -> BoxFuture<'_, Result<Option<(i64, i64)>, Error>> {
+        Box::pin(
+            async move { Ok(self.events.first().zip(self.events.last()).map(|(oldest, newest)| (oldest.1, newest.1))) },
+        )
     }
 
-    async fn events(&self, from: i64, visit: Visitor<'_>) -> Result<(), Error> {
-        let mut values = Vec::new();
-        Layout::of(&count_by(KNOWN_SQL)).encode_values(|_| Some(Scalar::Integral(1)), &mut values);
-        for &(entity, time) in self.events.iter().filter(|(_, time)| *time >= from) {
-            let event = Event { order: EventOrder { time, stamp: 1, record: 1 }, values: &values };
-            visit(TableEvent { entity, event, position: None })?;
-        }
-        Ok(())
+    fn events<'a>(&'a self, from: i64, visit: Visitor<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let mut values = Vec::new();
+            Layout::of(&count_by(KNOWN_SQL)).encode_values(|_| Some(Scalar::Integral(1)), &mut values);
+            for &(entity, time) in self.events.iter().filter(|(_, time)| *time >= from) {
+                let event = Event { order: EventOrder { time, stamp: 1, record: 1 }, values: &values };
+                visit(TableEvent { entity, event, position: None })?;
+            }
+            Ok(())
+        })
     }
 
-    async fn rewritten_events(&self, _: i64, _: &Offsets, _: Visitor<'_>) -> Result<(), Error> {
-        Ok(())
+    fn rewritten_events<'a>(&'a self, _: i64, _: &'a Offsets, _: Visitor<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { Ok(()) })
     }
 }
 

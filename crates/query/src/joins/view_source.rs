@@ -124,43 +124,53 @@ impl ViewTable {
     }
 }
 
-#[tonic::async_trait]
 impl SourceTable for ViewTable {
     fn state(&self) -> &TableState {
         &self.state
     }
 
-    async fn time_range(&self) -> Result<Option<(i64, i64)>, ApiError> {
-        let bounds = async {
-            let rows = self.session.read(Arc::clone(&self.opened.provider))?;
-            Ok::<_, Error>(
-                rows.aggregate(Vec::new(), vec![min(ident(EVENT_TIME)), max(ident(EVENT_TIME))])?.collect().await?,
-            )
-        };
-        let batches = bounds.await?;
-        let bound = |column| {
-            batches
-                .iter()
-                .flat_map(|it| it.column(column).as_primitive::<TimestampMicrosecondType>())
-                .flatten()
-                .next()
-                .map(nanos)
-        };
-        Ok(bound(0).zip(bound(1)))
+    fn time_range(&self) -> BoxFuture<'_, Result<Option<(i64, i64)>, ApiError>> {
+        Box::pin(async move {
+            let bounds = async {
+                let rows = self.session.read(Arc::clone(&self.opened.provider))?;
+                Ok::<_, Error>(
+                    rows.aggregate(Vec::new(), vec![min(ident(EVENT_TIME)), max(ident(EVENT_TIME))])?.collect().await?,
+                )
+            };
+            let batches = bounds.await?;
+            let bound = |column| {
+                batches
+                    .iter()
+                    .flat_map(|it| it.column(column).as_primitive::<TimestampMicrosecondType>())
+                    .flatten()
+                    .next()
+                    .map(nanos)
+            };
+            Ok(bound(0).zip(bound(1)))
+        })
     }
 
-    async fn events(&self, from: i64, visit: Visitor<'_>) -> Result<(), ApiError> {
-        let Some(table) = &self.opened.table else { return Ok(()) };
-        Self::check(table).await?;
-        Ok(self.visit(from..i64::MAX, Wanted::Events, visit).await?)
+    fn events<'a>(&'a self, from: i64, visit: Visitor<'a>) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let Some(table) = &self.opened.table else { return Ok(()) };
+            Self::check(table).await?;
+            Ok(self.visit(from..i64::MAX, Wanted::Events, visit).await?)
+        })
     }
 
-    async fn rewritten_events(&self, from: i64, checked: &Offsets, visit: Visitor<'_>) -> Result<(), ApiError> {
-        let Some(table) = &self.opened.table else { return Ok(()) };
-        for period in self.new_periods(table, from, checked).await? {
-            self.visit(period, Wanted::RewrittenAfter(checked), visit).await?;
-        }
-        Ok(())
+    fn rewritten_events<'a>(
+        &'a self,
+        from: i64,
+        checked: &'a Offsets,
+        visit: Visitor<'a>,
+    ) -> BoxFuture<'a, Result<(), ApiError>> {
+        Box::pin(async move {
+            let Some(table) = &self.opened.table else { return Ok(()) };
+            for period in self.new_periods(table, from, checked).await? {
+                self.visit(period, Wanted::RewrittenAfter(checked), visit).await?;
+            }
+            Ok(())
+        })
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::util::display::array_value_to_string;
+use futures::future::BoxFuture;
 use granary_offline_store::{IS_DELETED, SEQUENCE, STREAM, WRITE_STAMP, Warehouse};
 use granary_proto::internal::change_log_client::ChangeLogClient;
 use granary_proto::internal::shard_client::ShardClient;
@@ -155,22 +156,35 @@ impl Table {
     }
 }
 
-#[tonic::async_trait]
 impl SourceTable for Table {
     fn state(&self) -> &TableState {
         &self.state
     }
 
-    async fn time_range(&self) -> Result<Option<(i64, i64)>, Error> {
-        Ok(self.events.first().zip(self.events.last()).map(|(first, last)| (first[0].order.time, last[0].order.time)))
+    fn time_range(&self) -> BoxFuture<'_, Result<Option<(i64, i64)>, Error>> {
+        Box::pin(async move {
+            Ok(self
+                .events
+                .first()
+                .zip(self.events.last())
+                .map(|(first, last)| (first[0].order.time, last[0].order.time)))
+        })
     }
 
-    async fn events(&self, from: i64, visit: Visitor<'_>) -> Result<(), Error> {
-        self.visit(self.events.iter().map(|rows| &rows[0]), from, visit)
+    fn events<'a>(&'a self, from: i64, visit: Visitor<'a>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move { self.visit(self.events.iter().map(|rows| &rows[0]), from, visit) })
     }
 
-    async fn rewritten_events(&self, from: i64, checked: &Offsets, visit: Visitor<'_>) -> Result<(), Error> {
-        let is_rewritten = |rows: &&Vec<Row>| rows.len() > 1 && rows.iter().any(|row| is_after(row.position, checked));
-        self.visit(self.events.iter().filter(is_rewritten).flatten(), from, visit)
+    fn rewritten_events<'a>(
+        &'a self,
+        from: i64,
+        checked: &'a Offsets,
+        visit: Visitor<'a>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let is_rewritten =
+                |rows: &&Vec<Row>| rows.len() > 1 && rows.iter().any(|row| is_after(row.position, checked));
+            self.visit(self.events.iter().filter(is_rewritten).flatten(), from, visit)
+        })
     }
 }
