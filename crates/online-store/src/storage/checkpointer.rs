@@ -27,7 +27,7 @@ use crate::error::Error;
 use crate::inner::Inner;
 
 /// With this many SSTables, checkpoints wait for a running merge, and so writes slow down.
-const SSTABLES_MAX: usize = 64;
+const SSTABLES_MAX: usize = 96;
 /// How often a merge that could not begin is tried again.
 const MERGE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

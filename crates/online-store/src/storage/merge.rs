@@ -1,7 +1,7 @@
 //! Merges of SSTables (size-tiered compaction), which bound the number of files and the garbage in them.
 //!
-//! Eight SSTables of similar size become one. When there is as much garbage as there are rows, all SSTables become one.
-//! Only such a full merge drops tombstones, and it also verifies the state hash.
+//! Eight small or sixteen large SSTables of similar size become one. When there is as much garbage as there are rows, all
+//! SSTables become one. Only such a full merge drops tombstones, and it also verifies the state hash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +17,14 @@ use crate::storage::sstable::set::{MergedScan, SstableSet};
 use crate::storage::sstable::writer::SstableWriter;
 use crate::storage::yielding::yielding;
 
-/// How many SSTables fill a tier, and how many times larger the SSTables of the next tier are.
-const FAN_OUT: u64 = 8;
-/// All SSTables below [`FAN_OUT`] times this size are in the first tier.
-const TIER_UNIT_BYTES: u64 = 16 << 10;
+/// How many SSTables fill a tier, and how many times larger the SSTables of the next tier are. Only the tiers of large
+/// SSTables become more as a shard grows, and each tier writes every cell once more.
+const SMALL_FAN_OUT: u64 = 8;
+const LARGE_FAN_OUT: u64 = 16;
+/// All SSTables below [`SMALL_FAN_OUT`] times this size are in the first tier.
+const SMALL_BYTES: u64 = 16 << 10;
+/// From this size on, an SSTable is large.
+const LARGE_BYTES: u64 = SMALL_BYTES * SMALL_FAN_OUT.pow(3);
 /// Less garbage than this never causes a merge.
 const GARBAGE_BYTES_MIN: u64 = 256 << 10;
 /// A replica at rest keeps at most this part of its rows' size as garbage.
@@ -34,13 +38,15 @@ pub(super) fn has_much_garbage(set: &SstableSet, is_at_rest: bool) -> bool {
     set.garbage_bytes() > allowed.max(GARBAGE_BYTES_MIN)
 }
 
-/// The SSTables of the lowest tier that is full.
-pub(super) fn full_tier<'a>(tables: impl Iterator<Item = &'a Arc<Sstable>>) -> Option<Vec<Arc<Sstable>>> {
+/// The SSTables of the lowest tier that is full. Each SSTable comes with its length in bytes.
+pub(super) fn full_tier<T>(tables: impl Iterator<Item = (T, u64)>) -> Option<Vec<T>> {
     let mut tiers = BTreeMap::<_, Vec<_>>::new();
-    for table in tables {
-        tiers.entry((table.file_len() / TIER_UNIT_BYTES).max(1).ilog(FAN_OUT)).or_default().push(Arc::clone(table));
+    for (table, bytes) in tables {
+        let (unit, fan_out) =
+            if bytes < LARGE_BYTES { (SMALL_BYTES, SMALL_FAN_OUT) } else { (LARGE_BYTES, LARGE_FAN_OUT) };
+        tiers.entry((fan_out, (bytes / unit).max(1).ilog(fan_out))).or_default().push(table);
     }
-    tiers.into_values().find(|tier| tier.len() as u64 >= FAN_OUT)
+    tiers.into_iter().find(|((fan_out, _), tier)| tier.len() as u64 >= *fan_out).map(|(_, tier)| tier)
 }
 
 /// A merge in progress.
@@ -116,5 +122,31 @@ impl Merge {
         let (set, numbers) = (rows.sstables(), Vec::from_iter(self.inputs.iter().map(|table| table.number())));
         rows.set_sstables(set.replace(&numbers, Vec::from_iter(self.output.finish()?), set.hash));
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How often merges copy a byte, and the most SSTables at rest, while `count` SSTables of `bytes` each arrive.
+    fn copies_and_files(count: u64, bytes: u64) -> (u64, usize) {
+        let (mut tables, mut copied, mut most) = (Vec::new(), 0, 0);
+        for _ in 0..count {
+            tables.push(bytes);
+            while let Some(tier) = full_tier(tables.iter().copied().enumerate()) {
+                let merged = tier.into_iter().rev().map(|position| tables.remove(position)).sum();
+                tables.push(merged);
+                copied += merged;
+            }
+            most = most.max(tables.len());
+        }
+        (copied.div_ceil(count * bytes), most)
+    }
+
+    #[test]
+    fn sixteen_times_the_rows_cost_one_more_copy() {
+        assert_eq!([15, 255, 4_095].map(|loads| copies_and_files(loads, 50 << 20)), [(0, 15), (1, 30), (2, 45)]);
+        assert_eq!([1_000, 16_000].map(|checkpoints| copies_and_files(checkpoints, 1 << 20).0), [2, 3]);
     }
 }

@@ -41,7 +41,9 @@ impl Inner {
 
     fn full_tier(&self, Worker { merges, loads, .. }: &Worker) -> Option<Vec<Arc<Sstable>>> {
         let is_busy = |number| merges.iter().any(|it| it.reads(number)) || loads.iter().any(|it| it.number() == number);
-        merge::full_tier(self.rows.sstables().tables.iter().filter(|table| !is_busy(table.number())))
+        let set = self.rows.sstables();
+        let idle = set.tables.iter().filter(|table| !is_busy(table.number()));
+        merge::full_tier(idle.map(|table| (Arc::clone(table), table.file_len())))
     }
 
     /// Begins a merge, unless it must wait for the merge of another replica, or for space.
