@@ -43,15 +43,16 @@ pub(crate) struct Context<'a> {
 /// shard.
 pub(crate) fn start(replica: &Arc<Replica>, slots: Vec<u32>, context: Context<'_>) {
     let Context { node, catalog, settings, seal_permits, sweep_turn, peers, metrics } = context;
-    let runtime = replica.runtime();
+    // Tasks that poll the store run on the thread of apply, where they never wait for the lock that apply holds (ADR 20).
+    let (runtime, apply_thread) = (replica.runtime(), replica.group().background());
     let sealer = SegmentSealer::new(Arc::clone(replica), slots, catalog.view().replicas_on(node).count(), settings);
-    runtime.spawn_until_shutdown("segment-sealer", sealer.run(Arc::clone(seal_permits)));
+    apply_thread.spawn_until_shutdown("segment-sealer", sealer.run(Arc::clone(seal_permits)));
     let monitor = StallMonitor::new(Arc::clone(replica), settings.stall_timeout, Arc::clone(&metrics));
     runtime.spawn_until_shutdown("stall-monitor", monitor.run());
     let wait = settings.preferred_leader_wait;
     let balancer = LeaderBalancer::new(Arc::clone(replica), Arc::clone(catalog), wait, Arc::clone(&metrics));
     runtime.spawn(TaskKind::Request, "leader-balancer", balancer.run());
-    write_id_limiter::start(Arc::clone(replica), node, Arc::clone(catalog), settings);
+    write_id_limiter::start(apply_thread, Arc::clone(replica), node, Arc::clone(catalog), settings);
     membership_changer::start(replica.group(), catalog.watch());
     let sweeper = Sweeper {
         replica: Arc::clone(replica),
@@ -62,7 +63,7 @@ pub(crate) fn start(replica: &Arc<Replica>, slots: Vec<u32>, context: Context<'_
         turn: Arc::clone(sweep_turn),
         metrics: Arc::clone(&metrics),
     };
-    runtime.spawn_until_shutdown("sweeper", sweeper.run());
+    apply_thread.spawn_until_shutdown("sweeper", sweeper.run());
     let checker = ConsistencyChecker {
         replica: Arc::clone(replica),
         peers,

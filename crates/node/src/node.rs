@@ -202,9 +202,10 @@ impl Node {
             let supervisor = runtime.spawn(TaskKind::Service, "supervisor", supervisor.run(meta_replica));
             let (catalog, replicas) = (start.meta.catalog.watch(), Arc::clone(&start.meta.replicas));
             scrubber::start(&runtime, Arc::clone(&replicas), start.meta.settings.scrub_interval);
-            deleted_groups::start(&runtime, Arc::clone(&replicas), catalog.clone());
+            let background = runtime.background();
+            deleted_groups::start(&background, Arc::clone(&replicas), catalog.clone());
             forwarder::start(&runtime, Arc::clone(&replicas), catalog.clone(), &start.meta.settings, &start.metrics);
-            runtime.spawn_until_shutdown("reclaimer", reclaimer.run(catalog.clone(), Arc::clone(&start.metrics)));
+            background.spawn_until_shutdown("reclaimer", reclaimer.run(catalog.clone(), Arc::clone(&start.metrics)));
             let tasks = Mutex::new(vec![supervisor, server]);
             Ok(Self { runtime, catalog, replicas, meta_service: start.meta, cluster, node, tasks })
         })
@@ -251,7 +252,7 @@ impl Node {
 
     /// Whether this node leads the shard and has opened its slots, so that it can serve requests.
     pub fn serves(&self, shard: ShardId) -> bool {
-        self.replicas.get(shard).is_some_and(|replica| replica.leads() && replica.store().status().slots > 0)
+        self.replicas.get(shard).is_some_and(|replica| replica.leads() && replica.store().has_slots())
     }
 
     /// Transfers leadership of its groups to other nodes, as far as that succeeds within an election timeout. Called

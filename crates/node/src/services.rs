@@ -16,6 +16,7 @@ use std::time::Duration;
 use granary_consensus::PeerPool;
 use granary_proto::convert::status_of;
 use granary_proto::internal::{self, read_index_response, shard_client::ShardClient};
+use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use tonic::Status;
 
@@ -35,6 +36,14 @@ fn not_leader(leader: Option<NodeId>) -> internal::NotLeader {
 fn no_replica(replicas: &Replicas, shard: ShardId) -> Status {
     let why = replicas.note(shard).unwrap_or_else(|| "it has no replica here".to_owned());
     status_of(&Error::new(ErrorKind::Unavailable, format!("shard {shard} is not available on this node: {why}")))
+}
+
+/// Asks a store on a blocking thread, so that no thread which serves reads waits for apply (ADR 20).
+async fn ask_store<T: Send + 'static>(
+    runtime: &Runtime,
+    ask: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    runtime.blocking(ask).await.map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Requests the read index of the shard's leader on another node.

@@ -187,12 +187,29 @@ impl Supervisor {
                 continue;
             }
             skipped_exports = 0;
-            self.metrics.export(&replicas);
-            self.metrics.memory.export(&self.settings, &replicas, &self.queued_bytes, &self.logs);
+            self.export_metrics(replicas).await;
             self.metrics.cluster.export(&view);
             if let Some(meta) = self.replicas.meta() {
                 self.metrics.export_group(ShardId::META, &meta.status());
             }
+        }
+    }
+
+    /// Uses a blocking thread, because the stores and the Raft log may be locked by a thread that waits for the disk.
+    async fn export_metrics(&self, replicas: Vec<Arc<Replica>>) {
+        let shards: Vec<_> = replicas.iter().map(|replica| replica.shard()).collect();
+        let (metrics, queued) = (Arc::clone(&self.metrics), Arc::clone(&self.queued_bytes));
+        let (settings, logs) = (self.settings.clone(), self.logs.clone());
+        let export = move || {
+            metrics.export(&replicas);
+            metrics.memory.export(&settings, &replicas, &queued, &logs);
+        };
+        if let Err(error) = self.runtime.blocking(export).await {
+            tracing::warn!(%error, "update the metrics of the replicas");
+        }
+        // The export has brought back the series of any replica that was removed meanwhile.
+        for shard in shards.into_iter().filter(|shard| self.replicas.get(*shard).is_none()) {
+            self.metrics.remove_replica(shard);
         }
     }
 

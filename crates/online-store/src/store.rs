@@ -308,7 +308,13 @@ impl ShardStore {
         self.inner.change_log_bytes.load(Ordering::Relaxed)
     }
 
-    /// The status of the store.
+    /// Whether any slot is open. Does not wait for apply.
+    pub fn has_slots(&self) -> bool {
+        self.inner.slots.read().count() > 0
+    }
+
+    /// The status of the store. Blocks while an entry is applied, which may read the disk, so the threads that serve
+    /// reads must not poll the status. The same holds for the change log, the digests and the deleted groups.
     pub fn status(&self) -> Status {
         let inner = &*self.inner;
         let (sstables, directory) = (inner.rows.sstables(), &inner.rows.directory);

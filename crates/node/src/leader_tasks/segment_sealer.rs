@@ -67,7 +67,7 @@ impl SegmentSealer {
 
     fn next_command(&mut self) -> Option<Command> {
         let store = self.replica.store();
-        if self.open_since.is_none() && store.status().slots == 0 {
+        if self.open_since.is_none() && !store.has_slots() {
             return Some(Command::OpenSlots(internal::OpenSlots {
                 slots: self.slots.clone(),
                 epoch: FIRST_EPOCH,

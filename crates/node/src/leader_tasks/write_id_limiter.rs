@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use granary_proto::internal::{ForgetWriteIds, shard_command::Command};
+use granary_runtime::Runtime;
 use granary_types::{NodeId, ShardId};
 
 use crate::Settings;
@@ -17,10 +18,16 @@ use crate::replica::Replica;
 const CHECKS_PER_KEPT: u32 = 6;
 
 /// Starts the task for one replica.
-pub(super) fn start(replica: Arc<Replica>, node: NodeId, catalog: Arc<LocalCatalog>, settings: &Settings) {
+pub(super) fn start(
+    runtime: &Runtime,
+    replica: Arc<Replica>,
+    node: NodeId,
+    catalog: Arc<LocalCatalog>,
+    settings: &Settings,
+) {
     let (node_bytes, kept) = (settings.write_ids_bytes, settings.write_ids_kept);
     let kept_nanos = u64::try_from(kept.as_nanos()).unwrap_or(u64::MAX);
-    replica.runtime().clone().spawn_until_shutdown("write-id-limiter", async move {
+    runtime.spawn_until_shutdown("write-id-limiter", async move {
         while replica.next_turn_as_leader(kept / CHECKS_PER_KEPT).await {
             let (view, count) = (catalog.view(), replica.store().status().recent_writes);
             let share = |replicas: usize| node_bytes / WRITE_ID_BYTES / replicas.max(1);

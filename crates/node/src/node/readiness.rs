@@ -65,7 +65,7 @@ impl Node {
             return Err(format!("shard {shard} has no leader"));
         }
         // The leader has opened the slots, and this replica has applied that.
-        if !replica.has_caught_up() || replica.store().status().slots == 0 {
+        if !replica.has_caught_up() || !replica.store().has_slots() {
             return Err(format!("the replica of shard {shard} has not caught up"));
         }
         Ok(())

@@ -7,7 +7,7 @@ use granary_proto::internal::{self, acknowledge_response, change_log_server::Cha
 use granary_types::ShardId;
 use tonic::{Request, Response, Status};
 
-use super::{no_replica, not_leader};
+use super::{ask_store, no_replica, not_leader};
 use crate::replica::error::ReplicaError;
 use crate::replica::registry::Replicas;
 
@@ -30,9 +30,14 @@ impl ChangeLog for ChangeLogService {
         let shard = ShardId(request.shard);
         let replica = self.replicas.get(shard).ok_or_else(|| no_replica(&self.replicas, shard))?;
         let max_bytes = request.max_bytes.min(RESPONSE_BYTES_MAX) as usize;
-        let mut response = replica.store().segments_after(request.after_sequence, max_bytes);
-        // Read after the segments: the trims of the groups may be newer than the trim in the response, never older.
-        response.trimmed_groups = replica.store().groups_trimmed_after(request.trimmed_groups_after);
+        let store = Arc::clone(replica.store());
+        let read = move || {
+            let mut response = store.segments_after(request.after_sequence, max_bytes);
+            // Read after the segments: the trims of the groups may be newer than the trim in the response, never older.
+            response.trimmed_groups = store.groups_trimmed_after(request.trimmed_groups_after);
+            response
+        };
+        let mut response = ask_store(replica.runtime(), read).await?;
         response.budget_bytes = replica.store().change_log_budget();
         request.failing_tables.into_iter().for_each(|tables| replica.set_failing_tables(tables.lines));
         response.stream.get_or_insert_with(|| stream_to_wire(replica.stream()));

@@ -30,6 +30,7 @@ use crate::local_catalog::LocalCatalog;
 use crate::membership::bootstrap::{member_from_wire, member_to_wire};
 use crate::membership::identity::{Identity, MetaMembership};
 use crate::orchestrator::Orchestrator;
+use crate::replica::Replica;
 use crate::replica::registry::Replicas;
 
 /// Counts how many times a request was forwarded, so that two nodes with outdated views do not forward it back and
@@ -290,44 +291,8 @@ impl Meta for MetaService {
         if let Some(meta) = self.replicas.meta() {
             replicas.push(group_status(ShardId::META, &meta));
         }
-        for replica in self.replicas.all() {
-            let (state, log) = (replica.store().status(), replica.store().change_log());
-            // One consistent digest. The newest is that of the current state.
-            let digest = replica.store().digests().pop();
-            let (failing_tables, age) = replica.failing_tables();
-            replicas.push(internal::ReplicaStatus {
-                cells: state.cells,
-                row_bytes: state.row_bytes,
-                sstable_bytes: state.sstable_bytes,
-                engine_verified: state.engine == granary_online_store::EngineState::Verified,
-                memtable_bytes: state.memtable_bytes as u64,
-                change_log_last: log.last_sequence,
-                change_log_trimmed: log.trimmed_sequence,
-                change_log_bytes: log.bytes,
-                state_hash: digest.map(|digest| format!("{:032x}", digest.state_hash)).unwrap_or_default(),
-                state_hash_index: digest.map_or(0, |digest| digest.index),
-                change_log_digest: digest
-                    .and_then(|digest| digest.change_log_digest)
-                    .map(|digest| format!("{digest:032x}"))
-                    .unwrap_or_default(),
-                engine: context.engine.to_owned(),
-                rebuilt_because: self.replicas.note(replica.shard()).unwrap_or_default(),
-                catching_up: !replica.has_caught_up(),
-                failing_tables,
-                failing_tables_age_ms: age.as_millis().try_into().unwrap_or(u64::MAX),
-                ..group_status(replica.shard(), replica.group())
-            });
-        }
-        for (shard, note) in self.replicas.notes() {
-            if self.replicas.get(shard).is_none() {
-                replicas.push(internal::ReplicaStatus {
-                    shard: shard.0,
-                    role: "stopped".to_owned(),
-                    rebuilt_because: note,
-                    ..Default::default()
-                });
-            }
-        }
+        let (hosted, engine) = (Arc::clone(&self.replicas), context.engine);
+        replicas.extend(super::ask_store(&self.runtime, move || shard_statuses(&hosted, engine)).await?);
         Ok(Response::new(internal::StatusResponse {
             node: context.node.0,
             replicas,
@@ -358,6 +323,47 @@ pub(super) fn unknown_if_connection_lost(status: Status) -> Status {
         Some(_) if never_connected(&status) => Status::unavailable("the leader of the meta group cannot be reached"),
         Some(_) => Status::deadline_exceeded(format!("the command may or may not be committed: {}", status.message())),
         None => status,
+    }
+}
+
+/// The running and the stopped replicas of shards. Blocks.
+fn shard_statuses(replicas: &Replicas, engine: &str) -> Vec<internal::ReplicaStatus> {
+    let mut statuses: Vec<_> = replicas.all().iter().map(|replica| shard_status(replicas, replica, engine)).collect();
+    for (shard, rebuilt_because) in replicas.notes() {
+        if replicas.get(shard).is_none() {
+            let role = "stopped".to_owned();
+            statuses.push(internal::ReplicaStatus { shard: shard.0, role, rebuilt_because, ..Default::default() });
+        }
+    }
+    statuses
+}
+
+fn shard_status(replicas: &Replicas, replica: &Replica, engine: &str) -> internal::ReplicaStatus {
+    let (state, log) = (replica.store().status(), replica.store().change_log());
+    // One consistent digest. The newest is that of the current state.
+    let digest = replica.store().digests().pop();
+    let (failing_tables, age) = replica.failing_tables();
+    internal::ReplicaStatus {
+        cells: state.cells,
+        row_bytes: state.row_bytes,
+        sstable_bytes: state.sstable_bytes,
+        engine_verified: state.engine == granary_online_store::EngineState::Verified,
+        memtable_bytes: state.memtable_bytes as u64,
+        change_log_last: log.last_sequence,
+        change_log_trimmed: log.trimmed_sequence,
+        change_log_bytes: log.bytes,
+        state_hash: digest.map(|digest| format!("{:032x}", digest.state_hash)).unwrap_or_default(),
+        state_hash_index: digest.map_or(0, |digest| digest.index),
+        change_log_digest: digest
+            .and_then(|digest| digest.change_log_digest)
+            .map(|digest| format!("{digest:032x}"))
+            .unwrap_or_default(),
+        engine: engine.to_owned(),
+        rebuilt_because: replicas.note(replica.shard()).unwrap_or_default(),
+        catching_up: !replica.has_caught_up(),
+        failing_tables,
+        failing_tables_age_ms: age.as_millis().try_into().unwrap_or(u64::MAX),
+        ..group_status(replica.shard(), replica.group())
     }
 }
 
