@@ -24,7 +24,7 @@ pub(in crate::cli) fn describe_outcome(group: &str, response: &LoadResponse) -> 
     let text = match (invalid_rows, already_loaded) {
         (1.., _) => invalid().map(line).collect(),
         (0, true) => format!("{group}: nothing has changed, because all rows were loaded before"),
-        (0, false) => format!("{group}: loaded {rows} rows, of which {online_records} went online"),
+        (0, false) => format!("{group}: loaded {rows} rows, and sent {online_records} to the online store"),
     };
     let invalid: Vec<_> = invalid().map(|it| json!({"file": it.path, "row": it.row, "reason": it.reason})).collect();
     let json = json!({
@@ -105,7 +105,7 @@ impl<'a> Report<'a> {
             (true, _) => format!("{group}: nothing has changed, because all files were loaded before"),
             (false, 0) => format!("{group}: loaded {rows} rows into {files} files (load {id})"),
             (false, _) => format!(
-                "{group}: loaded {rows} rows, of which {online_records} went online as the newest of their records (load {id})"
+                "{group}: loaded {rows} rows, and sent {online_records} to the online store as the newest of their records (load {id})"
             ),
         });
         lines.extend(self.advice());
