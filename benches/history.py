@@ -45,10 +45,14 @@ def write_history(directory, group, random, arguments):
 class Server(servers.Server):
     """`granary dev`, and the most memory that it uses. Settings are texts of the form KEY=VALUE."""
 
-    def __init__(self, binary, directory, settings):
+    def __init__(self, binary, directory, settings, nodes=3):
         settings = ["log.filter=error,audit=off", "compactor.external_files_scan_interval=5s", *settings]
         super().__init__(directory, dict(one.split("=", 1) for one in settings), program=binary)
         self.peak_mib, self.stopped, self.watcher = 0, threading.Event(), threading.Thread(target=self.watch)
+        self.nodes = nodes
+
+    def flags(self):
+        return [*super().flags(), f"--nodes={self.nodes}"]
 
     def watch(self):
         while not self.stopped.wait(0.05):
