@@ -23,7 +23,6 @@ use super::global::Global;
 use super::job_wait::DetachArgs;
 use super::role_args::ObjectArgs;
 use super::time_text;
-use crate::client::Client;
 use crate::config::Config;
 use crate::config::units::parse_duration;
 use crate::output::{self, Output};
@@ -199,7 +198,7 @@ fn removal_text(removed_until_us: Option<i64>) -> String {
 }
 
 async fn set_retention(request: SetRetentionRequest, global: &Global) -> anyhow::Result<()> {
-    let client = Client::new(&global.endpoint, &global.client)?;
+    let client = super::Context::new(global)?.client;
     let SetRetentionRequest { feature_group, retention_seconds, .. } = request.clone();
     let response = client.jobs.clone().set_retention(request).await.map_err(|status| client.error(&status))?;
     let removed_until_us = response.into_inner().removed_until_us;
@@ -210,7 +209,7 @@ async fn set_retention(request: SetRetentionRequest, global: &Global) -> anyhow:
 }
 
 async fn show_status(request: OfflineStatusRequest, global: &Global) -> anyhow::Result<()> {
-    let (client, only_deleted) = (Client::new(&global.endpoint, &global.client)?, request.only_deleted);
+    let (client, only_deleted) = (super::Context::new(global)?.client, request.only_deleted);
     let response = client.query.clone().offline_status(request).await;
     let OfflineStatusResponse { tables, deleted } = response.map_err(|status| client.error(&status))?.into_inner();
     let kept = (only_deleted || !deleted.is_empty()).then(|| deleted::to_text(&deleted));
