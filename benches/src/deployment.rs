@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn the_chart_installs_the_documented_default_number_of_shards() {
-        let documented = format!("It cannot be changed later. Defaults to {},", default_shards());
+        let documented = format!("Only a restore changes it. Defaults to {},", default_shards());
         assert!(include_str!("../../docs/reference/config.md").contains(&documented));
     }
 }

@@ -51,6 +51,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/internal/v1/consensus.proto",
         "granary/internal/v1/catalog.proto",
         "granary/internal/v1/admin.proto",
+        "granary/internal/v1/backup.proto",
         "granary/internal/v1/job.proto",
         "granary/internal/v1/join.proto",
         "granary/internal/v1/statistics.proto",
@@ -73,6 +74,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".granary.internal.v1.RepairProgress")
         .btree_map(".granary.internal.v1.ViewReply")
         .btree_map(".granary.internal.v1.ViewsState")
+        .boxed(".granary.internal.v1.MetaCommand.command.begin_restore")
         .build_server(false)
         .codec_path("crate::codec::Codec")
         .extern_path(".granary.v1.Doubles", "crate::PackedFixed64<f64>")

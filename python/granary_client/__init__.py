@@ -11,6 +11,7 @@ store = granary.connect("http://127.0.0.1:7460")  # or granary.dev()
 
 from .access import Access, Decision, Identity, Policy
 from .aio import AsyncFeatureGroup, AsyncStore
+from .backup import BackupStatus
 from .consistency import Session
 from .credentials import Credentials
 from .definition_files import Change, Plan, init
@@ -64,6 +65,7 @@ __all__ = [
     "AsyncFeatureGroup",
     "AsyncFeatureQuery",
     "AsyncStore",
+    "BackupStatus",
     "Change",
     "Conflict",
     "Credentials",

@@ -31,6 +31,7 @@ class PurgeReceipt(Card):
         deleted_feature_group_ids: The deleted groups of the name that were purged too.
         lost_pins: The pinned training sets that can no longer be rebuilt.
         not_reached: Single objects that may still have a record, and then the places that a purge never searches.
+        in_backup_until: Until when the backup may have the erased bytes; None with `backups`, or if none is enabled.
     """
 
     feature_group: str
@@ -42,6 +43,7 @@ class PurgeReceipt(Card):
     deleted_feature_group_ids: list[int]
     lost_pins: list[str]
     not_reached: list[str]
+    in_backup_until: dt.datetime | None
 
 
 @dataclass(frozen=True)
@@ -66,11 +68,16 @@ class DeletedFeatureGroup:
 
 
 def purge(
-    connection: Connection, group: str, records: str | int | Iterable[RecordKey], timeout: float | None, detach: bool
+    connection: Connection,
+    group: str,
+    records: str | int | Iterable[RecordKey],
+    backups: bool,
+    timeout: float | None,
+    detach: bool,
 ) -> PurgeReceipt | jobs.Job:
     """Erases records from all groups that have or had the name."""
     listed = [identifier(records)] if is_single(records) else identifiers(records, "records", are_composite=True)
-    request = wire.PurgeRequest(feature_group=group, records=listed)
+    request = wire.PurgeRequest(feature_group=group, records=listed, backups=backups)
     job = connection.run(jobs.start("Purge", request))
     return jobs.parse(job) if detach else _parse_receipt(jobs.finish(connection, job, timeout).purge)
 
@@ -83,12 +90,12 @@ def deleted_groups(timeout: float) -> Call[list[DeletedFeatureGroup]]:
 
 
 def drop(
-    connection: Connection, group: str, group_id: int | None, timeout: float | None, detach: bool
+    connection: Connection, group: str, group_id: int | None, backups: bool, timeout: float | None, detach: bool
 ) -> list[int] | jobs.Job:
     """Drops the deleted groups of a name, or one of them."""
     if group_id is not None and (not isinstance(group_id, int) or not 0 < group_id < 2**32):
         raise InvalidRequest(f"id is that of a deleted feature group, got {group_id!r}")
-    request = wire.DropFeatureGroupRequest(feature_group=group, id=group_id or 0)
+    request = wire.DropFeatureGroupRequest(feature_group=group, id=group_id or 0, backups=backups)
     job = connection.run(jobs.start("DropFeatureGroup", request))
     return jobs.parse(job) if detach else [group.id for group in jobs.finish(connection, job, timeout).drop.dropped]
 
@@ -104,6 +111,7 @@ def _parse_receipt(message: wire.PurgeReceipt) -> PurgeReceipt:
         list(message.deleted_feature_group_ids),
         list(message.lost_pins),
         list(message.not_reached),
+        from_millis(message.in_backup_until_ms) if message.in_backup_until_ms else None,
     )
 
 

@@ -229,19 +229,31 @@ class TableCalls:
 
     @overload
     def purge(
-        self, records: RecordKey | Iterable[RecordKey], *, timeout: float | None = None, detach: Literal[False] = False
+        self,
+        records: RecordKey | Iterable[RecordKey],
+        *,
+        backups: bool = False,
+        timeout: float | None = None,
+        detach: Literal[False] = False,
     ) -> PurgeReceipt: ...
 
     @overload
-    def purge(self, records: RecordKey | Iterable[RecordKey], *, detach: Literal[True]) -> Job: ...
+    def purge(
+        self, records: RecordKey | Iterable[RecordKey], *, backups: bool = False, detach: Literal[True]
+    ) -> Job: ...
 
     def purge(
-        self, records: RecordKey | Iterable[RecordKey], *, timeout: float | None = None, detach: bool = False
+        self,
+        records: RecordKey | Iterable[RecordKey],
+        *,
+        backups: bool = False,
+        timeout: float | None = None,
+        detach: bool = False,
     ) -> PurgeReceipt | Job:
         """As `Store.purge`, with the name of this group."""
         listed: Any = [record_identifier(self.schema, records)] if is_single(records, self.schema) else records
         self._empty_reads.reset(self.name)
-        return erasure.purge(self._connection, self.name, listed, timeout, detach)
+        return erasure.purge(self._connection, self.name, listed, backups, timeout, detach)
 
     def revert(
         self,

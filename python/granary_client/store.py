@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, overload
 
 from . import control, definitions, erasure, jobs, search
 from .access import Access
+from .backup import BackupStatus, describe_backup
 from .connection import BULK_TIMEOUT, DEFAULT_TIMEOUT, Call, Connection, with_defaults
 from .consistency import Consistency, to_wire
 from .credentials import Credentials
@@ -245,14 +246,28 @@ class Store(QueryCalls, DefinitionFileCalls):
 
     @overload
     def drop_feature_group(
-        self, name: str, *, id: int | None = None, timeout: float | None = None, detach: Literal[False] = False
+        self,
+        name: str,
+        *,
+        id: int | None = None,
+        backups: bool = False,
+        timeout: float | None = None,
+        detach: Literal[False] = False,
     ) -> list[int]: ...
 
     @overload
-    def drop_feature_group(self, name: str, *, id: int | None = None, detach: Literal[True]) -> Job: ...
+    def drop_feature_group(
+        self, name: str, *, id: int | None = None, backups: bool = False, detach: Literal[True]
+    ) -> Job: ...
 
     def drop_feature_group(
-        self, name: str, *, id: int | None = None, timeout: float | None = None, detach: bool = False
+        self,
+        name: str,
+        *,
+        id: int | None = None,
+        backups: bool = False,
+        timeout: float | None = None,
+        detach: bool = False,
     ) -> list[int] | Job:
         """Erases all that is left of deleted feature groups: their tables, and their traces on the nodes.
 
@@ -260,6 +275,7 @@ class Store(QueryCalls, DefinitionFileCalls):
 
         Args:
             id: Drops only this one. The default is all deleted groups of the name.
+            backups: Also takes a new backup and deletes all earlier ones, of all groups. Needs `ChangeCluster` too.
             timeout: Seconds to wait; by default no limit. The job goes on after a timeout.
             detach: Returns the `Job` at once, in place of its result.
 
@@ -270,7 +286,7 @@ class Store(QueryCalls, DefinitionFileCalls):
             NotFound: If no deleted group has the name.
             Unavailable: If a node is down, or the compactor is behind. Repeat the call.
         """
-        return erasure.drop(self._connection, name, id, timeout, detach)
+        return erasure.drop(self._connection, name, id, backups, timeout, detach)
 
     @overload
     def purge(
@@ -278,18 +294,27 @@ class Store(QueryCalls, DefinitionFileCalls):
         feature_group: str,
         records: str | int | Iterable[RecordKey],
         *,
+        backups: bool = False,
         timeout: float | None = None,
         detach: Literal[False] = False,
     ) -> PurgeReceipt: ...
 
     @overload
-    def purge(self, feature_group: str, records: str | int | Iterable[RecordKey], *, detach: Literal[True]) -> Job: ...
+    def purge(
+        self,
+        feature_group: str,
+        records: str | int | Iterable[RecordKey],
+        *,
+        backups: bool = False,
+        detach: Literal[True],
+    ) -> Job: ...
 
     def purge(
         self,
         feature_group: str,
         records: str | int | Iterable[RecordKey],
         *,
+        backups: bool = False,
         timeout: float | None = None,
         detach: bool = False,
     ) -> PurgeReceipt | Job:
@@ -300,6 +325,7 @@ class Store(QueryCalls, DefinitionFileCalls):
 
         Args:
             records: A record identifier, or a list or column of up to 10,000. Composite keys are a list of tuples.
+            backups: Also takes a new backup and deletes all earlier ones, of all groups. Needs `ChangeCluster` too.
             timeout: Seconds to wait; by default no limit. The job goes on after a timeout.
             detach: Returns the `Job` at once, in place of its result.
 
@@ -307,7 +333,11 @@ class Store(QueryCalls, DefinitionFileCalls):
             Unavailable: If a node is down, or the compactor is behind. Repeat the call.
         """
         self._empty_reads.reset(feature_group)
-        return erasure.purge(self._connection, feature_group, records, timeout, detach)
+        return erasure.purge(self._connection, feature_group, records, backups, timeout, detach)
+
+    def backup_status(self, *, timeout: float = BULK_TIMEOUT) -> BackupStatus:
+        """Returns which times the continuous backup can restore. Needs the permission `DescribeCluster`."""
+        return self._connection.run(describe_backup(timeout))
 
     def jobs(self, feature_group: str | None = None, *, running: bool = False, limit: int = 50) -> list[Job]:
         """Returns your jobs, or all jobs for an administrator, the newest first and without their outcomes.

@@ -35,6 +35,7 @@ CLASSES = [
     granary.EarlierLoad,
     granary.PurgeReceipt,
     granary.DeletedFeatureGroup,
+    granary.BackupStatus,
     granary.DataLoss,
     granary.Profile,
     granary.FeatureProfile,

@@ -18,6 +18,9 @@ def test_a_record_is_purged_also_from_a_deleted_group_which_is_then_dropped(
     receipt = users.purge("ann-4711")
     assert receipt.record_hashes == [hashlib.sha256(f"{users.name}\0ann-4711".encode()).hexdigest()]
     assert (receipt.erased_rows, list(users.identifiers()).count("ann-4711")) == (1, 0) and receipt.not_reached
+    assert receipt.in_backup_until and receipt.in_backup_until > NOW + dt.timedelta(days=7)
+    backup = store.backup_status()
+    assert backup.is_enabled and backup.restorable and backup.base_bytes > 0
 
     store.delete_feature_group(users.name)
     [kept] = [group for group in store.deleted_feature_groups() if group.name == users.name]

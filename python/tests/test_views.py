@@ -161,7 +161,7 @@ def test_a_purge_reaches_the_view_and_a_restart_changes_nothing(tmp_path: Path, 
         payments.define()
         secret = {"id": "secret-payment", "at": payments.end - SECOND, "card": "secret-card", "shop": 1, "amount": 5.0}
         payments.group.put([*payments.new(200), secret, secret | {"at": secret["at"] - SECOND, "card": "hot"}])
-        payments.group.purge(["secret-payment"])
+        payments.group.purge(["secret-payment"], backups=True)
         payments.check()
         payments.group.put(payments.new(100), wait_for_views=True)
     assert [path for path in tmp_path.rglob("*") if path.is_file() and b"secret-" in path.read_bytes()] == []

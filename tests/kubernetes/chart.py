@@ -23,7 +23,7 @@ def helm(cluster, *arguments, values=None):
     return done.stdout
 
 
-def render(cluster, values=None, namespace="default"):
+def render(cluster, values=None, namespace="default", chart=CHART):
     """The chart's objects by `Kind/name`. The cluster need not run."""
-    objects = yaml.safe_load_all(helm(cluster, "template", "granary", CHART, "-n", namespace, values=values))
+    objects = yaml.safe_load_all(helm(cluster, "template", "granary", chart, "-n", namespace, values=values))
     return {f"{it['kind']}/{it['metadata']['name']}": it for it in objects if it}

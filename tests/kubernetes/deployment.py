@@ -45,10 +45,10 @@ class Granary:
     def helm(self, *arguments, **options):
         return helm(self.cluster, "-n", self.namespace, *arguments, **options)
 
-    def upgrade(self, values=None):
-        """Installs the chart or changes some values, and waits for nothing."""
+    def upgrade(self, values=None, *flags):
+        """Installs the chart or changes some values, and by default waits for nothing."""
         values = {**self.values, **(values or {})}
-        self.helm("upgrade", "--install", "granary", CHART, values=values)
+        self.helm("upgrade", "--install", "granary", CHART, *flags, values=values)
         self.values = values
 
     def change(self, values):
@@ -87,12 +87,16 @@ class Granary:
 
     # ---- pods ----------------------------------------------------------------------------------------------
 
+    def stateful_set(self):
+        name = self.values.get("restore.name")
+        return f"{NODES}-{name}" if name else NODES
+
     def annotations(self):
-        return json.loads(self.kubectl("get", NODES, "-o", "jsonpath={.metadata.annotations}"))
+        return json.loads(self.kubectl("get", self.stateful_set(), "-o", "jsonpath={.metadata.annotations}"))
 
     def wait_for_annotation(self, name, value, seconds=600):
         condition = f"--for=jsonpath={{.metadata.annotations.granary/{name}}}={value}"
-        done = self.cluster.run("-n", self.namespace, "wait", NODES, condition, f"--timeout={seconds}s",
+        done = self.cluster.run("-n", self.namespace, "wait", self.stateful_set(), condition, f"--timeout={seconds}s",
                                 timeout=seconds + 30)
         assert done.returncode == 0, f"{done.stderr} {self.annotations()}"
 
@@ -117,7 +121,7 @@ class Granary:
     def restart(self, role):
         """Replaces all pods of a role, and returns how long it took."""
         began = time.monotonic()
-        workload = NODES if role == "node" else f"deployment/granary-{role}"
+        workload = self.stateful_set() if role == "node" else f"deployment/granary-{role}"
         old = self.pod_ids(role)
         self.kubectl("rollout", "restart", workload)
         wait_until(lambda: not old & self.pod_ids(role), 400, f"the old {role} pods end")

@@ -123,6 +123,8 @@ class Load:
         self.inserters, self.readers = inserters, readers
         # Each put is a key and a value; the offline store has each acknowledged one once.
         self.acknowledged, self.attempted = set(), set()
+        # When each put was acknowledged, as a time of `time.monotonic`.
+        self.acknowledged_at = {}
         self.stopping = False
         self.error = None
         self.thread = threading.Thread(target=self.run, name="load")
@@ -182,6 +184,7 @@ class Load:
         if await timer.request(connection, "PUT", f"/FeatureGroup/{self.group}", json.dumps(body).encode()) is not None:
             record.acknowledged = value
             self.acknowledged.add((key, value))
+            self.acknowledged_at[key, value] = time.monotonic()
 
     async def read(self, key):
         connection = self.connect()

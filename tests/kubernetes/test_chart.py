@@ -1,9 +1,12 @@
 """What the chart renders, above all for what the test cluster cannot run. Only the last test needs a cluster."""
 
 import json
+import re
+import shutil
 import subprocess
 
 import pytest
+import yaml
 
 from chart import CHART, HelmError, helm, render
 from cluster import Cluster
@@ -23,12 +26,46 @@ PRODUCTION = {
     "networkPolicy.enabled": True, "networkPolicy.clients": [], "monitoring.scrapeAnnotations": True,
     "config.node.snapshot_after_entries": 20_000_000, "config.router.hedge_reads": True,
     "routers.config.router.hedge_reads": False,
+    "backup.retention": "30d", "backup.kmsKeyId": "alias/backup", "backup.temp.className": "fast",
 }
+RESTORE = {"restore.name": "r1", "restore.confirm": 1}
+SALVAGE = {**RESTORE, "restore.salvageClaims": ["data-granary-node-0"]}
+CLONE = {**RESTORE, "objectStore.url": "s3://lake/staging", "restore.clone.source": "s3://lake/granary"}
+STORE = "--object-store=$(GRANARY__OBJECT_STORE__URL)"
 
 
 @pytest.fixture(scope="module")
 def production():
     return render(TOOLS, PRODUCTION)
+
+
+@pytest.fixture(scope="module")
+def restoring():
+    return render(TOOLS, {**PRODUCTION, **SALVAGE})
+
+
+@pytest.fixture
+def upgrade(tmp_path):
+    """Renders revision 2 with a copy of the chart whose `lookup` finds the given objects."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    lookup = r'lookup "\S+" "(\w+)" \$?\.Release\.Namespace (\([^()]*\)|[$.\w]+)'
+    for file in (chart / "templates").iterdir():
+        text = re.sub(lookup, r'dig (print "\1/" \2) dict ($.Files.Get "installed" | fromJson)', file.read_text())
+        file.write_text(re.sub(r"\$?\.Release\.Revision", "2", text))
+
+    def over(installed, values):
+        (chart / "installed").write_text(json.dumps(installed))
+        return render(TOOLS, values, chart=chart)
+
+    return over
+
+
+def pod_of(workload):
+    return workload["spec"]["template"]["spec"]
+
+
+def jobs_of(objects):
+    return {name: pod_of(it)["containers"][0]["args"] for name, it in objects.items() if it["kind"] == "Job"}
 
 
 def config_of(workload):
@@ -49,6 +86,10 @@ def test_lint():
     ({"config.log.fromat": "json"}, "'format'"),
     ({"nodes.count": 2}, "minimum"),
     ({"cluster.replicas": 5}, "at least cluster.replicas"),
+    ({"restore.confirm": 1}, "needs restore.name"),
+    ({**RESTORE, "restore.confirm": 2}, "a later revision"),
+    ({**RESTORE, "restore.clone.at": "2027-01-01T00:00:00Z"}, "need restore.clone.source"),
+    ({**CLONE, "objectStore.url": "s3://lake/granary/"}, "of its own"),
 ])
 def test_mistakes_are_refused_with_the_right_word(values, message):
     with pytest.raises(HelmError, match=message):
@@ -91,7 +132,63 @@ def test_a_network_policy_without_clients_admits_only_granary(production):
     assert policy["ingress"] == [{"from": [{"podSelector": policy["podSelector"]}]}]
 
 
-def test_kubernetes_accepts_the_objects(production, cluster):
-    items = [it for it in production.values() if not it["apiVersion"].startswith("cert-manager.io")]
+def test_the_binary_reads_the_configuration_of_a_restore(restoring):
+    node, job = config_of(restoring["StatefulSet/granary-node-r1"]), config_of(restoring["Job/granary-restore-1"])
+    assert node["cluster"]["restore"] and job["cluster"]["seeds"] == node["cluster"]["seeds"]
+    assert job["backup"]["kms_key_id"] == "alias/backup" and job == config_of(restoring["Deployment/granary-compactor"])
+
+
+def test_a_restore_salvages_and_replaces_all_pods(production, restoring):
+    assert not jobs_of(production) and "StatefulSet/granary-node" not in restoring
+    for name in [f"Deployment/granary-{role}" for role in ("router", "compactor", "query", "controller")]:
+        assert "granary-node-r1-0.granary-node.default" in json.dumps(pod_of(restoring[name]))
+    assert [it["resourceNames"] for it in restoring["Role/granary-controller"]["rules"][:2]] == [["granary-node-r1"]] * 2
+    assert "PodDisruptionBudget/granary-node-r1" in restoring
+    pod = pod_of(restoring["Job/granary-restore-1"])
+    assert pod["initContainers"][0]["args"] == ["backup", "salvage", STORE, "/salvage/data-granary-node-0"]
+    assert pod["tolerations"] == PRODUCTION["nodes.tolerations"] and pod["serviceAccountName"] == "granary-compactor"
+
+
+@pytest.mark.parametrize("values, flags", [
+    ({"restore.lostShards": True, "restore.confirm": 1}, "--lost-shards"),
+    ({**CLONE, "restore.clone.at": "2027-01-01T00:00:00Z", "restore.clone.tables": False},
+     "--shard-count=12 --clone=s3://lake/granary --at=2027-01-01T00:00:00Z --no-tables"),
+])
+def test_values_reach_the_restore(values, flags):
+    assert jobs_of(render(TOOLS, values)) == {"Job/granary-restore-1": ["restore", *flags.split(), STORE, "$(CONSENT)"]}
+
+
+def test_a_rollback_confirms_nothing():
+    objects = yaml.safe_load_all(helm(TOOLS, "template", CHART, "-s", "templates/restore.yaml", values=RESTORE))
+    consent = {it["metadata"]["annotations"]["helm.sh/hook"]: it["data"]["revision-1"] for it in objects if "data" in it}
+    assert consent == {"pre-install,pre-upgrade": "--yes", "pre-rollback": "--dry-run"}
+
+
+def test_a_confirmation_counts_once(upgrade):
+    installed, nodes = render(TOOLS, SALVAGE), "StatefulSet/granary-node-r1"
+    with pytest.raises(HelmError, match="would end a restore"):
+        upgrade(installed, SALVAGE)
+    installed["Job/granary-restore-1"]["status"] = {"succeeded": 1}
+    later = upgrade(installed, SALVAGE)
+    assert not jobs_of(later) and later[nodes]["spec"] == installed[nodes]["spec"]
+    for values, message in [({}, 'set restore.name="r1"'), ({**RESTORE, "restore.name": "r2"}, "set restore.confirm=2")]:
+        with pytest.raises(HelmError, match=message):
+            upgrade(installed, values)
+
+
+def test_nodes_are_replaced_by_empty_ones_and_frozen_for_other_shards(upgrade):
+    installed, values = render(TOOLS), {**RESTORE, "restore.confirm": 2}
+    assert list(jobs_of(upgrade(installed, values))) == ["Job/granary-restore-2"]
+    jobs = jobs_of(upgrade(installed, {**values, "cluster.shards": 48}))
+    assert " ".join(jobs["Job/granary-freeze"]).startswith("cluster freeze --seeds=granary-node-0.granary-node.")
+    assert "--shard-count=48" in jobs["Job/granary-restore-2"]
+    with pytest.raises(HelmError, match="does not exist"):
+        upgrade(installed, {**SALVAGE, **values})
+    with pytest.raises(HelmError, match="used before"):
+        upgrade({**installed, "PersistentVolumeClaim/data-granary-node-r1-0": {"spec": {}}}, values)
+
+
+def test_kubernetes_accepts_the_objects(production, restoring, cluster):
+    items = [it for it in (restoring | production).values() if not it["apiVersion"].startswith("cert-manager.io")]
     manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
     cluster.kubectl("create", "--dry-run=server", "--validate=strict", "-f", "-", stdin=manifest)

@@ -136,6 +136,12 @@ def test_slow_compactor(cluster, fires, undo):
 
 def test_unusable_object_store(cluster, fires, undo):
     block(cluster.directory / "offline", undo)
+    fires("BackupBehind", "OfflineStalled")
+
+
+def test_unusable_table(cluster, fires, undo):
+    (log,) = cluster.directory.glob("offline/**/_delta_log")
+    block(log.parent, undo)
     fires("TableFailing", "OfflineStalled")
 
 

@@ -213,3 +213,57 @@ tests:
       - {expr: *ScheduledViewLate, eval_time: 128m, exp_samples: [{value: 1}]}
       - {expr: *ScheduledViewLate, eval_time: 133m, exp_samples: [{value: 2}]}
       - {expr: *ScheduledViewLate, eval_time: 153m, exp_samples: []}
+
+  - name: a backup that falls behind until it has a gap, and then gets new bases
+    interval: 1m
+    input_series:
+      - series: granary_backup_enabled{job="granary"}
+        values: 1x25
+      - series: granary_backup_age_seconds{job="granary"}
+        values: 5x4 65+60x14 5x5
+      - series: granary_backup_gap_shards{job="granary"}
+        values: 0x14 2x4 0x5
+    promql_expr_test:
+      - expr: &BackupBehind count(ALERTS{alertname="GranaryBackupBehind", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: []
+      - {expr: *BackupBehind, eval_time: 8m, exp_samples: [{value: 1}]}
+      - {expr: *BackupBehind, eval_time: 20m, exp_samples: []}
+      - expr: &BackupGap count(ALERTS{alertname="GranaryBackupGap", alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - {expr: *BackupGap, eval_time: 17m, exp_samples: [{value: 1}]}
+      - {expr: *BackupGap, eval_time: 20m, exp_samples: []}
+
+  - name: a verification that fails on the second day, and succeeds later
+    interval: 1m
+    input_series:
+      - series: granary_backup_enabled{job="granary"}
+        values: 1x90
+      - series: granary_backup_verification_age_seconds{job="granary"}
+        values: 172200+60x79 0+60x10
+      - series: granary_backup_verification_failed{job="granary"}
+        values: 0x4 1x74 0x10
+    promql_expr_test:
+      - expr: &BackupVerificationFailed count(ALERTS{alertname="GranaryBackupVerificationFailed", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - {expr: *BackupVerificationFailed, eval_time: 7m, exp_samples: [{value: 1}]}
+      - {expr: *BackupVerificationFailed, eval_time: 80m, exp_samples: []}
+      - expr: &BackupNotVerified count(ALERTS{alertname="GranaryBackupNotVerified", alertstate="firing"})
+        eval_time: 65m
+        exp_samples: []
+      - {expr: *BackupNotVerified, eval_time: 75m, exp_samples: [{value: 1}]}
+      - {expr: *BackupNotVerified, eval_time: 80m, exp_samples: []}
+
+  - name: a backup that is turned off
+    interval: 1m
+    input_series:
+      - series: granary_backup_enabled{job="granary"}
+        values: 0x70
+      - series: granary_backup_age_seconds{job="granary"}
+        values: 200000x70
+      - series: granary_backup_verification_age_seconds{job="granary"}
+        values: 200000x70
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname=~"GranaryBackup.*"}', eval_time: 70m, exp_samples: []}

@@ -16,6 +16,7 @@ mod entries;
 mod membership;
 pub mod offline;
 mod policies;
+mod recovery;
 pub mod search;
 mod services;
 mod state;
@@ -28,10 +29,11 @@ use granary_types::ErrorKind;
 
 pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
 pub use membership::{
-    BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, Membership, RaftGroup, ReplicaMove,
+    BACKUP_VERSION, BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, Membership, RaftGroup, ReplicaMove,
 };
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};
+pub use recovery::bypasses_kms_key;
 pub use services::{FeatureService, ServiceSelection, ServiceVersion};
 pub use state::{
     CATALOG_BYTES_MAX, CatalogState, FOUNDING_NODE_MAX, NODE_COUNT_MAX, SERVICE_FEATURE_COUNT_MAX,

@@ -11,6 +11,7 @@ mod batch;
 mod feature_groups;
 mod moves;
 mod nodes;
+mod recovery;
 mod services;
 mod shards;
 mod snapshot;
@@ -26,7 +27,7 @@ use granary_placement::SlotTable;
 use granary_proto::convert::{feature_group_to_wire, kind_code};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Outcome;
-use granary_proto::internal::{MetaCommand, MetaError, MetaReply};
+use granary_proto::internal::{MetaCommand, MetaError, MetaReply, Recovery};
 use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, ShardId, Subject};
 
 use crate::view::{DefinitionsVersion, NextIds};
@@ -69,6 +70,7 @@ pub struct CatalogState {
     definitions: DefinitionsVersion,
     policies: Arc<Policies>,
     warehouse: Option<WarehouseEntry>,
+    recovery: Recovery,
     /// Greater than the ids of founding nodes, which are not assigned here.
     next_node: u64,
     next_replica: u64,
@@ -93,6 +95,7 @@ impl CatalogState {
             definitions: DefinitionsVersion::default(),
             policies: Arc::default(),
             warehouse: None,
+            recovery: Recovery::default(),
             next_node: FOUNDING_NODE_MAX + 1,
             next_replica: 1,
             next_feature_group: 1,
@@ -145,6 +148,16 @@ impl CatalogState {
                 Arc::make_mut(&mut self.policies).delete(index, name).map(|()| Outcome::Done(true))
             }
             Command::SetWarehouse(set) => self.set_warehouse(set).map(|()| Outcome::Done(true)),
+            Command::SetBackup(settings) => {
+                self.recovery.backup = Some(settings.clone());
+                Ok(Outcome::Done(true))
+            }
+            Command::RecordErasures(erasures) => {
+                self.record_erasures(*erasures);
+                Ok(Outcome::Done(true))
+            }
+            Command::BeginRestore(begin) => self.begin_restore(index, begin).map(|()| Outcome::Done(true)),
+            Command::AdvanceRestore(advance) => self.advance_restore(advance).map(|()| Outcome::Done(true)),
             Command::Membership(command) => {
                 let change = command.change.as_ref().filter(|change| moves::is_supported(change));
                 self.change_membership(change.ok_or(UnknownCommand { index })?).map(|()| Outcome::Done(true))
@@ -173,6 +186,7 @@ impl CatalogState {
         .with_membership(self.membership.clone(), next_ids)
         .with_policies(Arc::clone(&self.policies))
         .with_warehouse(self.warehouse.clone())
+        .with_recovery(self.recovery.clone())
         .with_definitions(self.definitions.clone())
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use granary_placement::SlotTable;
+use granary_proto::internal::Recovery;
 use granary_proto::v1;
 use granary_types::{
     ClusterId, Epoch, Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, NodeId, ReplicaId, ShardId,
@@ -32,6 +33,7 @@ pub struct CatalogView {
     shards: Vec<ShardEntry>,
     membership: Membership,
     pub(crate) next_ids: NextIds,
+    pub(crate) recovery: Recovery,
     table: Option<Arc<SlotTable>>,
     pub(crate) definitions: DefinitionsVersion,
     /// Sorted by name, without deleted groups, and with only the current version of each view.
@@ -97,6 +99,7 @@ impl CatalogView {
             cluster,
             replaced_by: None,
             warehouse: None,
+            recovery: Recovery::default(),
             nodes,
             shards,
             membership,
@@ -152,6 +155,10 @@ impl CatalogView {
 
     pub(crate) fn with_policies(self, policies: Arc<Policies>) -> Self {
         Self { policies, ..self }
+    }
+
+    pub(crate) fn with_recovery(self, recovery: Recovery) -> Self {
+        Self { recovery, ..self }
     }
 
     pub(crate) fn with_warehouse(self, warehouse: Option<WarehouseEntry>) -> Self {
@@ -346,7 +353,9 @@ impl CatalogView {
     /// Whether a replica was removed from its group. That is final, so a stale view never says it wrongly.
     pub fn is_retired(&self, shard: ShardId, replica: ReplicaId) -> bool {
         let is_missing = |group: RaftGroup<'_>| group.members().all(|member| member.replica != replica);
-        replica.0 < self.next_ids.replica && self.raft_group(shard).is_some_and(is_missing)
+        // What is left of a lost shard stays until its restore has ended.
+        let is_replaced = shard != ShardId::META && self.recovery.restoring_shards.is_empty();
+        replica.0 < self.next_ids.replica && self.raft_group(shard).map_or(is_replaced, is_missing)
     }
 
     /// The nodes, sorted by id.

@@ -23,6 +23,10 @@ pub(crate) struct ChangeLogConsumer {
     /// has read the offsets back. `None` before the first response.
     committed: Option<u64>,
     segments: VecDeque<Segment>,
+    /// The Raft entries up to this index have all events of `segments`.
+    pub(crate) buffered_index: u64,
+    /// An index for which a flush has waited in vain. No flush waits for the stream again until the backup has that index.
+    pub(crate) missed_index: u64,
     buffered_bytes: usize,
     buffered_since: Option<Instant>,
     /// The budget of the change log, as a replica has reported it; 0 for no bound.
@@ -51,6 +55,8 @@ impl ChangeLogConsumer {
             stream,
             committed: None,
             segments: VecDeque::new(),
+            buffered_index: 0,
+            missed_index: 0,
             buffered_bytes: 0,
             buffered_since: None,
             budget_bytes: 0,
@@ -162,6 +168,7 @@ impl ChangeLogConsumer {
             }
             new_bytes += segment.events.len();
             self.buffered_since.get_or_insert(now);
+            self.buffered_index = response.applied_index;
             self.segments.push_back(segment);
         }
         self.buffered_bytes += new_bytes;
@@ -241,6 +248,7 @@ mod tests {
             ..Segment::default()
         });
         ReadSegmentsResponse {
+            applied_index: 0,
             stream: Some(stream_to_wire(stream())),
             segments: segments.collect(),
             trimmed_sequence: trimmed,

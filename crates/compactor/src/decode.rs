@@ -64,6 +64,24 @@ pub(crate) fn decode(
     Ok(decoded)
 }
 
+/// The rows of all events in consecutive segments whose group and schema the catalog has, for a restore.
+///
+/// # Errors
+/// [`Error::CorruptSegment`].
+pub fn decode_known(
+    stream: StreamId,
+    segments: &[Segment],
+    catalog: &CatalogView,
+) -> Result<BTreeMap<FeatureGroupId, Vec<OfflineRow>>, Error> {
+    let corrupt = |reason: String| Error::CorruptSegment { stream, reason };
+    let mut decoded = DecodedEvents { stream, until: 0, groups: BTreeMap::new(), blocked: None };
+    for segment in segments {
+        let events = granary_online_store::decode_segment(segment).map_err(|error| corrupt(error.to_string()))?;
+        events.into_iter().try_for_each(|event| decoded.add(event, catalog)).map_err(corrupt)?;
+    }
+    Ok(decoded.groups.into_iter().map(|(id, group)| (id, group.rows)).collect())
+}
+
 impl DecodedEvents {
     /// Adds an event to the rows of its group, or sets `blocked` if it has to wait.
     fn add(&mut self, event: ChangeEvent, catalog: &CatalogView) -> Result<(), String> {

@@ -2,7 +2,7 @@
 //!
 //! It is crash-only: it keeps nothing on disk and may be killed at any point. One round is:
 //!
-//! 1. read sealed segments from any replica of each shard;
+//! 1. read sealed segments from any replica of each shard, and wait until the backup has them (BK-1);
 //! 2. for each table with events among them, read the streams' offsets *from the table*, and drop committed events;
 //! 3. write Parquet files, then commit them together with the new offsets, which fails if an offset has changed;
 //! 4. read the offsets back from the table, and only then acknowledge the events to the shards, which trim their logs.
@@ -36,6 +36,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests run in real time"))]
 
 mod audit;
+mod backup;
 mod catalog_copies;
 mod change_log_consumer;
 mod change_log_reader;
@@ -57,6 +58,8 @@ mod table_queue;
 mod tables;
 mod trim_watermarks;
 
+pub use backup::{backup_repository, backup_settings, check_kms_keys};
+pub use decode::decode_known;
 pub use error::Error;
 pub use failpoint::{Failpoint, FailpointHook};
 pub use run::Compactor;

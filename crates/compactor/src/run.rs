@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
+use granary_backup::{ClusterClient, Coverage};
 use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
 use granary_proto::internal::{self, ReadSegmentsRequest, ReadSegmentsResponse};
@@ -20,6 +21,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::Error;
 use crate::audit::Auditor;
+use crate::backup::BackupTask;
 use crate::catalog_copies::CatalogCopier;
 use crate::change_log_consumer::ChangeLogConsumer;
 use crate::change_log_reader::ChangeLogReader;
@@ -48,6 +50,9 @@ const FAILED_READS_BEFORE_WARNING: u32 = 5;
 /// The shortest time between two warnings of one kind. Shards fail together, and there may be a thousand.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
+/// How long a flush waits for the backup. The streams that it lacks by then are left to a later flush.
+const BACKUP_WAIT: Duration = Duration::from_secs(3);
+
 /// The name of a task, and its work.
 type Task = (&'static str, BoxFuture<'static, ()>);
 
@@ -61,6 +66,7 @@ pub struct Compactor {
     consumers: BTreeMap<StreamId, ChangeLogConsumer>,
     tables: Tables,
     writer: TableWriter,
+    coverage: Coverage,
     /// The tasks that run next to the rounds, with their names, until they are started.
     tasks: Mutex<Vec<Task>>,
     /// Until it is started.
@@ -116,7 +122,18 @@ impl Compactor {
         };
         let mut tasks = table_tasks(&catalog, &tables, &writer, publisher);
         tasks.push(("store-catalog", copier.run().boxed()));
+        let coverage = Coverage::default();
+        if let Some(settings) = settings.backup.clone() {
+            coverage.reset(settings.is_enabled);
+            let metrics = granary_backup::Metrics::register(registry, &runtime, settings.is_enabled)?;
+            let (client, warehouse) = (ClusterClient::new(&runtime, catalog.clone()), writer.warehouse.clone());
+            tasks.push((
+                "backup",
+                BackupTask { client, warehouse, settings, metrics, coverage: coverage.clone() }.run().boxed(),
+            ));
+        }
         Ok(Self {
+            coverage,
             reader: ChangeLogReader::new(&runtime, catalog.clone(), settings.call_timeout),
             consumers: BTreeMap::new(),
             tables,
@@ -260,10 +277,15 @@ impl Compactor {
         self.metrics.failures.with_label_values(&[label(consumer.shard)]).inc();
     }
 
+    fn may_flush(&self, consumer: &ChangeLogConsumer, now: Instant, catalog: &CatalogView) -> bool {
+        consumer.has_work(now, catalog.version)
+            && (consumer.missed_index == 0 || self.coverage.covers(consumer.stream, consumer.missed_index))
+    }
+
     /// Whether enough events are buffered, or events are buffered for `age_max`.
     fn is_flush_due(&self, catalog: &CatalogView, age_max: Duration) -> bool {
         let (now, share) = (self.runtime.instant(), self.buffer_share());
-        let ready = || self.consumers.values().filter(|consumer| consumer.has_work(now, catalog.version));
+        let ready = || self.consumers.values().filter(|consumer| self.may_flush(consumer, now, catalog));
         let is_old =
             |consumer: &ChangeLogConsumer| consumer.buffered_since().is_some_and(|since| now >= since + age_max);
         let bytes: usize = ready().map(ChangeLogConsumer::buffered_bytes).sum();
@@ -274,9 +296,18 @@ impl Compactor {
 
     async fn flush(&mut self, catalog: &Arc<CatalogView>) {
         let (started, timer) = (self.runtime.instant(), self.metrics.flush_seconds.start_timer());
-        let ready = self.consumers.values().filter(|consumer| consumer.has_work(started, catalog.version));
-        let outcomes = flush(&ready.collect::<Vec<_>>(), catalog, &mut self.tables, &self.writer).await;
+        let ready = self.consumers.values().filter(|consumer| self.may_flush(consumer, started, catalog));
+        let mut ready: Vec<_> = ready.collect();
+        self.coverage.wait(&Vec::from_iter(ready.iter().map(|it| (it.stream, it.buffered_index))), BACKUP_WAIT).await;
+        let missed: Vec<_> = ready
+            .extract_if(.., |it| !self.coverage.covers(it.stream, it.buffered_index))
+            .map(|it| it.stream)
+            .collect();
+        let outcomes = flush(&ready, catalog, &mut self.tables, &self.writer).await;
         timer.observe_duration();
+        for consumer in self.consumers.values_mut().filter(|consumer| missed.contains(&consumer.stream)) {
+            consumer.missed_index = consumer.buffered_index;
+        }
         for (stream, outcome) in outcomes {
             match outcome {
                 FlushOutcome::Committed { until, blocked } => {

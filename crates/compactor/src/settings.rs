@@ -42,6 +42,8 @@ pub struct Settings {
     pub backoff_min: Duration,
     /// The longest pause after a failure.
     pub backoff_max: Duration,
+    /// `None` for a compactor that leaves the backup as the catalog has it, as in a simulation.
+    pub backup: Option<granary_backup::Settings>,
     /// For tests.
     pub hook: Option<FailpointHook>,
 }
@@ -63,6 +65,7 @@ impl Default for Settings {
             iceberg_interval: Duration::from_secs(5),
             backoff_min: Duration::from_millis(100),
             backoff_max: Duration::from_secs(10),
+            backup: None,
             hook: None,
         }
     }

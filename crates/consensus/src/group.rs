@@ -140,6 +140,8 @@ struct Inner {
     snapshot_policy: Arc<SnapshotPolicy>,
     /// The index up to which no member needs entries, according to the last heartbeat of a leader.
     replicated_index: AtomicU64,
+    /// The index up to which the backup needs no entries; `None` without a backup.
+    archived_index: watch::Sender<Option<u64>>,
     peer_progress: Arc<PeerProgress>,
     capacities: Arc<Capacities>,
     last_heartbeat: Arc<LastHeartbeat>,
@@ -219,6 +221,7 @@ impl Group {
                 snapshot_receive_slot: Semaphore::new(1),
                 snapshot_writing: Arc::default(),
                 replicated_index: AtomicU64::new(0),
+                archived_index: watch::Sender::new(settings.keeps_log_for_backup.then_some(0)),
                 spec,
                 settings,
                 runtime,

@@ -1,5 +1,6 @@
 //! Raft logs, the write-ahead logs of groups: entries, votes and positions, in files or on a simulated disk.
 
+mod archive;
 mod files;
 mod index;
 mod medium;

@@ -30,6 +30,10 @@ pub struct Settings {
     pub log_entries_kept: u64,
     /// The same limit in bytes.
     pub log_bytes_kept: u64,
+    /// Whether the replica begins as after [`crate::Group::keep_log_for_backup`].
+    pub keeps_log_for_backup: bool,
+    /// How many entries may stay for the backup, if that is more than `log_entries_kept`. `log_bytes_kept` holds too.
+    pub backup_entries_kept: u64,
     /// When this many bytes of commands were applied since the last snapshot, and twice as many as its file has, the next
     /// one is taken, whatever the number of entries. This bounds what a start replays.
     pub log_bytes_max: u64,
@@ -72,6 +76,8 @@ impl Default for Settings {
             snapshot_free_bytes: 16 << 20,
             log_entries_kept: 25_000,
             log_bytes_kept: 256 << 20,
+            keeps_log_for_backup: false,
+            backup_entries_kept: 0,
             log_bytes_max: 48 << 20,
             snapshot_timeout_ms: 600_000,
             snapshot_bytes_per_second: 64 << 20,

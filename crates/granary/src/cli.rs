@@ -3,6 +3,7 @@
 mod access;
 mod args;
 mod assignment;
+mod backup;
 mod batch_get;
 mod bench;
 mod cluster;
@@ -33,6 +34,7 @@ mod put;
 mod quality;
 mod question;
 mod record;
+mod restore;
 mod revert;
 mod role_args;
 mod rows;
@@ -54,6 +56,7 @@ use args::{Cli, Command};
 use clap::FromArgMatches;
 use feature_group::FeatureGroupCommand;
 use global::Global;
+use granary_backup::time_text;
 use granary_runtime::{Background, Runtime};
 use granary_types::Error;
 use tokio::runtime::Builder;
@@ -209,6 +212,8 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Bench(args) => Box::pin(bench::run(*args, runtime, &global)).await,
         Command::Config(args) => show_config::run(&args, &config, Output::new(global.output)),
         Command::Offline(command) => Box::pin(offline::run(command, &config, &runtime, &global)).await,
+        Command::Backup(args) => Box::pin(backup::run(args, &config, &runtime, &global)).await,
+        Command::Restore(args) => Box::pin(restore::run(args, &config, &runtime, &global)).await,
         Command::Status(args) => status::run(&args, &config, &global).await,
         Command::Cluster(args) => Box::pin(cluster::run(args, &config, &runtime, &global)).await,
         Command::Ingest(args) => Box::pin(ingest::run(args, &config, &global)).await,
@@ -262,12 +267,6 @@ async fn client_command(context: &Context, command: Command) -> anyhow::Result<(
         Command::Search(args) => search::run(context, args).await,
         _ => unreachable!("the other commands ran above"),
     }
-}
-
-/// Formats milliseconds since the Unix epoch.
-fn time_text(ms: u64) -> String {
-    let time = granary_types::EventTime::from_nanos(i128::from(ms) * 1_000_000);
-    time.map_or_else(|_| String::new(), |time| time.to_string())
 }
 
 async fn run_demo(args: role_args::DemoArgs, config: Config, runtime: Runtime, global: &Global) -> anyhow::Result<()> {

@@ -1,14 +1,20 @@
 //! The state of a cluster, as its nodes report it, for `granary status` and the check whether a node can be stopped.
 
-mod diagnosis;
+pub(crate) mod diagnosis;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use anyhow::Context;
 use futures::future::join_all;
+use granary_backup::ClusterClient;
+use granary_catalog::{BACKUP_VERSION, watch};
 use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal::{
-    Catalog, ClusterMembership, HelloRequest, Node, ReplicaStatus, StatusRequest, WarehouseReport, WatchCatalogRequest,
+    BackupReport, Catalog, ClusterMembership, HelloRequest, Node, ReplicaStatus, StatusRequest, WarehouseReport,
+    WatchCatalogRequest,
 };
+use granary_runtime::Runtime;
 use granary_types::{ClusterId, Error, ErrorKind};
 
 use crate::client::{self, Options};
@@ -35,6 +41,7 @@ pub(crate) struct NodeStatus {
     calling_clusters: Vec<ClusterId>,
     /// What compactors and query services have recently reported to it.
     warehouses: Vec<WarehouseReport>,
+    backup: Option<BackupReport>,
 }
 
 /// The result of asking the node's address for its status.
@@ -94,6 +101,16 @@ impl ClusterState {
         reports.map(|report| (report.location.as_str(), report.problem.as_str())).collect()
     }
 
+    /// Whether a restore has taken the cluster's warehouse.
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.nodes.iter().flat_map(|node| &node.warehouses).any(|report| report.is_fenced)
+    }
+
+    /// The newest report of a compactor on the backup.
+    pub(crate) fn backup(&self) -> Option<&BackupReport> {
+        self.nodes.iter().filter_map(|node| node.backup.as_ref()).min_by_key(|report| report.age_ms)
+    }
+
     /// Tables that the compactors cannot write, or into which they cannot import files, as they report them to the nodes.
     pub(crate) fn failing_tables(&self) -> BTreeSet<&str> {
         newest_failures(self.nodes.iter().flat_map(NodeStatus::replicas).collect())
@@ -113,6 +130,29 @@ fn newest_failures(mut replicas: Vec<&ReplicaStatus>) -> BTreeSet<&str> {
         }
     }
     lines
+}
+
+/// Calls the nodes as Granary's own processes do, and waits for at most `limit` until they have formed a cluster.
+pub(crate) async fn connect(
+    seeds: &[String],
+    runtime: &Runtime,
+    options: &Options,
+    limit: Duration,
+) -> anyhow::Result<ClusterClient> {
+    let deadline = runtime.instant() + limit;
+    let nodes = loop {
+        match first_catalog(seeds, options, true).await {
+            Err(error) if errors::kind_of(&error) != ErrorKind::Forbidden && runtime.instant() < deadline => {
+                runtime.sleep(Duration::from_millis(200)).await
+            }
+            found => break found?.nodes,
+        }
+    };
+    let runtime = options.credentials.attach_to(runtime.clone());
+    let mut catalog = watch::follow(&runtime, nodes.into_iter().map(|node| node.address).collect());
+    let formed = watch::wait_for(&mut catalog, |view| view.membership().cluster_version >= BACKUP_VERSION, limit).await;
+    formed.context("wait until the nodes have formed a cluster that knows backups")?;
+    Ok(ClusterClient::new(&runtime, catalog))
 }
 
 /// Gets the catalog from the first seed that has one. With `at_once` it may lack the latest changes.
@@ -151,6 +191,7 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
     let calling_clusters = own.iter().flat_map(|status| &status.calling_clusters);
     let calling_clusters = calling_clusters.filter_map(|cluster| cluster_from_wire(cluster).ok()).collect();
     let warehouses = own.map(|status| status.warehouses.clone()).unwrap_or_default();
+    let backup = own.and_then(|status| status.backup.clone());
     let report = match response {
         Ok(status) if status.cluster != catalog.cluster => {
             NodeReport::OtherCluster(cluster_from_wire(&status.cluster).unwrap_or_default())
@@ -159,7 +200,7 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
         Ok(status) => NodeReport::Replicas(status.replicas),
         Err(error) => NodeReport::Failed(error),
     };
-    NodeStatus { id, address: address.to_owned(), report, memory_bytes, calling_clusters, warehouses }
+    NodeStatus { id, address: address.to_owned(), report, memory_bytes, calling_clusters, warehouses, backup }
 }
 
 /// The members of the meta group, which each of them knows.

@@ -19,7 +19,7 @@ mod offline;
 pub(crate) mod owner_monitor;
 mod ports;
 mod security;
-mod service_settings;
+pub(crate) mod service_settings;
 pub(crate) mod shutdown;
 
 use std::sync::{Arc, OnceLock};

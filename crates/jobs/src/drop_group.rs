@@ -16,6 +16,7 @@ use serde_json::json;
 
 use crate::Context;
 use crate::Error;
+use crate::backup::authorize_discard;
 use crate::error::unfinished;
 use crate::job::RunningJob;
 use crate::operation::{Operation, work};
@@ -27,8 +28,9 @@ impl Context {
         caller: &Caller,
         request: DropFeatureGroupRequest,
     ) -> Result<Operation, Error> {
+        authorize_discard(caller, request.backups)?;
         self.find_restored_groups(caller, Action::DropFeatureGroup, &request.feature_group).await?;
-        let DropFeatureGroupRequest { feature_group: name, id } = &request;
+        let DropFeatureGroupRequest { feature_group: name, id, .. } = &request;
         let mut groups = self.catalog.borrow().deleted_groups_named(name);
         groups.retain(|group| *id == 0 || group.id.0 == *id);
         if groups.is_empty() {
@@ -49,23 +51,26 @@ impl Context {
     }
 
     fn drop_operation(self: Arc<Self>, request: DropFeatureGroupRequest, groups: Vec<Arc<FeatureGroup>>) -> Operation {
+        let backups = request.backups;
         let work = work(move |job| async move {
             job.begin_change().await?;
-            let deleted_files = self.drop_all(&job).await.map_err(|error| unfinished("drop", error))?;
+            let deleted_files = self.drop_all(&job, backups).await.map_err(|error| unfinished("drop", error))?;
             let dropped = job.groups.iter().map(|group| describe_deleted(&self.warehouse, group)).collect();
-            Ok(Outcome::Drop(DropFeatureGroupResponse { dropped, deleted_files }))
+            let kept = self.kept_in_backup(backups);
+            let (in_backup_until_ms, not_reached) = (kept.until_ms, Vec::from_iter(kept.not_reached));
+            Ok(Outcome::Drop(DropFeatureGroupResponse { dropped, deleted_files, in_backup_until_ms, not_reached }))
         });
         Operation {
             request: Request::Drop(request),
             groups,
             action: Action::DropFeatureGroup,
-            details: json!({}),
+            details: if backups { json!({ "backups": true }) } else { json!({}) },
             work,
         }
     }
 
     /// Returns the number of deleted files.
-    async fn drop_all(&self, job: &RunningJob) -> Result<u64, Error> {
+    async fn drop_all(&self, job: &RunningJob, backups: bool) -> Result<u64, Error> {
         let (router, groups) = (self.router.for_caller(job.caller.clone()), &job.groups);
         if groups.is_empty() {
             return Ok(0);
@@ -80,6 +85,7 @@ impl Context {
         let mut deleted_files = self.delete_files(groups).await?;
         self.remove_unfinished_puts(job).await?;
         let catalog = Arc::clone(&self.catalog.borrow());
+        self.check_no_restore()?;
         let erasures =
             catalog.shards().iter().map(|shard| ErasurePoint { shard: shard.id.0, ..ErasurePoint::default() });
         let deleted_groups = groups.iter().chain(&self.views_of(groups).1).map(|group| group.id.0).collect();
@@ -89,6 +95,9 @@ impl Context {
             RemoveTracesRequest { erasures: erasures.collect(), deleted_groups, purged_groups: Vec::new() },
         )
         .await?;
+        if backups {
+            self.discard_backups(job).await?;
+        }
         // A process with an older catalog may have written some meanwhile.
         deleted_files += self.delete_files(groups).await?;
         for group in groups {

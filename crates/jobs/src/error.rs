@@ -29,6 +29,12 @@ impl From<granary_query::Error> for Error {
     }
 }
 
+impl From<granary_backup::Error> for Error {
+    fn from(error: granary_backup::Error) -> Self {
+        Self::Refused(error.into())
+    }
+}
+
 impl From<object_store::Error> for Error {
     fn from(error: object_store::Error) -> Self {
         Self::Table(error.into())

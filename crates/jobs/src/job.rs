@@ -2,15 +2,21 @@
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use granary_auth::{Action, Caller, Resource};
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::v1::{Job, JobProgress, LoadResponse};
+use granary_runtime::Runtime;
 use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use tokio::sync::watch;
 
 use crate::Error;
 use crate::store::JobStore;
+
+/// Follows the name of a step that cannot go on.
+const READ_ONLY_NOTE: &str = " (waits while the cluster is read-only)";
+const READ_ONLY_PAUSE: Duration = Duration::from_secs(1);
 
 /// One attempt at a job.
 #[derive(Debug)]
@@ -40,6 +46,21 @@ impl RunningJob {
     pub(crate) fn counted_step(&self, step: &str, total: usize, unit: &str) {
         let progress = JobProgress { step: step.to_owned(), done: 0, total: total as u64, unit: unit.to_owned() };
         self.state.send_modify(|job| job.progress = Some(progress));
+    }
+
+    /// Pauses before a write is repeated that a read-only shard has refused, and says so in the present step. The job
+    /// stays running, so that it goes on after a freeze, or a restored cluster takes it over.
+    pub(crate) async fn pause_while_read_only(&self, runtime: &Runtime) {
+        self.set_note(READ_ONLY_NOTE);
+        runtime.sleep(READ_ONLY_PAUSE).await;
+        self.set_note("");
+    }
+
+    fn set_note(&self, note: &str) {
+        self.state.send_modify(|job| {
+            let step = &mut job.progress.get_or_insert_default().step;
+            *step = format!("{}{note}", step.trim_end_matches(READ_ONLY_NOTE));
+        });
     }
 
     /// Adds to the count of the present step.

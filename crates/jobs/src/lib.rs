@@ -3,6 +3,7 @@
 //! * `service` has the gRPC service ([`JobService`]).
 //! * `load`, `purge`, `drop_group`, `revert`, `optimize` and `vacuum` each check a request, and return an `Operation`.
 //! * `bulk` brings the rows of loads and runs into the online store.
+//! * `backup` waits for the continuous backup, and erases from it.
 //! * `retention` and `data_loss` have the calls that are one commit, and no job.
 //! * `views` backfills, repairs and verifies window views.
 //! * `runs` makes the runs of scheduled views, and `scheduler` starts a job when some are due.
@@ -12,7 +13,9 @@
 //!
 //! Reverts write through the router that they are given. Operations read through a handle of the query service.
 
+mod backup;
 mod bulk;
+mod cloning;
 mod context;
 mod data_loss;
 mod drop_group;
@@ -38,6 +41,7 @@ mod takeover;
 mod vacuum;
 mod views;
 
+pub use cloning::{copy_running_jobs, jobs_writing_at};
 pub use context::{Context, DocumentEraser, ErasedDocuments};
 pub use service::JobService;
 pub use settings::Settings;

@@ -23,6 +23,7 @@ use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 use crate::Error;
+use crate::backup::{BACKUP_TIMEOUT, authorize_discard};
 use crate::error::unfinished;
 use crate::job::RunningJob;
 use crate::operation::{Operation, work};
@@ -45,9 +46,9 @@ const NOT_REACHED: [&str; 11] = [
     "other feature groups, and the values of other records",
     "files and objects outside of the tables, such as the sources of loads",
     "uploads in parts over S3 that are not completed, which are deleted seven days after their last part",
-    "the ids of loads, and hashes: of loaded and imported files, of recent writes on the nodes, and in the audit log",
+    "the ids of loads, and hashes: of loaded and imported files, of recent writes, and in the backup and the audit log",
     "names, descriptions, tags, expectations and policies that people wrote",
-    "backups, snapshots of volumes, and older versions of objects in a bucket with versioning",
+    "other backups, clones, snapshots of volumes, and older versions of objects in a bucket with versioning",
     "disks of nodes that have left the cluster, and free blocks of file systems",
     "logs, temporary files, and the memory of processes",
 ];
@@ -60,6 +61,7 @@ struct Target {
 
 impl Context {
     pub(crate) async fn purge(self: Arc<Self>, caller: &Caller, request: PurgeRequest) -> Result<Operation, Error> {
+        authorize_discard(caller, request.backups)?;
         let groups = self.groups_to_purge(caller, &request.feature_group).await?;
         self.purge_operation(request, groups)
     }
@@ -81,14 +83,17 @@ impl Context {
             groups.iter().try_for_each(|view| view.check_not_view("purged, but a purge of its source reaches it"))?;
         }
         let groups: Vec<_> = groups.into_iter().filter(|group| group.view.is_none()).collect();
-        let feature_group = request.feature_group.clone();
+        let (feature_group, backups) = (request.feature_group.clone(), request.backups);
         let (targets, canonical) = targets(&groups, &request.records)?;
         let record_hashes: Vec<_> = canonical.iter().map(|record| hash(&feature_group, record)).collect();
-        let details = json!({ "record_hashes": record_hashes });
+        let mut details = json!({ "record_hashes": record_hashes });
+        if backups {
+            details["backups"] = true.into();
+        }
         let work = work(move |job| async move {
             job.wait_for_writing_jobs(&self.runtime).await?;
             job.begin_change().await?;
-            let receipt = self.erase(&job, &targets).await.map_err(|error| unfinished("purge", error))?;
+            let receipt = self.erase(&job, &targets, backups).await.map_err(|error| unfinished("purge", error))?;
             Ok(Outcome::Purge(PurgeReceipt { feature_group, record_hashes, ..receipt }))
         });
         Ok(Operation { request: Request::Purge(request), groups, action: Action::PurgeRecord, details, work })
@@ -107,8 +112,9 @@ impl Context {
         Ok(groups)
     }
 
-    async fn erase(&self, job: &RunningJob, targets: &[Target]) -> Result<PurgeReceipt, Error> {
+    async fn erase(&self, job: &RunningJob, targets: &[Target], backups: bool) -> Result<PurgeReceipt, Error> {
         let (before, mut receipt) = (Arc::clone(&self.catalog.borrow()), PurgeReceipt::default());
+        self.check_no_restore()?;
         let mentions = Arc::new(Mentions::of(targets.iter().flat_map(|target| &target.records).map(String::as_str)));
         // The last erasure of a shard covers its earlier ones.
         let mut erasures = BTreeMap::new();
@@ -121,9 +127,11 @@ impl Context {
                 stamped.extend(records.into_iter().map(|record| (record.to_owned(), WriteStamp(erasure.stamp))));
                 erasures.insert(shard, erasure);
             }
+            self.erase_in_backup(group.id, &stamped).await?;
             job.step("erase from the history");
             self.query.forget_served(group).await;
             self.query.wait_until_flushed().await?;
+            self.wait_for_backup(BACKUP_TIMEOUT).await?;
             self.erase_in_table(group, &stamped, &mentions, &mut receipt).await?;
             self.erase_in_statistics(group, records).await?;
             self.query.delete_labels_of_lost_sets(group).await?;
@@ -151,12 +159,21 @@ impl Context {
             }
         }
         rebuilt?;
+        if backups {
+            self.discard_backups(job).await?;
+        }
+        Ok(self.complete_receipt(receipt, &before, backups))
+    }
+
+    fn complete_receipt(&self, mut receipt: PurgeReceipt, before: &CatalogView, backups: bool) -> PurgeReceipt {
+        let kept = self.kept_in_backup(backups);
         let more = receipt.not_reached.len().saturating_sub(NAMED_OBJECTS_MAX);
         receipt.not_reached.truncate(NAMED_OBJECTS_MAX);
         receipt.not_reached.extend((more > 0).then(|| format!("{more} more such objects")));
+        receipt.not_reached.extend(kept.not_reached);
         receipt.not_reached.extend(NOT_REACHED.map(str::to_owned));
         let nodes = before.nodes().iter().map(|node| node.id.0).collect();
-        Ok(PurgeReceipt { nodes, completed_at_ms: self.runtime.now_millis(), ..receipt })
+        PurgeReceipt { nodes, completed_at_ms: self.runtime.now_millis(), in_backup_until_ms: kept.until_ms, ..receipt }
     }
 
     /// The error of a run may quote any value of its inputs. Returns a line for each scheduled view of the purged groups.

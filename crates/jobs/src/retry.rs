@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use granary_router::is_read_only;
 use granary_runtime::{Backoff, Runtime};
 use granary_types::{Error, ErrorKind};
 
@@ -16,6 +17,7 @@ where
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     for _ in 1..ATTEMPTS_MAX {
         match call().await {
+            Err(error) if is_read_only(&error) => return Err(error),
             Err(Error { kind: ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown, .. }) => {}
             result => return result,
         }

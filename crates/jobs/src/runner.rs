@@ -130,7 +130,7 @@ impl Runner {
         let own = Arc::clone(&job);
         self.context.runtime.spawn_until_shutdown("job supervisor", async move {
             if let Some(result) = runner.supervise(&own, work, leased_at).await
-                && (result.is_err() || runner.is_warehouse_current(&own).await)
+                && runner.may_end(&own, result.is_ok()).await
             {
                 let (state, decision) = (own.state.borrow().clone(), own.decision.borrow().clone());
                 let job = ended(state, result, decision.as_ref());
@@ -179,6 +179,14 @@ impl Runner {
         }
     }
 
+    /// A change that has failed because a restore has replaced the cluster is left to the new cluster.
+    async fn may_end(&self, job: &RunningJob, has_succeeded: bool) -> bool {
+        if has_succeeded {
+            return self.is_warehouse_current(job).await;
+        }
+        !job.has_begun_change() || self.context.query.check_cluster().is_ok()
+    }
+
     /// Whether the warehouse has not been moved or replaced, so that a later copy has what the job has done. A process that was paused may
     /// not know of a move yet. Otherwise the job does not succeed, and is left to a takeover.
     async fn is_warehouse_current(&self, job: &RunningJob) -> bool {
@@ -202,6 +210,8 @@ impl Runner {
         if !objects.has_state() || objects.attempts() > job.state.borrow().attempts {
             return Ok(false);
         }
+        // A restored cluster takes the job over only when the heartbeats of the old cluster end.
+        self.context.query.check_cluster()?;
         if objects.has_late_stop() {
             job.learn_late_stop().await?;
         } else if job.decision.borrow().is_none() {

@@ -10,11 +10,11 @@ use granary_proto::convert::status_of;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::v1::jobs_server::{Jobs, JobsServer};
 use granary_proto::v1::{
-    AcceptDataLossRequest, AcceptDataLossResponse, BackfillRequest, CancelJobRequest, DropFeatureGroupRequest,
-    GetJobRequest, Job, JobState, ListJobsRequest, ListJobsResponse, ListViewRunsRequest, ListViewRunsResponse,
-    LoadOptions, LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest, RepairFeatureViewRequest,
-    RepairFeatureViewResponse, RevertRequest, SetRetentionRequest, SetRetentionResponse, VacuumRequest,
-    VerifyFeatureViewRequest, VerifyFeatureViewResponse,
+    AcceptDataLossRequest, AcceptDataLossResponse, BackfillRequest, BackupStatus, CancelJobRequest,
+    DescribeBackupRequest, DropFeatureGroupRequest, GetJobRequest, Job, JobState, ListJobsRequest, ListJobsResponse,
+    ListViewRunsRequest, ListViewRunsResponse, LoadOptions, LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest,
+    RepairFeatureViewRequest, RepairFeatureViewResponse, RevertRequest, SetRetentionRequest, SetRetentionResponse,
+    VacuumRequest, VerifyFeatureViewRequest, VerifyFeatureViewResponse,
 };
 use granary_runtime::TaskKind;
 use granary_types::{Error, ErrorKind};
@@ -214,6 +214,10 @@ impl Jobs for JobService {
         request: Request<VerifyFeatureViewRequest>,
     ) -> Result<Response<VerifyFeatureViewResponse>, Status> {
         self.call(request, |runner, caller, request| Arc::clone(&runner.context).verify_view(caller, request)).await
+    }
+
+    async fn describe_backup(&self, request: Request<DescribeBackupRequest>) -> Result<Response<BackupStatus>, Status> {
+        self.call(request, |runner, caller, _| async move { Ok(runner.context.describe_backup(&caller).await?) }).await
     }
 
     async fn get_job(&self, request: Request<GetJobRequest>) -> Result<Response<Job>, Status> {

@@ -85,6 +85,8 @@ impl JobStore {
 
     /// Stores a new job. Its input comes first, so that every job that is listed can be taken over.
     pub(crate) async fn create(&self, job: &Job, input: &JobInput) -> Result<(), Error> {
+        // After a restore, the ids of the input must not mean other groups.
+        self.warehouse.store_current_catalog().await.map_err(crate::Error::from)?;
         self.put(&self.path(&job.id, "input"), input).await?;
         self.put_state(job).await
     }

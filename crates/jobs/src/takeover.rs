@@ -17,6 +17,7 @@ use granary_types::{Error, ErrorKind, FeatureGroupId, with_causes};
 use serde_json::json;
 
 use crate::Context;
+use crate::backup::authorize_discard;
 use crate::job::reason_to_stop;
 use crate::operation::Operation;
 use crate::retry::with_retries;
@@ -62,6 +63,7 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
     };
     // No attempt is used up while the cluster is away.
     runner.context.query.sync_catalog().await?;
+    runner.context.check_no_restore()?;
     let (permit, attempts, leased_at) = (runner.permit()?, objects.attempts() + 1, runtime.instant());
     if !store.claim(id, attempts, runtime.random_id() as u64).await? {
         return Ok(());
@@ -147,8 +149,14 @@ async fn prepare(
     let request = input.request.clone().ok_or_else(|| Error::new(ErrorKind::Corrupt, "it has no request"))?;
     let operation = match request {
         Request::Load(options) => context.resume_load(&caller, options, decision.cloned()).await?,
-        Request::Purge(request) => context.resume_purge(request, ids)?,
-        Request::Drop(request) => context.resume_drop(request, ids),
+        Request::Purge(request) => {
+            authorize_discard(&caller, request.backups)?;
+            context.resume_purge(request, ids)?
+        }
+        Request::Drop(request) => {
+            authorize_discard(&caller, request.backups)?;
+            context.resume_drop(request, ids)
+        }
         Request::Revert(request) => context.revert(&caller, request).await?,
         Request::Optimize(request) => context.optimize(&caller, request).await?,
         Request::Run(view) => {

@@ -66,6 +66,7 @@ impl Context {
         Box::pin(async move {
             let (permits, mut catalog) = (Semaphore::new(CONCURRENT_REPAIRS), self.catalog.clone());
             let (mut loops, mut wakers) = (FuturesUnordered::new(), BTreeMap::<FeatureGroupId, Arc<Notify>>::new());
+            let mut last_restore = None;
             loop {
                 let new: Groups = catalog
                     .borrow_and_update()
@@ -73,6 +74,11 @@ impl Context {
                     .filter(|view| !wakers.contains_key(&view.id))
                     .cloned()
                     .collect();
+                // Reads of the views are refused from a restore until their next repair.
+                let restore = self.ended_restore();
+                if std::mem::replace(&mut last_restore, restore) != restore {
+                    wakers.values().for_each(|waker| waker.notify_one());
+                }
                 for view in new {
                     loops.push(self.maintain_view(
                         Arc::clone(wakers.entry(view.id).or_default()),
@@ -88,6 +94,11 @@ impl Context {
                 }
             }
         })
+    }
+
+    /// The attempt of the last restore; `None` while one is running.
+    fn ended_restore(&self) -> Option<u64> {
+        self.check_no_restore().ok().map(|()| self.catalog.borrow().recovery().attempt)
     }
 
     /// Returns the view's id when it is deleted.

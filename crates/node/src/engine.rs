@@ -138,7 +138,10 @@ impl NodeEngine {
 
     fn update(&self, state: &mut Option<OpenEngine>, checks_space: bool) -> Result<(), Error> {
         let Some(open) = state else { return Ok(()) };
-        open.attach_only(&self.replicas.all())?;
+        // A restore is much faster without the engine, which is filled from the SSTables afterwards.
+        let mut replicas = self.replicas.all();
+        replicas.retain(|replica| replica.store().has_slots());
+        open.attach_only(&replicas)?;
         let recorded = self.identity.lock().shard_replicas();
         open.drop_trees_except(&recorded)?;
         open.mark_readable_if_verified()?;

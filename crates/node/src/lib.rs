@@ -22,6 +22,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests run in real time"))]
 
+mod base_export;
 mod engine;
 mod leader_tasks;
 mod local_catalog;
@@ -39,9 +40,11 @@ mod served_sample;
 pub mod services;
 mod settings;
 mod state_digest;
+mod stopped_node;
 pub mod supervisor;
 
 pub use metrics::Metrics;
 pub use node::{Error, Node, Port};
 pub use services::authorization::Authorized;
 pub use settings::{EngineKind, Settings, Simulated};
+pub use stopped_node::StoppedNode;

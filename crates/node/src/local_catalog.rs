@@ -4,8 +4,8 @@
 //! other nodes when those heartbeats stop. The newest one is kept, so the copy never goes back while the process runs.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use granary_catalog::{CLUSTER_VERSION, CatalogView, ReplicaEntry};
@@ -25,6 +25,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
 const FETCH_INTERVAL: Duration = Duration::from_millis(300);
 const ANNOUNCED_FOR: Duration = Duration::from_secs(30);
+const BANNED: &str = "a restore has replaced the shards of this node: start it with an empty directory, see \
+                      docs/operations/lost-cluster.md";
 const REPLACED: &str = "the seeds belong to another cluster than this node, probably because they have lost their \
                         disks: see docs/operations/lost-cluster.md";
 
@@ -44,6 +46,7 @@ pub(crate) struct LocalCatalog {
     replaced_by: Mutex<Option<ClusterId>>,
     /// Lets the members of the meta group take turns while its leader is unknown.
     turn: AtomicUsize,
+    own_node: OnceLock<NodeId>,
 }
 
 #[derive(Debug)]
@@ -65,7 +68,12 @@ impl LocalCatalog {
             heartbeat: Mutex::default(),
             replaced_by: Mutex::default(),
             turn: AtomicUsize::default(),
+            own_node: OnceLock::new(),
         }
+    }
+
+    pub(crate) fn set_own_node(&self, node: NodeId) {
+        self.own_node.get_or_init(|| node);
     }
 
     pub(crate) fn view(&self) -> Arc<CatalogView> {
@@ -95,6 +103,10 @@ impl LocalCatalog {
             Ok(view) if view.cluster != cluster => tracing::warn!("a seed belongs to another cluster"),
             Ok(view) if view.membership().cluster_version > CLUSTER_VERSION => {
                 self.runtime.fail(granary_catalog::Error::NewerVersion(view.membership().cluster_version).to_string());
+            }
+            // The node must not follow this catalog, because it would delete what may still be salvaged.
+            Ok(view) if self.own_node.get().is_some_and(|own| view.recovery().banned_nodes.contains(&own.0)) => {
+                self.runtime.fail(BANNED.to_owned());
             }
             Ok(view) => {
                 self.set_addresses(&view, &announced);

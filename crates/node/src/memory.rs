@@ -15,6 +15,9 @@ const GROW_STEP: usize = 1;
 
 /// What a remembered write id takes with its stamp and its entry in the index, in bytes.
 pub(crate) const WRITE_ID_BYTES: usize = 40;
+/// A replica keeps one Raft entry for the backup for so many bytes of its change log's budget, so that both bridge an outage of
+/// similar length. The entry takes an eighth as much memory in the index of the log.
+pub(crate) const BUDGET_BYTES_PER_BACKUP_ENTRY: u64 = 1_280;
 /// Up to this many replicas may each have a Raft log as long as the settings say. More replicas share that length.
 const FULL_LOGS: u64 = 4;
 /// The share is never less than this many entries and bytes between two snapshots.

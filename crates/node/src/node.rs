@@ -14,8 +14,9 @@ use granary_catalog::CatalogView;
 use granary_consensus::{ConsensusService, Group, PeerPool, Role, SharedLog};
 use granary_online_store::CheckpointerThread;
 use granary_proto::internal::{
-    admin_server::AdminServer, change_log_server::ChangeLogServer, meta_server::MetaServer,
-    node_health_server::NodeHealthServer, replica_server::ReplicaServer, shard_server::ShardServer,
+    admin_server::AdminServer, backup_server::BackupServer, change_log_server::ChangeLogServer,
+    meta_server::MetaServer, node_health_server::NodeHealthServer, replica_server::ReplicaServer,
+    shard_server::ShardServer,
 };
 use granary_proto::{DESCRIPTORS, MESSAGE_LEN_MAX};
 use granary_runtime::{Runtime, TaskKind};
@@ -41,6 +42,7 @@ use crate::reclaim::Reclaimer;
 use crate::replica::registry::Replicas;
 use crate::served_sample::ServedRecords;
 use crate::services::authorization::Authorized;
+use crate::services::backup::BackupService;
 use crate::services::change_log::ChangeLogService;
 use crate::services::erasure::ErasureService;
 use crate::services::meta::{ClusterContext, MetaService, MinimumVersion};
@@ -187,12 +189,14 @@ impl Node {
             };
             let reclaimer = Arc::new(reclaimer(&meta, &shards, opened.logs.clone()));
             let erasure = ErasureService::new(&meta, Arc::clone(&reclaimer));
-            let routes = routes(&runtime, meta.clone(), shards.clone(), consensus.clone(), erasure).await;
+            let backup = BackupService { meta: meta.clone(), logs: opened.logs.clone() };
+            let routes = routes(meta.clone(), shards.clone(), consensus.clone(), erasure, backup).await;
             let server = serve(&runtime, port, routes);
 
             let bootstrap =
                 Bootstrap { settings, runtime: runtime.clone(), identity: Arc::clone(&opened.identity), peers };
             let (cluster, node) = bootstrap.run().await.ok_or(Error::Stopped)?;
+            meta.catalog.set_own_node(node);
             let start = Start { cluster, node, meta, metrics };
             start.assign_identities(bootstrap);
             let supervisor = start.supervisor(opened, consensus, Arc::clone(&reclaimer));
@@ -317,12 +321,13 @@ fn reclaimer(meta: &MetaService, shards: &ShardService, logs: SharedLog) -> Recl
 }
 
 async fn routes(
-    runtime: &Runtime,
     meta: MetaService,
     shard: ShardService,
     consensus: ConsensusService,
     erasure: ErasureService,
+    backup: BackupService,
 ) -> Routes {
+    let shutdown = meta.runtime.shutdown_token();
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_serving::<MetaServer<MetaService>>().await;
     health.set_serving::<ShardServer<ShardService>>().await;
@@ -344,9 +349,10 @@ async fn routes(
         .with(check.guard(ChangeLogServer::new(change_log).max_encoding_message_size(MESSAGE_LEN_MAX)))
         .with(check.guard(ReplicaServer::new(replica)))
         .with(check.guard(ErasureServer::new(erasure)))
+        .with(check.guard(BackupServer::new(backup).max_decoding_message_size(MESSAGE_LEN_MAX)))
         .with(health_service)
         .with(reflection)
-        .into_routes(runtime.shutdown_token())
+        .into_routes(shutdown)
 }
 
 fn serve(runtime: &Runtime, port: Port, routes: Routes) -> JoinHandle<()> {

@@ -115,7 +115,11 @@ impl Orchestrator {
     fn next_command(&self, health: &ClusterHealth<'_>, meta: &Group) -> Option<Command> {
         let (view, Settings { shards, replicas, seeds, moves_max, .. }) = (health.view, &self.settings);
         if view.shards().is_empty() {
-            let create = internal::CreateShards { shards: *shards, replicas: *replicas };
+            let create = internal::CreateShards {
+                shards: *shards,
+                replicas: *replicas,
+                awaits_restore: self.settings.awaits_restore,
+            };
             return (view.nodes().len() >= seeds.len()).then_some(Command::CreateShards(create));
         }
         let (membership, version) = (view.membership(), health.supported_version().min(CLUSTER_VERSION));

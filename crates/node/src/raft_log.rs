@@ -32,14 +32,14 @@ pub(crate) fn open(settings: &Settings) -> Result<SharedLog, Error> {
     if let Some(simulated) = &settings.simulated {
         return Ok(SharedLog::simulate(&simulated.logs, &consensus)?);
     }
-    let log = match SharedLog::open(&dir.join("log"), &consensus) {
+    let log = match SharedLog::open(&log_dir(&settings.data_dir), &consensus) {
         // A log in another format is not damaged.
         Err(error) if error.is_final() && !matches!(error, granary_consensus::Error::LogOwnerMismatch { .. }) => {
             let aside = settings.data_dir.join(DAMAGED_DIR);
             tracing::error!(why = with_causes(&error), moved_to = %aside.display(), "all replicas of this node must be replaced");
             remove_dir(&aside)?;
             fs::rename(&dir, aside)?;
-            SharedLog::open(&dir.join("log"), &consensus)?
+            SharedLog::open(&log_dir(&settings.data_dir), &consensus)?
         }
         opened => opened?,
     };
@@ -51,6 +51,11 @@ fn log_settings(settings: &Settings) -> granary_consensus::Settings {
     let (memory, consensus) = (settings.raft_log_memory_bytes, settings.consensus.clone());
     let log_chunk_bytes = (memory / 3).max(FILE_BYTES_MIN).min(consensus.log_chunk_bytes);
     granary_consensus::Settings { log_chunk_bytes, log_cache_bytes: 2 * log_chunk_bytes, ..consensus }
+}
+
+/// The directory with the files of the log.
+pub(crate) fn log_dir(data_dir: &Path) -> PathBuf {
+    data_dir.join(DIR).join("log")
 }
 
 /// The directory with the snapshots and SSTables of a replica.

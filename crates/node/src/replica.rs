@@ -142,6 +142,8 @@ pub struct Replica {
     is_stopped: AtomicBool,
     /// Up to which sequence number this node has delivered the outbox of the views.
     pub(crate) delivered: watch::Sender<u64>,
+    /// Up to which index the backup can restore the shard. Only callers who wait for it subscribe.
+    pub(crate) restorable_index: watch::Sender<u64>,
 }
 
 impl Replica {
@@ -180,6 +182,7 @@ impl Replica {
             caught_up: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             delivered: watch::Sender::new(0),
+            restorable_index: watch::Sender::new(0),
         });
         // Every first replica initializes the group, with the same members: if only one did and died early, the group would
         // have no leader.

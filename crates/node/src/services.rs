@@ -2,6 +2,7 @@
 
 mod admin;
 pub(crate) mod authorization;
+pub(crate) mod backup;
 pub mod change_log;
 pub(crate) mod erasure;
 pub mod meta;

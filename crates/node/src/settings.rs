@@ -53,6 +53,8 @@ pub struct Settings {
     pub shards: u32,
     /// How many replicas each shard has; at most the number of seeds.
     pub replicas: u32,
+    /// Whether a new cluster serves nothing until a restore has filled it.
+    pub awaits_restore: bool,
     /// The failure domain of this node, or empty. The replicas of a group are spread over as many as possible.
     pub zone: String,
     /// How long a node may be down before its replicas are replaced.
@@ -121,6 +123,7 @@ impl Settings {
             seeds,
             shards: 3,
             replicas,
+            awaits_restore: false,
             zone: String::new(),
             node_lost_after: Duration::from_secs(300),
             moves_max: 4,

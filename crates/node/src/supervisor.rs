@@ -181,6 +181,7 @@ impl Supervisor {
             for replica in &replicas {
                 replica.set_memory(share, self.settings.memory.pressure());
                 replica.queue().bulk.update(replicas.len());
+                replica.group().keep_log_for_backup(view.has_backup());
             }
             if skipped_exports < (replicas.len() / REPLICAS_PER_EXPORT).min(SKIPPED_EXPORTS_MAX) {
                 skipped_exports += 1;
@@ -316,7 +317,11 @@ impl Supervisor {
             first_members,
             store: Arc::clone(&store),
             logs: self.logs.clone(),
-            consensus: memory::log_share(&self.settings.consensus, replicas),
+            consensus: granary_consensus::Settings {
+                keeps_log_for_backup: view.has_backup(),
+                backup_entries_kept: store.change_log_budget() / memory::BUDGET_BYTES_PER_BACKUP_ENTRY,
+                ..memory::log_share(&self.settings.consensus, replicas)
+            },
             queued_bytes: Arc::clone(&self.queued_bytes),
         };
         let started = self.start_or_fetch(context, &members).await;
@@ -519,6 +524,8 @@ impl Supervisor {
     }
 }
 
+/// The slots that the leader opens. A restore opens the slots of its shards, and a replica that starts later has them in its log.
 fn slots_of(view: &CatalogView, shard: ShardId) -> Vec<u32> {
-    view.slot_table().map(|table| table.slots_of(shard).map(|slot| u32::from(slot.0)).collect()).unwrap_or_default()
+    let table = view.slot_table().filter(|_| !view.is_restoring(shard));
+    table.map(|table| table.slots_of(shard).map(|slot| u32::from(slot.0)).collect()).unwrap_or_default()
 }

@@ -274,7 +274,7 @@ impl OfflineTable {
     }
 
     /// Writes a checkpoint of `version` and deletes all earlier files of the log, whose statistics have identifiers.
-    async fn truncate_log(&self, version: u64) -> Result<(), Error> {
+    pub(crate) async fn truncate_log(&self, version: u64) -> Result<(), Error> {
         let mut delta = DeltaTable::new(self.delta.log_store());
         delta.load_version(version).await?;
         deltalake_core::checkpoints::create_checkpoint(&delta, None).await?;

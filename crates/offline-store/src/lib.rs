@@ -16,6 +16,7 @@
 //! deleted group.
 //!
 //! One cluster owns a warehouse and its tables ([`Warehouse::for_cluster`]), and stores copies of its catalog there.
+//! A restored cluster takes them over ([`Warehouse::take_over`]), and a clone copies them ([`Warehouse::copy_table`]).
 //!
 //! Not here: when to flush and what to acknowledge (`granary-compactor`), SQL (`granary-query`).
 //!
@@ -27,6 +28,7 @@
 //! awaits it, together with everything that it awaits.
 
 mod blocking;
+mod cloning;
 mod data_skipping;
 mod dropped_columns;
 mod erasure;
@@ -46,6 +48,7 @@ mod profiling;
 mod record_batch;
 mod replaced_files;
 mod retention;
+mod rewind;
 mod settings;
 mod sorted_file;
 mod table;

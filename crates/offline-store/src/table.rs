@@ -131,13 +131,8 @@ impl OfflineTable {
         log_store: LogStoreRef,
         warehouse: &Warehouse,
     ) -> Result<Option<Self>, Error> {
-        if !log_store.is_delta_table_location().await? {
+        let Some(mut table) = Box::pin(Self::read_existing(group, log_store, warehouse)).await? else {
             return Ok(None);
-        }
-        let mut table = match Self::load_newest(group, log_store.clone(), warehouse).await {
-            Ok(table) if table.last_commit.is_some() => table,
-            // An erasure may have deleted the log's files while they were read. Its checkpoint is complete by then.
-            _ => Self::load_newest(group, log_store, warehouse).await?,
         };
         table.check_owner()?;
         table.adopt().await?;
@@ -145,7 +140,28 @@ impl OfflineTable {
         Ok(Some(table))
     }
 
-    async fn load_newest(group: &FeatureGroup, log_store: LogStoreRef, warehouse: &Warehouse) -> Result<Self, Error> {
+    /// The newest version of the table in `log_store`, if there is one. Writes nothing, and does not check the owner.
+    pub(crate) async fn read_existing(
+        group: &FeatureGroup,
+        log_store: LogStoreRef,
+        warehouse: &Warehouse,
+    ) -> Result<Option<Self>, Error> {
+        if !log_store.is_delta_table_location().await? {
+            return Ok(None);
+        }
+        let table = match Self::load_newest(group, log_store.clone(), warehouse).await {
+            Ok(table) if table.last_commit.is_some() => table,
+            // An erasure may have deleted the log's files while they were read. Its checkpoint is complete by then.
+            _ => Self::load_newest(group, log_store, warehouse).await?,
+        };
+        Ok(Some(table))
+    }
+
+    pub(crate) async fn load_newest(
+        group: &FeatureGroup,
+        log_store: LogStoreRef,
+        warehouse: &Warehouse,
+    ) -> Result<Self, Error> {
         let mut delta = DeltaTable::new(log_store);
         delta.load().await?;
         Self::of_loaded(group, delta, warehouse).await
@@ -329,6 +345,7 @@ impl OfflineTable {
         if actions.iter().any(|action| matches!(action, Action::Add(_))) {
             self.check_knows_drops()?;
         }
+        self.warehouse.store_current_catalog().await?;
         let accepts_loss = matches!(&operation, DeltaOperation::SetTableProperties { properties } if properties.contains_key(checksum::LOSS_PROPERTY));
         actions.extend(self.unwitnessed_action(&actions).await?);
         actions.extend(self.update_actions().await?);
@@ -361,6 +378,7 @@ pub(crate) fn append_operation() -> DeltaOperation {
 
 /// Creates a group's table, which is version 0 of it.
 async fn create(group: &FeatureGroup, log_store: LogStoreRef, warehouse: &Warehouse) -> Result<(), Error> {
+    warehouse.store_current_catalog().await?;
     let (indexed, mut properties) = (data_skipping::indexed_columns(group), owner_properties(group, warehouse)?);
     properties
         .push((data_skipping::PROPERTY.to_owned(), data_skipping::column_list(indexed.iter().map(|(name, _)| *name))));

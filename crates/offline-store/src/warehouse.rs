@@ -1,14 +1,16 @@
 //! The warehouse: the root of the offline store, which is a bucket, or a directory in a bucket or on a local disk.
 
+mod backup_store;
 pub(crate) mod bucket;
 mod drop_table;
 pub(crate) mod durable_local;
 mod kms;
 mod owned_store;
 pub(crate) mod owner;
+mod read_only_store;
 mod stored_catalogs;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::{Arc, Once};
@@ -31,6 +33,7 @@ use crate::warehouse::durable_local::DurableLocal;
 use crate::warehouse::kms::KmsClients;
 use crate::warehouse::owned_store::OwnedStore;
 use crate::warehouse::owner::Ownership;
+use crate::warehouse::read_only_store::ReadOnlyStore;
 use crate::{Error, Options, Settings};
 
 /// The URL schemes of the supported object stores, in addition to the local disk.
@@ -54,6 +57,9 @@ pub struct Warehouse {
     kms: Option<Arc<KmsClients>>,
     /// The groups of which the log has said that their KMS key has no effect. At most those of the catalog.
     warned: Arc<Mutex<BTreeSet<FeatureGroupId>>>,
+    /// [`Options::store`], with which the bucket of the backup is opened too.
+    store_options: Arc<BTreeMap<String, String>>,
+    is_read_only: bool,
     local: bool,
     runtime: Runtime,
     settings: Settings,
@@ -101,11 +107,7 @@ impl Warehouse {
         options: Options,
     ) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
-            register_schemes();
-            let local = root.scheme() == "file";
-            let Options { runtime, settings, .. } = options;
-            let warehouse =
-                Self { root, store, ownership: None, kms: None, warned: Arc::default(), local, runtime, settings };
+            let warehouse = Self::new(store, root, options);
             let runtime = warehouse.runtime.clone();
             tokio::select! {
                 probed = warehouse.probe() => probed?,
@@ -116,6 +118,42 @@ impl Warehouse {
             }
             Ok(warehouse)
         })
+    }
+
+    /// Opens a warehouse whose stores refuse every write. Makes no request, and creates no directory.
+    ///
+    /// # Errors
+    /// [`Error::Location`] if the URL is invalid.
+    pub async fn open_read_only(url: &str, options: Options) -> Result<Self, Error> {
+        let root = parse_root(url)?;
+        let bucket = open_store(&root, &options.store, &options.runtime)?;
+        Ok(Self { kms: bucket.kms.map(Arc::new), ..Self::new(bucket.store, root, options) }.read_only())
+    }
+
+    fn new(store: Arc<dyn ObjectStore>, root: Url, options: Options) -> Self {
+        register_schemes();
+        Self {
+            local: root.scheme() == "file",
+            root,
+            store,
+            ownership: None,
+            kms: None,
+            warned: Arc::default(),
+            store_options: Arc::new(options.store),
+            is_read_only: false,
+            runtime: options.runtime,
+            settings: options.settings,
+        }
+    }
+
+    /// The same warehouse, with stores that refuse every write.
+    pub(crate) fn read_only(&self) -> Self {
+        Self { store: Arc::new(ReadOnlyStore(Arc::clone(&self.store))), is_read_only: true, ..self.clone() }
+    }
+
+    /// Whether the KMS keys of groups have an effect, which they only have on S3.
+    pub fn has_kms(&self) -> bool {
+        self.kms.is_some()
     }
 
     /// The URL of the warehouse.
@@ -155,8 +193,9 @@ impl Warehouse {
         self.while_owned(Arc::clone(&self.store))
     }
 
-    /// `store` for as long as the process's cluster owns the warehouse.
+    /// `store` for as long as the process's cluster owns the warehouse, and without writes if that is read-only.
     fn while_owned(&self, store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
+        let store: Arc<dyn ObjectStore> = if self.is_read_only { Arc::new(ReadOnlyStore(store)) } else { store };
         match self.ownership.clone() {
             Some(ownership) => Arc::new(OwnedStore { store, ownership }),
             None => store,
@@ -240,9 +279,9 @@ impl Warehouse {
         &self.settings
     }
 
-    /// The local directory of a URL in this warehouse, if the warehouse is on a local disk.
+    /// The local directory of a URL in this warehouse, if the warehouse is on a local disk and may be written.
     pub(crate) fn local_directory(&self, url: &Url) -> Option<PathBuf> {
-        self.local.then(|| url.to_file_path().ok()).flatten()
+        (self.local && !self.is_read_only).then(|| url.to_file_path().ok()).flatten()
     }
 
     /// Refuses a store that accepts two conditional puts of one key, because two racing commits could then both
@@ -278,6 +317,23 @@ pub fn open_delta_table(url: Url, store: Arc<dyn ObjectStore>) -> BoxFuture<'sta
     Box::pin(
         async move { Ok(DeltaTableBuilder::from_url(url.clone())?.with_storage_backend(store, url).load().await?) },
     )
+}
+
+fn parse_root(url: &str) -> Result<Url, Error> {
+    let root =
+        Url::parse(url).map_err(|error| Error::Location { location: url.to_owned(), reason: error.to_string() })?;
+    check_secrets(&root)?;
+    Ok(root)
+}
+
+/// Opens the disk or the bucket of `root`. Makes no request.
+fn open_store(root: &Url, options: &BTreeMap<String, String>, runtime: &Runtime) -> Result<bucket::Bucket, Error> {
+    let wrong = |reason: String| Error::Location { location: root.to_string(), reason };
+    if root.scheme() != "file" {
+        return bucket::open(root, options.clone()).map_err(|error| wrong(error.to_string()));
+    }
+    root.to_file_path().map_err(|()| wrong("is not an absolute path".to_owned()))?;
+    Ok(bucket::Bucket { store: Arc::new(DurableLocal::new(runtime.clone())), kms: None })
 }
 
 /// Refuses a URL with credentials, which would appear in logs, errors and metadata. In Azure's

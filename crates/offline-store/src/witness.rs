@@ -58,6 +58,29 @@ impl OfflineTable {
         Ok(())
     }
 
+    /// Makes a witnessed commit at the end of a restore, and returns its witness. The new shards have no trim watermarks
+    /// of the old streams, so only this witness tells the table from an older copy.
+    ///
+    /// # Errors
+    /// Those of [`Warehouse::check_witness`], and [`Error::Busy`].
+    pub fn witness_restore(&mut self) -> BoxFuture<'_, Result<TableWitness, Error>> {
+        Box::pin(async move {
+            self.refresh().await?;
+            let (attempts, before) = (self.warehouse.settings().commit_attempts_max, self.changed_at_us().await?);
+            for _ in 0..attempts {
+                self.warehouse.check_witness(&self.group, Some(self)).await?;
+                self.try_commit_witnessed(Vec::new(), append_operation()).await?;
+                let witness = self.witness().await?;
+                if witness.changed_at_us > before {
+                    // The commit only warns if this fails.
+                    self.warehouse.put_witness(&self.group, witness).await?;
+                    return Ok(witness);
+                }
+            }
+            Err(Error::Busy { attempts })
+        })
+    }
+
     /// Makes a witnessed commit if another program has made a commit since the last.
     pub(crate) async fn witness_other_writers(&mut self) -> Result<(), Error> {
         let attempts = self.warehouse.settings().commit_attempts_max;
@@ -165,6 +188,25 @@ impl Warehouse {
                 _ => Err(Error::ChangesLost { group: group.name.clone() }),
             }
         })
+    }
+
+    /// The newest version of a group's table, if it passes the checks of [`Self::check_witness`]. Unlike that, it never
+    /// changes the table's columns. `known` is a witness from elsewhere.
+    pub(crate) async fn read_intact_table(
+        &self,
+        group: &FeatureGroup,
+        known: TableWitness,
+    ) -> Result<Option<OfflineTable>, Error> {
+        // Read before the table, which is then at least as new.
+        let witness = self.stored_witness(group).await?.unwrap_or_default().max(known);
+        let lost = || Error::ChangesLost { group: group.name.clone() };
+        let Some(table) = self.table_of_any_owner(group).await? else {
+            return if witness.changed_at_us == 0 { Ok(None) } else { Err(lost()) };
+        };
+        if table.has_replaced_commit().await? {
+            return Err(Error::CommitsReplaced { group: group.name.clone() });
+        }
+        if table.changed_at_us().await? < witness.changed_at_us { Err(lost()) } else { Ok(Some(table)) }
     }
 
     /// Records in a group's table that it has lost history, and gives the table its last retention. [`Self::check_witness`] then

@@ -34,6 +34,8 @@ pub(crate) struct Inner {
     pub(crate) outbox_listener: OnceLock<Arc<Notify>>,
     /// A copy of the change log's size, for [`crate::ShardStore::pressure`].
     pub(crate) change_log_bytes: AtomicU64,
+    /// A copy of whether writes are refused.
+    pub(crate) is_read_only: AtomicBool,
     /// The index of the newest entry whose writes the rows may contain. It is increased before the rows change.
     pub(crate) seen_index: AtomicU64,
     pub(crate) rows: Rows,
@@ -80,6 +82,7 @@ impl Inner {
             outbox_end: AtomicU64::new(0),
             outbox_listener: OnceLock::new(),
             change_log_bytes: AtomicU64::new(0),
+            is_read_only: AtomicBool::new(false),
             rows: Rows::open(dir, &settings)?,
             checkpointer: Mutex::default(),
             driver,
@@ -106,6 +109,7 @@ impl Inner {
             *self.slots.write() = Arc::clone(&control.slots);
         }
         self.change_log_bytes.store(control.change_log.bytes(), Ordering::Relaxed);
+        self.is_read_only.store(control.is_read_only, Ordering::SeqCst);
         let end = control.views.outbox.end();
         if self.outbox_end.swap(end, Ordering::SeqCst) != end
             && let Some(listener) = self.outbox_listener.get()

@@ -36,13 +36,14 @@ pub use reads::expiry::{ExpiredRecord, ScanPage, SweepPlan, SweepSettings, Swept
 pub use reads::get::RequestedKey;
 pub use reads::views::{OutboxPage, OutboxStatus};
 pub use settings::Settings;
-pub use snapshot::PinnedSnapshot;
+pub use snapshot::{ExportedCell, PinnedSnapshot};
 pub use state_digest::StateDigest;
 #[doc(hidden)]
 pub use state_machine::dedup::DedupWindow;
 pub use state_machine::deleted_groups::DeletedGroupsStatus;
 pub use state_machine::load::check_piece;
 pub use state_machine::outbox::outbox_bytes_max;
+pub use state_machine::restore::check_restore_piece;
 pub use state_machine::update::MergeResult;
 pub use state_machine::views::OpenView;
 pub use storage::checkpointer::Progress;

@@ -10,6 +10,10 @@ use std::io::{BufReader, BufWriter, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
+use granary_proto::internal::{RestoredCell, ShardControlState};
+use granary_types::{FeatureGroupId, Slot, WriteStamp};
+
 use crate::error::Error;
 use crate::inner::Inner;
 use crate::state_hash::StateHash;
@@ -37,6 +41,30 @@ pub struct PinnedSnapshot {
     control: ControlSnapshot,
     checkpoint: Arc<Checkpoint>,
     replaced: u64,
+}
+
+/// A cell with the fields by which a restore selects it.
+#[derive(Debug)]
+pub struct ExportedCell {
+    /// The key and the cell, as they are stored.
+    pub stored: RestoredCell,
+    /// The record's slot.
+    pub slot: Slot,
+    /// The record's feature group.
+    pub group: FeatureGroupId,
+    /// The stamp of the cell's last change.
+    pub changed_at: WriteStamp,
+    /// The cell's part of the state hash.
+    pub digest: u128,
+    /// The row of a live record, or the state of a view's entity.
+    pub row: Option<Bytes>,
+}
+
+impl ExportedCell {
+    /// The record identifier.
+    pub fn record(&self) -> &[u8] {
+        &self.stored.key[cell::PREFIX_LEN..]
+    }
 }
 
 impl ShardStore {
@@ -155,6 +183,45 @@ impl PinnedSnapshot {
         Ok(())
     }
 
+    /// Writes an exported body, which any store can restore. Blocks, and verifies all rows.
+    ///
+    /// # Errors
+    /// `SnapshotIo`, and those of [`ShardStore::scrub`].
+    pub fn export_to(self, out: &mut dyn Write) -> Result<(), Error> {
+        let (sstables, mut out) = (self.wait_for_sstables()?, BufWriter::with_capacity(BUFFER_BYTES, out));
+        body::write_head(&mut out, &body::Head { hash: sstables.hash, sstables: None })?;
+        body::write_control(&mut out, &self.control)?;
+        // The change log of the pin must not stay in memory during the scan.
+        drop(self.control);
+        self.store.write_cells(&sstables, &mut out)?;
+        out.flush().map_err(Error::writing)
+    }
+
+    /// The replicated state except for the cells.
+    pub fn control(&self) -> ShardControlState {
+        let mut state = ShardControlState::default();
+        self.control.parts().for_each(|part| body::merge(&mut state, part));
+        state
+    }
+
+    /// Visits all cells in key order. Blocks, and verifies that they match the state hash.
+    ///
+    /// # Errors
+    /// `SnapshotIo` with the error of `visit`, and those of [`ShardStore::scrub`].
+    pub fn for_each_cell(&self, visit: &mut dyn FnMut(ExportedCell) -> std::io::Result<()>) -> Result<(), Error> {
+        self.store.visit_cells(&*self.wait_for_sstables()?, |key, cell| {
+            let exported = ExportedCell {
+                slot: Slot(u16::from_be_bytes([key[0], key[1]])),
+                group: cell::group_id(&key),
+                changed_at: cell::changed_at(&cell),
+                digest: cell::digest(&cell),
+                row: cell::StoredCell::decode(&key, &cell)?.cell.latest.and_then(|latest| latest.value),
+                stored: RestoredCell { key, cell },
+            };
+            visit(exported).map_err(Error::writing)
+        })
+    }
+
     fn wait_for_sstables(&self) -> Result<Arc<SstableSet>, Error> {
         self.store.wait_while(|_| self.checkpoint.sstables.get().is_none() && !self.is_replaced())?;
         self.checkpoint.sstables.get().filter(|_| !self.is_replaced()).cloned().ok_or(Error::SnapshotReplaced)
@@ -178,6 +245,16 @@ impl Inner {
 
     /// Verifies all cells, and writes them as an exported body has them.
     fn write_cells(&self, sstables: &SstableSet, out: &mut impl Write) -> Result<(), Error> {
+        self.visit_cells(sstables, |key, cell| {
+            body::write_frame(out, &key).and_then(|()| body::write_frame(out, &cell))
+        })
+    }
+
+    fn visit_cells(
+        &self,
+        sstables: &SstableSet,
+        mut visit: impl FnMut(Bytes, Bytes) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let (mut found, failing) = (StateHash::default(), |error: &Error| self.fail(error.clone()));
         for (position, pair) in (0..).zip(yielding(sstables.scan_after(&[]).inspect_err(failing)?)) {
             if position % CELLS_PER_CHECK == 0 {
@@ -187,8 +264,7 @@ impl Inner {
             if !cell::is_tombstone(&value) {
                 cell::verify(&key, &value).inspect_err(failing)?;
                 found.add(&key, &value);
-                body::write_frame(out, &key)?;
-                body::write_frame(out, &value)?;
+                visit(key, value)?;
             }
         }
         sstables.hash.verify(found).inspect_err(failing)

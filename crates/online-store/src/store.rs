@@ -39,8 +39,6 @@ pub struct Status {
     pub row_bytes: u64,
     /// The part of `row_bytes` that came from bulk loads, and is not in the engine.
     pub loaded_bytes: u64,
-    /// The last entry at which a bulk load changed a row, or 0. An earlier snapshot and the change log lack that row.
-    pub last_load_index: u64,
     /// The state hash (RG-2).
     pub state_hash: u128,
     /// The last write stamp that was assigned.
@@ -232,7 +230,11 @@ impl ShardStore {
     /// Sealed segments with events after `sequence`, oldest first: as many as fit into `max_bytes`, but at least one if
     /// there is one.
     pub fn segments_after(&self, sequence: u64, max_bytes: usize) -> ReadSegmentsResponse {
-        self.inner.control.lock().change_log.segments_after(sequence, max_bytes)
+        let control = self.inner.control.lock();
+        ReadSegmentsResponse {
+            applied_index: control.applied_index,
+            ..control.change_log.segments_after(sequence, max_bytes)
+        }
     }
 
     /// The last trimmed event of each feature group for which it is later than `sequence`. The group's offline table
@@ -308,6 +310,11 @@ impl ShardStore {
         self.inner.change_log_bytes.load(Ordering::Relaxed)
     }
 
+    /// Whether writes and loads are refused. Does not wait for apply.
+    pub fn is_read_only(&self) -> bool {
+        self.inner.is_read_only.load(Ordering::SeqCst)
+    }
+
     /// Whether any slot is open. Does not wait for apply.
     pub fn has_slots(&self) -> bool {
         self.inner.slots.read().count() > 0
@@ -328,7 +335,6 @@ impl ShardStore {
             dead_cells: control.groups.iter().map(|group| group.dead).sum(),
             row_bytes: control.hash.bytes,
             loaded_bytes: control.hash.loaded_bytes,
-            last_load_index: control.last_load_index,
             state_hash: control.hash.sum,
             last_stamp: control.last_stamp,
             slots: control.slots.count(),

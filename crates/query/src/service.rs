@@ -290,6 +290,7 @@ impl Inner {
 
     fn check_cluster(&self) -> Result<(), granary_types::Error> {
         self.catalog.borrow().check_cluster()?;
+        self.catalog.borrow().check_restored()?;
         self.warehouse.owner().map(drop).map_err(|error| granary_types::Error::new(error.kind(), error.to_string()))
     }
 

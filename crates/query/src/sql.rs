@@ -13,7 +13,6 @@
 //! * `local_times` refuses the expressions of a load that would take a local time as UTC.
 //! * `scan_conditions` removes the repeated conditions of a scan.
 //! * `footer_cache` keeps the footers of Parquet files between queries.
-//! * `spill_directory` holds the temporary files, and removes those of processes that were killed.
 //! * `cancellation` makes running queries stop when they are cancelled, and yield to others.
 //! * `error_messages` and `type_names` translate DataFusion's errors and types to words that SQL users know.
 
@@ -31,7 +30,6 @@ mod scan_conditions;
 pub(crate) mod scheduled_query;
 pub(crate) mod scheduled_runs;
 mod session;
-mod spill_directory;
 mod statements;
 pub(crate) mod tables;
 pub(crate) mod type_erased;

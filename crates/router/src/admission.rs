@@ -97,9 +97,9 @@ impl Context {
     ///
     /// # Errors
     /// `Overloaded` if too many requests are in flight, or the process is short of memory; `Unavailable` if the nodes
-    /// belong to another cluster.
+    /// belong to another cluster, or wait for a restore.
     pub(crate) fn admit(&self, permits: usize) -> Result<OwnedSemaphorePermit, Error> {
-        self.catalog.borrow().check_cluster()?;
+        crate::catalog::check_serving(&self.catalog.borrow())?;
         if self.settings.memory.pressure() == MemoryPressure::Critical {
             return Err(Error::new(ErrorKind::Overloaded, "the router is short of memory"));
         }

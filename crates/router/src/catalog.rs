@@ -19,7 +19,7 @@ impl Router {
     /// Those of `find`; `Unavailable` if the catalog could not be brought up to date, or was never received.
     pub async fn look_up<T, E: From<Error>>(&self, find: impl Fn(&CatalogView) -> Result<T, E>) -> Result<T, E> {
         let view = self.context.view();
-        view.check_cluster()?;
+        check_serving(&view)?;
         let error = match find(&view) {
             Ok(found) => return Ok(found),
             Err(error) => error,
@@ -92,8 +92,15 @@ impl Router {
         let deadline = context.deadline(timeout);
         let limit = deadline.remaining(&context.runtime, context.settings.catalog_wait).unwrap_or_default();
         // Boxed, because it is rarely needed, and would make the futures of all requests larger.
-        Box::pin(context.catalog_sync.run(limit)).await
+        Box::pin(context.catalog_sync.run(limit)).await?;
+        context.view().check_restored()
     }
+}
+
+/// Refuses while the nodes belong to another cluster, or wait for a restore. Any "not found" could then be wrong.
+pub(crate) fn check_serving(view: &CatalogView) -> Result<(), Error> {
+    view.check_cluster()?;
+    view.check_restored()
 }
 
 /// The current version of a view, if `name` has no version.

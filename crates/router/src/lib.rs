@@ -55,6 +55,7 @@ pub use read::session::Session;
 pub use read::tensor::{Tensor, TensorType};
 pub use read::{BatchFailure, BatchGetCommand, BatchGetResponse, BatchKeys, BatchRecord, GetCommand};
 pub use settings::Settings;
+pub use write::outcome::{is_read_only, read_only_error};
 pub use write::put_records::PutRecordsCommand;
 pub use write::revert::{OnlineState, RevertTarget, RevertWrite};
 pub use write::stream::{IngestItem, IngestOutcome, IngestWrite};
@@ -141,7 +142,7 @@ impl Router {
     /// # Errors
     /// `Unavailable`, with a message that says what is missing.
     pub fn ready(&self) -> Result<(), Error> {
-        self.context.view().check_cluster()?;
+        catalog::check_serving(&self.context.view())?;
         if self.context.view().shards().is_empty() {
             return Err(Error::new(ErrorKind::Unavailable, "the catalog has not been received or has no shards yet"));
         }

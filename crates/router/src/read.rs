@@ -354,6 +354,10 @@ impl BatchRead {
     /// Takes the pending keys, and returns them sorted by destination and shard.
     fn route(&mut self, router: &Router, by_node: bool, retry: &mut Option<RetryCause>) -> Vec<RoutedKey> {
         let (view, pending) = (router.context.view(), std::mem::take(&mut self.pending));
+        // The indexes of a session from before a restore mean nothing in the new shards.
+        if matches!(&self.consistency, Consistency::Session(session) if session.is_current(&view) == Ok(false)) {
+            self.consistency = Consistency::Linearizable;
+        }
         let mut routed = Vec::with_capacity(pending.len());
         for index in pending {
             if let Some((shard, epoch)) = view.shard_of(self.keys[index].slot) {

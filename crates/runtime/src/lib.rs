@@ -11,6 +11,7 @@ mod batcher;
 mod deferred_wakes;
 mod memory;
 mod rounds;
+mod spill_directory;
 
 use std::any::Any;
 use std::fmt;
@@ -34,6 +35,7 @@ pub use batcher::{BatchLimits, Batcher, QueueFull};
 pub use deferred_wakes::{wake_deferred, with_deferred_wakes};
 pub use memory::{MemoryPressure, MemoryUse};
 pub use rounds::Rounds;
+pub use spill_directory::SpillDirectory;
 
 /// Wall-clock time.
 pub trait Clock: Send + Sync + fmt::Debug {

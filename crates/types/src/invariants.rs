@@ -43,11 +43,13 @@ pub enum Invariant {
     LinearizableRead,
     /// ID-1: a process acts only on the calls, catalogs, warehouse and tables of its own cluster.
     OwnClusterOnly,
+    /// BK-1: no table is ahead of the backup.
+    BackupBeforeTables,
 }
 
 impl Invariant {
     /// All invariants, in the order of the table in `docs/internals/architecture.md`.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::AcknowledgedIsDurable,
         Self::NothingSupersedesOnline,
         Self::OneEventPerWrite,
@@ -65,6 +67,7 @@ impl Invariant {
         Self::TrustedState,
         Self::LinearizableRead,
         Self::OwnClusterOnly,
+        Self::BackupBeforeTables,
     ];
 
     /// The id, such as `WR-1`.
@@ -87,6 +90,7 @@ impl Invariant {
             Self::TrustedState => "ST-1",
             Self::LinearizableRead => "LIN-1",
             Self::OwnClusterOnly => "ID-1",
+            Self::BackupBeforeTables => "BK-1",
         }
     }
 }

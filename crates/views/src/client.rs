@@ -7,7 +7,7 @@ use futures::{StreamExt, stream};
 use granary_catalog::CatalogView;
 use granary_placement::slot_of;
 use granary_proto::internal::view_request::Call;
-use granary_proto::internal::{ViewRequest, ViewResponse};
+use granary_proto::internal::{AddEvents, ForwardedEvents, ViewRequest, ViewResponse};
 use granary_proto::v1::FeatureViewStatus;
 use granary_runtime::{Backoff, Runtime};
 use granary_shard_client::{Deadline, ReplicaClient, ReplicaPolicy, not_leader};
@@ -71,6 +71,23 @@ impl ViewClient<'_> {
     /// All shards, in order.
     pub fn shards(&self) -> Vec<ShardId> {
         self.catalog.shards().iter().map(|shard| shard.id).collect()
+    }
+
+    /// The last batch of each shard that a restore has replaced; `None` if there is no such shard. Their ids are the
+    /// unused ones.
+    ///
+    /// A lost shard may have delivered fewer or more events than were restored. So the batch is a gap in all views, and
+    /// makes its target drop delayed events. It takes effect once in each shard.
+    pub fn ends_of_lost_shards(&self) -> Option<AddEvents> {
+        let last = self.catalog.shards().iter().map(|shard| shard.id.0).max()?;
+        let end = |source_shard| ForwardedEvents {
+            source_shard,
+            last_sequence: u64::MAX,
+            events: Vec::new(),
+            gaps: self.catalog.views().map(|view| view.id.0).collect(),
+        };
+        let batches: Vec<_> = (1..last).filter(|id| self.catalog.shard(ShardId(*id)).is_none()).map(end).collect();
+        (!batches.is_empty()).then_some(AddEvents { batches })
     }
 
     /// The slot and the shard of an entity.

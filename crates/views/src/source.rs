@@ -65,7 +65,7 @@ pub struct TableEvent<'a> {
     pub entity: &'a str,
     /// Its time and its values.
     pub event: Event<'a>,
-    /// Its place in a change log; `None` if it was loaded or imported.
+    /// Its place in a change log; `None` if it was loaded or imported, or if a restore has replaced its shard.
     pub position: Option<(ShardId, u64)>,
 }
 

@@ -12,7 +12,7 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Neither can be changed after the installation.
+# After the installation, only a restore can change them.
 cluster:
   # 12 suit 3 to 12 nodes. For a cluster that will be larger, see docs/operations/cluster.md.
   shards: 12
@@ -33,7 +33,7 @@ nodes:
     requests: {cpu: 500m, memory: 2Gi}
     limits: {memory: 2Gi}
   storage:
-    # Defaults to the default storage class. It cannot be changed.
+    # Defaults to the default storage class. Only a restore can change it.
     className: ""
     # Can be raised if the storage class allows it.
     size: 20Gi
@@ -99,6 +99,42 @@ objectStore:
     resources:
       requests: {cpu: 100m, memory: 256Mi}
       limits: {memory: 1Gi}
+
+# The compactor's continuous backup. See docs/operations/backup.md.
+backup:
+  enabled: true
+  # Defaults to the warehouse. Endpoint and credentials are those of `objectStore`.
+  url: ""
+  retention: 7d
+  baseInterval: 1d
+  verifyInterval: 1d
+  # On S3, feature groups with a KmsKeyId need it.
+  kmsKeyId: ""
+  # For the verification and for a restore: about three shards, and the log since the last base but one. Without a
+  # storage class it is on the machine's disk, and a pod that needs more is evicted.
+  temp: {sizeGi: 20, className: ""}
+
+# Read "Restore" in docs/operations/kubernetes.md first. The chart never deletes a volume.
+restore:
+  # A new name, such as r1, replaces the nodes by empty ones to restore into. KEEP IT afterwards: it names their volumes.
+  name: ""
+  # The number of the Helm revision that restores: 1 for an installation, otherwise one more than `helm status` shows.
+  # In all other revisions the values below have no effect.
+  confirm: 0
+  # Claims of old nodes that have kept their data, such as [data-granary-node-0]. Their last writes are restored, too.
+  salvageClaims: []
+  # Keeps the nodes, and restores only the shards without a majority. The meta group must have its majority.
+  lostShards: false
+  # Whether the old nodes are frozen first, so that no write is lost: `always`, `never`, or with `auto` if `cluster` or
+  # the storage class changes. Only a cluster that works can be frozen.
+  freeze: auto
+  # Goes on although a table has lost events that the backup cannot supply.
+  acceptTableLoss: false
+  # Copies the store whose objectStore.url is `source`, optionally as of a time such as "2027-01-01T12:00:00Z".
+  clone: {source: "", at: "", tables: true}
+  resources:
+    requests: {cpu: 250m, memory: 2Gi}
+    limits: {memory: 2Gi}
 
 auth:
   # A secret with the entries of the one that the chart creates otherwise. Tools that use `helm template` need it.

@@ -303,15 +303,17 @@ class KnownFile(_message.Message):
     def __init__(self, file: _Optional[int] = ..., state: _Optional[_Union[KnownFileState, str]] = ..., load_id: _Optional[str] = ..., loaded_at_ms: _Optional[int] = ..., later_loads: _Optional[int] = ...) -> None: ...
 
 class PurgeRequest(_message.Message):
-    __slots__ = ("feature_group", "records")
+    __slots__ = ("feature_group", "records", "backups")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
+    BACKUPS_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     records: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, feature_group: _Optional[str] = ..., records: _Optional[_Iterable[str]] = ...) -> None: ...
+    backups: bool
+    def __init__(self, feature_group: _Optional[str] = ..., records: _Optional[_Iterable[str]] = ..., backups: bool = ...) -> None: ...
 
 class PurgeReceipt(_message.Message):
-    __slots__ = ("feature_group", "record_hashes", "nodes", "erased_rows", "rewritten_files", "deleted_files", "oldest_version", "lost_pins", "completed_at_ms", "not_reached", "deleted_feature_group_ids", "erased_queries")
+    __slots__ = ("feature_group", "record_hashes", "nodes", "erased_rows", "rewritten_files", "deleted_files", "oldest_version", "lost_pins", "completed_at_ms", "not_reached", "deleted_feature_group_ids", "erased_queries", "in_backup_until_ms")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     RECORD_HASHES_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -324,6 +326,7 @@ class PurgeReceipt(_message.Message):
     NOT_REACHED_FIELD_NUMBER: _ClassVar[int]
     DELETED_FEATURE_GROUP_IDS_FIELD_NUMBER: _ClassVar[int]
     ERASED_QUERIES_FIELD_NUMBER: _ClassVar[int]
+    IN_BACKUP_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     record_hashes: _containers.RepeatedScalarFieldContainer[str]
     nodes: _containers.RepeatedScalarFieldContainer[int]
@@ -336,23 +339,62 @@ class PurgeReceipt(_message.Message):
     not_reached: _containers.RepeatedScalarFieldContainer[str]
     deleted_feature_group_ids: _containers.RepeatedScalarFieldContainer[int]
     erased_queries: int
-    def __init__(self, feature_group: _Optional[str] = ..., record_hashes: _Optional[_Iterable[str]] = ..., nodes: _Optional[_Iterable[int]] = ..., erased_rows: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., deleted_files: _Optional[int] = ..., oldest_version: _Optional[int] = ..., lost_pins: _Optional[_Iterable[str]] = ..., completed_at_ms: _Optional[int] = ..., not_reached: _Optional[_Iterable[str]] = ..., deleted_feature_group_ids: _Optional[_Iterable[int]] = ..., erased_queries: _Optional[int] = ...) -> None: ...
+    in_backup_until_ms: int
+    def __init__(self, feature_group: _Optional[str] = ..., record_hashes: _Optional[_Iterable[str]] = ..., nodes: _Optional[_Iterable[int]] = ..., erased_rows: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., deleted_files: _Optional[int] = ..., oldest_version: _Optional[int] = ..., lost_pins: _Optional[_Iterable[str]] = ..., completed_at_ms: _Optional[int] = ..., not_reached: _Optional[_Iterable[str]] = ..., deleted_feature_group_ids: _Optional[_Iterable[int]] = ..., erased_queries: _Optional[int] = ..., in_backup_until_ms: _Optional[int] = ...) -> None: ...
 
 class DropFeatureGroupRequest(_message.Message):
-    __slots__ = ("feature_group", "id")
+    __slots__ = ("feature_group", "id", "backups")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
+    BACKUPS_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     id: int
-    def __init__(self, feature_group: _Optional[str] = ..., id: _Optional[int] = ...) -> None: ...
+    backups: bool
+    def __init__(self, feature_group: _Optional[str] = ..., id: _Optional[int] = ..., backups: bool = ...) -> None: ...
 
 class DropFeatureGroupResponse(_message.Message):
-    __slots__ = ("dropped", "deleted_files")
+    __slots__ = ("dropped", "deleted_files", "in_backup_until_ms", "not_reached")
     DROPPED_FIELD_NUMBER: _ClassVar[int]
     DELETED_FILES_FIELD_NUMBER: _ClassVar[int]
+    IN_BACKUP_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+    NOT_REACHED_FIELD_NUMBER: _ClassVar[int]
     dropped: _containers.RepeatedCompositeFieldContainer[_query_pb2.DeletedFeatureGroup]
     deleted_files: int
-    def __init__(self, dropped: _Optional[_Iterable[_Union[_query_pb2.DeletedFeatureGroup, _Mapping]]] = ..., deleted_files: _Optional[int] = ...) -> None: ...
+    in_backup_until_ms: int
+    not_reached: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, dropped: _Optional[_Iterable[_Union[_query_pb2.DeletedFeatureGroup, _Mapping]]] = ..., deleted_files: _Optional[int] = ..., in_backup_until_ms: _Optional[int] = ..., not_reached: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class DescribeBackupRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class BackupStatus(_message.Message):
+    __slots__ = ("location", "is_enabled", "restorable", "gaps", "base_bytes", "log_bytes", "verified_at_ms", "problems")
+    LOCATION_FIELD_NUMBER: _ClassVar[int]
+    IS_ENABLED_FIELD_NUMBER: _ClassVar[int]
+    RESTORABLE_FIELD_NUMBER: _ClassVar[int]
+    GAPS_FIELD_NUMBER: _ClassVar[int]
+    BASE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LOG_BYTES_FIELD_NUMBER: _ClassVar[int]
+    VERIFIED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    PROBLEMS_FIELD_NUMBER: _ClassVar[int]
+    location: str
+    is_enabled: bool
+    restorable: _containers.RepeatedCompositeFieldContainer[BackupPeriod]
+    gaps: _containers.RepeatedCompositeFieldContainer[BackupPeriod]
+    base_bytes: int
+    log_bytes: int
+    verified_at_ms: int
+    problems: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, location: _Optional[str] = ..., is_enabled: bool = ..., restorable: _Optional[_Iterable[_Union[BackupPeriod, _Mapping]]] = ..., gaps: _Optional[_Iterable[_Union[BackupPeriod, _Mapping]]] = ..., base_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., verified_at_ms: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class BackupPeriod(_message.Message):
+    __slots__ = ("from_ms", "until_ms")
+    FROM_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
+    from_ms: int
+    until_ms: int
+    def __init__(self, from_ms: _Optional[int] = ..., until_ms: _Optional[int] = ...) -> None: ...
 
 class SetRetentionRequest(_message.Message):
     __slots__ = ("feature_group", "retention_seconds", "history_reloaded")

@@ -101,6 +101,7 @@ GRPC = {
     "PlanLoad": ("WriteHistory", {**GROUP, "load_id": "new"}),
     "Optimize": ("WriteHistory", GROUP),
     "Vacuum": ("PurgeRecord", GROUP),
+    "DescribeBackup": ("DescribeCluster", {}),
     "ListJobs": (IDENTITY, {}),
     **dict.fromkeys(["GetJob", "CancelJob"], ("ChangePolicies", {"id": "0" * 20})),
     "Profile": ("ReadHistory", GROUP),
@@ -115,7 +116,8 @@ GRPC = {
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
         List ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
-        ReadServedSample ForgetServedSample ReportWarehouse Views/Call Shard/Load""".split(), (PEER, {})),
+        ReadServedSample ForgetServedSample ReportWarehouse Views/Call Shard/Load
+        Backup/Poll ReadLog ReadBase CallLeader""".split(), (PEER, {})),
 }
 
 
@@ -293,8 +295,8 @@ def unchanged(cluster):
 
     def state():
         lists = [admin.call(method) for method in ("ListFeatureGroups", "ListFeatureServices", "ListPolicies")]
-        # The compactor maintains the groups' own files and their statistics at any time.
-        files = [path for path in (cluster.directory / "lake").rglob("*") if not {"offline-store", "statistics"} & {*path.parts}]
+        # The compactor maintains the groups' own files, their statistics and the backup at any time.
+        files = [path for path in (cluster.directory / "lake").rglob("*") if not {"offline-store", "statistics", "backup"} & {*path.parts}]
         files = {path: path.is_file() and path.read_bytes() for path in files}
         return lists, files, list(admin.stream("ScanRecords", [GROUP])), node.call("DescribeCluster").get("paused")
 

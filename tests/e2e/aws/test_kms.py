@@ -19,7 +19,7 @@ def store(tmp_path_factory):
 @pytest.fixture(scope="module")
 def lake(store, tmp_path_factory):
     directory = tmp_path_factory.mktemp("lake")
-    settings = store.settings(**{"s3.enabled": "true", "object_store.kms_exempt_groups": "exempt"})
+    settings = store.settings(**{"s3.enabled": "true", "object_store.kms_exempt_groups": "exempt", "backup.kms_key_id": "alias/backup"})
     with Server(directory, settings, KEYS) as server:
         yield server
 
@@ -54,6 +54,7 @@ def test_every_object_of_a_table_has_the_key_of_its_group(store, lake):
         found = kms_keys(store, name)
         assert all(any(kind in path for path in found) for kind in (".parquet", "_delta_log", ".avro"))
         assert set(found.values()) == {key}, found
+    assert set(kms_keys(store, "granary/_granary/backup/").values()) == {"alias/backup"}
     assert lake.rows("sql", 'SELECT user_id FROM "first"') == [{"user_id": "a"}]
     assert warnings(lake, "offline", "exempt") and not warnings(lake, "offline", "first")
 

@@ -54,7 +54,7 @@ def test_a_purge_reaches_every_group_that_had_the_name(lake):
     kept = command(admin, "offline", "status", "users")["deleted"]
     assert [group["rows"] for group in kept] == [3, 3] and files_with(files, SECRET)
 
-    receipt = command(admin, "purge", "users", "--record", PERSON)
+    receipt = command(admin, "purge", "users", "--record", PERSON, "--backups")
     assert (receipt["erased_rows"], receipt["deleted_feature_group_ids"]) == (2, [group["id"] for group in kept])
     assert files_with(files, PERSON) == files_with(files, SECRET) == []
     for group in kept:
@@ -62,7 +62,7 @@ def test_a_purge_reaches_every_group_that_had_the_name(lake):
 
     assert command(admin, "offline", "drop", "users", f"--id={kept[0]['id']}")["deleted_files"] > 0
     assert [group["id"] for group in command(admin, "offline", "status", "users")["deleted"]] == [kept[1]["id"]]
-    admin.granary("offline", "drop", "users")
+    admin.granary("offline", "drop", "users", "--backups")
     assert files_with(files, OTHER) == [] and len(list(files.rglob("users-*"))) == 1
     assert admin.sql("SELECT id FROM users") == [{"id": 1}], "the group that has the name now"
     with pytest.raises(AssertionError, match="only a deleted group can be dropped"):
@@ -113,6 +113,8 @@ def test_permissions_and_audit(lake):
     assert code(alice.s3.get_object, **file) == "AccessDenied", "a policy about the name means the new group"
     assert admin.s3.get_object(**file)
     assert "PurgeRecord" in denied(lake.bob.grpc, "Purge", {**name, "records": ["1"]}, service=JOBS)
+    assert "ChangeCluster" in denied(lake.hana.grpc, "Purge", {**name, "records": ["1"], "backups": True}, service=JOBS)
+    assert "ChangeCluster" in denied(lake.bob.grpc, "DropFeatureGroup", {**name, "backups": True}, service=JOBS)
     assert run_job(lake.hana, "Purge", {**name, "records": ["1"]}).purge.erased_rows == 2
     assert "DropFeatureGroup" in denied(lake.hana.grpc, "DropFeatureGroup", name, service=JOBS)
     job = run_job(lake.bob, "DropFeatureGroup", name)
@@ -184,7 +186,7 @@ def test_all_replicas_free_the_rows_and_acknowledged_events_reach_the_kept_table
         assert query.call("OfflineStatus")["deleted"][0]["is_dropping"]
         assert "repeat the drop" in query.outcome("Purge", feature_group="users", records=[PERSON])[1]
         down.start()
-        assert "drop" in query.job("DropFeatureGroup", feature_group="users")
+        assert "drop" in query.job("DropFeatureGroup", feature_group="users", backups=True)
         assert files_with(tmp_path, PERSON) == [] and "deleted" not in query.call("OfflineStatus")
         assert router.call("GetRecord", feature_group="others", record_identifier=f"{OTHER}-0")["record"]
         wait_until(lambda: compactor.metric("granary_compactor_deleted_groups") == 0, 30, "the metric")

@@ -91,7 +91,7 @@ def test_a_purge_erases_the_values_in_the_outcomes_of_earlier_jobs(cluster, name
     assert job(cluster.history, "job", "wait", planned["id"])["outcome"]["examples"][0]["record"] == str(record)
     assert cluster.query.metric("granary_router_keys_per_request_count") > 0
     (cluster.directory / "lake/_granary/jobs/running/left-by-a-killed-put.input#17").write_text(str(record))
-    cluster.history.granary("purge", name, "--record", str(record))
+    cluster.history.granary("purge", name, "--record", str(record), "--backups")
     assert files_with(cluster.directory / "lake", str(record)) == []
 
 
@@ -310,7 +310,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
     with paused(compactor):
         put(cluster.good, purged, 1, 1, 1)
         revert = job(victim, "feature-group", "revert", reverted, "--written-between", since, "now", "--apply", "--detach")
-        purge = job(victim, "purge", purged, "--record", str(erased), "--detach")
+        purge = job(victim, "purge", purged, "--record", str(erased), "--backups", "--detach")
         wait_until(lambda: online(cluster, purged, [erased]) == [None], 30, "the erasure from the online store")
         assert "must complete" in cluster.history.granary("job", "cancel", purge["id"], code=8)
         with open_load(cluster.history, cluster.victim.client(erin), unloaded) as unsent:

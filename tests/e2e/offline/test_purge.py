@@ -57,12 +57,12 @@ def test_no_file_has_the_identifier_after_a_purge(name, tmp_path, engine, create
         places = " ".join(files_with(server.data_dir, PERSON))
         assert all(place in places for place in [engine, "raft", "snapshot", "_delta_log", "imported.parquet"]), places
 
-        receipt = server.granary("purge", name, "--record", PERSON)
+        receipt = server.granary("purge", name, "--record", PERSON, "--backups")
         assert files_with(server.data_dir, PERSON) == files_with(server.data_dir, SECRET) == []
         assert PERSON not in (tmp_path / "server.log").read_text() + json.dumps(receipt)
         assert receipt["record_hashes"] == [hashlib.sha256(f"{name}\0{PERSON}".encode()).hexdigest()]
         assert (receipt["erased_rows"], receipt["nodes"], receipt["lost_pins"]) == (6, [1, 2, 3], ["pinned"])
-        assert receipt["not_reached"][0].startswith("cut-short.parquet")
+        assert receipt["not_reached"][0].startswith("cut-short.parquet") and receipt["in_backup_until_ms"] == 0
         rebuilt = server.run("training-set", "rebuild", "pinned")
         assert rebuilt.returncode == 3 and "a record was erased" in rebuilt.stderr
         assert "erased" in server.run("sql", f'SELECT * FROM "{name}" FOR VERSION AS OF 1').stderr
@@ -117,7 +117,7 @@ def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, 
         assert all(place in places for place in ["athena", ".avro", "notes", "training-sets"]), places
         assert "training-samples" in " ".join(files_with(server.data_dir, SECRET))
 
-        receipt = server.granary("purge", name, "--record", PERSON)
+        receipt = server.granary("purge", name, "--record", PERSON, "--backups")
         texts = [ended(athena, query)["Query"] for query in queries]
         assert (texts, receipt["erased_queries"]) == (["-- erased by a purge"] * 3 + [f"{found}'{OTHER}'"], 5)
         assert "from which a record was erased" in server.run("training-set", "rebuild", "selected").stderr
@@ -129,7 +129,7 @@ def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, 
         assert left == {f"about-{PERSON}.txt", f"about-{PERSON}.txt~note", "export.csv", job["id"]}
         for path in (f"about-{PERSON}.txt", "export.csv"):
             s3.delete_object(Bucket="features", Key=f"{table}/{path}")
-        server.granary("purge", name, "--record", PERSON)
+        server.granary("purge", name, "--record", PERSON, "--backups")
         assert files_with(server.data_dir, PERSON) == files_with(server.data_dir, SECRET) == []
         put(server, name, OTHER, 5)
         assert trips(server, name) == [2, 5]
@@ -152,5 +152,5 @@ def test_a_purge_fails_while_a_node_is_down_and_succeeds_when_it_is_repeated(tmp
         failed = query.job("Purge", feature_group="users", records=[PERSON])["error"]
         assert "must be repeated" in str(failed) and f"127.0.0.1:{down.port}" in str(failed), failed
         down.start()
-        assert query.job("Purge", feature_group="users", records=[PERSON])["purge"]["nodes"] == ["1", "2", "3"]
+        assert query.job("Purge", feature_group="users", records=[PERSON], backups=True)["purge"]["nodes"] == ["1", "2", "3"]
         assert files_with(tmp_path, PERSON) == [] and files_with(down.directory, OTHER)

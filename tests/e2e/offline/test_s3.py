@@ -54,6 +54,10 @@ def failing(lake):
     return lake.granary("status")["failing_offline_tables"]
 
 
+def backup_problems(lake):
+    return [it["problem"] for it in lake.granary("status")["problems"] if it["problem"].startswith("backup: ")]
+
+
 def test_the_server_refuses_a_second_conditional_put(store):
     store.s3.put_object(Bucket=BUCKET, Key="probe", Body=b"1", IfNoneMatch="*")
     with pytest.raises(ClientError) as refused:
@@ -117,11 +121,10 @@ def test_an_outage_is_reported_and_loses_nothing(store, lake):
     store.fail(True)
     try:
         during = put(lake, "s3-outage", ["c", "d"])
-        mine = lambda: [line for line in failing(lake) if line.startswith("s3-outage: ")]
-        (told,) = wait_until(mine, 30, "a failing table in the status")
-        assert store.endpoint in told and store.outage_says in told, told
-        # An audit may report the table before the compactor has read the new events.
-        wait_until(lambda: lake.metric("granary_compactor_failing_tables") >= 1, 30, "a failing table in the metrics")
+        # A flush waits for the backup, so it does not get as far as the table.
+        is_told = lambda: any(store.endpoint in it and store.outage_says in it for it in backup_problems(lake))
+        wait_until(is_told, 60, "the cause in the status")
+        assert lake.metric("granary_backup_failures_total") >= 1
         wait_until(lambda: lake.metric("granary_compactor_lag_events") > 0, 30, "a lag in the metrics")
         for query in (["sql", "SELECT 1"], ["training-set", "--spine=SELECT 1 AS user_id, now() AS at", "--cut-off=at", "--with=s3-outage"]):
             command = [str(binary()), *query, "--wait", "--timeout=5s", "--endpoint", lake.endpoint]
@@ -131,7 +134,7 @@ def test_an_outage_is_reported_and_loses_nothing(store, lake):
         store.fail(False)
     wait_until(lambda: before | during <= set(store.events(location)), 60, "what was put during the outage")
     assert len(store.events(location)) == 4, "each once"
-    wait_until(lambda: not failing(lake), 30, "nothing fails any more")
+    wait_until(lambda: not failing(lake) and not backup_problems(lake), 30, "nothing fails any more")
 
 
 def test_a_deleted_table_is_not_recreated_until_the_loss_is_accepted(store, lake):

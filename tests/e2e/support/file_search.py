@@ -19,13 +19,28 @@ def avro_blocks(data):
     return b"".join(zlib.decompress(block, -zlib.MAX_WBITS) for block in blocks)
 
 
+def zstd(data):
+    return pa.input_stream(pa.py_buffer(data), compression="zstd").read()
+
+
+def backup_frames(data):
+    """The decompressed frames of an object of the backup, which may be unfinished. Each follows its length and checksum."""
+    frames, at = [], 8
+    while 0 < (length := int.from_bytes(data[at:at + 4], "little")) <= len(data) - at - 12:
+        at += 12 + length
+        frames.append(zstd(data[at - length:at]))
+    return b"".join(frames)
+
+
 def content(path):
     """The bytes of a file, and what is compressed in them."""
     data = path.read_bytes()
     if data.startswith(b"PAR1") and data[4:].endswith(b"PAR1"):
         return data + str(pq.read_table(pa.BufferReader(data)).to_pylist()).encode()
     if data.startswith(b"\x28\xb5\x2f\xfd"):
-        return pa.input_stream(pa.py_buffer(data), compression="zstd").read()
+        return zstd(data)
+    if data.startswith(b"GRBACKP"):
+        return data + backup_frames(data)
     return data + avro_blocks(data) if data.startswith(b"Obj\x01") else data
 
 

@@ -129,7 +129,7 @@ impl Cluster {
             let uuid = Bytes::copy_from_slice(&u128::from(id).to_be_bytes());
             shared.apply(&Command::RegisterNode(internal::RegisterNode { node: id, uuid, address }));
         }
-        shared.apply(&Command::CreateShards(internal::CreateShards { shards, replicas: 3 }));
+        shared.apply(&Command::CreateShards(internal::CreateShards { shards, replicas: 3, awaits_restore: false }));
         Self { shared, catalog }
     }
 

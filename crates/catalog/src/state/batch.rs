@@ -90,6 +90,10 @@ pub(super) fn changes_definitions(command: &Command) -> bool {
         | Command::DeletePolicy(_)
         | Command::DropFeatureGroup(_)
         | Command::SetWarehouse(_)
+        | Command::SetBackup(_)
+        | Command::RecordErasures(_)
+        | Command::BeginRestore(_)
+        | Command::AdvanceRestore(_)
         | Command::MarkViewReady(_)
         | Command::Batch(_) => false,
     }

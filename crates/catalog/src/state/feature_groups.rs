@@ -39,6 +39,7 @@ impl CatalogState {
         check_no_other_case("feature group", &group.name, self.names.keys())?;
         check_one_case("tags", group.tags.keys().map(String::as_str))?;
         self.check_location_is_free(&group, command)?;
+        self.check_backup_keeps_key(&group)?;
         if group.is_current() {
             self.check_group_count(command.feature_groups_max)?;
         }

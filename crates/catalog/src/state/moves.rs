@@ -155,7 +155,7 @@ impl CatalogState {
     }
 
     /// The number of voters of each shard.
-    fn replication_factor(&self) -> usize {
+    pub(super) fn replication_factor(&self) -> usize {
         let first = self.shards.values().next();
         first.map_or(1, |shard| self.membership.group(shard.id, &shard.replicas).old_voters().count())
     }

@@ -32,6 +32,9 @@ impl CatalogState {
             }
             (None, requested) => self.new_node(requested)?,
         };
+        if self.recovery.banned_nodes.contains(&id.0) {
+            return Err(Error::invalid(format!("a restore has replaced the shards of this node: id={id}")));
+        }
         if !self.nodes.contains_key(&id) && self.is_being_emptied(&command.address) {
             self.membership.draining.insert(id);
         }

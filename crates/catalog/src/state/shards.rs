@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use granary_placement::{place_replicas, planner};
-use granary_proto::internal::CreateShards;
+use granary_placement::{SlotTable, place_replicas, planner};
+use granary_proto::internal::{CreateShards, RestorePhase};
 use granary_types::{Error, ErrorKind, NodeId, ReplicaId, ShardId, StreamId};
 
 use crate::{CatalogState, ReplicaEntry, ShardEntry};
@@ -16,21 +16,30 @@ impl CatalogState {
             return self.check_same_shards(command);
         }
         let replicas = usize::try_from(command.replicas).map_err(|_| Error::invalid("too many replicas"))?;
-        // One more than the maximum is enough to be rejected, however many shards were requested.
-        let count_max = u32::from(granary_placement::SLOT_COUNT) + 1;
-        let shards: BTreeSet<ShardId> = (1..=command.shards.min(count_max)).map(ShardId).collect();
-        let table = planner::initial_table(&shards).map_err(invalid)?;
-        let hosts = place_replicas(&self.hosts(), &shards, replicas).map_err(invalid)?;
+        let table = first_table(command.shards)?;
+        self.place_shards(&(1..=command.shards).map(ShardId).collect(), replicas)?;
+        self.table = Some(Arc::new(table));
+        if command.awaits_restore {
+            self.recovery.set_phase(RestorePhase::Awaited);
+            self.recovery.restoring_shards = (1..=command.shards).collect();
+        }
+        Ok(())
+    }
 
-        for (shard, nodes) in hosts {
+    /// Gives each shard new replicas and a new stream.
+    pub(super) fn place_shards(&mut self, shards: &BTreeSet<ShardId>, replicas: usize) -> Result<(), Error> {
+        let hosts = &self.hosts() - &self.membership.draining;
+        let is_new = |shard: &&ShardEntry| shards.contains(&shard.id);
+        let incarnation =
+            1 + self.shards.values().filter(is_new).map(|shard| shard.stream.incarnation).max().unwrap_or(0);
+        for (shard, nodes) in place_replicas(&hosts, shards, replicas).map_err(invalid)? {
             let entry = ShardEntry {
                 id: shard,
-                stream: StreamId { cluster: self.cluster, shard, incarnation: 1 },
+                stream: StreamId { cluster: self.cluster, shard, incarnation },
                 replicas: nodes.into_iter().map(|node| self.assign_replica(node)).collect(),
             };
             self.shards.insert(shard, entry);
         }
-        self.table = Some(Arc::new(table));
         Ok(())
     }
 
@@ -52,7 +61,7 @@ impl CatalogState {
     pub(super) fn hosts(&self) -> BTreeSet<NodeId> {
         let by_address: BTreeMap<&str, NodeId> =
             self.nodes.values().map(|node| (node.address.as_str(), node.id)).collect();
-        by_address.into_values().collect()
+        by_address.into_values().filter(|node| !self.recovery.banned_nodes.contains(&node.0)).collect()
     }
 
     fn assign_replica(&mut self, node: NodeId) -> ReplicaEntry {
@@ -62,6 +71,13 @@ impl CatalogState {
     }
 }
 
-fn invalid(error: granary_placement::Error) -> Error {
+/// The slot table of the shards with the ids 1 to `count`.
+pub(super) fn first_table(count: u32) -> Result<SlotTable, Error> {
+    // One more than the maximum is enough to be rejected, however many shards were requested.
+    let count_max = u32::from(granary_placement::SLOT_COUNT) + 1;
+    planner::initial_table(&(1..=count.min(count_max)).map(ShardId).collect()).map_err(invalid)
+}
+
+pub(super) fn invalid(error: granary_placement::Error) -> Error {
     Error::invalid(error.to_string())
 }

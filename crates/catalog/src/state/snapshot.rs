@@ -74,6 +74,7 @@ impl CatalogState {
             last_batch: wire.last_batch,
             pruned_services: Arc::new(wire.pruned_services.clone()),
         };
+        state.recovery = wire.recovery.clone().unwrap_or_default();
         state.next_node = wire.next_node;
         state.next_replica = wire.next_replica;
         state.next_feature_group = wire.next_feature_group;
@@ -127,6 +128,7 @@ impl CatalogView {
             next_feature_group: self.next_ids.feature_group,
             feature_services: self.services().map(|service| service.to_wire()).collect(),
             membership: self.membership().to_wire(),
+            recovery: Some(self.recovery.clone()).filter(|recovery| *recovery != Default::default()),
             policies: self.policies().by_name.values().cloned().collect(),
             policies_version: self.policies().version,
             definitions_version: self.definitions.index,

@@ -93,7 +93,7 @@ pub(crate) fn register(node: u64, uuid: u128, address: &str) -> Command {
 }
 
 pub(crate) fn shards(shards: u32, replicas: u32) -> Command {
-    Command::CreateShards(CreateShards { shards, replicas })
+    Command::CreateShards(CreateShards { shards, replicas, awaits_restore: false })
 }
 
 pub(crate) fn delete(name: &str) -> Command {

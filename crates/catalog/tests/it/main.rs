@@ -7,6 +7,7 @@ mod commands;
 mod moves;
 mod offline;
 mod properties;
+mod restore;
 mod search;
 mod services;
 mod state;

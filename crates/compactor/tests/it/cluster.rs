@@ -462,6 +462,7 @@ impl ChangeLog for FakeNode {
             segments[0].events = events.into();
         }
         Ok(Response::new(ReadSegmentsResponse {
+            applied_index: 0,
             stream: Some(stream_to_wire(stream(request.shard))),
             segments,
             trimmed_sequence: log.trimmed,

@@ -1,7 +1,7 @@
 //! Log compaction: takes snapshots when the [policy](crate::snapshot::policy) or a caller demands it, and purges the log.
 //!
 //! An entry is purged when a snapshot covers it and every member has it, which followers learn from their leader's
-//! heartbeats. For a member that lags, and for the fallback snapshot, entries stay up to the policy's limit.
+//! heartbeats. For a member or a backup that lags, and for the fallback snapshot, entries stay up to the policy's limit.
 
 use std::io;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, ready};
+use granary_proto::internal::RaftLogId;
 use granary_types::with_causes;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -16,6 +17,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::Group;
 use super::quiescence::LeaderContacts;
 use crate::Error;
+use crate::codec::log_id_to_wire;
 use crate::snapshot::{SnapshotError, SnapshotStore};
 use crate::type_config::{LogId, TypeConfig};
 
@@ -26,6 +28,26 @@ const REST_INTERVAL: Duration = Duration::from_secs(1);
 const REPLACEMENT_BACKOFF: Duration = Duration::from_secs(10);
 
 impl Group {
+    /// Sets whether entries stay until [`Self::set_archived_index`] releases them, within the limits of the settings.
+    pub fn keep_log_for_backup(&self, keeps: bool) {
+        self.inner.archived_index.send_modify(|archived| *archived = keeps.then(|| archived.unwrap_or(0)));
+    }
+
+    /// Records that the backup needs no entry up to `index`.
+    pub fn set_archived_index(&self, index: u64) {
+        self.inner.archived_index.send_modify(|archived| *archived = archived.map(|known| known.max(index)));
+    }
+
+    /// Whether [`Self::compact_log`] waits for the backup.
+    pub fn awaits_backup(&self) -> bool {
+        self.inner.archived_index.receiver_count() > 0
+    }
+
+    /// The id of an entry that was applied a moment ago.
+    pub fn applied_log_id(&self) -> Option<RaftLogId> {
+        self.inner.metrics.borrow_watched().last_applied.as_ref().map(log_id_to_wire)
+    }
+
     /// Whether the log or a snapshot still has something from before the entry at `index`. Lists a directory.
     pub fn keeps_state_before(&self, index: u64) -> bool {
         let oldest = self.snapshots().oldest_index().ok().flatten();
@@ -33,8 +55,8 @@ impl Group {
     }
 
     /// Takes a snapshot of a state from after this call began, purges the log up to it, and deletes the older snapshots
-    /// and the files that only they refer to. The caller must limit how long it waits. [`crate::SharedLog::rewrite`]
-    /// removes the entries from the disk.
+    /// and the files that only they refer to. Waits until the backup has the entries, so the caller must limit the time.
+    /// [`crate::SharedLog::rewrite`] removes the entries from the disk.
     ///
     /// # Errors
     /// Those of [`Self::trigger_snapshot`].
@@ -42,6 +64,8 @@ impl Group {
         Box::pin(async move {
             let applied = self.applied_index();
             self.trigger_snapshot().await?;
+            let is_archived = |archived: &Option<u64>| archived.is_none_or(|index| index >= applied);
+            self.inner.archived_index.subscribe().wait_for(is_archived).await.map(drop).map_err(stopped)?;
             while self.status().purged < applied {
                 self.raft().trigger().purge_log(applied).await.map_err(stopped)?;
                 let _ = tokio::time::timeout(BUSY_INTERVAL, self.wait_for_status(|now| now.purged >= applied)).await;
@@ -152,10 +176,15 @@ impl Group {
         let is_catching_up = self.snapshots().is_sending() || self.has_live_member_before(&metrics, snapshot);
         drop(metrics);
         let unneeded = self.snapshots().fallback_index().unwrap_or(snapshot).min(snapshot).min(replicated);
+
         // A member that is down lags in all groups of a node, whose logs would take too much memory together.
         let state_bytes = if is_catching_up { self.snapshots().state_bytes() } else { 0 };
-        let kept = self.inner.snapshot_policy.entries_kept_max(self.inner.log.bytes_on_disk() / entries, state_bytes);
-        Some(unneeded.max(snapshot.saturating_sub(kept)))
+        let (entry_bytes, settings) = (self.inner.log.bytes_on_disk() / entries, &self.inner.settings);
+        let kept = self.inner.snapshot_policy.entries_kept_max(entry_bytes, state_bytes);
+        let kept_for_backup = kept.max(settings.backup_entries_kept.min(settings.log_bytes_kept / entry_bytes.max(1)));
+        let archived =
+            self.inner.archived_index.borrow().unwrap_or(snapshot).max(snapshot.saturating_sub(kept_for_backup));
+        Some(unneeded.max(snapshot.saturating_sub(kept)).min(archived))
     }
 
     /// Whether this replica leads, and a member that responds lacks the entry at `wanted`.

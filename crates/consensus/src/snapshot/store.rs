@@ -183,7 +183,8 @@ impl SnapshotFile {
         self.0.is_unusable.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn index(&self) -> u64 {
+    /// The index of the last entry in the snapshot.
+    pub fn index(&self) -> u64 {
         self.0.meta.last_log_id.map_or(0, |id| id.index)
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use super::access::args::AccessCommand;
+use super::backup::BackupArgs;
 use super::batch_get::BatchGetArgs;
 use super::bench::args::BenchArgs;
 use super::cluster::args::{ClusterArgs, ClusterCommand};
@@ -25,6 +26,7 @@ use super::load::LoadArgs;
 use super::offline::OfflineCommand;
 use super::purge::PurgeArgs;
 use super::put::{PutArgs, UpdateRecordArgs};
+use super::restore::RestoreArgs;
 use super::role_args::{CompactorArgs, DemoArgs, DevArgs, NodeArgs, QueryArgs, RouterArgs};
 use super::scan::{ListRecordsArgs, ScanArgs};
 use super::search::SearchArgs;
@@ -166,6 +168,10 @@ The exit code is 10 if the store differs from the files.")]
     Status(StatusArgs),
     /// List nodes, shards and moves of replicas; drain a node; pause automatic moves
     Cluster(ClusterArgs),
+    /// Show to which moments the store can be restored, verify the backup, and salvage surviving nodes
+    Backup(BackupArgs),
+    /// Restore a lost cluster or its lost shards from the backup, or make a clone
+    Restore(RestoreArgs),
     /// Manage access keys and policies, and explain who may do what
     #[command(subcommand)]
     Access(AccessCommand),

@@ -1,6 +1,7 @@
 //! `granary cluster`: the command line of the admin API.
 
 pub(super) mod args;
+mod freeze;
 mod tables;
 
 use std::time::Duration;
@@ -29,6 +30,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) async fn run(args: ClusterArgs, config: &Config, runtime: &Runtime, global: &Global) -> anyhow::Result<()> {
     let seeds = global::seeds(&args.seeds, config, global);
+    if let ClusterCommand::Freeze | ClusterCommand::Unfreeze = args.command {
+        return freeze::run(matches!(args.command, ClusterCommand::Freeze), args.dry_run, seeds, runtime, global).await;
+    }
     let mut admin = Admin::find(seeds, runtime, &global.nodes).await?;
     let (change, dry_run) = (change_of(args.command), args.dry_run);
     let mut cluster = admin.call(change.map(|change| ChangeClusterRequest { dry_run, change: Some(change) })).await?;
@@ -52,16 +56,18 @@ pub(super) async fn run(args: ClusterArgs, config: &Config, runtime: &Runtime, g
         }
         ClusterCommand::Undrain { node_id } => format!("node {node_id} accepts replicas again"),
         ClusterCommand::Resume => format!("automatic moves are resumed\n\n{}", tables::moves(output, &cluster)),
-        ClusterCommand::Pause | ClusterCommand::Move { .. } | ClusterCommand::CancelMove { .. } => {
-            tables::moves(output, &cluster)
-        }
+        _ => tables::moves(output, &cluster),
     };
     output.write_result(|| text, || tables::to_json(&cluster))
 }
 
 fn change_of(command: ClusterCommand) -> Option<Change> {
     Some(match command {
-        ClusterCommand::Nodes | ClusterCommand::Shards | ClusterCommand::Moves => return None,
+        ClusterCommand::Nodes
+        | ClusterCommand::Shards
+        | ClusterCommand::Moves
+        | ClusterCommand::Freeze
+        | ClusterCommand::Unfreeze => return None,
         ClusterCommand::Drain { node_id, .. } => Change::SetDraining(SetDraining { node: node_id, draining: true }),
         ClusterCommand::Undrain { node_id } => Change::SetDraining(SetDraining { node: node_id, draining: false }),
         ClusterCommand::Pause => Change::SetPaused(true),

@@ -36,7 +36,7 @@ pub(crate) struct Global {
     /// Timeout of the client commands; `training-set` may take 30 minutes in any case, and jobs have no limit
     #[arg(long, global = true, value_parser = parse_duration, default_value = "30s", value_name = "TIME")]
     pub(crate) timeout: Duration,
-    /// Delete without the question that is asked on a terminal
+    /// Delete or restore without the question that is asked on a terminal
     #[arg(long, short, global = true)]
     pub(crate) yes: bool,
     /// Let a server listen on other addresses than loopback without authentication

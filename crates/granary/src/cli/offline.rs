@@ -60,6 +60,9 @@ Examples:
         /// Drop only the group with this id [default: all deleted groups of the name]
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         id: Option<u32>,
+        /// Also take a new backup and delete all earlier ones, of all feature groups. Needs the permission ChangeCluster
+        #[arg(long)]
+        backups: bool,
         #[command(flatten)]
         job: DetachArgs,
     },
@@ -155,8 +158,8 @@ pub(super) async fn run(
             )
             .await
         }
-        OfflineCommand::Drop { group, id, job } => {
-            deleted::drop_groups(&super::Context::for_long_calls(global)?, group, id, job).await
+        OfflineCommand::Drop { group, id, backups, job } => {
+            deleted::drop_groups(&super::Context::for_long_calls(global)?, group, id, backups, job).await
         }
         OfflineCommand::Retention { group, retention, history_reloaded } => {
             let request =

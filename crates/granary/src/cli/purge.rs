@@ -28,13 +28,16 @@ pub(crate) struct PurgeArgs {
     /// A file with one record identifier per line, which keeps them out of the shell's history
     #[arg(long, value_name = "FILE")]
     pub(super) records_from: Option<PathBuf>,
+    /// Also take a new backup and delete all earlier ones, of all feature groups. Needs the permission ChangeCluster
+    #[arg(long)]
+    backups: bool,
     #[command(flatten)]
     job: DetachArgs,
 }
 
 pub(super) async fn run(
     context: &Context,
-    PurgeArgs { group, mut records, records_from, job }: PurgeArgs,
+    PurgeArgs { group, mut records, records_from, backups, job }: PurgeArgs,
 ) -> anyhow::Result<()> {
     if let Some(path) = records_from {
         let text = std::fs::read_to_string(&path)
@@ -42,9 +45,17 @@ pub(super) async fn run(
         // Excel and PowerShell begin a file with a byte order mark.
         records.extend(text.trim_start_matches('\u{feff}').lines().filter(|line| !line.is_empty()).map(str::to_owned));
     }
-    let started = context.client.jobs.clone().purge(PurgeRequest { feature_group: group, records }).await;
+    let started = context.client.jobs.clone().purge(PurgeRequest { feature_group: group, records, backups }).await;
     let Some(Outcome::Purge(receipt)) = outcome_of(context, started, job).await? else { return Ok(()) };
     context.output.write_result(|| to_text(&receipt), || json!(receipt))
+}
+
+/// Says until when the backup has erased data; empty for 0.
+pub(super) fn backup_line(until_ms: u64) -> String {
+    match until_ms {
+        0 => String::new(),
+        _ => format!("the backup may have the erased bytes until {}\n", time_text(until_ms)),
+    }
 }
 
 pub(super) fn to_text(receipt: &PurgeReceipt) -> String {
@@ -61,6 +72,7 @@ pub(super) fn to_text(receipt: &PurgeReceipt) -> String {
         format!("history: {erased_rows} rows erased, {rewritten_files} files rewritten, {deleted_files} deleted; "),
         format!("the oldest version is now {oldest_version}\n"),
         format!("{} texts of queries erased\n", receipt.erased_queries),
+        backup_line(receipt.in_backup_until_ms),
         list("ids of the deleted groups of this name that were purged too", &deleted),
         list("records (SHA-256 of the group's name, a zero byte and the identifier)", &receipt.record_hashes),
         list("pinned training sets that can no longer be rebuilt", &receipt.lost_pins),

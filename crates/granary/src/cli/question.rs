@@ -17,11 +17,16 @@ pub(super) fn may_ask(global: &Global) -> bool {
 /// # Errors
 /// `Invalid` for any answer but yes.
 pub(super) fn ask(global: &Global, deletion: &str) -> anyhow::Result<()> {
-    write!(stderr(), "On {}: {}? [y/N] ", global.endpoint, escape_lines(deletion))?;
+    match is_confirmed(&format!("On {}: {deletion}", global.endpoint))? {
+        true => Ok(()),
+        false => Err(Error::invalid("nothing was deleted: answer y, or add --yes").into()),
+    }
+}
+
+/// Asks a question, and blocks until the answer.
+pub(super) fn is_confirmed(question: &str) -> std::io::Result<bool> {
+    write!(stderr(), "{}? [y/N] ", escape_lines(question))?;
     let mut answer = String::new();
     stdin().read_line(&mut answer)?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Error::invalid("nothing was deleted: answer y, or add --yes").into()),
-    }
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

@@ -4,6 +4,7 @@ use super::args::Command;
 use super::global::Global;
 use super::offline::OfflineCommand;
 use super::offline::warehouse::WarehouseArgs;
+use super::restore::RestoreArgs;
 use super::role_args::SizeArgs;
 use crate::config::{self, Config, Mistakes, Sources};
 
@@ -72,9 +73,14 @@ fn role_flags(command: &Command, sources: &mut Sources) {
             OfflineCommand::Catalog { objects, data_dir, .. }
             | OfflineCommand::MoveWarehouse { args: WarehouseArgs { objects, data_dir, .. }, .. }
             | OfflineCommand::AdoptWarehouse(WarehouseArgs { objects, data_dir, .. }),
-        ) => {
+        )
+        | Command::Restore(RestoreArgs { target: WarehouseArgs { objects, data_dir, .. }, .. }) => {
             sources.flag("--data-dir", "node.data_dir", data_dir.as_ref().map(|dir| dir.display()));
             sources.flag("--object-store", "object_store.url", objects.object_store.as_ref());
+        }
+        Command::Backup(args) => {
+            sources.flag("--data-dir", "node.data_dir", args.data_dir.as_ref().map(|dir| dir.display()));
+            sources.flag("--object-store", "object_store.url", args.object_store.as_ref());
         }
         _ => {}
     }

@@ -187,5 +187,6 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
             json!({ "location": location, "is_owned": problem.is_empty() })
         }).collect::<Vec<_>>(),
         "failing_offline_tables": state.failing_tables(),
+        "backup_age_ms": state.backup().map(|report| report.age_ms),
     })
 }

@@ -2,15 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use granary_proto::internal::ReplicaStatus;
+use granary_proto::internal::{ReplicaStatus, RestorePhase};
+use granary_types::{Error, ErrorKind, NodeId, ShardId};
 
 use super::{ClusterState, NodeReport, NodeStatus};
 
 /// A replica that is further behind than this would hold up the writes that need it.
 const ENTRIES_BEHIND_MAX: u64 = 1_000;
 const META: u32 = 0;
-const LOST_CLUSTER: &str =
-    "if the nodes have lost their disks, change nothing and follow docs/operations/lost-cluster.md";
+const LOST_CLUSTER: &str = "if the nodes have lost their disks, create nothing, run `granary restore`, and restart the other \
+                            processes: see docs/operations/lost-cluster.md";
+const LOST_META_GROUP: &str = "start the missing nodes with their data directories; if these are gone, stop the survivors, run \
+                               `granary backup salvage`, and `granary restore` into empty nodes: see docs/operations/lost-cluster.md";
+const LOST_SHARDS: &str = "start the missing nodes with their data directories; if these are gone, run \
+                           `granary restore --lost-shards`: see docs/operations/lost-cluster.md";
+/// What compactors and query services report while a restore works on the tables.
+pub(crate) const RESTORING: &str = "the cluster waits for `granary restore` to end";
+/// The backup is usually 5 s old.
+const BACKUP_AGE_MS_MAX: u64 = 30_000;
 
 /// Something that needs an operator, or time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,7 +54,7 @@ impl ClusterState {
     /// All problems, the worst first.
     pub(crate) fn problems(&self) -> Vec<Problem> {
         let groups = self.groups();
-        let mut problems = self.identity_problems();
+        let mut problems = self.restore_problem().map_or_else(|| self.identity_problems(), |problem| vec![problem]);
         problems.extend(groups.iter().filter_map(|group| self.group_problem(group)));
         let has_replicas = |node: &&NodeStatus| groups.iter().any(|group| group.members.contains(&node.id));
         let membership = self.membership();
@@ -59,6 +68,7 @@ impl ClusterState {
         for group in &groups {
             problems.extend(group.members.iter().filter_map(|node| self.replica_problem(group, *node)));
         }
+        problems.extend(self.backup_problems());
         let action = "the compactor tries again; see docs/operations/offline-store.md if the table lost history";
         problems.extend(
             self.failing_tables().into_iter().map(|table| Problem::new(format!("offline table: {table}"), action)),
@@ -68,12 +78,92 @@ impl ClusterState {
 
     /// The signs that there was another cluster before this one, or next to it (ID-1).
     fn identity_problems(&self) -> Vec<Problem> {
-        let refused = self.warehouses().into_iter().filter(|(_, problem)| !problem.is_empty());
+        let refused =
+            self.warehouses().into_iter().filter(|(_, problem)| !problem.is_empty() && !problem.contains(RESTORING));
         let callers: BTreeSet<_> = self.nodes.iter().flat_map(|node| &node.calling_clusters).collect();
         let callers =
             callers.iter().map(|other| format!("processes of another cluster call the nodes: other_cluster={other}"));
-        let all = refused.map(|(_, problem)| problem.to_owned()).chain(callers);
-        all.map(|what| Problem::new(what, LOST_CLUSTER)).collect()
+        let was_restored = self.catalog.recovery.as_ref().is_some_and(|recovery| !recovery.ancestors.is_empty());
+        let action = if was_restored {
+            "restart the routers, compactors, query services and Rust clients from before the restore"
+        } else {
+            LOST_CLUSTER
+        };
+        let refused = refused.map(|(_, problem)| Problem::new(problem.to_owned(), LOST_CLUSTER));
+        refused.chain(callers.map(|what| Problem::new(what, action))).collect()
+    }
+
+    /// Why the cluster or some of its shards refuse writes on purpose.
+    fn restore_problem(&self) -> Option<Problem> {
+        let recovery = self.catalog.recovery.clone().unwrap_or_default();
+        let is_frozen =
+            self.nodes.iter().flat_map(NodeStatus::replicas).any(|it| it.is_read_only && it.role == "leader");
+        let (what, action) = match recovery.phase() {
+            RestorePhase::Awaited => ("the cluster is empty, and waits for its restore", "run `granary restore`"),
+            RestorePhase::Done if self.is_fenced() => (
+                "a restore has replaced this cluster: it refuses writes, and its values are out of date",
+                "send the clients to the new cluster; `granary backup salvage` lists the writes that it lacks",
+            ),
+            RestorePhase::Done if is_frozen => (
+                "the cluster is frozen, and refuses writes",
+                "run `granary restore` into the new nodes, or `granary cluster unfreeze`",
+            ),
+            RestorePhase::Done => return None,
+            _ if recovery.is_partial => {
+                ("the restore of lost shards has not ended", "wait for it, or repeat `granary restore --lost-shards`")
+            }
+            _ => ("the restore of the cluster has not ended", "wait for it, or repeat `granary restore`"),
+        };
+        Some(Problem::new(what.to_owned(), action))
+    }
+
+    fn backup_problems(&self) -> Vec<Problem> {
+        let Some(report) = self.backup().filter(|_| !self.is_fenced()) else { return Vec::new() };
+        let is_enabled =
+            self.catalog.recovery.iter().flat_map(|recovery| &recovery.backup).any(|backup| backup.is_enabled);
+        let is_old = report.age_ms > BACKUP_AGE_MS_MAX;
+        let age = is_old.then(|| format!("it may lack the writes of the last {} s", report.age_ms / 1_000));
+        let problems = report.problems.iter().cloned().chain(age).filter(|_| is_enabled || !is_old);
+        let action = "check the compactor and the bucket, because the offline store waits for the backup: see docs/operations/backup.md";
+        problems.map(|problem| Problem::new(format!("backup: {problem}"), action)).collect()
+    }
+
+    /// The shards without a majority, and those of their nodes that do not respond.
+    ///
+    /// # Errors
+    /// `Invalid` if the meta group has no majority either, `Unavailable` while a survivor is in contact with a leader.
+    pub(crate) fn lost_shards(&self) -> Result<(Vec<ShardId>, Vec<NodeId>), Error> {
+        if self.has_lost_meta_group() {
+            return Err(Error::invalid(format!("the meta group has no majority: {LOST_META_GROUP}")));
+        }
+        let filling = self.catalog.recovery.clone().filter(|recovery| recovery.phase() == RestorePhase::Filling);
+        let restoring = filling.unwrap_or_default().restoring_shards;
+        let lost: Vec<_> = self.groups().into_iter().filter(|group| !self.has_majority(group)).collect();
+        let is_led = |group: &&Group| {
+            group.members.iter().filter_map(|node| self.replica(group, *node)).any(|it| it.leader_node != 0)
+        };
+        if let Some(group) = lost.iter().find(is_led) {
+            let message =
+                format!("{} still has a leader, so only this command may be cut off from its nodes", group.name());
+            return Err(Error::new(ErrorKind::Unavailable, message));
+        }
+        let is_gone = |node: &&NodeStatus| {
+            !matches!(node.report, NodeReport::Replicas(_)) && lost.iter().any(|group| group.members.contains(&node.id))
+        };
+        let shards: BTreeSet<_> =
+            lost.iter().map(|group| group.shard).filter(|shard| !restoring.contains(shard)).collect();
+        Ok((
+            shards.into_iter().map(ShardId).collect(),
+            self.nodes.iter().filter(is_gone).map(|node| NodeId(node.id)).collect(),
+        ))
+    }
+
+    fn has_lost_meta_group(&self) -> bool {
+        self.groups().iter().any(|group| group.shard == META && !self.has_majority(group))
+    }
+
+    fn has_majority(&self, group: &Group) -> bool {
+        group.members.iter().filter_map(|node| self.replica(group, *node)).count() >= group.majority()
     }
 
     /// Why `node` must not be stopped now. Empty if every group keeps a majority without it.
@@ -141,7 +231,7 @@ impl ClusterState {
         let (name, all) = (group.name(), group.members.len());
         if running.len() < group.majority() {
             let what = format!("{name} has no majority: {} of {all} replicas run", running.len());
-            return Some(Problem::new(what, "start the missing nodes with their data directories"));
+            return Some(Problem::new(what, if self.has_lost_meta_group() { LOST_META_GROUP } else { LOST_SHARDS }));
         }
         let has_leader = running.iter().any(|replica| replica.role == "leader");
         (!has_leader).then(|| {
@@ -207,6 +297,7 @@ mod tests {
             ..ReplicaStatus::default()
         };
         let node = |id| NodeStatus {
+            backup: None,
             id,
             address: format!("node-{id}:7461"),
             report: NodeReport::Replicas(vec![replica(META, id), replica(1, id)]),

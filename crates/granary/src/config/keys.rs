@@ -76,11 +76,14 @@ keys! {
             "Addresses (host:port) of the nodes that form a new cluster. All processes need the same list in the \
              same order, and use it to find the cluster.",
         shards: Option<u32> = None =>
-            "Number of shards of a new cluster, 1 to 1024. It cannot be changed later. Defaults to 12, which suits 3 \
+            "Number of shards of a new cluster, 1 to 1024. Only a restore changes it. Defaults to 12, which suits 3 \
              to 12 nodes, and to 3 under `granary dev`.",
         replicas: u32 = 3 =>
             "Replicas of each shard: 1, 3, 5 or 7. If there are fewer seeds, each shard has one replica for each \
              seed.",
+        restore: bool = false =>
+            "Whether a new cluster serves nothing until `granary restore` has filled it. Give all seeds the same value. \
+             It has no effect on a cluster that exists.",
         node_lost_after: Duration = node().node_lost_after =>
             "How long a node may be down before its replicas are replaced on other nodes. Give all nodes the same \
              value.",
@@ -238,6 +241,26 @@ keys! {
         s3_virtual_hosted: bool = false => "Whether the bucket is part of the host name.",
         kms_exempt_groups: Vec<String> = Vec::new() =>
             "Feature groups whose KmsKeyId is not used, for example because S3 refuses it.",
+    }
+
+    /// The continuous backup, which the compactor writes.
+    backup: Backup {
+        enabled: bool = true =>
+            "Whether the online store is backed up. The bucket then also has the values that go only to the online \
+             store.",
+        url: Option<String> = None =>
+            "URL below which the backup is stored, in `_granary/backup/`. It uses the endpoint and the credentials of \
+             `object_store`. Defaults to `object_store.url`.",
+        retention: Duration = granary_backup::Settings::default().retention =>
+            "How far back every moment can be restored.",
+        base_interval: Duration = granary_backup::Settings::default().base_interval =>
+            "Longest time between two full copies of a shard. About one copy for each interval is kept.",
+        verify_interval: Duration = granary_backup::Settings::default().verify_interval =>
+            "How often the compactor verifies the backup. 0s means never.",
+        kms_key_id: Option<String> = None =>
+            "KMS key with which S3 encrypts the backup. Feature groups with a KmsKeyId need it.",
+        temp_dir: Option<PathBuf> = None =>
+            "Directory in which verifications and restores replay shards. Defaults to that of the system.",
     }
 
     /// The Athena API.

@@ -86,8 +86,8 @@ mod tests {
     }
 
     /// The keys for which the chart has values of its own.
-    const SET_BY_THE_CHART: [&str; 5] =
-        ["cluster.seeds", "cluster.shards", "cluster.replicas", "node.advertise", "node.data_dir"];
+    const SET_BY_THE_CHART: [&str; 6] =
+        ["cluster.seeds", "cluster.shards", "cluster.replicas", "cluster.restore", "node.advertise", "node.data_dir"];
 
     /// The chart's schema with the current keys in its definition `config`.
     fn with_current_keys(schema: &str) -> String {

@@ -92,6 +92,8 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
         ("compactor.flush_interval", config.compactor.flush_interval),
         ("compactor.poll_interval", config.compactor.poll_interval),
         ("compactor.iceberg_interval", config.compactor.iceberg_interval),
+        ("backup.retention", config.backup.retention),
+        ("backup.base_interval", config.backup.base_interval),
         ("auth.reload_interval", config.auth.reload_interval),
         ("tls.reload_interval", config.tls.reload_interval),
     ];
@@ -112,6 +114,14 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
     for host in &config.auth.allowed_hosts {
         let message = format!("auth.allowed_hosts: {host:?} is not a name without scheme and port, *.domain or *");
         rule(granary_auth::AllowedHosts::is_pattern(host), message);
+    }
+    if let Some(url) = &config.backup.url {
+        let error = granary_offline_store::Warehouse::location_of(url).err();
+        rule(error.is_none(), format!("backup.url: {}", error.map(|error| error.to_string()).unwrap_or_default()));
+        rule(
+            url.starts_with("s3") || config.backup.kms_key_id.is_none(),
+            "backup.kms_key_id: needs a backup.url on S3".to_owned(),
+        );
     }
     let account = &config.sagemaker.account_id;
     rule(

@@ -165,6 +165,8 @@ impl Cluster {
             let mut settings =
                 node_parts.node(data_dir.join(format!("node-{number}")), address.clone(), addresses.clone());
             settings.shards = config.cluster.shards.unwrap_or(DEFAULT_SHARDS);
+            // The process would never become ready. A clone can fill its empty cluster anyway.
+            settings.awaits_restore = false;
             // The nodes stop after the other services, which need them to complete their requests.
             let (runtime, registry) = (runtime.with_separate_shutdown(), registry.clone());
             async move {

@@ -1,12 +1,13 @@
 //! Checks that a process's cluster still owns its warehouse and uses no other, and reports when that is not so (ID-1).
 //!
 //! The catalog has the URL of the first warehouse that was used, and a token that is stored there. In a second warehouse, or in
-//! an old copy, a load or a purge would seem to succeed.
+//! an old copy, a load or a purge would seem to succeed. A cluster whose warehouse a restore has taken is made read-only.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use granary_backup::ClusterClient;
 use granary_catalog::watch::own_cluster;
 use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::{RecordedWitnesses, Warehouse};
@@ -16,15 +17,18 @@ use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
 use granary_types::{FeatureGroupId, TableWitness, with_causes};
 use prometheus::Registry;
+use prost::Message;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
+use crate::cluster::diagnosis::RESTORING;
 use crate::metrics::register_warehouse_refused;
 
 /// How often the owner of the warehouse is read, and reported to the nodes.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a report that no node has received.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks the owner of a process's warehouse again and again, and tells the nodes for `granary status`.
@@ -36,6 +40,8 @@ pub(super) struct OwnerMonitor {
     /// Whether the warehouse is in the directory of `granary dev`, and the catalog may still have the URL from before a move of
     /// that directory.
     may_have_moved: bool,
+    /// Whether a restore has taken the warehouse from this cluster.
+    is_fenced: bool,
 }
 
 impl OwnerMonitor {
@@ -53,7 +59,7 @@ impl OwnerMonitor {
         warehouse.require_witnesses(Box::new(CatalogWitnesses(catalog.clone())));
         let channels = ChannelPool::new(runtime, granary_transport::Settings::default(), own_cluster(catalog));
         let (catalog, warehouse) = (catalog.clone(), Arc::clone(warehouse));
-        Ok(Self { runtime: runtime.clone(), catalog, warehouse, channels, may_have_moved: false })
+        Ok(Self { runtime: runtime.clone(), catalog, warehouse, channels, may_have_moved: false, is_fenced: false })
     }
 
     /// For a warehouse in the directory of `granary dev`, which moves with the nodes' data.
@@ -70,21 +76,31 @@ impl OwnerMonitor {
     }
 
     async fn run(mut self) {
-        let mut logged = String::new();
+        let (client, mut logged) = (ClusterClient::new(&self.runtime, self.catalog.clone()), String::new());
         loop {
             let next_check = self.runtime.instant() + INTERVAL;
+            let is_restoring = self.warehouse.owner().is_err_and(|error| error.to_string().contains(RESTORING));
             let problem = self.warehouse.owner().err().map(|error| error.to_string()).unwrap_or_default();
             match problem.as_str() {
                 same if same == logged => {}
                 "" => tracing::info!("the warehouse is used again"),
+                _ if is_restoring => tracing::info!("the warehouse is not used until the restore has ended"),
                 error => tracing::error!(error, "refusing to read and write the offline store"),
             }
             logged.clone_from(&problem);
-            let report = WarehouseReport { location: self.warehouse.root().to_string(), problem };
+            let report =
+                WarehouseReport { location: self.warehouse.root().to_string(), problem, is_fenced: self.is_fenced };
             while !self.report(&report).await && self.runtime.instant() < next_check {
                 self.runtime.sleep(RETRY_INTERVAL).await;
             }
-            self.runtime.sleep(next_check.saturating_duration_since(self.runtime.instant())).await;
+            // Policies must outlive the nodes also while no compactor runs. The next round repeats a put that fails.
+            let _ = timeout_at(next_check, self.warehouse.store_current_catalog()).await;
+            if self.is_fenced {
+                // The next round repeats the calls that fail.
+                let _ = timeout_at(next_check, client.set_read_only(client.streams(), true)).await;
+            }
+            self.runtime.sleep(RETRY_INTERVAL).await;
+            let _ = timeout_at(next_check, self.catalog.wait_for(|view| view.is_restoring_all() != is_restoring)).await;
             self.check().await;
         }
     }
@@ -104,6 +120,10 @@ impl OwnerMonitor {
         if let Err(error) = catalog.check_cluster() {
             return Ok(Some(error.message));
         }
+        // Jobs and the maintenance of tables must not begin while a restore works on the tables.
+        if catalog.is_restoring_all() {
+            return Ok(Some(RESTORING.to_owned()));
+        }
         let (location, recorded) = (self.warehouse.location(), catalog.warehouse.as_ref());
         if let Some(recorded) = recorded {
             self.may_have_moved &= recorded.location != location && is_in_data_directory(&recorded.location);
@@ -117,6 +137,8 @@ impl OwnerMonitor {
             }
         }
         self.warehouse.verify_owner().await?;
+        let has_lost_it = recorded.is_some() && self.warehouse.owner().is_err();
+        self.is_fenced = has_lost_it && self.warehouse.read_owner().await?.is_some_and(|owner| owner.generation > 1);
         if self.warehouse.owner().is_err() || recorded.is_some_and(|recorded| recorded.location == location) {
             return Ok(None);
         }
@@ -144,6 +166,12 @@ impl OwnerMonitor {
 struct CatalogWitnesses(watch::Receiver<Arc<CatalogView>>);
 
 impl RecordedWitnesses for CatalogWitnesses {
+    fn catalog_after(&self, version: u64) -> Option<(u64, Vec<u8>)> {
+        let catalog = Arc::clone(&self.0.borrow());
+        (catalog.version > version && !catalog.is_restoring_all())
+            .then(|| (catalog.version, catalog.to_wire().encode_to_vec()))
+    }
+
     fn witness(&self, group: FeatureGroupId) -> TableWitness {
         self.0.borrow().warehouse.as_ref().map(|warehouse| warehouse.witness(group)).unwrap_or_default()
     }

@@ -47,6 +47,7 @@ impl<'a> ServiceSettings<'a> {
         settings.expressions = Arc::new(granary_query::SqlEngine::default());
         settings.shards = cluster.shards.unwrap_or(DEFAULT_SHARDS);
         settings.replicas = cluster.replicas.min(u32::try_from(settings.seeds.len()).unwrap_or(u32::MAX));
+        settings.awaits_restore = cluster.restore;
         settings.zone = node.zone.clone().unwrap_or_default();
         settings.node_lost_after = cluster.node_lost_after;
         settings.moves_max = cluster.max_moves as usize;
@@ -127,7 +128,21 @@ impl<'a> ServiceSettings<'a> {
             maintenance_interval: self.config.compactor.maintenance_interval,
             statistics_interval: self.config.compactor.statistics_interval,
             iceberg_interval: self.config.compactor.iceberg_interval,
+            backup: Some(self.backup()),
             ..granary_compactor::Settings::default()
+        }
+    }
+
+    pub(crate) fn backup(&self) -> granary_backup::Settings {
+        let backup = self.config.backup.clone();
+        granary_backup::Settings {
+            is_enabled: backup.enabled,
+            url: backup.url.unwrap_or_default(),
+            kms_key_id: backup.kms_key_id.unwrap_or_default(),
+            retention: backup.retention,
+            base_interval: backup.base_interval,
+            verify_interval: backup.verify_interval,
+            temp_dir: backup.temp_dir.unwrap_or_else(std::env::temp_dir),
         }
     }
 
@@ -166,13 +181,21 @@ impl<'a> ServiceSettings<'a> {
     /// # Errors
     /// When the object store does not respond, or does not support the conditional puts that commits need.
     pub(crate) async fn warehouse(&self, data_dir: &Path) -> anyhow::Result<Arc<Warehouse>> {
-        let url = match &self.config.object_store.url {
-            Some(url) => url.clone(),
-            None => {
-                let offline = std::path::absolute(data_dir.join("offline"))?;
-                format!("file://{}", offline.display())
-            }
-        };
+        let url = self.warehouse_url(data_dir)?;
+        let opened = Warehouse::open(&url, self.warehouse_options()?).await;
+        Ok(Arc::new(opened.with_context(|| format!("open object store {url}"))?))
+    }
+
+    pub(crate) async fn read_only_warehouse(&self, url: &str) -> anyhow::Result<Warehouse> {
+        Warehouse::open_read_only(url, self.warehouse_options()?).await.context("open object store")
+    }
+
+    pub(crate) fn warehouse_url(&self, data_dir: &Path) -> std::io::Result<String> {
+        let in_data_dir = || Ok(format!("file://{}", std::path::absolute(data_dir.join("offline"))?.display()));
+        self.config.object_store.url.clone().map_or_else(in_data_dir, Ok)
+    }
+
+    fn warehouse_options(&self) -> anyhow::Result<Options> {
         let store = self.config.object_store.options().map_err(anyhow::Error::msg)?;
         let settings = granary_offline_store::Settings {
             iceberg_snapshots_max: self.config.compactor.iceberg_snapshots_max as usize,
@@ -182,9 +205,7 @@ impl<'a> ServiceSettings<'a> {
             kms_exempt_groups: self.config.object_store.kms_exempt_groups.clone(),
             ..granary_offline_store::Settings::default()
         };
-        let options = Options { runtime: self.runtime.clone(), store: store.into_iter().collect(), settings };
-        let warehouse = Warehouse::open(&url, options).await.with_context(|| format!("open object store {url}"))?;
-        Ok(Arc::new(warehouse))
+        Ok(Options { runtime: self.runtime.clone(), store: store.into_iter().collect(), settings })
     }
 }
 

@@ -19,6 +19,7 @@ use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{LoadPiece, LoadReply, LoadedRow, ShardLoadRequest, shard_load_response};
 use granary_proto::v1::{JobState, LoadOptions};
 use granary_query::MemoryReservation;
+use granary_router::{is_read_only, read_only_error};
 use granary_row::RowView;
 use granary_runtime::Backoff;
 use granary_shard_client::{Deadline, Metrics, ReplicaCallError, ReplicaClient, ReplicaPolicy, Settings, not_leader};
@@ -29,6 +30,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::sort::{READERS_MAX, SortedRows, version};
+use crate::backup::BACKUP_TIMEOUT;
 use crate::job::RunningJob;
 use crate::{Context, Error};
 
@@ -57,6 +59,8 @@ pub(crate) struct BulkWriter<'a> {
     job: &'a RunningJob,
     /// With connections of its own, on which no small call waits behind a piece.
     replicas: ReplicaClient,
+    /// The shards at the beginning.
+    shards: Vec<ShardId>,
     is_merge: bool,
     records_per_second: Option<usize>,
     /// When the rate allows all pieces so far.
@@ -78,6 +82,7 @@ impl<'a> BulkWriter<'a> {
             context,
             job,
             replicas: ReplicaClient::new(&context.runtime, context.catalog.clone(), settings, Metrics::default()),
+            shards: context.catalog.borrow().shards().iter().map(|shard| shard.id).collect(),
             is_merge: !options.merged_features.is_empty(),
             records_per_second: Some(options.records_per_second as usize).filter(|rate| *rate > 0),
             due: Mutex::new(context.runtime.instant()),
@@ -114,6 +119,35 @@ impl<'a> BulkWriter<'a> {
     pub(crate) fn last_stamp(&self) -> WriteStamp {
         let now = self.context.runtime.now_nanos();
         WriteStamp(self.last_replies.lock().values().map(|reply| reply.stamp).fold(now, u64::max))
+    }
+
+    /// Checks that the backup gets all pieces so far in time. Only then may a table say that they are online (BK-1).
+    pub(crate) async fn check_backed_up(&self, timeout: Duration) -> Result<(), ApiError> {
+        let waited = self.context.wait_for_backup(timeout).await;
+        self.check_same_shards().and(waited)
+    }
+
+    /// As [`Self::check_backed_up`], but waits until the job is stopped.
+    pub(crate) async fn wait_for_backup(&self) -> Result<(), Error> {
+        if self.context.catalog.borrow().has_backup() {
+            self.job.step("wait for the backup");
+        }
+        let wait = async {
+            loop {
+                match self.check_backed_up(BACKUP_TIMEOUT).await {
+                    Err(error) if may_pass(&error) => self.context.runtime.sleep(Duration::from_secs(1)).await,
+                    result => return result.map_err(Error::from),
+                }
+            }
+        };
+        self.job.unless_stopped(wait).await
+    }
+
+    /// A shard that has replaced a lost shard may lack pieces which that shard had acknowledged.
+    fn check_same_shards(&self) -> Result<(), ApiError> {
+        let catalog = self.context.catalog.borrow();
+        let Some(lost) = self.shards.iter().find(|shard| catalog.shard(**shard).is_none()) else { return Ok(()) };
+        Err(ApiError::new(ErrorKind::Conflict, format!("a restore has replaced shard {lost}")))
     }
 
     /// The number of slots that a load writes before it notes its progress.
@@ -243,10 +277,11 @@ impl<'a> BulkWriter<'a> {
         self.job.unless_stopped(self.throttle(rows.len())).await?;
         let mut piece = LoadPiece { feature_group: group.id.0, rows, is_merge: self.is_merge, ..LoadPiece::default() };
         piece.checked_until = self.checked_until.lock().get(&shard).copied().unwrap_or(0);
-        let deadline = Deadline(runtime.instant() + SHARD_TIMEOUT);
+        let mut deadline = Deadline(runtime.instant() + SHARD_TIMEOUT);
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
         let reply = loop {
             self.job.check_not_stopped()?;
+            self.check_same_shards()?;
             if self.has_failed.load(Ordering::Relaxed) {
                 return Err(ApiError::new(ErrorKind::Unavailable, "another shard has failed").into());
             }
@@ -255,8 +290,15 @@ impl<'a> BulkWriter<'a> {
                 Ok(reply) => break reply,
                 Err(error) => error,
             };
-            let may_pass = matches!(error.kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown);
-            if !may_pass || runtime.instant() + ATTEMPT_TIMEOUT >= deadline.0 {
+            // Only a load after its commit waits. The scheduler publishes a run again.
+            if is_read_only(&error) && self.job.may_stop_late && self.job.has_begun_change() {
+                self.job.pause_while_read_only(runtime).await;
+                deadline = Deadline(runtime.instant() + SHARD_TIMEOUT);
+                continue;
+            }
+            // A cancellation during the attempt is the better reason.
+            self.job.check_not_stopped()?;
+            if !may_pass(&error) || runtime.instant() + ATTEMPT_TIMEOUT >= deadline.0 {
                 return Err(error.into());
             }
             runtime.sleep(backoff.next_pause(runtime)).await;
@@ -304,6 +346,7 @@ impl<'a> BulkWriter<'a> {
         self.last_replies.lock().insert(shard, reply);
         match Status::try_from(reply.status) {
             Ok(Status::Applied) => Ok(reply),
+            Ok(Status::ReadOnly) => Err(read_only_error()),
             Ok(Status::GroupDeleted) => Err(deleted()),
             Ok(Status::BeforeWatermark) => {
                 let message = "the shards forget deletes faster than the load reads them from the history: raise \
@@ -315,6 +358,10 @@ impl<'a> BulkWriter<'a> {
             }
         }
     }
+}
+
+fn may_pass(error: &ApiError) -> bool {
+    matches!(error.kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown) && !is_read_only(error)
 }
 
 fn check_none_refused(reply: &LoadReply) -> Result<(), Error> {

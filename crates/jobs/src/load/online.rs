@@ -15,6 +15,8 @@ use crate::{Context, Error};
 
 /// How often a load stores its progress, which takes a commit.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
+/// If the backup takes longer, the progress is not stored this time.
+const PROGRESS_BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Collects the rows that a client sends.
 pub(super) struct OnlineRows<'a> {
@@ -84,15 +86,36 @@ impl Context {
                 stages.push(done);
             }
             if written.is_err() || self.runtime.instant() >= stored_at + PROGRESS_INTERVAL {
-                if let Err(error) = self.store_progress(job, load, &stages).await {
-                    tracing::warn!(job = job.id, error = %ApiError::from(error), "cannot store the progress of the load");
-                }
+                self.try_store_progress(job, writer, load, &stages).await;
                 stored_at = self.runtime.instant();
             }
             written?;
         }
+        if let Err(error) = writer.wait_for_backup().await {
+            // A cancellation comes too late if the backup has all pieces.
+            writer.check_backed_up(PROGRESS_BACKUP_TIMEOUT).await.map_err(|_| error)?;
+        }
         self.store_progress(job, load, &stages).await?;
         Ok(done.records)
+    }
+
+    async fn try_store_progress(
+        &self,
+        job: &RunningJob,
+        writer: &BulkWriter<'_>,
+        load: &PastLoad,
+        stages: &[LoadStage],
+    ) {
+        if stages.is_empty() {
+            return;
+        }
+        let stored = match writer.check_backed_up(PROGRESS_BACKUP_TIMEOUT).await {
+            Ok(()) => self.store_progress(job, load, stages).await.map_err(ApiError::from),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = stored {
+            tracing::warn!(job = job.id, %error, "cannot store the progress of the load");
+        }
     }
 
     async fn store_progress(&self, job: &RunningJob, load: &PastLoad, stages: &[LoadStage]) -> Result<(), Error> {

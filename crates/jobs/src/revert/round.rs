@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_offline_store::{Operation, RemovedHistory};
 use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse, ValueChange};
-use granary_router::{OnlineState, RevertTarget, RevertWrite, Router};
+use granary_router::{OnlineState, RevertTarget, RevertWrite, Router, is_read_only};
 use granary_types::record::RawValue;
 use granary_types::spelling::respell_for_put;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, WriteId, WriteKind};
@@ -105,13 +105,14 @@ impl<'a> Round<'a> {
             self.job.begin_writes(Default::default()).await?;
         }
         // Models get the bad values until the online writes are made, so these come first.
-        let is_written = write_records(self.router, online_writes.into_iter().map(Vec::from_iter).collect()).await?;
+        let is_written =
+            write_records(self.job, self.router, online_writes.into_iter().map(Vec::from_iter).collect()).await?;
         let restored =
             records.iter().zip(markers).zip(is_written).filter_map(|(record, is_written)| is_written.then_some(record));
         let marker_writes = |(record, markers): (&Record, Vec<Marker>)| {
             markers.iter().map(|marker| self.marker_write(record, marker)).collect()
         };
-        write_records(self.router, restored.map(marker_writes).collect()).await?;
+        write_records(self.job, self.router, restored.map(marker_writes).collect()).await?;
         self.job.advance(records.len());
         Ok(())
     }
@@ -214,18 +215,24 @@ impl<'a> Round<'a> {
 }
 
 /// Returns [`write_record`] of each record.
-async fn write_records(router: &Router, writes: Vec<Vec<RevertWrite>>) -> Result<Vec<bool>, ApiError> {
-    let writes: Vec<_> = writes.into_iter().map(|writes| write_record(router, writes)).collect();
+async fn write_records(
+    job: &RunningJob,
+    router: &Router,
+    writes: Vec<Vec<RevertWrite>>,
+) -> Result<Vec<bool>, ApiError> {
+    let writes: Vec<_> = writes.into_iter().map(|writes| write_record(job, router, writes)).collect();
     stream::iter(writes).buffered(RECORDS_IN_FLIGHT).try_collect().await
 }
 
 /// Makes the writes of a record one after the other. False if the online record has changed: the record is then left to the next
 /// round.
-async fn write_record(router: &Router, writes: Vec<RevertWrite>) -> Result<bool, ApiError> {
+async fn write_record(job: &RunningJob, router: &Router, writes: Vec<RevertWrite>) -> Result<bool, ApiError> {
     for write in writes {
-        match with_retries(router.runtime(), || router.write_revert(write.clone())).await {
-            Err(error) if error.kind == ErrorKind::Conflict => return Ok(false),
-            written => written?,
+        while let Err(error) = with_retries(router.runtime(), || router.write_revert(write.clone())).await {
+            if !is_read_only(&error) {
+                return if error.kind == ErrorKind::Conflict { Ok(false) } else { Err(error) };
+            }
+            job.pause_while_read_only(router.runtime()).await;
         }
     }
     Ok(true)

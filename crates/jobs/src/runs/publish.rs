@@ -38,6 +38,7 @@ impl Runs {
                 .await?;
             job.counted_step("fill the online store", rows.records_max(), "records");
             writer.write(&rows, None, 0..SLOT_COUNT).await?;
+            writer.wait_for_backup().await?;
             context.intact_table(view).await?.mark_runs_published(unpublished).await?;
         }
         Ok(router.mark_view_ready(view).await?)

@@ -72,7 +72,9 @@ impl Sweeper {
         let (mut position, mut rests_until, mut rests_below_cells) = (Bytes::new(), runtime.instant(), 0);
         while self.replica.next_turn_as_leader(self.interval).await {
             let (view, cells) = (self.catalog.view(), store.status().cells);
-            if runtime.instant() < rests_until && cells < rests_below_cells {
+            // A restore counts the cells of its shards.
+            let is_paused = store.is_read_only() || view.is_restoring(self.replica.shard());
+            if is_paused || (runtime.instant() < rests_until && cells < rests_below_cells) {
                 continue;
             }
             let plan = store.plan_sweep(self.settings, runtime.now_nanos(), |id| {
@@ -93,7 +95,7 @@ impl Sweeper {
 
     /// Sweeps from `position` to the end of the shard.
     async fn sweep(&self, plan: &Arc<SweepPlan>, position: &mut Bytes, sweep: &mut Sweep) -> Result<(), ReplicaError> {
-        while self.replica.leads() {
+        while self.replica.leads() && !self.replica.store().is_read_only() {
             let scan = self.scan(Arc::clone(plan), position.clone());
             let ScanPage { expired, dead, cells, last_key } = self.paced(sweep, SCAN_PAUSE_FACTOR, scan).await?;
             sweep.scanned += cells as u64;

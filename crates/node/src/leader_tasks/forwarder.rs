@@ -72,6 +72,11 @@ fn request_events(programs: &Programs) -> usize {
     programs.values().map(|(_, cell_bytes)| (REQUEST_CELL_BYTES / cell_bytes).max(32)).fold(REQUEST_EVENTS, usize::min)
 }
 
+fn has_same_shards(one: &CatalogView, other: &CatalogView) -> bool {
+    one.version == other.version
+        || one.shards().iter().map(|it| it.stream).eq(other.shards().iter().map(|it| it.stream))
+}
+
 /// Starts the task of a node. It sleeps while the cluster has never had a view.
 pub(crate) fn start(
     runtime: &Runtime,
@@ -85,7 +90,7 @@ pub(crate) fn start(
         if catalog.wait_for(|catalog| catalog.views().next().is_some()).await.is_ok() {
             let targets = ReplicaClient::new(&runtime, catalog.clone(), Default::default(), Default::default());
             let forwarder = Forwarder { runtime, replicas, catalog, targets, engine, metrics, wake: Arc::default() };
-            tokio::join!(forwarder.forward(), forwarder.trim_and_measure());
+            tokio::join!(forwarder.forward(), forwarder.trim_and_measure(), forwarder.end_lost_shards());
         }
     });
 }
@@ -106,11 +111,15 @@ impl Forwarder {
 
     async fn forward(&self) {
         let (mut queues, mut programs, mut in_flight) = (Queues::default(), Programs::new(), FuturesUnordered::new());
+        let mut routed_by = self.client().catalog;
         loop {
-            let leaders = self.leaders();
-            queues.retain(|shard| leaders.iter().any(|replica| replica.shard() == shard));
+            let (leaders, client) = (self.leaders(), self.client());
+            // The events for a shard that was replaced are read again, and go to its successor.
+            let is_routed = has_same_shards(&routed_by, &client.catalog);
+            routed_by = Arc::clone(&client.catalog);
+            queues.retain(|shard| is_routed && leaders.iter().any(|replica| replica.shard() == shard));
             for replica in &leaders {
-                self.read_outbox(replica, &mut queues, &mut programs).await;
+                self.read_outbox(&client, replica, &mut queues, &mut programs).await;
                 let delivered = queues.delivered(replica.shard());
                 replica.delivered.send_if_modified(|known| std::mem::replace(known, delivered.max(*known)) < delivered);
             }
@@ -135,7 +144,13 @@ impl Forwarder {
     }
 
     /// Queues the next events of a shard. A view whose events cannot be computed gets a gap, and so refuses reads.
-    async fn read_outbox(&self, replica: &Replica, queues: &mut Queues, programs: &mut Programs) {
+    async fn read_outbox(
+        &self,
+        client: &ViewClient<'_>,
+        replica: &Replica,
+        queues: &mut Queues,
+        programs: &mut Programs,
+    ) {
         let (shard, store) = (replica.shard(), replica.store());
         if queues.read(shard).is_none() {
             queues.follow(shard, store.outbox().delivered);
@@ -143,7 +158,7 @@ impl Forwarder {
         let end = store.watch_outbox(&self.wake);
         let Some(read) = queues.read(shard).filter(|read| *read < end) else { return };
         let page_events = (request_events(programs) / programs.len().clamp(1, 32)).min(PAGE_EVENTS);
-        let (client, OutboxPage { events, dropped, views }) = (self.client(), store.outbox_after(read, page_events));
+        let OutboxPage { events, dropped, views } = store.outbox_after(read, page_events);
         let shards = || client.catalog.shards().iter().map(|shard| shard.id);
         queues.drop_until(shard, &dropped, shards());
         programs.retain(|id, _| views.contains_key(id) || client.catalog.views().any(|view| view.id.0 == *id));
@@ -154,7 +169,7 @@ impl Forwarder {
                 continue;
             }
             let program = self.program(programs, id, view).await;
-            if let Err(error) = program.and_then(|it| self.compute(&client, (id, view, it), &of_source, &mut by_target))
+            if let Err(error) = program.and_then(|it| self.compute(client, (id, view, it), &of_source, &mut by_target))
             {
                 if view.state.is_ready {
                     tracing::warn!(%shard, view = id, %error, "cannot compute the events of a view");
@@ -225,6 +240,26 @@ impl Forwarder {
         tracing::warn!(%error, "cannot deliver the events of views, trying again");
         self.runtime.sleep(POLL_INTERVAL).await;
         (target, Vec::new())
+    }
+
+    /// Makes the views in the surviving shards refuse reads, from the replacement of a lost shard until their rebuild.
+    async fn end_lost_shards(&self) {
+        // For each shard, the number of lost shards that it knows of.
+        let mut known = BTreeMap::<ShardId, usize>::new();
+        loop {
+            self.runtime.sleep(TRIM_INTERVAL).await;
+            let Some(ends) = self.client().ends_of_lost_shards() else { continue };
+            for replica in self.leaders() {
+                if replica.store().views().is_empty() || known.get(&replica.shard()) == Some(&ends.batches.len()) {
+                    continue;
+                }
+                let (stamp, change) = (self.runtime.now_nanos(), Some(Change::AddEvents(ends.clone())));
+                let proposal = replica.propose(Command::View(ViewCommand { stamp, change, ..ViewCommand::default() }));
+                if matches!(tokio::time::timeout(CALL_TIMEOUT, proposal).await, Ok(Ok(_))) {
+                    known.insert(replica.shard(), ends.batches.len());
+                }
+            }
+        }
     }
 
     async fn trim_and_measure(&self) {

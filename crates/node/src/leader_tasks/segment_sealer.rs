@@ -67,7 +67,7 @@ impl SegmentSealer {
 
     fn next_command(&mut self) -> Option<Command> {
         let store = self.replica.store();
-        if self.open_since.is_none() && !store.has_slots() {
+        if self.open_since.is_none() && !store.has_slots() && !self.slots.is_empty() {
             return Some(Command::OpenSlots(internal::OpenSlots {
                 slots: self.slots.clone(),
                 epoch: FIRST_EPOCH,

@@ -257,6 +257,14 @@ impl Identity {
         Ok(identity)
     }
 
+    /// Locks the directory of a stopped node, or a copy of it, and changes nothing.
+    pub(crate) fn read(dir: &Path) -> Result<Self, Error> {
+        let (lock, path) = (File::open(dir.join(LOCK))?, dir.join(FILE));
+        lock.try_lock().map_err(|_| Error::InUse { path: dir.to_owned() })?;
+        let state = IdentityFile::read(&path)?.ok_or(Error::Missing { path })?;
+        Ok(Self { dir: dir.to_owned(), state, _lock: lock })
+    }
+
     /// The id of the disk.
     pub fn uuid(&self) -> u128 {
         unhex(&self.state.uuid).unwrap_or_default()

@@ -64,8 +64,9 @@ impl Node {
         if replica.group().status().leader.is_none() {
             return Err(format!("shard {shard} has no leader"));
         }
-        // The leader has opened the slots, and this replica has applied that.
-        if !replica.has_caught_up() || !replica.store().has_slots() {
+        // The leader has opened the slots, and this replica has applied that. A restore needs its nodes before.
+        let is_open = replica.store().has_slots() || self.catalog.borrow().is_restoring(shard);
+        if !replica.has_caught_up() || !is_open {
             return Err(format!("the replica of shard {shard} has not caught up"));
         }
         Ok(())

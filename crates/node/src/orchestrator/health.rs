@@ -63,8 +63,14 @@ impl<'a> ClusterHealth<'a> {
         self.reports.get(&node).is_some_and(|report| report.down_since.is_none())
     }
 
+    /// A node that a restore has banned is down for good.
     pub(super) fn is_down_for(&self, node: NodeId, time: Duration) -> bool {
-        self.reports.get(&node).and_then(|report| report.down_since).is_some_and(|since| self.now - since >= time)
+        self.view.recovery().banned_nodes.contains(&node.0)
+            || self
+                .reports
+                .get(&node)
+                .and_then(|report| report.down_since)
+                .is_some_and(|since| self.now - since >= time)
     }
 
     pub(crate) fn is_draining(&self, node: NodeId) -> bool {

@@ -176,6 +176,17 @@ impl Meta for MetaService {
         if matches!(command.command, Some(Command::Membership(_))) {
             return Err(Status::permission_denied("only the admin API can change the members of a cluster"));
         }
+        let is_fenced = self.warehouses.recent(self.runtime.instant()).iter().any(|report| report.is_fenced);
+        if is_fenced
+            && !matches!(
+                command.command,
+                Some(Command::RegisterNode(_) | Command::SetWarehouse(_) | Command::BeginRestore(_))
+            )
+        {
+            return Err(Status::invalid_argument(
+                "a restore has replaced this cluster: make the change in the new cluster",
+            ));
+        }
         if let Some(Command::RegisterNode(node)) = &command.command
             && self
                 .catalog
@@ -301,6 +312,7 @@ impl Meta for MetaService {
             cluster: cluster_to_wire(context.cluster),
             calling_clusters: self.cluster_check.calling_clusters().into_iter().map(cluster_to_wire).collect(),
             warehouses: self.warehouses.recent(self.runtime.instant()),
+            backup: self.warehouses.backup(self.runtime.instant()),
         }))
     }
 }
@@ -345,6 +357,7 @@ fn shard_status(replicas: &Replicas, replica: &Replica, engine: &str) -> interna
     let (failing_tables, age) = replica.failing_tables();
     internal::ReplicaStatus {
         cells: state.cells,
+        is_read_only: replica.store().is_read_only(),
         row_bytes: state.row_bytes,
         sstable_bytes: state.sstable_bytes,
         engine_verified: state.engine == granary_online_store::EngineState::Verified,

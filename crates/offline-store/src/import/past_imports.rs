@@ -115,7 +115,7 @@ impl Warehouse {
         Ok(())
     }
 
-    fn past_imports_directory(&self, group: &FeatureGroup) -> Result<Path, Error> {
+    pub(crate) fn past_imports_directory(&self, group: &FeatureGroup) -> Result<Path, Error> {
         Ok(self.private_directory()?.join("imports").join(format!("{}-{}", group.id, group.created_at_ms)))
     }
 }

@@ -170,6 +170,22 @@ impl LoadHistory {
         self.loads.iter_mut().find(|load| load.id == id && load.state == LoadState::OnlinePending)
     }
 
+    /// Takes back the loads and stages after a stamp, and returns these loads.
+    pub(crate) fn rewind(&mut self, stamp: i64) -> Vec<PastLoad> {
+        let (time_ms, mut later) = ((stamp / 1_000_000).cast_unsigned(), Vec::new());
+        for loads in [&mut self.loads, &mut self.older_loads] {
+            later.extend(loads.extract_if(.., |load| load.loaded_at_ms > time_ms));
+            for load in loads {
+                if let Some(first_later) = load.stages.iter().position(|stage| stage.stamp > stamp) {
+                    load.stages.truncate(first_later);
+                    load.state = LoadState::OnlinePending;
+                }
+            }
+        }
+        self.forgotten_until_ms = self.forgotten_until_ms.min(time_ms);
+        later
+    }
+
     /// Adds a load, and forgets the oldest loads while there are too many files.
     pub(super) fn push(&mut self, load: PastLoad) {
         self.loads.push(load);
@@ -264,6 +280,12 @@ impl OfflineTable {
         Ok(LoadHistory { number, ..history })
     }
 
+    /// The loaded version's document below the table; `None` before the first load.
+    pub(crate) async fn load_history_path(&self) -> Result<Option<Path>, Error> {
+        let number = self.load_history_number().await?;
+        Ok((number != 0).then(|| path_of(number)))
+    }
+
     /// The number of the loaded version's document.
     async fn load_history_number(&self) -> Result<i64, Error> {
         Ok(self.transaction_version(TRANSACTION).await?.unwrap_or(0))
@@ -271,7 +293,7 @@ impl OfflineTable {
 
     /// Commits `actions` together with a changed history of the loaded version. Gives up if a load or an erasure comes
     /// first. The history says afterwards whether the commit was made.
-    pub(super) async fn commit_with_history(&mut self, history: LoadHistory, actions: &[Action]) -> Result<(), Error> {
+    pub(crate) async fn commit_with_history(&mut self, history: LoadHistory, actions: &[Action]) -> Result<(), Error> {
         let (base, erasure) = (history.number, self.last_erasure().await?);
         let random = self.warehouse.runtime().random_id() as i64 & ((1 << RANDOM_BITS) - 1);
         let number = ((base >> RANDOM_BITS) + 1) << RANDOM_BITS | random;

@@ -3,7 +3,7 @@
 //! The log is a part of the load history, so it changes in the same commit as the rows. That makes each run take effect
 //! once, also in a table that was restored from a copy. Ends are in seconds since the Unix epoch.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +48,15 @@ pub struct PastRun {
     pub rows_without_key: u64,
     pub removed_keys: u64,
     pub input_versions: BTreeMap<String, u64>,
+}
+
+/// The runs that have rows in a table which is rewound.
+#[derive(Debug, Default)]
+pub(crate) struct RunRows {
+    /// By the end of each run that keeps rows, the earliest write stamp among them.
+    pub(crate) kept: BTreeMap<i64, i64>,
+    /// The ends of the runs that lose rows.
+    pub(crate) removed: BTreeSet<i64>,
 }
 
 impl RunLog {
@@ -121,6 +130,42 @@ impl RunLog {
         self.recent.truncate(Self::RECENT_MAX);
     }
 
+    /// Takes back the runs and publications after a time, at which no run after `last_due` was due. The log has details of
+    /// recent runs only, so the rows tell which runs the table had. In doubt, a run without rows counts as missing.
+    pub(crate) fn rewind(&mut self, time_ms: u64, last_due: i64, period: i64, rows: &RunRows) {
+        let before = self.clone();
+        let is_later = |run: &PastRun| run.started_at_ms + run.duration_ms > time_ms;
+        let mut missing = rows.removed.clone();
+        missing.extend(self.recent.iter().filter(|run| is_later(run)).map(|run| run.end));
+        missing.retain(|end| !rows.kept.contains_key(end));
+        // The schedule goes on after the last run, so runs without rows must not stay behind a missing one.
+        let first_missing = missing.iter().find(|end| Some(*end) > rows.kept.keys().next_back());
+        let limit = first_missing.map_or(last_due, |end| last_due.min(end - period));
+        self.ranges.clear();
+        for &(mut first, last) in before.ranges.iter().filter(|(first, _)| *first <= limit) {
+            let last = first + (last.min(limit) - first) / period * period;
+            for end in missing.range(first..=last) {
+                self.ranges.push((first, end - period));
+                first = end + period;
+            }
+            self.ranges.push((first, last));
+        }
+        self.ranges.retain(|(first, last)| first <= last);
+        self.recent = before.recent.iter().filter(|run| !is_later(run) && self.contains(run.end)).cloned().collect();
+        self.published_at_ms.retain(|(ms, _)| *ms <= time_ms);
+        if *self != before {
+            self.unpublished = self.first_in_doubt(rows).map(|first_end| Unpublished { first_end, call: 0 });
+        }
+    }
+
+    /// The run from which on the online store may lack rows: the newest that was written before the last publication.
+    fn first_in_doubt(&self, rows: &RunRows) -> Option<i64> {
+        let published = self.published_at_ms.back().map_or(0, |(ms, _)| ms.cast_signed() * 1_000_000);
+        let newest = rows.kept.iter().rfind(|(end, stamp)| **stamp <= published && self.contains(**end));
+        let end = newest.map(|(end, _)| *end).or(self.first())?;
+        Some(self.unpublished.map_or(end, |it| it.first_end.min(end)))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
@@ -128,8 +173,6 @@ impl RunLog {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use proptest::prelude::*;
 
     use super::*;
@@ -146,6 +189,20 @@ mod tests {
         assert_eq!([1, 7_000_001].map(|stamp| log.served_from(stamp)), [Some(7_000_000), Some(NOT_SERVED)]);
         log.hide_publications_after(0);
         assert_eq!(log.served_from(1), Some(NOT_SERVED));
+    }
+
+    #[test]
+    fn a_rewind_takes_back_later_runs_and_backfills() {
+        let mut log = RunLog::default();
+        for end in (0..=420).step_by(60) {
+            log.add(PastRun { end, ..PastRun::default() }, 60, 1);
+        }
+        assert!(log.mark_published(Unpublished { first_end: 0, call: 1 }, 500_000, 0));
+        // Later, 60 was filled in, 120 was replaced, and 240 was caught up on. 300 has no rows.
+        let rows = RunRows { kept: [(0, 1), (120, 2), (180, 3)].into(), removed: [60, 120, 240].into() };
+        log.rewind(310_000, 310, 60, &rows);
+        assert_eq!(log.ranges, [(0, 0), (120, 180)]);
+        assert_eq!((log.unpublished.map(|it| it.first_end), log.served_from(3)), (Some(0), Some(NOT_SERVED)));
     }
 
     proptest! {

@@ -4,6 +4,7 @@
 
 use chrono::{Datelike, Timelike};
 use granary_types::{EventTime, FeatureGroup, Granularity};
+use object_store::path::Path;
 use url::Url;
 
 use crate::Error;
@@ -116,6 +117,17 @@ pub(crate) fn bucket_url(root: &Url, scheme: &str, bucket: &str) -> Option<Url> 
         url.path_segments_mut().ok()?.pop_if_empty().push(bucket);
     }
     Some(url)
+}
+
+/// The path of a URL in its bucket or file system.
+pub(crate) fn store_path(url: &Url) -> Result<Path, Error> {
+    Path::from_url_path(url.path())
+        .map_err(|error| Error::Location { location: url.to_string(), reason: error.to_string() })
+}
+
+/// Whether a path has `sagemaker/<region>/offline-store/<name>`, as the catalog places groups.
+pub(crate) fn has_group_directory(path: &str) -> bool {
+    path.split('/').collect::<Vec<_>>().windows(4).any(|parts| matches!(parts, ["sagemaker", _, "offline-store", _]))
 }
 
 fn is_plain(segment: &str) -> bool {

@@ -191,7 +191,7 @@ fn log_file(meta: ObjectMeta) -> Option<LogFile> {
 }
 
 /// The version in `_last_checkpoint`; 0 if that file is missing or damaged, which readers ignore too.
-async fn last_checkpoint(store: &dyn ObjectStore) -> Result<u64, Error> {
+pub(crate) async fn last_checkpoint(store: &dyn ObjectStore) -> Result<u64, Error> {
     #[derive(Deserialize)]
     struct Hint {
         version: u64,

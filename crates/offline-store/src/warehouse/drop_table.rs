@@ -45,6 +45,7 @@ impl Warehouse {
         others: &'a [Arc<FeatureGroup>],
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
+            self.store_current_catalog().await?;
             self.delete_witness(group).await?;
             self.forget_imports(group).await?;
             let directory = self.group_directory(group)?;

@@ -7,8 +7,10 @@
 //! counts, so a later one fences the cluster before it.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt};
 use granary_types::{ClusterId, FeatureGroupId, TableWitness};
 use object_store::path::Path;
@@ -52,6 +54,9 @@ pub enum Claim {
 pub trait RecordedWitnesses: std::fmt::Debug + Send + Sync {
     /// The witness of a group's table; the default if none was recorded.
     fn witness(&self, group: FeatureGroupId) -> TableWitness;
+
+    /// The version and the bytes of the process's catalog, if that is newer than `version` and must be stored.
+    fn catalog_after(&self, version: u64) -> Option<(u64, Vec<u8>)>;
 }
 
 /// What a process of a cluster knows about the owner of its warehouse. All clones of the warehouse share it.
@@ -62,6 +67,8 @@ pub(super) struct Ownership {
     /// The generation in which the cluster owns the warehouse, or why the warehouse must not be used.
     generation: RwLock<Result<u64, String>>,
     witnesses: OnceLock<Box<dyn RecordedWitnesses>>,
+    /// The last version of the catalog that this process has stored.
+    stored_catalog: AtomicU64,
 }
 
 impl Ownership {
@@ -81,7 +88,8 @@ impl Warehouse {
     /// [`Error::ObjectStore`], [`Error::Location`]. Another owner is no error here: see [`Self::owner`].
     pub async fn for_cluster(&self, cluster: ClusterId, claim: Claim) -> Result<Self, Error> {
         let generation = RwLock::new(Err("its owner has not been checked yet".to_owned()));
-        let ownership = Ownership { cluster, claim, generation, witnesses: OnceLock::new() };
+        let ownership =
+            Ownership { cluster, claim, generation, witnesses: OnceLock::new(), stored_catalog: AtomicU64::new(0) };
         let warehouse = Self { ownership: Some(Arc::new(ownership)), ..self.clone() };
         warehouse.verify_owner().await?;
         Ok(warehouse)
@@ -129,6 +137,24 @@ impl Warehouse {
         }
     }
 
+    /// Stores the process's catalog, unless this process has stored that version. Every change of a table begins with this,
+    /// so that a restore finds the definitions that the table has (BK-1).
+    ///
+    /// # Errors
+    /// Those of [`Self::store_catalog`].
+    pub fn store_current_catalog(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if let Some(Ownership { witnesses, stored_catalog, .. }) = self.ownership.as_deref()
+                && let Some((version, encoded)) =
+                    witnesses.get().and_then(|it| it.catalog_after(stored_catalog.load(Ordering::SeqCst)))
+            {
+                self.store_catalog(version, encoded).await?;
+                stored_catalog.fetch_max(version, Ordering::SeqCst);
+            }
+            Ok(())
+        })
+    }
+
     pub(crate) fn recorded_witness(&self, group: FeatureGroupId) -> TableWitness {
         let witnesses = self.ownership.as_ref().and_then(|ownership| ownership.witnesses.get());
         witnesses.map(|witnesses| witnesses.witness(group)).unwrap_or_default()
@@ -149,11 +175,49 @@ impl Warehouse {
         let objects: Vec<_> = self.store.list(Some(&self.private_directory()?.join(DIRECTORY))).try_collect().await?;
         let generations = objects.iter().filter_map(|object| object.location.filename()?.parse::<u64>().ok());
         let Some(generation) = generations.max() else { return Ok(None) };
+        self.read_generation(generation).await.map(Some)
+    }
+
+    async fn read_generation(&self, generation: u64) -> Result<Owner, Error> {
         let path = self.owner_path(generation)?;
         let document = serde_json::from_slice::<OwnerDocument>(&self.store.get(&path).await?.bytes().await?);
         let damaged = || Error::Location { location: path.to_string(), reason: "does not name a cluster".to_owned() };
         let cluster = document.ok().and_then(|document| document.cluster.parse().ok()).ok_or_else(damaged)?;
-        Ok(Some(Owner { generation, cluster }))
+        Ok(Owner { generation, cluster })
+    }
+
+    /// Makes `owner` the owner, which fences the clusters of all earlier generations. Can be repeated.
+    ///
+    /// # Errors
+    /// [`Error::NotOwner`] if another cluster has this generation, or there is a later one; [`Error::ObjectStore`].
+    pub async fn take_over(&self, owner: Owner) -> Result<(), Error> {
+        let reason = match self.create_owner(owner).await? {
+            Some(found) if found == owner => return Ok(()),
+            Some(Owner { generation, cluster }) => {
+                format!("another restore has won: location={} owner={cluster} generation={generation}", self.root)
+            }
+            None => format!("it was emptied: location={}", self.root),
+        };
+        Err(Error::NotOwner { reason })
+    }
+
+    /// Whether `owner` is or was an owner of this warehouse. If its object is gone, its stored catalogs tell.
+    pub(crate) async fn has_had_owner(&self, owner: Owner) -> Result<bool, Error> {
+        match self.read_generation(owner.generation).await {
+            Err(Error::ObjectStore(object_store::Error::NotFound { .. })) => {}
+            found => return Ok(found? == owner),
+        }
+        Ok(!self.stored_catalogs(owner).await?.is_empty())
+    }
+
+    /// As [`Self::owner`], for what only a cluster may do.
+    pub(crate) fn required_owner(&self) -> Result<Owner, Error> {
+        self.owner()?.ok_or_else(|| Error::NotOwner { reason: "it was not opened for a cluster".to_owned() })
+    }
+
+    /// The same warehouse for no cluster.
+    pub(crate) fn unchecked(&self) -> Self {
+        Self { ownership: None, ..self.clone() }
     }
 
     /// Tells a missing table from a warehouse that was emptied since [`Self::verify_owner`].
@@ -176,7 +240,12 @@ impl Warehouse {
             }
             None => Owner { generation: 1, cluster },
         };
-        let document = serde_json::to_vec(&OwnerDocument { cluster: cluster.to_string() }).expect("it is JSON");
+        self.create_owner(owner).await
+    }
+
+    /// Creates the object of a generation unless it exists, and returns who owns the warehouse then.
+    async fn create_owner(&self, owner: Owner) -> Result<Option<Owner>, Error> {
+        let document = serde_json::to_vec(&OwnerDocument { cluster: owner.cluster.to_string() }).expect("it is JSON");
         match self.store.put_opts(&self.owner_path(owner.generation)?, document.into(), PutMode::Create.into()).await {
             Ok(_) | Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {
                 self.read_owner().await

@@ -69,7 +69,10 @@ impl Warehouse {
     }
 
     /// The last owner that has stored a catalog.
-    pub(super) async fn owner_of_stored_catalogs(&self) -> Result<Option<Owner>, Error> {
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`].
+    pub async fn owner_of_stored_catalogs(&self) -> Result<Option<Owner>, Error> {
         let objects: Vec<_> = self.store.list(Some(&self.private_directory()?.join(DIRECTORY))).try_collect().await?;
         let owner = |object: &ObjectMeta| {
             let (generation, cluster) = object.location.as_ref().rsplit('/').nth(1)?.split_once('-')?;

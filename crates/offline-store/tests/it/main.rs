@@ -13,6 +13,7 @@ mod optimize;
 mod owner;
 mod pins;
 mod removed_files;
+mod restore;
 mod support;
 mod tables;
 mod values;

@@ -70,7 +70,7 @@ pub(super) fn read_control(body: &mut dyn Read) -> Result<ShardControlState, Err
 }
 
 /// Merges a part into the state. The first part has the scalars, each later part has one other field.
-fn merge(state: &mut ShardControlState, mut part: ShardControlState) {
+pub(super) fn merge(state: &mut ShardControlState, mut part: ShardControlState) {
     if part.applied_index > 0 || part.next_sequence > 0 {
         *state = part;
         return;

@@ -51,6 +51,8 @@ impl Apply<'_> {
             Some(Command::Erase(erase)) => reply.outcomes = vec![self.erase(&erase)?],
             Some(Command::FreeDeletedGroups(free)) => self.free_deleted_groups(&free)?,
             Some(Command::ForgetDeadCells(forget)) => self.forget_dead_cells(&forget)?,
+            Some(Command::Restore(piece)) => self.restore(piece)?,
+            Some(Command::SetReadOnly(value)) => self.control.is_read_only = value,
             Some(Command::View(command)) => {
                 reply.view =
                     Some(ApplyViews { control: self.control, rows: self.rows, index: self.index }.command(command)?);
@@ -116,6 +118,9 @@ impl Apply<'_> {
         let owned = self.control.slots.epoch_of(write.slot);
         if owned != Some(write.epoch) {
             return Ok(outcome(Status::WrongShard, owned.map_or(0, |epoch| epoch.0), 0));
+        }
+        if self.control.is_read_only {
+            return Ok(outcome(Status::ReadOnly, 0, 0));
         }
         // A router from before views takes a view for a stored group.
         if self.control.deleted_groups.contains(write.group.0) || self.control.views.open.contains_key(&write.group.0) {

@@ -174,6 +174,17 @@ impl RecentWrites {
         self.forget_while(|len, oldest| window.is_exceeded(len, stamp.0.saturating_sub(oldest.0)));
     }
 
+    /// Remembers those of the encoded writes that are unknown, and later than all known writes.
+    pub(crate) fn extend_from_wire(&mut self, mut bytes: Bytes, window: DedupWindow) {
+        while bytes.len() >= WIRE_LEN {
+            let (key, content_hash, stamp) = (bytes.get_u128(), bytes.get_u64(), WriteStamp(bytes.get_u64()));
+            let newest = self.oldest_first.chunks.back().and_then(|chunk| chunk.last());
+            if newest.is_none_or(|newest| newest.stamp < stamp) && self.accepted(key).is_none() {
+                self.insert(Idempotency { key, content_hash }, stamp, window);
+            }
+        }
+    }
+
     /// Forgets the ids of writes before a stamp, except for the newest `keep`.
     pub(crate) fn forget(&mut self, keep: u64, before: WriteStamp) {
         self.forget_while(|len, oldest| len as u64 > keep && oldest < before);

@@ -66,6 +66,11 @@ impl DeletedGroups {
         true
     }
 
+    /// Looks for the cells of all deleted groups again, because a restore may have added some.
+    pub(crate) fn search_again(&mut self) {
+        (self.pending, self.position) = (Arc::clone(&self.deleted), Bytes::new());
+    }
+
     /// Moves the position back to the start of its slot, so that it has no record identifier.
     pub(crate) fn forget_identifier(&mut self) {
         self.position = Bytes::copy_from_slice(cell::prefix(&self.position));

@@ -63,6 +63,23 @@ impl CellsByGroup {
         self.0.retain(|group, _| is_kept(*group));
     }
 
+    /// Takes the highest watermarks and maxima of the shards whose cells a restore has brought.
+    pub(crate) fn inherit(&mut self, earlier: &[GroupCells]) {
+        // A restored cell is no new record, and its age is no lateness.
+        self.0.values_mut().for_each(|group| group.lateness = None);
+        for old in earlier {
+            let group = self.of(FeatureGroupId(old.feature_group));
+            (group.watermark, group.watermark_nanos) =
+                (group.watermark, group.watermark_nanos).max((old.watermark, old.watermark_nanos));
+            group.online_only_watermark = group.online_only_watermark.max(old.online_only_watermark);
+            group.forgotten_stamp = group.forgotten_stamp.max(old.forgotten_stamp);
+            group.forgotten_time = group.forgotten_time.max(old.forgotten_time);
+            for (maximum, old) in [(&mut group.lateness, old.lateness), (&mut group.load_duration, old.load_duration)] {
+                old.inspect(|old| raise(maximum, old.day * DAY_SECONDS, old.of_day.max(old.of_day_before)));
+            }
+        }
+    }
+
     /// Raises the watermark past a dead cell.
     pub(crate) fn forget(&mut self, key: &[u8], dead: &StoredCell) {
         let (group, version) = (self.of(cell::group_id(key)), dead.cell.latest.as_ref().map(|latest| latest.version));

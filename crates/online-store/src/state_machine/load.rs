@@ -70,8 +70,10 @@ impl Apply<'_> {
         let is_unchecked = |row: &LoadedRow| {
             slot_and_version(row).is_ok_and(|(_, version)| control.groups.may_outrank(piece, version))
         };
-        if !piece.rows.iter().all(is_owned) {
+        if control.slots.count() == 0 || !piece.rows.iter().all(is_owned) {
             Status::WrongShard
+        } else if control.is_read_only {
+            Status::ReadOnly
         } else if control.deleted_groups.contains(group) || control.views.open.contains_key(&group) {
             Status::GroupDeleted
         } else if !piece.rows.is_empty() && piece.last_erasure != control.last_erasure.0 {
@@ -109,7 +111,6 @@ impl Apply<'_> {
         let new = old.write(now, Some(row.row));
         let new = StoredCell { is_loaded: true, origin: Some(version.stamp), ..new };
         self.control.put_cell(self.rows, key, stored.as_ref(), &new);
-        self.control.last_load_index = self.index;
         reply.stored_rows += 1;
         Ok(())
     }

@@ -77,7 +77,7 @@ fn a_piece_from_before_an_erasure_another_epoch_or_a_deletion_is_refused() {
     apply(&first, 3, &erase(STAMP, "r"));
     store.restore(3, &mut &snapshot(&first)[..]).expect("restored");
     let late = load(&store, piece("r", STAMP));
-    assert_eq!((late.status(), read(&store, "r").stamp, store.status().last_load_index), (Status::Raced, 0, 2));
+    assert_eq!((late.status(), read(&store, "r").stamp), (Status::Raced, 0));
     let mut current = LoadPiece { last_erasure: late.last_erasure, ..piece("s", STAMP) };
     assert_eq!(load(&store, current.clone()).stored_rows, 1);
     apply(&store, next(&store), &free(STAMP, &[1], 100));

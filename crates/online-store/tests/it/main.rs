@@ -15,6 +15,7 @@ mod load;
 mod model;
 mod purity;
 mod replay;
+mod restore;
 mod stamps;
 mod tree;
 mod updates;

@@ -16,7 +16,7 @@ use granary_auth::{Action, Caller};
 use granary_catalog::{CatalogSync, CatalogView};
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::shard_read_response::Result as Barrier;
-use granary_proto::internal::{ReadLevel, ShardReadRequest};
+use granary_proto::internal::{ReadLevel, RestorePhase, ShardReadRequest};
 use granary_proto::v1::{PendingShard, WaitForOfflineRequest, WaitForOfflineResponse};
 use granary_runtime::Runtime;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaClient, ReplicaPolicy, not_leader};
@@ -119,6 +119,10 @@ impl OfflineWaiter {
             self.catalog_sync.run(self.call_timeout).await?;
         }
         let catalog = Arc::clone(&self.catalog.borrow());
+        // The change logs of new shards are empty, while the tables may lack the last events of the lost shards.
+        if catalog.recovery().phase() == RestorePhase::Filling {
+            return Err(Error::new(ErrorKind::Unavailable, "a restore has not brought the tables up to date yet"));
+        }
         if !group.is_empty() {
             GroupAccess::new(caller, Arc::clone(&catalog))?.group(Action::DescribeFeatureGroup, group)?;
         }

@@ -15,6 +15,7 @@ use datafusion::prelude::{SessionConfig, SessionContext};
 use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
 use granary_runtime::Runtime;
+use granary_runtime::SpillDirectory;
 use prometheus::IntGauge;
 
 use super::cancellation::{Cancellation, CancellationRule};
@@ -24,7 +25,6 @@ use super::memory_pool::MeasuredPool;
 use super::rewrite::event_time_order::OrderEventTimes;
 use super::scan_conditions::DistinctScanConditions;
 use super::session::{Session, SqlExtension};
-use super::spill_directory::SpillDirectory;
 use super::tables::catalog::GroupCatalog;
 use super::tables::open_tables::{OpenTables, QueryTables};
 use super::type_erased::TypeErased;

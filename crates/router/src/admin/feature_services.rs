@@ -88,7 +88,7 @@ impl Router {
     /// `Unavailable` before there is a catalog.
     pub fn list_feature_services(&self) -> Result<Vec<Arc<FeatureService>>, Error> {
         let view = self.context.view();
-        view.check_cluster()?;
+        crate::catalog::check_serving(&view)?;
         if view.version == 0 {
             return Err(catalog_missing());
         }

@@ -66,7 +66,8 @@ impl Router {
         self.ready()?;
         let (_permit, longest) = (self.context.admit(1)?, self.context.settings.request_timeout);
         let client = self.view_client(timeout.map_or(longest, |timeout| timeout.min(longest)));
-        session.map_or(Ok(()), |session| session.check_cluster(client.catalog.cluster))?;
+        let is_current = session.map_or(Ok(false), |session| session.is_current(&client.catalog))?;
+        let session = session.filter(|_| is_current);
         let mut shards = client.shards();
         shards.retain(|shard| session.is_none_or(|session| session.index_of(*shard) > 0));
         let mut is_delivered = false;

@@ -23,10 +23,10 @@ pub enum Consistency {
 }
 
 impl Consistency {
-    /// Refuses a session of another cluster than the router's.
+    /// Refuses a session of another cluster than the router's and those that it was restored from.
     pub(crate) fn check_cluster(&self, router: &Router) -> Result<(), Error> {
         let Self::Session(session) = self else { return Ok(()) };
-        session.check_cluster(router.context.catalog.borrow().cluster)
+        session.is_current(&router.context.view()).map(drop)
     }
 
     /// Which replicas may answer.

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use granary_catalog::CatalogView;
 use granary_types::{ClusterId, Error, ShardId};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -21,7 +22,7 @@ const ENTRY_LEN: usize = 12;
 const CHECKSUM_LEN: usize = 4;
 /// The most shards in one token: the number of slots, of which each shard has at least one.
 const ENTRY_COUNT_MAX: usize = 4_096;
-/// Stands for the cluster of a session that was merged from those of several clusters. No cluster accepts it.
+/// Stands for the cluster of a session that was merged from those of several clusters. Only a restored cluster accepts it.
 const SEVERAL_CLUSTERS: ClusterId = ClusterId(u128::MAX);
 
 /// The index that a replica must have applied, for each shard that was written to or read.
@@ -52,8 +53,22 @@ impl Session {
         }
     }
 
+    /// Whether the indexes are those of the present shards. A session from before a restore has others, so only the
+    /// newest state is certain to have its writes.
+    ///
+    /// # Errors
+    /// `Invalid` for the session of a cluster that this cluster does not continue.
+    pub(crate) fn is_current(&self, catalog: &CatalogView) -> Result<bool, Error> {
+        let spans_restore = self.cluster == SEVERAL_CLUSTERS && !catalog.recovery().ancestors.is_empty();
+        if spans_restore || catalog.continues(self.cluster) {
+            return Ok(false);
+        }
+        self.check_cluster(catalog.cluster)?;
+        Ok(self.indexes.keys().all(|shard| catalog.shard(*shard).is_some()))
+    }
+
     /// Refuses the session of another cluster. Its writes are not in `cluster`, and its indexes mean nothing there.
-    pub(crate) fn check_cluster(&self, cluster: ClusterId) -> Result<(), Error> {
+    fn check_cluster(&self, cluster: ClusterId) -> Result<(), Error> {
         if self.indexes.is_empty() || self.cluster == cluster {
             return Ok(());
         }

@@ -12,6 +12,19 @@ use crate::batching::write_batcher::AppliedWrites;
 /// The reason of an attempt in which the shard did not own the slot at the epoch in the request.
 pub(crate) const WRONG_SHARD: &str = "wrong_shard";
 
+const READ_ONLY: &str =
+    "the cluster is read-only: it is frozen by `granary cluster freeze`, or a restore is running or has replaced it";
+
+/// The error of a write that a read-only shard has refused.
+pub fn read_only_error() -> Error {
+    Error::new(ErrorKind::Unavailable, format!("nothing was written, because {READ_ONLY}"))
+}
+
+/// Whether a write has ended at a read-only shard. That may last much longer than other reasons for `Unavailable`.
+pub fn is_read_only(error: &Error) -> bool {
+    matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Unknown) && error.message.ends_with(READ_ONLY)
+}
+
 /// Why an attempt brought no acknowledgement.
 #[derive(Debug, Clone)]
 pub(crate) struct AttemptError {
@@ -76,6 +89,7 @@ fn write_result(
             let error = Error::new(ErrorKind::Unavailable, "the shard does not own the record's slot");
             return Err(AttemptError::retryable(WRONG_SHARD, error));
         }
+        Status::ReadOnly => return Err(AttemptError::permanent("read_only", read_only_error())),
         Status::ChangeLogFull => {
             let message = "the change log is full: the offline store does not keep up";
             return Err(AttemptError::permanent("change_log_full", Error::new(ErrorKind::Overloaded, message)));
@@ -132,7 +146,8 @@ fn write_result(
 pub(crate) fn final_error(error: Error, may_have_run: bool) -> Error {
     let says_nothing_changed = !matches!(error.kind, ErrorKind::Unknown | ErrorKind::Corrupt | ErrorKind::Internal);
     if may_have_run && says_nothing_changed {
-        return Error::new(ErrorKind::Unknown, format!("the write may have been applied: {}", error.message));
+        let reason = if is_read_only(&error) { READ_ONLY } else { error.message.as_str() };
+        return Error::new(ErrorKind::Unknown, format!("the write may have been applied: {reason}"));
     }
     error
 }
@@ -162,6 +177,7 @@ mod tests {
         let stale = result(Status::StaleHardDelete).expect_err("refused");
         assert_eq!((stale.error.kind, stale.is_final), (ErrorKind::Invalid, true));
         let refused = [
+            (Status::ReadOnly, ErrorKind::Unavailable),
             (Status::NoRecord, ErrorKind::NotFound),
             (Status::GroupDeleted, ErrorKind::NotFound),
             (Status::OlderEventTime, ErrorKind::Conflict),
@@ -201,5 +217,7 @@ mod tests {
         let refusal = Error::new(ErrorKind::Overloaded, "full");
         assert_eq!(final_error(refusal.clone(), false), refusal);
         assert_eq!(final_error(refusal, true).kind, ErrorKind::Unknown);
+        let frozen = final_error(read_only_error(), true);
+        assert!(is_read_only(&frozen) && !frozen.message.contains("nothing"));
     }
 }

@@ -201,6 +201,45 @@ groups:
           summary: "The newest version of the catalog cannot be stored in the warehouse."
           runbook_url: docs/operations/runbooks/GranaryCatalogCopyFailing.md
 
+  - name: granary-backup
+    rules:
+      - alert: GranaryBackupBehind
+        expr: |
+          min by (job) (granary_backup_age_seconds{job="granary"}) > 60
+          and on (job) granary_backup_enabled{job="granary"} == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup lacks the writes of the last {{ $value | humanizeDuration }}."
+          runbook_url: docs/operations/runbooks/GranaryBackupBehind.md
+      - alert: GranaryBackupGap
+        expr: |
+          max by (job) (granary_backup_gap_shards{job="granary"}) > 0
+          and on (job) granary_backup_enabled{job="granary"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The backup of {{ $value }} shards has a gap, so their present state cannot be restored."
+          runbook_url: docs/operations/runbooks/GranaryBackupGap.md
+      - alert: GranaryBackupVerificationFailed
+        expr: |
+          max by (job) (granary_backup_verification_failed{job="granary"}) > 0
+          and on (job) granary_backup_enabled{job="granary"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The last verification of the backup has failed."
+          runbook_url: docs/operations/runbooks/GranaryBackupVerificationFailed.md
+      - alert: GranaryBackupNotVerified
+        expr: |
+          min by (job) (granary_backup_verification_age_seconds{job="granary"}) > 2 * 86400
+          and on (job) granary_backup_enabled{job="granary"} == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup has not been verified for {{ $value | humanizeDuration }}."
+          runbook_url: docs/operations/runbooks/GranaryBackupNotVerified.md
+
   - name: granary-freshness
     rules:
       - record: feature_group:granary_late_events:ratio_rate5m

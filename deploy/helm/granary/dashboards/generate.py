@@ -81,6 +81,8 @@ OVERVIEW = [
     LEADERLESS,
     MISSING,
     FAILING,
+    stat("Shards with a gap in the backup", gauge("max", "granary_backup_gap_shards"), 1),
+    stat("Backup failed its verification", gauge("max", "granary_backup_verification_failed"), 1),
     stat("Records, with deleted ones", f"sum({gauge('max', 'granary_node_cells', 'shard')})"),
     OUTCOMES,
     P99,
@@ -91,6 +93,9 @@ OVERVIEW = [
     graph("Firing alerts", "short", "count by (alertname) (" + series("ALERTS", 'alertstate="firing"') + ")"),
     graph("Refused callers", "reqps", rate("granary_auth_refusals_total", "reason")),
     graph("Certificates expire in", "d", gauge("min", "granary_tls_certificate_expiry_days", "file")),
+    graph("Age of the backup", "s", gauge("min", "granary_backup_age_seconds")),
+    graph("Time since the backup was verified", "s", gauge("min", "granary_backup_verification_age_seconds")),
+    graph("Backup written", "Bps", rate("granary_backup_written_bytes_total", "kind")),
 ]
 ONLINE = [
     graph("Requests by operation", "reqps", rate("granary_router_requests_total", "operation")),

@@ -26,6 +26,25 @@ controller on their port `metrics`.
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
+{{/* The name of the nodes' StatefulSet. A restore has another one, and so other volumes. */}}
+{{- define "granary.nodes" -}}
+{{ include "granary.fullname" . }}-node{{ with .Values.restore.name }}-{{ . }}{{ end }}
+{{- end }}
+
+{{/* Selects the pods of that StatefulSet, but not those from before a restore, which may hang on a lost machine. */}}
+{{- define "granary.nodeLabels" -}}
+{{ include "granary.componentLabels" (list . "node") }}
+{{- with .Values.restore.name }}
+granary/restore: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* The values that only a restore can change. */}}
+{{- define "granary.fixedValues" -}}
+{{ printf "cluster.shards=%v cluster.replicas=%v nodes.storage.className=%s"
+    .Values.cluster.shards .Values.cluster.replicas .Values.nodes.storage.className }}
+{{- end }}
+
 {{/* Name, namespace and labels of an object: (list $ "node"), or (list $ "node" NAME). */}}
 {{- define "granary.metadata" -}}
 {{- $root := first . -}}

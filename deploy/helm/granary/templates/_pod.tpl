@@ -29,10 +29,24 @@
 cluster:
   seeds:
     {{- range until (int .Values.cluster.replicas) }}
-    - {{ include "granary.fullname" $root }}-node-{{ . }}.{{ include "granary.nodeDomain" $root }}:7461
+    - {{ include "granary.nodes" $root }}-{{ . }}.{{ include "granary.nodeDomain" $root }}:7461
     {{- end }}
   shards: {{ .Values.cluster.shards }}
   replicas: {{ .Values.cluster.replicas }}
+  {{- if and (eq $role "node") .Values.restore.name }}
+  restore: true
+  {{- end }}
+{{- /* Defaults are left out: during an upgrade, some pods have a version that refuses these keys. */}}
+{{- $defaults := dict "enabled" true "url" "" "kmsKeyId" "" }}
+{{- if has $role (list "router" "compactor" "query") }}
+{{- $defaults = merge $defaults (dict "retention" "7d" "baseInterval" "1d" "verifyInterval" "1d") }}
+{{- end }}
+{{- $backup := dict }}
+{{- range $key, $default := $defaults }}
+{{- $value := dig $key $default $root.Values.backup }}
+{{- if ne $value $default }}{{ $_ := set $backup (snakecase $key) $value }}{{ end }}
+{{- end }}
+backup: {{ toJson $backup }}
 auth:
   access_keys: file:/etc/granary/keys/keys
   administrators: {{ toJson .Values.auth.administrators }}
@@ -151,18 +165,22 @@ tolerations: {{ $values.tolerations | default list | toJson }}
 {{- define "granary.pod" -}}
 {{- $component := . }}{{ $role := index . 1 }}{{ $values := last . -}}
 {{- with $root := first . -}}
-{{- $name := include "granary.fullname" . -}}
+{{- $labels := ternary (include "granary.nodeLabels" .) (include "granary.componentLabels" (list . $role)) (eq $role "node") -}}
+{{- $spill := ternary .Values.backup.temp $values.spill (eq $role "compactor") -}}
 {{- $issuers := include "granary.issuers" . -}}
 {{- $hasZone := and (eq $role "node") .Values.nodes.zones.enabled -}}
 {{- $probePort := ternary 7460 7463 (eq $role "router") -}}
 metadata:
   labels:
-    {{- merge (include "granary.componentLabels" (list . $role) | fromYaml) ($values.podLabels | default dict)
-        | toYaml | nindent 4 }}
+    {{- merge (fromYaml $labels) ($values.podLabels | default dict) | toYaml | nindent 4 }}
   annotations:
     kubectl.kubernetes.io/default-container: granary
     {{- with $issuers }}
     granary/issuers: {{ quote . }}
+    {{- end }}
+    {{- if and .Values.restore.confirm (ne $role "node") }}
+    # Replaces the pod at each restore, because a process never joins a second cluster.
+    granary/restore-revision: {{ quote .Values.restore.confirm }}
     {{- end }}
     {{- if (.Values.monitoring).scrapeAnnotations }}
     prometheus.io/scrape: "true"
@@ -195,7 +213,7 @@ spec:
         {{- if $hasZone }}
         - --config=/etc/granary/zone/zone.toml
         {{- else if eq $role "controller" }}
-        - --stateful-set={{ $name }}-node
+        - --stateful-set={{ include "granary.nodes" . }}
         {{- end }}
       env:
         {{- include "granary.env" $component | nindent 8 }}
@@ -232,7 +250,7 @@ spec:
         {{- end }}
         {{- if eq $role "node" }}
         - {name: data, mountPath: /data}
-        {{- else if eq $role "query" }}
+        {{- else if $spill }}
         - {name: spill, mountPath: /tmp}
         {{- end }}
         {{- with $values.volumeMounts }}
@@ -250,7 +268,7 @@ spec:
     {{- if $hasZone }}
     - {name: zone, emptyDir: {}}
     {{- end }}
-    {{- with $values.spill }}
+    {{- with $spill }}
     {{- /* With room to spare, a query fails at its limit before the pod is evicted. */}}
     {{- $size := printf "%dGi" (add .sizeGi (div .sizeGi 10) 1) }}
     - name: spill

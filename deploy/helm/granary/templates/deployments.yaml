@@ -8,6 +8,10 @@ spec:
   {{- if not ($values.autoscaling).enabled }}
   replicas: {{ dig "count" 1 $values }}
   {{- end }}
+  {{- if include "granary.isRestoring" $ }}
+  # The new pods are ready only after the restore.
+  progressDeadlineSeconds: 86400
+  {{- end }}
   strategy: {rollingUpdate: {maxUnavailable: 0, maxSurge: 25%}}
   selector:
     matchLabels: {{- include "granary.componentLabels" (list $ $role) | nindent 6 }}

@@ -15,8 +15,8 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- include "granary.metadata" (list . "controller") | nindent 2 }}
 rules:
-  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $name }}-node], verbs: [get, patch]}
-  - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [{{ $name }}-node], verbs: [get, patch]}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ include "granary.nodes" . }}], verbs: [get, patch]}
+  - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [{{ include "granary.nodes" . }}], verbs: [get, patch]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, patch]}

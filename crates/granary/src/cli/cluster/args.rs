@@ -44,6 +44,10 @@ pub(crate) enum ClusterCommand {
     Pause,
     /// End a pause
     Resume,
+    /// Refuse all writes, and wait until the backup has every acknowledged write. Needs the credentials of Granary's processes
+    Freeze,
+    /// Accept writes again
+    Unfreeze,
     /// Move one replica. Unless the cluster is paused, other moves may follow to restore the balance
     Move {
         /// The shard, or `meta`

@@ -6,6 +6,7 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use crate::cli::job_wait::{DetachArgs, outcome_of};
+use crate::cli::purge::backup_line;
 use crate::cli::{Context, time_text};
 use crate::output;
 
@@ -13,9 +14,10 @@ pub(super) async fn drop_groups(
     context: &Context,
     feature_group: String,
     id: Option<u32>,
+    backups: bool,
     job: DetachArgs,
 ) -> anyhow::Result<()> {
-    let request = DropFeatureGroupRequest { feature_group, id: id.unwrap_or(0) };
+    let request = DropFeatureGroupRequest { feature_group, id: id.unwrap_or(0), backups };
     let started = context.client.jobs.clone().drop_feature_group(request).await;
     let Some(Outcome::Drop(response)) = outcome_of(context, started, job).await? else { return Ok(()) };
     let (text, json) = describe_drop(&response);
@@ -26,9 +28,17 @@ pub(in crate::cli) fn describe_drop(response: &DropFeatureGroupResponse) -> (Str
     let (groups, deleted_files) = (&response.dropped, response.deleted_files);
     let line = |group: &DeletedFeatureGroup| format!("dropped {} with the id {}\n", group.name, group.id);
     let named = |group: &DeletedFeatureGroup| json!({ "feature_group": group.name, "id": group.id });
+    let mut lines: Vec<_> = groups.iter().map(line).collect();
+    lines.push(backup_line(response.in_backup_until_ms));
+    lines.extend(response.not_reached.iter().map(|place| format!("not reached: {place}\n")));
     (
-        format!("{}{deleted_files} files deleted", groups.iter().map(line).collect::<String>()),
-        json!({ "dropped": groups.iter().map(named).collect::<Vec<_>>(), "deleted_files": deleted_files }),
+        format!("{}{deleted_files} files deleted", lines.concat()),
+        json!({
+            "dropped": groups.iter().map(named).collect::<Vec<_>>(),
+            "deleted_files": deleted_files,
+            "in_backup_until_ms": response.in_backup_until_ms,
+            "not_reached": response.not_reached,
+        }),
     )
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct WarehouseArgs {
     pub(crate) data_dir: Option<PathBuf>,
     /// Addresses of nodes, separated by commas [default: cluster.seeds if it is configured, otherwise the endpoint]
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
-    seeds: Vec<String>,
+    pub(crate) seeds: Vec<String>,
 }
 
 /// The connection of a command to the cluster and to the warehouse of its configuration.

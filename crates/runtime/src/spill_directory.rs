@@ -1,4 +1,4 @@
-//! The directory for the temporary files of a process's queries.
+//! A directory for temporary files, such as those of queries and of the replays of a backup.
 //!
 //! A process that is killed leaves its files, which take space and have records in them. So each process locks its own
 //! directory, and at its start removes those that nobody has locked.
@@ -13,14 +13,18 @@ const RANDOM_CHARS: usize = 16;
 
 /// A locked directory that only its owner may read. It is removed when this is dropped.
 #[derive(Debug)]
-pub(super) struct SpillDirectory {
-    pub(super) path: PathBuf,
+pub struct SpillDirectory {
+    /// The directory.
+    pub path: PathBuf,
     _lock: File,
 }
 
 impl SpillDirectory {
     /// Creates a directory in `parent`, and removes those of processes that have ended.
-    pub(super) fn create(parent: &Path) -> io::Result<Self> {
+    ///
+    /// # Errors
+    /// If `parent` cannot be listed or written.
+    pub fn create(parent: &Path) -> io::Result<Self> {
         for entry in fs::read_dir(parent)?.flatten() {
             let name = entry.file_name();
             let is_ours = name.to_str().and_then(|name| name.strip_prefix(PREFIX)).is_some_and(is_random_part);

@@ -1,0 +1,96 @@
+//! The directory of a backup: an archive for each cluster that has owned the warehouse, and the erasures of them all.
+
+use std::sync::Arc;
+
+use granary_proto::v1::{BackupPeriod, BackupStatus};
+use granary_types::ClusterId;
+use object_store::ObjectStore;
+use object_store::path::Path;
+
+use crate::{Archive, Error, Inventory};
+
+/// The directory of a backup. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Repository {
+    pub(crate) store: Arc<dyn ObjectStore>,
+    pub(crate) root: Path,
+}
+
+impl Repository {
+    /// The backup in the directory `root` of a store. Makes no request.
+    pub fn new(store: Arc<dyn ObjectStore>, root: Path) -> Self {
+        Self { store, root }
+    }
+
+    /// The archive of a cluster, which may have no objects yet.
+    pub fn archive(&self, generation: u64, cluster: ClusterId) -> Archive {
+        let root = self.root.clone().join(format!("{generation}-{cluster}"));
+        Archive { generation, cluster, store: Arc::clone(&self.store), root }
+    }
+
+    /// All archives, oldest first.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn archives(&self) -> Result<Vec<Archive>, Error> {
+        let parse = |path: &Path| {
+            let (generation, cluster) = path.filename()?.split_once('-')?;
+            Some(self.archive(generation.parse().ok()?, cluster.parse().ok()?))
+        };
+        let directories = self.store.list_with_delimiter(Some(&self.root)).await?.common_prefixes;
+        let mut archives: Vec<_> = directories.iter().filter_map(parse).collect();
+        archives.sort_by_key(|archive| archive.generation);
+        Ok(archives)
+    }
+
+    /// What can be restored, according to a listing of all objects and to the last verification. The caller fills in
+    /// `location` and `is_enabled`.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn describe(&self) -> Result<BackupStatus, Error> {
+        let mut status = BackupStatus::default();
+        for archive in self.archives().await? {
+            let (mut inventory, verification) = (Inventory::read(&archive).await?, archive.verification().await?);
+            status.base_bytes += inventory.bases.iter().map(|base| base.bytes).sum::<u64>();
+            status.log_bytes += inventory.log.values().sum::<u64>();
+            inventory.exclude_damaged(&verification);
+            status.restorable.extend(inventory.periods().await?);
+            status.problems = inventory.problems();
+            let is_new = |problem: &String| !inventory.problems().contains(problem);
+            status.problems.extend(verification.problems.into_iter().filter(is_new));
+            status.verified_at_ms = verification.succeeded_at_ms;
+        }
+        let between = |pair: &[BackupPeriod]| BackupPeriod { from_ms: pair[0].until_ms, until_ms: pair[1].from_ms };
+        status.gaps = status.restorable.windows(2).map(between).filter(|gap| gap.from_ms < gap.until_ms).collect();
+        Ok(status)
+    }
+
+    /// Whether a base or its log may still have the records of the erasure with this number.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn has_states_before(&self, erasure: u64) -> Result<bool, Error> {
+        Ok(self.erasures_in_all_states().await?.is_some_and(|count| count < erasure))
+    }
+
+    /// `None` if there is no base.
+    pub(crate) async fn erasures_in_all_states(&self) -> Result<Option<u64>, Error> {
+        let mut counts = Vec::new();
+        for archive in self.archives().await? {
+            counts.extend(archive.bases().await?.iter().map(|base| base.erasures));
+        }
+        Ok(counts.into_iter().min())
+    }
+
+    /// Deletes all archives of a backup that is no longer written.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn delete_all_states(&self) -> Result<(), Error> {
+        for archive in self.archives().await? {
+            archive.delete_all().await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! Makes the catalog of a restored cluster from the newest catalog of its source.
+
+use granary_catalog::{CatalogState, CatalogView};
+use granary_proto::convert::{cluster_to_wire, feature_group_from_wire, feature_group_to_wire};
+use granary_proto::internal::meta_command::Command;
+use granary_proto::internal::{Catalog, DeleteGroup, MetaCommand, meta_reply};
+use granary_proto::v1::FeatureGroupStatus;
+use granary_types::{Error, FeatureGroup};
+
+use crate::source::typed;
+use crate::{Mode, Request};
+
+/// The session tokens of earlier clusters are refused.
+const ANCESTORS_MAX: usize = 64;
+
+/// The catalog for `BeginRestore`, and a line for each group that differs from the source.
+pub(crate) fn restored_catalog(request: &Request, source: &CatalogView) -> Result<(Catalog, Vec<String>), Error> {
+    let (mut catalog, mut notes) = (source.to_wire(), Vec::new());
+    request.warehouse.location().clone_into(&mut catalog.warehouse);
+    let recovery = catalog.recovery.get_or_insert_default();
+    recovery.backup.iter_mut().for_each(|backup| backup.is_enabled = false);
+    let Mode::Clone { source: source_warehouse, at, .. } = &request.mode else {
+        recovery.ancestors.push(cluster_to_wire(source.cluster));
+        recovery.ancestors.drain(..recovery.ancestors.len().saturating_sub(ANCESTORS_MAX));
+        return Ok((catalog, notes));
+    };
+    (catalog.recovery, catalog.warehouse_token) = (None, 0);
+    catalog.table_witnesses.clear();
+    catalog.training_sets.clear();
+    let at_ms = at.map_or(u64::MAX, |at| at.0 / 1_000_000);
+    for group in source.deleted_groups() {
+        if !source.is_dropped(group.id) && (group.created_at_ms..group.updated_at_ms).contains(&at_ms) {
+            notes.push(match undelete(&mut catalog, group) {
+                Ok(()) => format!("{} was deleted later, and comes back", group.name),
+                Err(error) => format!("{} was deleted later, and does NOT come back: {error}", group.name),
+            });
+        }
+    }
+    for group in &mut catalog.feature_groups {
+        let relocated = request.warehouse.relocate_for_clone(source_warehouse, &feature_group_from_wire(group)?);
+        *group = feature_group_to_wire(&relocated.map_err(typed)?);
+    }
+    Ok((catalog, notes))
+}
+
+/// A later group of the same name is deleted instead, unless a view or a service reads it.
+fn undelete(catalog: &mut Catalog, group: &FeatureGroup) -> Result<(), Error> {
+    if group.view.is_some() || group.schedule.is_some() {
+        return Err(Error::invalid("it is a view, so define it again"));
+    }
+    let mut state = CatalogState::from_wire(catalog)?;
+    if let Some(later) = state.view().group_in_any_case(&group.name) {
+        let delete = Command::DeleteFeatureGroup(DeleteGroup { name: later.name.clone(), now_ms: later.updated_at_ms });
+        let reply = state.apply(state.version() + 1, &MetaCommand { command: Some(delete) });
+        if let Some(meta_reply::Result::Error(refused)) = reply.ok().and_then(|reply| reply.result) {
+            return Err(Error::invalid(format!("a later group has its name: {}", refused.message)));
+        }
+    }
+    *catalog = state.to_wire();
+    catalog
+        .feature_groups
+        .iter_mut()
+        .filter(|it| it.id == group.id.0)
+        .for_each(|it| it.set_status(FeatureGroupStatus::Created));
+    Ok(())
+}

@@ -1,0 +1,97 @@
+//! Finds out what a restore would do, and refuses before anything has changed.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use granary_backup::ClusterClient;
+use granary_catalog::CatalogView;
+use granary_offline_store::Owner;
+use granary_proto::internal::RestorePhase;
+use granary_types::{Error, ErrorKind};
+
+use crate::plan::{Plan, Summary};
+use crate::source::typed;
+use crate::{Mode, Request, Source, tables};
+
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A restore that can run.
+#[derive(Debug)]
+pub struct Restore {
+    pub(crate) client: ClusterClient,
+    pub(crate) request: Request,
+    /// The owner of the request's warehouse when the plan was made.
+    pub(crate) owner: Option<Owner>,
+    /// `None` if an earlier attempt has filled the shards and proven them.
+    pub(crate) plan: Option<Plan>,
+}
+
+impl Restore {
+    /// Verifies all objects that the restore needs, and changes nothing. `None` if it has succeeded before.
+    ///
+    /// # Errors
+    /// `InUse` if the cluster or a clone's warehouse has data; `NotFound` if the backup lacks the moment, with the last
+    /// good time; `Corrupt`; `Unavailable` if the meta group or the object store does not respond.
+    pub fn plan(client: ClusterClient, request: Request) -> BoxFuture<'static, Result<Option<Self>, Error>> {
+        Box::pin(async move {
+            let catalog = client.current_catalog(CATALOG_TIMEOUT).await?;
+            let (owner, recovery) = (request.warehouse.read_owner().await.map_err(typed)?, catalog.recovery());
+            let is_owner = owner.is_some_and(|owner| owner.cluster == catalog.cluster);
+            let is_repeated = is_owner && recovery.attempt != 0 && recovery.is_partial == request.mode.is_partial();
+            let plan = match (recovery.phase(), &request.mode) {
+                (RestorePhase::Proven, _) if is_repeated && can_finish(&request, &catalog).await? => None,
+                (RestorePhase::Done, Mode::LostShards { shards, .. }) if shards.is_empty() => return Ok(None),
+                (RestorePhase::Done, Mode::InPlace | Mode::Clone { .. }) if is_repeated => return Ok(None),
+                _ => {
+                    check_target(&request, &catalog, owner)?;
+                    let plan = Plan::new(&request, &catalog, None).await?;
+                    if !request.mode.is_clone() {
+                        tables::check_not_ahead(&request.warehouse, &plan).await?;
+                    }
+                    Some(plan)
+                }
+            };
+            Ok(Some(Self { client, request, owner, plan }))
+        })
+    }
+
+    /// Replays all shards without sending them anywhere, which shows whether hashes agree and the temporary space is enough.
+    ///
+    /// # Errors
+    /// Those that [`Self::run`] would meet in a replay.
+    pub async fn rehearse(&self) -> Result<(), Error> {
+        let Some(plan) = &self.plan else { return Ok(()) };
+        Ok(plan.replay.replay_all(self.client.runtime()).await.map(drop)?)
+    }
+
+    /// `None` if only the first backup of an earlier attempt is left to do.
+    pub fn summary(&self) -> Option<&Summary> {
+        self.plan.as_ref().map(|plan| &plan.summary)
+    }
+}
+
+/// False for a clone, whose source may have changed. Also false if a restored shard was lost again before its first
+/// backup, so that no restored shard has accepted a write.
+async fn can_finish(request: &Request, catalog: &CatalogView) -> Result<bool, Error> {
+    if request.mode.is_clone() {
+        return Ok(false);
+    }
+    let Some(lost) = catalog.shards().iter().find(|it| catalog.is_restoring(it.id) && request.mode.has_lost(it.id))
+    else {
+        return Ok(true);
+    };
+    let head = Source::find(&request.warehouse, &request.backup).await?.inventory.head;
+    Ok(head.points().any(|(stream, _)| stream == lost.stream))
+}
+
+fn check_target(request: &Request, catalog: &CatalogView, owner: Option<Owner>) -> Result<(), Error> {
+    if !request.mode.is_partial() {
+        catalog.check_restorable()?;
+    }
+    let why = match (&request.mode, owner.map(|owner| owner.cluster == catalog.cluster)) {
+        (Mode::Clone { .. }, Some(false)) => "a clone needs a warehouse that no other cluster has used",
+        (Mode::LostShards { .. }, None | Some(false)) => "this is not the warehouse of the cluster",
+        _ => return Ok(()),
+    };
+    Err(Error::new(ErrorKind::InUse, format!("{why}: location={}", request.warehouse.location())))
+}

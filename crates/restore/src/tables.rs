@@ -1,0 +1,231 @@
+//! Brings the tables to the same moment as the restored shards.
+//!
+//! The events that an old shard had not trimmed are committed under the old stream, whose offsets keep each event once.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use granary_backup::{ClusterClient, Manifest, time_text};
+use granary_catalog::{CatalogView, WarehouseEntry};
+use granary_offline_store::{
+    CommitOutcome, OfflineRow, OfflineTable, OffsetMove, RecordedWitnesses, Warehouse, lost_events,
+};
+use granary_proto::internal::ShardControlState;
+use granary_types::{
+    Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, StreamId, TableWitness, WriteStamp, with_causes,
+};
+
+use crate::plan::Plan;
+use crate::request::Progress;
+use crate::source::typed;
+use crate::{Mode, Request};
+
+/// The tables of the restored cluster.
+pub(crate) struct Tables<'a> {
+    request: &'a Request,
+    warehouse: &'a Warehouse,
+    catalog: &'a CatalogView,
+    complete_at_ms: u64,
+    open: BTreeMap<FeatureGroupId, OfflineTable>,
+    last_sequences: BTreeMap<StreamId, u64>,
+    committed_events: usize,
+}
+
+impl<'a> Tables<'a> {
+    /// Takes the tables from the old cluster, or copies them for a clone.
+    pub(crate) async fn open(
+        request: &'a Request,
+        plan: &Plan,
+        warehouse: &'a Warehouse,
+        client: &ClusterClient,
+        catalog: &'a CatalogView,
+        progress: Progress<'_>,
+    ) -> Result<Self, Error> {
+        let (complete_at_ms, open, last_sequences) = (plan.summary.complete_at_ms, BTreeMap::new(), BTreeMap::new());
+        let mut tables =
+            Self { request, warehouse, catalog, complete_at_ms, open, last_sequences, committed_events: 0 };
+        warehouse.require_witnesses(Box::new(Witnesses(catalog.warehouse.clone().unwrap_or_default())));
+        if let Mode::Clone { source, has_tables, .. } = &request.mode {
+            warehouse.copy_permissions(source).await.map_err(typed)?;
+            if !has_tables {
+                return check_no_tables(warehouse, catalog).await.map(|()| tables);
+            }
+            granary_jobs::copy_running_jobs(source, warehouse, complete_at_ms).await?;
+        }
+        for group in groups_with_tables(catalog) {
+            // A later attempt may be copying the same tables.
+            if client.catalog().recovery().attempt != catalog.recovery().attempt {
+                return Err(Error::new(ErrorKind::InUse, "a later restore has taken over"));
+            }
+            if let (Mode::Clone { source, .. }, Some(original)) = (&request.mode, plan.catalog.group_by_id(group.id)) {
+                progress(&format!("copying the table of {}", group.reference()));
+                warehouse.copy_table(source, original, group).await.map_err(typed)?;
+            }
+            tables.take_over(group).await?;
+        }
+        Ok(tables)
+    }
+
+    async fn take_over(&mut self, group: &FeatureGroup) -> Result<(), Error> {
+        let Some(table) = self.warehouse.take_over_table(group).await.map_err(typed)? else { return Ok(()) };
+        if let Err(error) = self.warehouse.check_witness(group, Some(&table)).await {
+            use granary_offline_store::Error::{ChangesLost, CommitsReplaced};
+            matches!(error, ChangesLost { .. } | CommitsReplaced { .. }).then_some(()).ok_or_else(|| typed(error))?;
+            accept_loss(self.request, self.warehouse, group).await?;
+        }
+        self.open.insert(group.id, table);
+        Ok(())
+    }
+
+    /// Commits the rest of an old shard's change log. Each table then has that stream's events exactly to its end.
+    pub(crate) async fn complete(&mut self, stream: StreamId, control: &ShardControlState) -> Result<(), Error> {
+        self.last_sequences.insert(stream, control.next_sequence - 1);
+        for trimmed in &control.trimmed_groups {
+            let Some(table) = self.open.get_mut(&FeatureGroupId(trimmed.feature_group)) else { continue };
+            let lost = lost_events(Some(table), &[(stream, trimmed.sequence)]).await.map_err(typed)?;
+            if !lost.is_empty() {
+                accept_loss(self.request, self.warehouse, table.group()).await?;
+                table.accept_data_loss(&lost).await.map_err(typed)?;
+            }
+        }
+        for (id, rows) in untrimmed_rows(stream, control, self.catalog)? {
+            let group = self.catalog.group_by_id(id).expect("the rows are of known groups");
+            // A group may have been deleted before its first flush.
+            let is_new = control.trimmed_groups.iter().all(|trimmed| trimmed.feature_group != id.0);
+            if is_new
+                && !self.open.contains_key(&id)
+                && !matches!(self.request.mode, Mode::Clone { has_tables: false, .. })
+            {
+                self.open.insert(id, self.warehouse.table(group).await.map_err(typed)?);
+            }
+            if let Some(table) = self.open.get_mut(&id) {
+                self.committed_events += commit(table, group, stream, rows).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes from a clone's tables what is later than its shards, and checks that no table is ahead of the shards.
+    /// Returns the witnesses for the catalog, and the number of events that were committed.
+    pub(crate) async fn finish(
+        mut self,
+        moment: WriteStamp,
+    ) -> Result<(BTreeMap<FeatureGroupId, TableWitness>, usize), Error> {
+        let (streams, mut witnesses) = (Vec::from_iter(self.last_sequences.keys().copied()), BTreeMap::new());
+        for (id, table) in &mut self.open {
+            if self.request.mode.is_clone() {
+                table.rewind(&self.last_sequences, moment).await.map_err(typed)?;
+            }
+            let offsets = table.offsets(&streams).await.map_err(typed)?;
+            if self.last_sequences.iter().any(|(stream, last)| offsets[stream] > *last) {
+                return Err(ahead(table.group(), self.complete_at_ms));
+            }
+            witnesses.insert(*id, table.witness_restore().await.map_err(typed)?);
+        }
+        Ok((witnesses, self.committed_events))
+    }
+}
+
+/// An event of a group that the catalog lacks is left out, as its cell is.
+fn untrimmed_rows(
+    stream: StreamId,
+    control: &ShardControlState,
+    catalog: &CatalogView,
+) -> Result<BTreeMap<FeatureGroupId, Vec<OfflineRow>>, Error> {
+    let decoded = granary_compactor::decode_known(stream, &control.segments, catalog);
+    decoded.map_err(|error| Error::new(ErrorKind::Corrupt, with_causes(&error)))
+}
+
+/// Returns how many of the rows were new.
+async fn commit(
+    table: &mut OfflineTable,
+    group: &Arc<FeatureGroup>,
+    stream: StreamId,
+    mut rows: Vec<OfflineRow>,
+) -> Result<usize, Error> {
+    table.evolve_schema(group).await.map_err(typed)?;
+    let expected = table.offsets(&[stream]).await.map_err(typed)?[&stream];
+    rows.retain(|row| row.sequence > expected);
+    let (count, Some(new)) = (rows.len(), rows.last().map(|row| row.sequence)) else { return Ok(0) };
+    let files = table.write_files(rows).await.map_err(typed)?;
+    let outcome = table.append(&files, &[OffsetMove { stream, expected, new }]).await.map_err(typed)?;
+    if outcome == CommitOutcome::Conflict || table.durable_offsets(&[stream]).await.map_err(typed)?[&stream] < new {
+        let message = format!("another process has written to the table of {}: repeat the restore", group.name);
+        return Err(Error::new(ErrorKind::Unavailable, message));
+    }
+    Ok(count)
+}
+
+async fn accept_loss(request: &Request, warehouse: &Warehouse, group: &FeatureGroup) -> Result<(), Error> {
+    if request.accepts_table_loss {
+        return warehouse.accept_lost_changes(group).await.map_err(typed);
+    }
+    let deleted = if group.status == FeatureGroupStatus::Created { "" } else { "the deleted group " };
+    let message = format!(
+        "the table of {deleted}{} has lost history: bring its files back, or repeat the restore with --accept-table-loss",
+        group.name
+    );
+    Err(Error::new(ErrorKind::Corrupt, message))
+}
+
+/// Refuses a backup whose newest objects are gone (BK-1).
+pub(crate) async fn check_not_ahead(warehouse: &Warehouse, plan: &Plan) -> Result<(), Error> {
+    let (streams, mut head) = (Vec::from_iter(plan.replay.points.keys().copied()), plan.inventory.head.clone());
+    for group in groups_with_tables(&plan.catalog) {
+        let Some(mut table) = warehouse.existing_table(group).await.map_err(typed)? else { continue };
+        let offsets = table.offsets(&streams).await.map_err(typed)?;
+        // The old cluster may still be writing.
+        plan.inventory.archive.follow(&mut head).await?;
+        if offsets.iter().any(|(stream, offset)| next_sequence(&head, *stream).is_some_and(|next| *offset >= next)) {
+            return Err(ahead(group, plan.summary.complete_at_ms));
+        }
+    }
+    Ok(())
+}
+
+fn next_sequence(manifest: &Manifest, stream: StreamId) -> Option<u64> {
+    Some(manifest.shards.get(&stream)?.point.as_ref()?.digest.as_ref()?.next_sequence)
+}
+
+fn ahead(group: &FeatureGroup, complete_at_ms: u64) -> Error {
+    let message = format!(
+        "the table of {} has events that the backup lacks, so the newest objects of the backup are gone; \
+         `granary restore --clone` with `--at` can restore last_good_time={}",
+        group.name,
+        time_text(complete_at_ms)
+    );
+    Error::new(ErrorKind::NotFound, message)
+}
+
+async fn check_no_tables(warehouse: &Warehouse, catalog: &CatalogView) -> Result<(), Error> {
+    for group in groups_with_tables(catalog) {
+        if warehouse.has_objects(group).await.map_err(typed)? {
+            return Err(Error::invalid(
+                "an earlier attempt has copied tables: leave out --no-tables, or use an empty warehouse",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn groups_with_tables(catalog: &CatalogView) -> Vec<&Arc<FeatureGroup>> {
+    let has_table =
+        |group: &&Arc<FeatureGroup>| group.offline.is_some() && group.view.is_none() && !catalog.is_dropped(group.id);
+    let mut groups: Vec<_> = catalog.groups_with_deleted().filter(has_table).collect();
+    groups.sort_by_key(|group| group.id);
+    groups
+}
+
+#[derive(Debug)]
+struct Witnesses(WarehouseEntry);
+
+impl RecordedWitnesses for Witnesses {
+    fn witness(&self, group: FeatureGroupId) -> TableWitness {
+        self.0.witness(group)
+    }
+
+    /// A stored catalog says that its cluster has served, so a restore stores none before its end.
+    fn catalog_after(&self, _: u64) -> Option<(u64, Vec<u8>)> {
+        None
+    }
+}
