@@ -76,7 +76,7 @@ impl ClusterClient {
         let (deadline, mut backoff) = (self.runtime.instant() + LEADER_TIMEOUT, backoff());
         let reply = loop {
             match self.propose_once(&request, backoff.failures() as usize).await {
-                Err(error) if is_transient(&error) && self.runtime.instant() < deadline => {}
+                Err(error) if error.kind.is_temporary() && self.runtime.instant() < deadline => {}
                 reply => break reply?,
             }
             self.runtime.sleep(backoff.next_pause(&self.runtime)).await;
@@ -148,7 +148,7 @@ impl ClusterClient {
                 Ok(response) => return Ok(response.response),
                 Err(failed) => failed.error.into_error(),
             };
-            if !is_transient(&error) || self.runtime.instant() >= deadline.0 {
+            if !error.kind.is_temporary() || self.runtime.instant() >= deadline.0 {
                 return Err(Error::new(error.kind, format!("shard {shard}: {error}")));
             }
             self.runtime.sleep(backoff.next_pause(&self.runtime)).await;
@@ -197,10 +197,6 @@ impl ClusterClient {
 
 fn backoff() -> Backoff {
     Backoff::new(Duration::from_millis(20), Duration::from_millis(500))
-}
-
-fn is_transient(error: &Error) -> bool {
-    matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Unknown | ErrorKind::Overloaded)
 }
 
 async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, Status>>) -> Result<T, Error> {

@@ -313,10 +313,9 @@ impl<S: Stream<Item: Into<Write>> + Unpin> Run<S> {
         (self.connection, self.sent) = (None, 0);
         // Credentials are refused before the first message is read.
         self.may_have_run |= !nothing_sent && error.kind != ErrorKind::Forbidden;
-        let is_temporary = matches!(error.kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown);
         let pause = self.backoff.next_pause(&self.ingest.runtime);
         let next_at = self.ingest.runtime.instant() + pause;
-        if !is_temporary || next_at > self.progress_at + self.ingest.idle_timeout {
+        if !error.kind.is_temporary() || next_at > self.progress_at + self.ingest.idle_timeout {
             return Err(self.final_error(&error));
         }
         tracing::debug!(%error, open = self.open.len(), "reconnecting a stream of writes");

@@ -45,6 +45,11 @@ impl ErrorKind {
         Self::Corrupt,
         Self::Internal,
     ];
+
+    /// Whether the same request may succeed later. After `Unknown`, only an idempotent request may be repeated.
+    pub fn is_temporary(self) -> bool {
+        matches!(self, Self::Overloaded | Self::Unavailable | Self::Unknown)
+    }
 }
 
 /// The thing that does not exist or is in use. Some APIs need it for messages of their own.

@@ -74,8 +74,8 @@ fn check_some_read(selections: &[FeatureColumns]) -> Result<(), Error> {
     let failed = selections.iter().map(|read| read.failures.len()).sum::<usize>();
     if failed == requested
         && let Some(first) = failures.next()
-        && messages::is_temporary(first.kind)
-        && failures.all(|error| messages::is_temporary(error.kind))
+        && first.kind.is_temporary()
+        && failures.all(|error| error.kind.is_temporary())
     {
         return Err(first.clone());
     }

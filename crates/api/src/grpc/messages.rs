@@ -12,7 +12,7 @@ use granary_router::{
     ListResponse, OnlineRecord, PutCommand, Router, SearchPage, Session, UpdateCommand, ValueRef, WriteAck,
 };
 use granary_types::record::RawValue;
-use granary_types::{Error, ErrorKind, NumberText, Targets, WriteId};
+use granary_types::{Error, NumberText, Targets, WriteId};
 
 /// The most records on one page of a listing.
 const PAGE_RECORDS_MAX: usize = 1_000;
@@ -240,11 +240,6 @@ fn estimated_len(record: &OnlineRecord) -> usize {
     record.encoded_len() + 32 * (record.group.schema.features().len() + 1)
 }
 
-/// Whether the error is temporary, so that the read can be retried.
-pub(super) fn is_temporary(kind: ErrorKind) -> bool {
-    matches!(kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown)
-}
-
 /// The response to a batch of reads. Temporary errors go to `unprocessed`. If nothing at all could be read, the whole
 /// call fails.
 pub(super) fn batch_get_response(
@@ -253,7 +248,7 @@ pub(super) fn batch_get_response(
 ) -> Result<EncodedMessage<v1::BatchGetRecordResponse>, Error> {
     let requested = command.keys.iter().map(|keys| keys.identifiers.len()).sum::<usize>();
     let (to_retry, failed): (Vec<_>, Vec<_>) =
-        response.failures.into_iter().partition(|failure| is_temporary(failure.error.kind));
+        response.failures.into_iter().partition(|failure| failure.error.kind.is_temporary());
     if to_retry.len() == requested
         && let Some(first) = to_retry.first()
     {
@@ -338,6 +333,7 @@ pub(super) fn entity_failure((entity, error): (usize, Error)) -> v1::EntityFailu
 mod tests {
     use granary_proto::RawMessage;
     use granary_router::BatchFailure;
+    use granary_types::ErrorKind;
 
     use super::*;
 

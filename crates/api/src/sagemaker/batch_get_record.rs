@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use granary_router::{BatchGetCommand, BatchGetResponse, BatchKeys, Consistency};
-use granary_types::ErrorKind;
 use serde::{Deserialize, Serialize};
 
 use super::constraints::Violations;
@@ -110,9 +109,8 @@ impl Identifier {
 fn body(sent: &[Identifier], response: &BatchGetResponse, with_expiry: bool) -> Result<Vec<u8>, AwsError> {
     let count = |entry: &Identifier| entry.record_identifiers_value_as_string.as_ref().map_or(0, Vec::len);
     let requested = sent.iter().map(count).sum::<usize>();
-    let is_temporary = |kind| matches!(kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown);
     let (to_retry, failed): (Vec<_>, Vec<_>) =
-        response.failures.iter().partition(|failure| is_temporary(failure.error.kind));
+        response.failures.iter().partition(|failure| failure.error.kind.is_temporary());
     if to_retry.len() == requested
         && let Some(first) = to_retry.first()
     {
@@ -163,6 +161,7 @@ fn body(sent: &[Identifier], response: &BatchGetResponse, with_expiry: bool) -> 
 mod tests {
     use granary_router::BatchFailure;
     use granary_types::Error;
+    use granary_types::ErrorKind;
     use serde_json::{Value, json};
 
     use super::*;

@@ -63,9 +63,7 @@ pub(super) async fn wait(context: &Context, mut job: Job) -> Result<Job, Error> 
             Ok(response) => (job, last_response) = (response.into_inner(), runtime.instant()),
             Err(status) => {
                 let error = context.client.error(&status);
-                let may_pass =
-                    matches!(error.kind, ErrorKind::Unavailable | ErrorKind::Unknown | ErrorKind::Overloaded);
-                if !may_pass || runtime.instant() >= last_response + OUTAGE_MAX {
+                if !error.kind.is_temporary() || runtime.instant() >= last_response + OUTAGE_MAX {
                     let message = format!("{}; the job may go on, see `granary job wait {}`", error.message, job.id);
                     return Err(Error { message, ..error });
                 }

@@ -14,7 +14,7 @@ use granary_types::{Error, ErrorKind};
 use super::Demo;
 use super::history::{Before, Rows, rows_of, wait_until_caught_up};
 use super::input::{Input, Row};
-use super::retry::{Retry, may_retry};
+use super::retry::Retry;
 use super::summary::{Summary, thousands};
 use crate::progress::Step;
 
@@ -112,7 +112,7 @@ async fn put_batch(demo: &Demo, input: &Input, rows: &[Row], step: &Step) -> any
                 let failed: Vec<usize> = errors.iter().map(|error| pending[error.entry as usize]).collect();
                 step.add(pending.len() - failed.len());
                 pending = failed;
-                let error = errors.iter().find(|error| !may_retry(kind_of_code(&error.code))).or(errors.first());
+                let error = errors.iter().find(|error| !kind_of_code(&error.code).is_temporary()).or(errors.first());
                 match error {
                     None => return Ok(rows.len()),
                     Some(error) => Error::new(kind_of_code(&error.code), error.message.clone()),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use granary_runtime::Backoff;
-use granary_types::{Error, ErrorKind};
+use granary_types::Error;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -32,18 +32,13 @@ impl Retry {
     /// # Errors
     /// `error`, if it is not temporary, or the deadline has passed.
     pub(super) async fn wait_after(&mut self, demo: &Demo, error: Error) -> anyhow::Result<()> {
-        if !may_retry(error.kind) || demo.runtime.instant() >= self.deadline {
+        if !error.kind.is_temporary() || demo.runtime.instant() >= self.deadline {
             bail!(error);
         }
         tracing::debug!(%error, "retrying a call of the demo");
         demo.runtime.sleep(self.backoff.next_pause(&demo.runtime)).await;
         Ok(())
     }
-}
-
-/// Whether a retry may succeed after an error of this kind.
-pub(super) fn may_retry(kind: ErrorKind) -> bool {
-    matches!(kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown)
 }
 
 /// Repeats a call until it succeeds. The call must be idempotent.

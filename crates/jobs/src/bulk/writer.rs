@@ -361,7 +361,7 @@ impl<'a> BulkWriter<'a> {
 }
 
 fn may_pass(error: &ApiError) -> bool {
-    matches!(error.kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown) && !is_read_only(error)
+    error.kind.is_temporary() && !is_read_only(error)
 }
 
 fn check_none_refused(reply: &LoadReply) -> Result<(), Error> {

@@ -169,7 +169,7 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
         };
         match validated {
             // The write may be valid: the stream ends, and the client sends it again.
-            Err(error) if is_temporary(error.kind) => self.end = Some(error),
+            Err(error) if error.kind.is_temporary() => self.end = Some(error),
             // The client may have newer credentials, with which it opens the next stream.
             Err(_) if !self.router.caller.is_valid() => {
                 let message = "the credentials of this stream have expired or were revoked: open a new one";
@@ -214,7 +214,7 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
                 continue;
             }
             if let Err(error) = &result
-                && is_temporary(error.kind)
+                && error.kind.is_temporary()
             {
                 // The writes that wait for this one must not be sent before it.
                 self.end = Some(error.clone());
@@ -242,11 +242,6 @@ async fn next_of<S: Stream + Unpin>(items: &mut Option<S>) -> Option<S::Item> {
 /// Whether a write found no room. It had no effect then.
 fn is_overloaded(result: &Result<WriteAck, Error>) -> bool {
     result.as_ref().is_err_and(|error| error.kind == ErrorKind::Overloaded)
-}
-
-/// Whether a write that failed with such an error may succeed later.
-fn is_temporary(kind: ErrorKind) -> bool {
-    matches!(kind, ErrorKind::Overloaded | ErrorKind::Unavailable | ErrorKind::Unknown)
 }
 
 impl Router {
