@@ -54,6 +54,18 @@ impl CatalogView {
         Ok(())
     }
 
+    /// Checks that no shard is being restored. Such a shard would get records back after their erasure, and a view
+    /// would be built from a table that still lacks events.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub fn check_no_restore(&self) -> Result<(), Error> {
+        if self.recovery.phase() == RestorePhase::Done {
+            return Ok(());
+        }
+        Err(Error::new(ErrorKind::Unavailable, "a restore has not ended yet"))
+    }
+
     /// Checks that a restore of all shards would overwrite nothing.
     ///
     /// # Errors

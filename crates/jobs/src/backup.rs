@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use granary_auth::{Action, Caller, Resource};
 use granary_backup::{ClusterClient, Repository};
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{BackupErasures, BackupSettings, RestorePhase};
+use granary_proto::internal::{BackupErasures, BackupSettings};
 use granary_proto::v1::BackupStatus;
 use granary_runtime::Backoff;
 use granary_types::{ApiError, ErrorKind, FeatureGroupId, WriteStamp};
@@ -39,14 +39,6 @@ impl Context {
         let Some(settings) = self.backup_settings() else { return Ok(BackupStatus::default()) };
         let status = self.repository(&settings)?.describe().await?;
         Ok(BackupStatus { location: self.backup_location(&settings), is_enabled: settings.is_enabled, ..status })
-    }
-
-    /// A shard that is being restored would get records back after their erasure.
-    pub(crate) fn check_no_restore(&self) -> Result<(), ApiError> {
-        if self.catalog.borrow().recovery().phase() == RestorePhase::Done {
-            return Ok(());
-        }
-        Err(ApiError::new(ErrorKind::Unavailable, "a restore has not ended yet"))
     }
 
     /// Waits until the backup has all that the shards have acknowledged (BK-1).

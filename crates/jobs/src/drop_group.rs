@@ -85,7 +85,7 @@ impl Context {
         let mut deleted_files = self.delete_files(groups).await?;
         self.remove_unfinished_puts(job).await?;
         let catalog = Arc::clone(&self.catalog.borrow());
-        self.check_no_restore()?;
+        catalog.check_no_restore()?;
         let erasures =
             catalog.shards().iter().map(|shard| ErasurePoint { shard: shard.id.0, ..ErasurePoint::default() });
         let deleted_groups = groups.iter().chain(&self.views_of(groups).1).map(|group| group.id.0).collect();

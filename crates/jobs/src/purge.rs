@@ -114,7 +114,7 @@ impl Context {
 
     async fn erase(&self, job: &RunningJob, targets: &[Target], backups: bool) -> Result<PurgeReceipt, Error> {
         let (before, mut receipt) = (Arc::clone(&self.catalog.borrow()), PurgeReceipt::default());
-        self.check_no_restore()?;
+        before.check_no_restore()?;
         let mentions = Arc::new(Mentions::of(targets.iter().flat_map(|target| &target.records).map(String::as_str)));
         // The last erasure of a shard covers its earlier ones.
         let mut erasures = BTreeMap::new();

@@ -63,7 +63,7 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
     };
     // No attempt is used up while the cluster is away.
     runner.context.query.sync_catalog().await?;
-    runner.context.check_no_restore()?;
+    runner.context.catalog.borrow().check_no_restore()?;
     let (permit, attempts, leased_at) = (runner.permit()?, objects.attempts() + 1, runtime.instant());
     if !store.claim(id, attempts, runtime.random_id() as u64).await? {
         return Ok(());

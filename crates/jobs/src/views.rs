@@ -98,7 +98,8 @@ impl Context {
 
     /// The attempt of the last restore; `None` while one is running.
     fn ended_restore(&self) -> Option<u64> {
-        self.check_no_restore().ok().map(|()| self.catalog.borrow().recovery().attempt)
+        let catalog = self.catalog.borrow();
+        catalog.check_no_restore().ok().map(|()| catalog.recovery().attempt)
     }
 
     /// Returns the view's id when it is deleted.

@@ -18,8 +18,8 @@ use granary_proto::convert::view_to_wire;
 use granary_proto::internal::view_command::Change;
 use granary_proto::internal::view_request::Call;
 use granary_proto::internal::{
-    Cut, EntityCell, ListCells, RepairLease, RepairProgress, ReplaceCells, RestorePhase, SweepCells, ViewCommand,
-    ViewReply, ViewState,
+    Cut, EntityCell, ListCells, RepairLease, RepairProgress, ReplaceCells, SweepCells, ViewCommand, ViewReply,
+    ViewState,
 };
 use granary_proto::v1::FeatureViewStatus;
 use granary_types::computed::WindowView;
@@ -110,7 +110,7 @@ impl<'a> Repair<'a> {
     /// # Errors
     /// As there.
     pub async fn round_with_lease(&self, rebuild: bool) -> Result<RepairOutcome, Error> {
-        self.check_no_restore()?;
+        self.client.catalog.check_no_restore()?;
         let (runtime, holder) = (self.client.runtime, self.client.runtime.random_id() as u64);
         self.begin_step("look for changes");
         if !self.renew_lease(holder).await? {
@@ -146,14 +146,6 @@ impl<'a> Repair<'a> {
             .is_some_and(|it| it.holder == holder))
     }
 
-    /// The table may still lack events, and an open view would add cells to a shard that the restore is filling.
-    fn check_no_restore(&self) -> Result<(), Error> {
-        if self.client.catalog.recovery().phase() == RestorePhase::Done {
-            return Ok(());
-        }
-        Err(Error::new(ErrorKind::Unavailable, "views are rebuilt when the restore has ended"))
-    }
-
     fn first_shard(&self) -> Result<ShardId, Error> {
         self.client
             .shards()
@@ -172,7 +164,7 @@ impl<'a> Repair<'a> {
     /// `Unavailable` if a shard or the offline store does not respond in time, or if another round has overtaken this
     /// one; those of reading the table.
     pub async fn round(&self, rebuild: bool) -> Result<RepairOutcome, Error> {
-        self.check_no_restore()?;
+        self.client.catalog.check_no_restore()?;
         let (first_shard, states, now) = (self.first_shard()?, self.open().await?, self.now());
         let table = self.source.open().await?;
         let TableState { offsets, fingerprint, .. } = table.state().clone();

@@ -16,8 +16,6 @@ const LOST_META_GROUP: &str = "start the missing nodes with their data directori
                                `granary backup salvage`, and `granary restore` into empty nodes: see docs/operations/lost-cluster.md";
 const LOST_SHARDS: &str = "start the missing nodes with their data directories; if these are gone, run \
                            `granary restore --lost-shards`: see docs/operations/lost-cluster.md";
-/// What compactors and query services report while a restore works on the tables.
-pub(crate) const RESTORING: &str = "the cluster waits for `granary restore` to end";
 /// The backup is usually 5 s old.
 const BACKUP_AGE_MS_MAX: u64 = 30_000;
 
@@ -78,8 +76,8 @@ impl ClusterState {
 
     /// The signs that there was another cluster before this one, or next to it (ID-1).
     fn identity_problems(&self) -> Vec<Problem> {
-        let refused =
-            self.warehouses().into_iter().filter(|(_, problem)| !problem.is_empty() && !problem.contains(RESTORING));
+        let reports = self.nodes.iter().flat_map(|node| &node.warehouses).filter(|report| !report.is_restoring);
+        let refused: BTreeSet<_> = reports.map(|report| &report.problem).filter(|it| !it.is_empty()).collect();
         let callers: BTreeSet<_> = self.nodes.iter().flat_map(|node| &node.calling_clusters).collect();
         let callers =
             callers.iter().map(|other| format!("processes of another cluster call the nodes: other_cluster={other}"));
@@ -89,7 +87,7 @@ impl ClusterState {
         } else {
             LOST_CLUSTER
         };
-        let refused = refused.map(|(_, problem)| Problem::new(problem.to_owned(), LOST_CLUSTER));
+        let refused = refused.into_iter().map(|problem| Problem::new(problem.clone(), LOST_CLUSTER));
         refused.chain(callers.map(|what| Problem::new(what, action))).collect()
     }
 

@@ -21,7 +21,6 @@ use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
-use crate::cluster::diagnosis::RESTORING;
 use crate::metrics::register_warehouse_refused;
 
 /// How often the owner of the warehouse is read, and reported to the nodes.
@@ -42,6 +41,8 @@ pub(super) struct OwnerMonitor {
     may_have_moved: bool,
     /// Whether a restore has taken the warehouse from this cluster.
     is_fenced: bool,
+    /// Whether the warehouse is suspended for a restore of this cluster.
+    is_restoring: bool,
 }
 
 impl OwnerMonitor {
@@ -59,7 +60,15 @@ impl OwnerMonitor {
         warehouse.require_witnesses(Box::new(CatalogWitnesses(catalog.clone())));
         let channels = ChannelPool::new(runtime, granary_transport::Settings::default(), own_cluster(catalog));
         let (catalog, warehouse) = (catalog.clone(), Arc::clone(warehouse));
-        Ok(Self { runtime: runtime.clone(), catalog, warehouse, channels, may_have_moved: false, is_fenced: false })
+        Ok(Self {
+            runtime: runtime.clone(),
+            catalog,
+            warehouse,
+            channels,
+            may_have_moved: false,
+            is_fenced: false,
+            is_restoring: false,
+        })
     }
 
     /// For a warehouse in the directory of `granary dev`, which moves with the nodes' data.
@@ -79,7 +88,7 @@ impl OwnerMonitor {
         let (client, mut logged) = (ClusterClient::new(&self.runtime, self.catalog.clone()), String::new());
         loop {
             let next_check = self.runtime.instant() + INTERVAL;
-            let is_restoring = self.warehouse.owner().is_err_and(|error| error.to_string().contains(RESTORING));
+            let Self { is_fenced, is_restoring, .. } = self;
             let problem = self.warehouse.owner().err().map(|error| error.to_string()).unwrap_or_default();
             match problem.as_str() {
                 same if same == logged => {}
@@ -89,7 +98,7 @@ impl OwnerMonitor {
             }
             logged.clone_from(&problem);
             let report =
-                WarehouseReport { location: self.warehouse.root().to_string(), problem, is_fenced: self.is_fenced };
+                WarehouseReport { location: self.warehouse.root().to_string(), problem, is_fenced, is_restoring };
             while !self.report(&report).await && self.runtime.instant() < next_check {
                 self.runtime.sleep(RETRY_INTERVAL).await;
             }
@@ -110,8 +119,11 @@ impl OwnerMonitor {
         match self.why_refused(&catalog).await {
             Ok(None) => {}
             Ok(Some(reason)) => self.warehouse.suspend(reason),
-            Err(error) => tracing::warn!(error = with_causes(&error), "read the owner of the warehouse, retrying"),
+            Err(error) => {
+                return tracing::warn!(error = with_causes(&error), "read the owner of the warehouse, retrying");
+            }
         }
+        self.is_restoring = catalog.is_restoring_all() && catalog.check_cluster().is_ok();
     }
 
     /// Verifies the owner, unless the catalog is a reason to refuse the warehouse. Records a warehouse that the catalog lacks.
@@ -122,7 +134,7 @@ impl OwnerMonitor {
         }
         // Jobs and the maintenance of tables must not begin while a restore works on the tables.
         if catalog.is_restoring_all() {
-            return Ok(Some(RESTORING.to_owned()));
+            return Ok(Some("the cluster waits for `granary restore` to end".to_owned()));
         }
         let (location, recorded) = (self.warehouse.location(), catalog.warehouse.as_ref());
         if let Some(recorded) = recorded {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arrow::array::{ArrayRef, StringArray};
 use futures::TryStreamExt;
@@ -127,7 +126,9 @@ async fn a_rewind_must_take_back_what_loads_have_committed_later() {
     early.commit(record.clone()).await.expect("committed");
     // The history has whole milliseconds.
     let moment = source.runtime().now_nanos().cast_signed() + 1_000_000;
-    source.runtime().sleep(Duration::from_millis(3)).await;
+    while source.runtime().now_millis() <= moment.cast_unsigned() / 1_000_000 {
+        tokio::task::yield_now().await;
+    }
     late.commit(record).await.expect("committed");
     let stages =
         [(10, moment), (20, moment + 1)].map(|(end_slot, stamp)| LoadStage { end_slot, stamp, ..LoadStage::default() });
