@@ -152,6 +152,10 @@ impl CatalogState {
                 self.recovery.backup = Some(settings.clone());
                 Ok(Outcome::Done(true))
             }
+            Command::SetOutdated(value) => {
+                self.recovery.is_outdated = *value;
+                Ok(Outcome::Done(true))
+            }
             Command::RecordErasures(erasures) => {
                 self.record_erasures(*erasures);
                 Ok(Outcome::Done(true))

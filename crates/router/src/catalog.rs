@@ -97,9 +97,13 @@ impl Router {
     }
 }
 
-/// Refuses while the nodes belong to another cluster, or wait for a restore. Any "not found" could then be wrong.
+/// Refuses while the nodes belong to another cluster, wait for a restore, or were replaced. Any answer could then be wrong.
 pub(crate) fn check_serving(view: &CatalogView) -> Result<(), Error> {
     view.check_cluster()?;
+    if view.recovery().is_outdated {
+        let message = "a restore has replaced this cluster, so its values are out of date: use the new cluster";
+        return Err(Error::new(ErrorKind::Unavailable, message));
+    }
     view.check_restored()
 }
 

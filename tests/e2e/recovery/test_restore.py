@@ -4,6 +4,7 @@ A docstring names in quotes the failures that its test covers. `restore_faults.p
 """
 
 import json
+import os
 import time
 import types
 
@@ -162,6 +163,11 @@ def test_a_frozen_cluster_moves_to_other_shards_without_a_lost_write(story):
     assert parts % 2**128 == int(proof["replayed"]["state_hash"], 16)
     old.wait_for_advice("a restore has replaced this cluster", "send the clients to the new cluster")
     old.change("unfreeze", code=IN_USE)
+    assert old.get(PEOPLE, 1)["found"]
+    for stored_catalog in new.lake.glob("_granary/catalog/3-*/*"):
+        os.utime(stored_catalog, (0, time.time() - 15 * 60))
+    read = lambda: old.online.outcome("GetRecord", feature_group=PEOPLE, record_identifier="1")[1]
+    wait_until(lambda: "a restore has replaced" in read(), PATIENCE, "the old cluster refuses reads", pause=0.5)
     kill(*old.processes)
     story.site = new.serve()
     story.ledger.check(new)

@@ -89,6 +89,7 @@ impl CatalogState {
             recovery: Recovery {
                 restoring_shards: (1..=shards).collect(),
                 is_partial: false,
+                is_outdated: false,
                 banned_nodes: self.recovery.banned_nodes.clone(),
                 ..source.recovery
             },

@@ -148,7 +148,9 @@ fn effect(request: &Request, client: &ClusterClient) -> String {
     let shards = counted(request.shard_count.map_or(catalog.shards().len(), |count| count as usize), "shard");
     let target = format!("Cluster {} gets {shards} on {}", catalog.cluster, counted(catalog.nodes().len(), "node"));
     match &request.mode {
-        Mode::InPlace => format!("{target}, and takes over {location}.\nThe old cluster can never write there again."),
+        Mode::InPlace => format!(
+            "{target}, and takes over {location}.\nThe old cluster can never write there again, and refuses reads after 15 minutes."
+        ),
         Mode::Clone { has_tables: true, .. } => {
             format!("{target}, and copies of the tables in {location}.\nLater purges in the source do not reach it.")
         }

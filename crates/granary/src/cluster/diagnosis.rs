@@ -99,7 +99,7 @@ impl ClusterState {
         let (what, action) = match recovery.phase() {
             RestorePhase::Awaited => ("the cluster is empty, and waits for its restore", "run `granary restore`"),
             RestorePhase::Done if self.is_fenced() => (
-                "a restore has replaced this cluster: it refuses writes, and its values are out of date",
+                "a restore has replaced this cluster: it refuses writes, and 15 minutes after that restore also reads",
                 "send the clients to the new cluster; `granary backup salvage` lists the writes that it lacks",
             ),
             RestorePhase::Done if is_frozen => (

@@ -1,7 +1,8 @@
 //! Checks that a process's cluster still owns its warehouse and uses no other, and reports when that is not so (ID-1).
 //!
 //! The catalog has the URL of the first warehouse that was used, and a token that is stored there. In a second warehouse, or in
-//! an old copy, a load or a purge would seem to succeed. A cluster whose warehouse a restore has taken is made read-only.
+//! an old copy, a load or a purge would seem to succeed. A cluster whose warehouse a restore has taken is made read-only,
+//! and later refuses reads too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use granary_backup::ClusterClient;
 use granary_catalog::watch::own_cluster;
 use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::{RecordedWitnesses, Warehouse};
+use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::node_health_client::NodeHealthClient;
 use granary_proto::internal::{SetWarehouse, WarehouseReport};
 use granary_runtime::Runtime;
@@ -29,6 +31,8 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// For so long after the end of a restore the old cluster still serves reads, so that its clients can be moved.
+const READ_GRACE_MS: i64 = 15 * 60 * 1_000;
 
 /// Checks the owner of a process's warehouse again and again, and tells the nodes for `granary status`.
 pub(super) struct OwnerMonitor {
@@ -104,14 +108,35 @@ impl OwnerMonitor {
             }
             // Policies must outlive the nodes also while no compactor runs. The next round repeats a put that fails.
             let _ = timeout_at(next_check, self.warehouse.store_current_catalog()).await;
-            if self.is_fenced {
-                // The next round repeats the calls that fail.
-                let _ = timeout_at(next_check, client.set_read_only(client.streams(), true)).await;
-            }
+            // The next round repeats the calls that fail.
+            let _ = timeout_at(next_check, Box::pin(self.enforce_fence(&client))).await;
             self.runtime.sleep(RETRY_INTERVAL).await;
             let _ = timeout_at(next_check, self.catalog.wait_for(|view| view.is_restoring_all() != is_restoring)).await;
             self.check().await;
         }
+    }
+
+    /// Reads come back if the cluster owns the warehouse again, because that was put back to an earlier copy.
+    async fn enforce_fence(&self, client: &ClusterClient) -> anyhow::Result<()> {
+        let catalog = client.catalog();
+        if !self.is_fenced {
+            if catalog.recovery().is_outdated && self.warehouse.owner().is_ok() {
+                client.propose(Command::SetOutdated(false)).await?;
+            }
+            return Ok(());
+        }
+        let refuse_reads = async {
+            if !catalog.recovery().is_outdated
+                && let Some(since_ms) = self.warehouse.successor_serves_since_ms(catalog.cluster).await?
+                && self.runtime.now_millis().cast_signed() >= since_ms + READ_GRACE_MS
+            {
+                client.propose(Command::SetOutdated(true)).await?;
+            }
+            anyhow::Ok(())
+        };
+        let (writes, reads) = tokio::join!(client.set_read_only(client.streams(), true), refuse_reads);
+        writes?;
+        reads
     }
 
     async fn check(&mut self) {

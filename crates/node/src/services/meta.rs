@@ -180,7 +180,12 @@ impl Meta for MetaService {
         if is_fenced
             && !matches!(
                 command.command,
-                Some(Command::RegisterNode(_) | Command::SetWarehouse(_) | Command::BeginRestore(_))
+                Some(
+                    Command::RegisterNode(_)
+                        | Command::SetWarehouse(_)
+                        | Command::BeginRestore(_)
+                        | Command::SetOutdated(_)
+                )
             )
         {
             return Err(Status::invalid_argument(

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use granary_types::ClusterId;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt, PutMode};
 
@@ -79,6 +80,17 @@ impl Warehouse {
             Some(Owner { generation: generation.parse().ok()?, cluster: cluster.parse().ok()? })
         };
         Ok(objects.iter().filter_map(owner).max())
+    }
+
+    /// Since when the last owner has stored catalogs, in milliseconds since the Unix epoch; `None` if that is `cluster`.
+    /// A restored cluster stores its first catalog just before it accepts writes.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`].
+    pub async fn successor_serves_since_ms(&self, cluster: ClusterId) -> Result<Option<i64>, Error> {
+        let successor = self.owner_of_stored_catalogs().await?.filter(|owner| owner.cluster != cluster);
+        let Some(successor) = successor else { return Ok(None) };
+        Ok(self.unchecked().stored_catalogs(successor).await?.first().map(|(_, stored_at_ms)| *stored_at_ms))
     }
 
     /// The oldest comes first.
