@@ -38,7 +38,7 @@ const WORK_LEASE: Duration = Duration::from_secs(10);
 pub(crate) struct Runner {
     pub(crate) context: Arc<Context>,
     pub(crate) metrics: Metrics,
-    /// Notified when a load or a revert has ended, which views must follow.
+    /// Notified when a load or a revert has ended or a retention was set, which views must follow.
     pub(crate) history_changed: Arc<Notify>,
     pub(crate) runs: Arc<Runs>,
     settings: Settings,

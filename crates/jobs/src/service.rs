@@ -165,7 +165,9 @@ impl Jobs for JobService {
         request: Request<SetRetentionRequest>,
     ) -> Result<Response<SetRetentionResponse>, Status> {
         self.call(request, |runner, caller, request| async move {
-            Ok(Arc::clone(&runner.context).set_retention(caller, request).await?)
+            let response = Arc::clone(&runner.context).set_retention(caller, request).await?;
+            runner.history_changed.notify_one();
+            Ok(response)
         })
         .await
     }

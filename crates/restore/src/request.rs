@@ -53,6 +53,10 @@ impl Mode {
         matches!(self, Self::LostShards { shards, .. } if shards.contains(&shard))
     }
 
+    pub(crate) fn has_tables(&self) -> bool {
+        !matches!(self, Self::Clone { has_tables: false, .. })
+    }
+
     pub(crate) fn is_clone(&self) -> bool {
         matches!(self, Self::Clone { .. })
     }

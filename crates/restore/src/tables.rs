@@ -92,10 +92,7 @@ impl<'a> Tables<'a> {
             let group = self.catalog.group_by_id(id).expect("the rows are of known groups");
             // A group may have been deleted before its first flush.
             let is_new = control.trimmed_groups.iter().all(|trimmed| trimmed.feature_group != id.0);
-            if is_new
-                && !self.open.contains_key(&id)
-                && !matches!(self.request.mode, Mode::Clone { has_tables: false, .. })
-            {
+            if is_new && !self.open.contains_key(&id) && self.request.mode.has_tables() {
                 self.open.insert(id, self.warehouse.table(group).await.map_err(typed)?);
             }
             if let Some(table) = self.open.get_mut(&id) {
@@ -112,6 +109,14 @@ impl<'a> Tables<'a> {
         moment: WriteStamp,
     ) -> Result<(BTreeMap<FeatureGroupId, TableWitness>, usize), Error> {
         let (streams, mut witnesses) = (Vec::from_iter(self.last_sequences.keys().copied()), BTreeMap::new());
+        let lacks_history =
+            |it: &&Arc<FeatureGroup>| !self.request.mode.has_tables() && it.status == FeatureGroupStatus::Created;
+        for group in groups_with_tables(self.catalog).into_iter().filter(lacks_history).collect::<Vec<_>>() {
+            // Otherwise window views would serve 0, and training sets would have nulls for the values that are served.
+            let mut table = self.warehouse.table(group).await.map_err(typed)?;
+            table.note_missing_history(moment.micros()).await.map_err(typed)?;
+            witnesses.insert(group.id, table.witness_restore().await.map_err(typed)?);
+        }
         for (id, table) in &mut self.open {
             if self.request.mode.is_clone() {
                 table.rewind(&self.last_sequences, moment).await.map_err(typed)?;
@@ -199,7 +204,17 @@ fn ahead(group: &FeatureGroup, complete_at_ms: u64) -> Error {
 
 async fn check_no_tables(warehouse: &Warehouse, catalog: &CatalogView) -> Result<(), Error> {
     for group in groups_with_tables(catalog) {
-        if warehouse.has_objects(group).await.map_err(typed)? {
+        if !warehouse.has_objects(group).await.map_err(typed)? {
+            continue;
+        }
+        let is_empty = match warehouse.existing_table(group).await {
+            Ok(Some(table)) => table.data_files().map_err(typed)?.is_empty(),
+            Err(error) if !matches!(error, granary_offline_store::Error::TableOfOtherOwner { .. }) => {
+                return Err(typed(error));
+            }
+            _ => false,
+        };
+        if !is_empty {
             return Err(Error::invalid(
                 "an earlier attempt has copied tables: leave out --no-tables, or use an empty warehouse",
             ));

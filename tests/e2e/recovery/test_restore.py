@@ -123,6 +123,19 @@ def test_a_clone_has_an_earlier_moment_and_leaves_its_source_alone(story):
     assert files_of(source) == before
 
 
+def test_a_clone_without_tables_refuses_a_window_until_its_history_is_back(story):
+    with story.sites("bare", lake="empty").await_restore() as clone:
+        clone.restore("--yes", f"--clone={story.site.lake.as_uri()}", "--no-tables")
+        ride, file = clone.serve().get("rides", 1), clone.directory / "rides.csv"
+        read = lambda: clone.online.outcome("GetRecord", feature_group="cities", record_identifier="Lisbon")
+        wait_until(lambda: read()[0] != "UNAVAILABLE", PATIENCE, "the view is rebuilt", pause=0.5)
+        assert "GranaryViewReadsRefused" in read()[1]
+        file.write_text(f"id,at,city,trips\n1,{story.moment},Lisbon,{trips_of(ride)}\n")
+        clone.offline.granary("load", "rides", file)
+        clone.offline.granary("offline", "retention", "rides", "forever", "--history-reloaded")
+        assert_serves_the_view(clone)
+
+
 def test_nothing_is_restored_without_consent(story):
     before = files_of(story.empty.lake)
     assert "MAY BE MISSING" in story.empty.restore(code=INVALID)

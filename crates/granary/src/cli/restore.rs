@@ -45,7 +45,7 @@ pub(crate) struct RestoreArgs {
     /// The moment of the clone: a time such as 2027-01-02T03:04:05Z, or an age such as 2h [default: the newest]
     #[arg(long, requires = "clone", value_name = "TIME", value_parser = TimeArg::parse)]
     at: Option<TimeArg>,
-    /// Clone only the online store and the definitions, and begin with an empty history
+    /// Clone only the online store and the definitions. Views and training sets that need the history are refused
     #[arg(long, requires = "clone")]
     no_tables: bool,
     /// Number of shards [default: as many as the empty cluster has]
@@ -155,7 +155,8 @@ fn effect(request: &Request, client: &ClusterClient) -> String {
             format!("{target}, and copies of the tables in {location}.\nLater purges in the source do not reach it.")
         }
         Mode::Clone { .. } => format!(
-            "{target}, and no history, so window views count only new events.\nLater purges in the source do not reach it."
+            "{target}, and no history, as if a retention had removed it. Views and training sets that need the history are \
+             refused until `granary offline retention --history-reloaded`.\nLater purges in the source do not reach it."
         ),
         Mode::LostShards { shards, nodes } => format!(
             "New shards replace the shards {:?}, with all that their surviving replicas have.\nThe nodes {:?} can never come back with their data.",
