@@ -153,6 +153,7 @@ def test_a_restore_salvages_and_replaces_all_pods(production, restoring):
     ({"restore.lostShards": True, "restore.confirm": 1}, "--lost-shards"),
     ({**CLONE, "restore.clone.at": "2027-01-01T00:00:00Z", "restore.clone.tables": False},
      "--shard-count=12 --clone=s3://lake/granary --at=2027-01-01T00:00:00Z --no-tables"),
+    ({**CLONE, "restore.clone.acceptUnfinishedJobs": True}, "--shard-count=12 --clone=s3://lake/granary --accept-unfinished-jobs"),
 ])
 def test_values_reach_the_restore(values, flags):
     assert jobs_of(render(TOOLS, values)) == {"Job/granary-restore-1": ["restore", *flags.split(), STORE, "$(CONSENT)"]}

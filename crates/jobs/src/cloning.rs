@@ -1,5 +1,6 @@
 //! What a clone must know of its source's jobs. While a job runs, the online store and the tables may differ.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
@@ -10,33 +11,52 @@ use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{Job, JobKind, JobState};
 use granary_types::Error;
 
-use crate::store::JobStore;
+use crate::store::{ENDED_MAX, JobStore};
 
 const READS_IN_FLIGHT: usize = 16;
 
-/// The loads and reverts that were running at a time in milliseconds since the Unix epoch, without the loads that are
-/// known to have changed no online record, and the purges that are running now.
-/// A warehouse remembers its last 1,000 jobs.
+/// The jobs of a warehouse that change both stores in several steps.
+#[derive(Debug, Default)]
+pub struct WritingJobs {
+    /// The online loads and the reverts that may have changed a record, and the purges that are doing so now.
+    pub jobs: Vec<Job>,
+    /// Jobs that began before this time may be missing, in milliseconds since the Unix epoch; or 0.
+    pub forgotten_until_ms: u64,
+}
+
+/// Reads the running jobs, and the last 1,000 jobs that have ended.
 ///
 /// # Errors
 /// Those of the object store.
-pub fn jobs_writing_at(warehouse: &Warehouse, time_ms: u64) -> BoxFuture<'_, Result<Vec<Job>, Error>> {
+pub fn writing_jobs(warehouse: &Warehouse) -> BoxFuture<'_, Result<WritingJobs, Error>> {
     Box::pin(async move {
         let store = &JobStore::new(&Arc::new(warehouse.clone()))?;
-        let mut ids: std::collections::BTreeSet<_> = store.running().await?.into_keys().collect();
-        ids.extend(store.ended_ids().await?);
+        let mut ids = BTreeSet::new();
+        for (id, objects) in store.running().await? {
+            let request = store.input(&id).await?.and_then(|input| input.request);
+            if objects.has_decision() && !matches!(request, Some(Request::Load(options)) if !options.online) {
+                ids.insert(id);
+            }
+        }
+        let ended = store.ended_ids().await?;
+        let oldest = ended.get(ENDED_MAX - 1).cloned();
+        ids.extend(ended);
         let jobs = stream::iter(ids).map(|id| async move { store.job(&id).await }).buffered(READS_IN_FLIGHT);
-        let was_writing = |job: &Job| {
-            let is_offline = matches!(&job.outcome, Some(Outcome::Load(load)) if load.online_records == 0);
-            let had_ended = job.state() != JobState::Running && job.updated_at_ms <= time_ms;
-            matches!(job.kind(), JobKind::Load | JobKind::Revert)
-                && job.created_at_ms <= time_ms
-                && !had_ended
-                && !is_offline
-                || (job.kind(), job.state()) == (JobKind::Purge, JobState::Running)
-        };
-        Ok(jobs.try_collect::<Vec<_>>().await?.into_iter().flatten().filter(was_writing).collect())
+        let mut jobs: Vec<Job> = jobs.try_collect::<Vec<_>>().await?.into_iter().flatten().collect();
+        let oldest = oldest.and_then(|id| jobs.iter().find(|job| job.id >= id));
+        let forgotten_until_ms = oldest.map_or(0, |job| job.created_at_ms);
+        jobs.retain(is_writing);
+        Ok(WritingJobs { jobs, forgotten_until_ms })
     })
+}
+
+fn is_writing(job: &Job) -> bool {
+    match (&job.outcome, job.kind()) {
+        (Some(Outcome::Load(load)), _) => load.online_records > 0,
+        (Some(Outcome::Revert(revert)), _) => revert.applied,
+        (_, JobKind::Purge) => job.state() == JobState::Running,
+        (_, kind) => matches!(kind, JobKind::Load | JobKind::Revert),
+    }
 }
 
 /// Copies the running purges, drops and online loads that have begun their change, so that a query service of the clone

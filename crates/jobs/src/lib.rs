@@ -41,7 +41,7 @@ mod takeover;
 mod vacuum;
 mod views;
 
-pub use cloning::{copy_running_jobs, jobs_writing_at};
+pub use cloning::{WritingJobs, copy_running_jobs, writing_jobs};
 pub use context::{Context, DocumentEraser, ErasedDocuments};
 pub use service::JobService;
 pub use settings::Settings;

@@ -19,6 +19,7 @@ mod salvage;
 mod shards;
 mod source;
 mod tables;
+mod unfinished_jobs;
 mod write_ids;
 
 pub use plan::Summary;

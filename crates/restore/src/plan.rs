@@ -2,14 +2,13 @@
 
 use std::sync::Arc;
 
-use granary_backup::{Erasures, Inventory, ReplayPlan, time_text};
+use granary_backup::{Erasures, Inventory, ReplayPlan};
 use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
-use granary_proto::v1::{Job, JobKind, JobState};
 use granary_types::{ClusterId, Error, ErrorKind, StreamId};
 
 use crate::definitions::restored_catalog;
-use crate::{Mode, Request, Source};
+use crate::{Mode, Request, Source, unfinished_jobs};
 
 /// What the shards are filled from.
 #[derive(Debug)]
@@ -88,31 +87,11 @@ impl Plan {
             policies: catalog.policies().by_name.len(),
             notes: restored_catalog(request, &catalog)?.1,
         };
-        if let Mode::Clone { source, has_tables: true, .. } = &request.mode {
-            summary.notes.extend(
-                granary_jobs::jobs_writing_at(source, summary.complete_at_ms).await?.iter().map(unfinished_job),
-            );
-        }
+        let last_ms = points().map(|point| point.complete_at_ms).max().filter(|_| at.is_none());
+        let first_ms = summary.complete_at_ms;
+        summary.notes.extend(unfinished_jobs::check(request, first_ms, last_ms.unwrap_or(first_ms)).await?);
         Ok(Self { catalog, inventory, replay, erasures, summary })
     }
-}
-
-fn unfinished_job(job: &Job) -> String {
-    let (kind, began) = (job.kind().word(), time_text(job.created_at_ms));
-    let advice = match (job.state(), job.kind()) {
-        (JobState::Running, JobKind::Load | JobKind::Purge) => {
-            "repeat it in the clone, unless `granary job list` shows that the clone has completed it".to_owned()
-        }
-        (JobState::Running, _) => format!("repeat it in the clone, or choose a moment before {began}"),
-        _ => format!(
-            "repeat it in the clone, or choose a moment before {began} or after {}",
-            time_text(job.updated_at_ms)
-        ),
-    };
-    format!(
-        "UNFINISHED: a {kind} of {} had not ended, so training sets may differ from the online store: {advice}",
-        job.feature_group
-    )
 }
 
 fn source_warehouse(request: &Request) -> &Warehouse {

@@ -34,6 +34,8 @@ pub enum Mode {
         at: Option<WriteStamp>,
         /// Whether the tables are copied.
         has_tables: bool,
+        /// Whether the moment may be within an online load, a revert or a purge.
+        accepts_unfinished_jobs: bool,
     },
     /// New shards take the place of those that have lost their majority, while the other shards serve.
     LostShards {

@@ -11,7 +11,7 @@ use granary_types::{Error, ErrorKind};
 
 use crate::plan::{Plan, Summary};
 use crate::source::typed;
-use crate::{Mode, Request, Source, tables};
+use crate::{Mode, Request, Source, tables, unfinished_jobs};
 
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -31,7 +31,8 @@ impl Restore {
     ///
     /// # Errors
     /// `InUse` if the cluster or a clone's warehouse has data; `NotFound` if the backup lacks the moment, with the last
-    /// good time; `Corrupt`; `Unavailable` if the meta group or the object store does not respond.
+    /// good time; `Conflict` if a clone would have a part of a job; `Corrupt`;
+    /// `Unavailable` if the meta group or the object store does not respond.
     pub fn plan(client: ClusterClient, request: Request) -> BoxFuture<'static, Result<Option<Self>, Error>> {
         Box::pin(async move {
             let catalog = client.current_catalog(CATALOG_TIMEOUT).await?;
@@ -44,6 +45,7 @@ impl Restore {
                 (RestorePhase::Done, Mode::InPlace | Mode::Clone { .. }) if is_repeated => return Ok(None),
                 _ => {
                     check_target(&request, &catalog, owner)?;
+                    unfinished_jobs::wait_for_ended(&request, client.runtime()).await?;
                     let plan = Plan::new(&request, &catalog, None).await?;
                     if !request.mode.is_clone() {
                         tables::check_not_ahead(&request.warehouse, &plan).await?;

@@ -131,7 +131,8 @@ restore:
   # Goes on although a table has lost events that the backup cannot supply.
   acceptTableLoss: false
   # Copies the store whose objectStore.url is `source`, optionally as of a time such as "2027-01-01T12:00:00Z".
-  clone: {source: "", at: "", tables: true}
+  # A moment within an online load, a revert or a purge needs `acceptUnfinishedJobs`.
+  clone: {source: "", at: "", tables: true, acceptUnfinishedJobs: false}
   resources:
     requests: {cpu: 250m, memory: 2Gi}
     limits: {memory: 2Gi}

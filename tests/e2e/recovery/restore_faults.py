@@ -17,7 +17,7 @@ import time
 import pytest
 
 from file_search import files_with
-from restores import (CACHE, CORRUPT, IN_USE, NOT_FOUND, PATIENCE, PEOPLE, Ledger, Sites, flip_bit, kill, seconds_of, start, time_text,
+from restores import (CACHE, CONFLICT, CORRUPT, IN_USE, NOT_FOUND, PATIENCE, PEOPLE, Ledger, Sites, flip_bit, kill, seconds_of, start, time_text,
                       trips_of)
 from secured import definition, person
 from servers import paused, wait_until
@@ -383,10 +383,19 @@ def test_a_clone_completes_a_running_load_and_says_so(sites):
     start_slow_load(old, PEOPLE, keys, 40)
     old.wait_for_backup()
     kill(*old.processes)
-    result = clone.restore("--yes", f"--clone={old.lake.as_uri()}")
+    refusal = clone.restore("--yes", f"--clone={old.lake.as_uri()}", code=CONFLICT)
+    assert "moment_before=" in refusal and "moment_after=" not in refusal
+    result = clone.restore("--yes", f"--clone={old.lake.as_uri()}", "--accept-unfinished-jobs")
     assert "UNFINISHED: a load of people" in result["plan"]["notes"][0] and result["proof"]["restored"]["cells"] < len(keys)
     clone.with_keys_of(old).serve()
     wait_until(lambda: clone.values(PEOPLE, keys) == dict.fromkeys(keys, 7), PATIENCE, "the load is taken over", pause=2)
+
+
+def test_a_clone_right_after_a_load_has_that_load(sites, ledger):
+    old, clone = sites("old").create(), sites("clone", lake="staging").await_restore()
+    ledger.bulk_load(old, range(50))
+    clone.restore("--yes", f"--clone={old.lake.as_uri()}")
+    ledger.check(clone.serve())
 
 
 def test_a_repeated_clone_has_the_purges_since_its_first_attempt(sites, ledger):

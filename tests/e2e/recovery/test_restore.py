@@ -5,13 +5,14 @@ A docstring names in quotes the failures that its test covers. `restore_faults.p
 
 import json
 import os
+import re
 import time
 import types
 
 import pytest
 
 from file_search import OTHER, PERSON, SECRET, files_with
-from restores import (CORRUPT, IN_USE, INVALID, NOT_FOUND, PATIENCE, PEOPLE, Ledger, Sites, files_of, flip_bit, kill, seconds_of,
+from restores import (CONFLICT, CORRUPT, IN_USE, INVALID, NOT_FOUND, PATIENCE, PEOPLE, Ledger, Sites, files_of, flip_bit, kill, seconds_of,
                       time_text, trips_of)
 from secured import definition, person
 from servers import wait_until
@@ -60,6 +61,7 @@ def story(tmp_path_factory):
         site.online.granary("define", DEFINITIONS, f"--timeout={PATIENCE}s", f"--query-endpoint={site.offline.endpoint}")
         ledger.write_all(site)
         ledger.bulk_load(site, range(100, 120))
+        (story.load,) = site.offline.call("ListJobs")["jobs"]
         story.moment, story.ledger_at_moment = time_text(time.time()), ledger.copy()
 
         site.online.granary("access", "put", "salaries", "-", text=POLICY)
@@ -112,7 +114,10 @@ def test_a_clone_has_an_earlier_moment_and_leaves_its_source_alone(story):
     source, before = story.site.lake, files_of(story.site.lake)
     assert int(story.receipt["in_backup_until_ms"]) > time.time() * 1_000 and files_with(source, PERSON)
     with story.sites("clone", lake="staging").await_restore() as clone:
-        result = clone.restore("--yes", f"--clone={source.as_uri()}", f"--at={story.moment}")
+        within_load = time_text(int(story.load["updated_at_ms"]) / 1_000 - 0.002)
+        refusal = clone.restore("--yes", f"--clone={source.as_uri()}", f"--at={within_load}", code=CONFLICT)
+        after_load = re.search(r"a load of people.* moment_after=(\S+Z)", refusal)[1]
+        result = clone.restore("--yes", f"--clone={source.as_uri()}", f"--at={after_load}")
         assert "former was deleted later, and comes back" in result["plan"]["notes"]
         assert result["proof"]["purged"]["cells"] == 1
         story.ledger_at_moment.send(clone.serve(), PEOPLE, 300)

@@ -48,6 +48,9 @@ pub(crate) struct RestoreArgs {
     /// Clone only the online store and the definitions. Views and training sets that need the history are refused
     #[arg(long, requires = "clone")]
     no_tables: bool,
+    /// Clone although the moment is within an online load, a revert or a purge
+    #[arg(long, requires = "clone")]
+    accept_unfinished_jobs: bool,
     /// Number of shards [default: as many as the empty cluster has]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1024))]
     shard_count: Option<u32>,
@@ -127,9 +130,12 @@ async fn request(
 ) -> anyhow::Result<Request> {
     let at = args.at.map(|at| WriteStamp(at.micros(runtime).max(0).cast_unsigned().saturating_mul(1_000)));
     let mode = match &args.clone {
-        Some(url) => {
-            Mode::Clone { source: Box::new(parts.read_only_warehouse(url).await?), at, has_tables: !args.no_tables }
-        }
+        Some(url) => Mode::Clone {
+            source: Box::new(parts.read_only_warehouse(url).await?),
+            at,
+            has_tables: !args.no_tables,
+            accepts_unfinished_jobs: args.accept_unfinished_jobs,
+        },
         None => Mode::InPlace,
     };
     let warehouse = std::sync::Arc::unwrap_or_clone(parts.warehouse(&config.node.data_dir).await?);

@@ -21,6 +21,7 @@ Not empty if this revision restores. A confirmation names its revision, so value
 {{- with $restore.clone.source }}{{ $args = append $args (print "--clone=" .) }}{{ end -}}
 {{- with $restore.clone.at }}{{ $args = append $args (print "--at=" .) }}{{ end -}}
 {{- if not $restore.clone.tables }}{{ $args = append $args "--no-tables" }}{{ end -}}
+{{- if $restore.clone.acceptUnfinishedJobs }}{{ $args = append $args "--accept-unfinished-jobs" }}{{ end -}}
 {{- if $restore.acceptTableLoss }}{{ $args = append $args "--accept-table-loss" }}{{ end -}}
 {{ toJson $args }}
 {{- end }}
