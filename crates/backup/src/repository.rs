@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use granary_catalog::CatalogView;
 use granary_proto::v1::{BackupPeriod, BackupStatus};
 use granary_types::ClusterId;
 use object_store::ObjectStore;
@@ -41,6 +42,21 @@ impl Repository {
         let mut archives: Vec<_> = directories.iter().filter_map(parse).collect();
         archives.sort_by_key(|archive| archive.generation);
         Ok(archives)
+    }
+
+    /// The newest archive with a base, if it is of the catalog's cluster or of an ancestor.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn own_archive(&self, catalog: &CatalogView) -> Result<Option<Archive>, Error> {
+        for archive in self.archives().await?.into_iter().rev() {
+            if !archive.bases().await?.is_empty() {
+                return Ok(
+                    (archive.cluster == catalog.cluster || catalog.continues(archive.cluster)).then_some(archive)
+                );
+            }
+        }
+        Ok(None)
     }
 
     /// What can be restored, according to a listing of all objects and to the last verification. The caller fills in

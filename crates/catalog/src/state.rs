@@ -149,7 +149,7 @@ impl CatalogState {
             }
             Command::SetWarehouse(set) => self.set_warehouse(set).map(|()| Outcome::Done(true)),
             Command::SetBackup(settings) => {
-                self.recovery.backup = Some(settings.clone());
+                self.set_backup(settings);
                 Ok(Outcome::Done(true))
             }
             Command::SetOutdated(value) => {

@@ -1,12 +1,13 @@
 //! What jobs do with the continuous backup (`docs/internals/adr/0051-backup.md`): wait for it, erase from it, and
 //! describe it.
 
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use granary_auth::{Action, Caller, Resource};
 use granary_backup::{ClusterClient, Repository};
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{BackupErasures, BackupSettings};
+use granary_proto::internal::{BackupErasures, BackupSettings, Catalog};
 use granary_proto::v1::BackupStatus;
 use granary_runtime::Backoff;
 use granary_types::{ApiError, ErrorKind, FeatureGroupId, WriteStamp};
@@ -24,7 +25,15 @@ const DISCARD_TIMEOUT: Duration = Duration::from_hours(6);
 #[derive(Debug, Default)]
 pub(crate) struct Kept {
     pub(crate) until_ms: u64,
-    pub(crate) not_reached: Option<String>,
+    pub(crate) not_reached: Vec<String>,
+}
+
+/// The locations that the backup had before, and that may still have states of this cluster.
+#[derive(Debug, Default)]
+struct FormerBackups {
+    found: Vec<(BackupSettings, Repository)>,
+    /// The locations that cannot be listed. A deleted bucket must not make all purges fail.
+    unreachable: Vec<String>,
 }
 
 /// The option `backups` takes the earlier states of all feature groups away, so a permission for one group is not enough.
@@ -37,7 +46,11 @@ impl Context {
         caller.authorize(Action::DescribeCluster, Resource::Cluster)?;
         // Without a sync of the catalog, because the answer matters most when the nodes are gone.
         let Some(settings) = self.backup_settings() else { return Ok(BackupStatus::default()) };
-        let status = self.repository(&settings)?.describe().await?;
+        let mut status = self.repository(&settings)?.describe().await?;
+        for (former, _) in self.former_backups().await.found {
+            let location = self.backup_location(&former);
+            status.problems.push(format!("no retention applies to the former backup in {location}"));
+        }
         Ok(BackupStatus { location: self.backup_location(&settings), is_enabled: settings.is_enabled, ..status })
     }
 
@@ -56,8 +69,30 @@ impl Context {
         self.query.sync_catalog().await?;
         let Some(settings) = self.backup_settings() else { return Ok(()) };
         let known = self.catalog.borrow().erasures().count;
+        for (_, former) in self.former_backups().await.found {
+            former.add_erasures(known, group, records).await?;
+        }
         let count = self.repository(&settings)?.add_erasures(known, group, records).await?;
         self.record_erasures(count, 0).await
+    }
+
+    /// Makes every restore leave out the dropped groups, also a restore that has only the bucket of a backup.
+    pub(crate) async fn record_drops_in_backup(&self) -> Result<(), Error> {
+        self.query.sync_catalog().await?;
+        let Some(settings) = self.backup_settings() else { return Ok(()) };
+        let (catalog, mut repositories) = (Arc::clone(&self.catalog.borrow()), vec![self.repository(&settings)?]);
+        repositories.extend(self.former_backups().await.found.into_iter().map(|(_, former)| former));
+        for repository in repositories {
+            if let Some(archive) = repository.own_archive(&catalog).await? {
+                // The catalog of an ancestor has versions of its own.
+                let version = match archive.cluster == catalog.cluster {
+                    true => catalog.version,
+                    false => archive.newest_catalog().await?.0 + 1,
+                };
+                archive.put_catalog(&Catalog { version, ..catalog.to_wire() }).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Deletes all states from before this call. The compactor first takes new bases, unless the backup is disabled.
@@ -71,8 +106,19 @@ impl Context {
         let count = repository.add_erasures(known, FeatureGroupId(0), &[]).await?;
         self.record_erasures(count, count).await?;
         self.wait_until_discarded(&repository, count).await?;
-        let (_, directory) = self.warehouse.backup_store(&settings.url, "")?;
-        Ok(self.warehouse.remove_unfinished_puts(&directory, move |_, written| written < began).await?)
+        let mut urls = vec![settings.url];
+        for (settings, former) in self.former_backups().await.found {
+            // Another URL of the present location has no such states by now.
+            if former.has_states_before(count).await? {
+                former.delete_all_states().await?;
+            }
+            urls.push(settings.url);
+        }
+        for url in urls {
+            let (_, directory) = self.warehouse.backup_store(&url, "")?;
+            self.warehouse.remove_unfinished_puts(&directory, move |_, written| written < began).await?;
+        }
+        Ok(())
     }
 
     async fn wait_until_discarded(&self, repository: &Repository, erasure: u64) -> Result<(), Error> {
@@ -92,15 +138,42 @@ impl Context {
         Err(ApiError::new(ErrorKind::Unavailable, message).into())
     }
 
-    pub(crate) fn kept_in_backup(&self, is_discarded: bool) -> Kept {
-        let Some(settings) = self.backup_settings().filter(|_| !is_discarded) else { return Kept::default() };
+    pub(crate) async fn kept_in_backup(&self, is_discarded: bool) -> Kept {
+        let FormerBackups { found, unreachable } = self.former_backups().await;
+        let unreachable = unreachable.iter().map(|it| format!("the former backup in {it}, which cannot be listed"));
+        let mut kept = Kept { until_ms: 0, not_reached: unreachable.collect() };
+        let Some(settings) = self.backup_settings().filter(|_| !is_discarded) else { return kept };
+        let line = |kind: &str, settings: &BackupSettings| {
+            let location = self.backup_location(settings);
+            format!("the {kind} backup in {location}, which keeps its objects until a purge with `backups`")
+        };
+        kept.not_reached.extend(found.iter().map(|(former, _)| line("former", former)));
         if settings.is_enabled {
-            let until_ms = self.runtime.now_millis().saturating_add(settings.kept_seconds_max.saturating_mul(1_000));
-            return Kept { until_ms, not_reached: None };
+            kept.until_ms = self.runtime.now_millis().saturating_add(settings.kept_seconds_max.saturating_mul(1_000));
+        } else {
+            kept.not_reached.push(line("disabled", &settings));
         }
-        let location = self.backup_location(&settings);
-        let line = format!("the disabled backup in {location}, which keeps its objects until a purge with `backups`");
-        Kept { until_ms: 0, not_reached: Some(line) }
+        kept
+    }
+
+    async fn former_backups(&self) -> FormerBackups {
+        let (catalog, mut backups) = (Arc::clone(&self.catalog.borrow()), FormerBackups::default());
+        let present = catalog.backup().map(|settings| self.backup_location(settings));
+        for settings in &catalog.recovery().former_backups {
+            let location = self.backup_location(settings);
+            if present.as_ref().is_some_and(|it| it.trim_end_matches('/') == location.trim_end_matches('/')) {
+                continue;
+            }
+            let find = async {
+                let repository = self.repository(settings)?;
+                Ok::<_, Error>(repository.own_archive(&catalog).await?.map(|_| (settings.clone(), repository)))
+            };
+            match find.await {
+                Ok(found) => backups.found.extend(found),
+                Err(_) => backups.unreachable.push(location),
+            }
+        }
+        backups
     }
 
     async fn record_erasures(&self, count: u64, discard_before: u64) -> Result<(), Error> {

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::Context;
 use crate::Error;
-use crate::backup::authorize_discard;
+use crate::backup::{Kept, authorize_discard};
 use crate::error::unfinished;
 use crate::job::RunningJob;
 use crate::operation::{Operation, work};
@@ -56,8 +56,7 @@ impl Context {
             job.begin_change().await?;
             let deleted_files = self.drop_all(&job, backups).await.map_err(|error| unfinished("drop", error))?;
             let dropped = job.groups.iter().map(|group| describe_deleted(&self.warehouse, group)).collect();
-            let kept = self.kept_in_backup(backups);
-            let (in_backup_until_ms, not_reached) = (kept.until_ms, Vec::from_iter(kept.not_reached));
+            let Kept { until_ms: in_backup_until_ms, not_reached } = self.kept_in_backup(backups).await;
             Ok(Outcome::Drop(DropFeatureGroupResponse { dropped, deleted_files, in_backup_until_ms, not_reached }))
         });
         Operation {
@@ -80,6 +79,7 @@ impl Context {
         for group in groups {
             router.record_drop(group, false).await?;
         }
+        self.record_drops_in_backup().await?;
         // The compactor now skips the events of the groups. After this, it has ended a flush that had some.
         self.query.wait_until_flushed().await?;
         let mut deleted_files = self.delete_files(groups).await?;

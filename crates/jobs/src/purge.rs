@@ -162,11 +162,11 @@ impl Context {
         if backups {
             self.discard_backups(job).await?;
         }
-        Ok(self.complete_receipt(receipt, &before, backups))
+        Ok(self.complete_receipt(receipt, &before, backups).await)
     }
 
-    fn complete_receipt(&self, mut receipt: PurgeReceipt, before: &CatalogView, backups: bool) -> PurgeReceipt {
-        let kept = self.kept_in_backup(backups);
+    async fn complete_receipt(&self, mut receipt: PurgeReceipt, before: &CatalogView, backups: bool) -> PurgeReceipt {
+        let kept = self.kept_in_backup(backups).await;
         let more = receipt.not_reached.len().saturating_sub(NAMED_OBJECTS_MAX);
         receipt.not_reached.truncate(NAMED_OBJECTS_MAX);
         receipt.not_reached.extend((more > 0).then(|| format!("{more} more such objects")));

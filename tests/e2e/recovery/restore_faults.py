@@ -421,3 +421,24 @@ def test_the_loss_of_the_newest_objects_is_noticed_without_events(sites, ledger)
     for path in old.objects("log")[len(earlier):]:
         path.unlink()
     assert "missing" in old.backup("verify", code=CORRUPT) and "last_good_time=" in new.restore("--yes", code=NOT_FOUND)
+
+
+def test_purges_and_drops_reach_a_former_location(sites, ledger, tmp_path):
+    first, second = tmp_path / "first", tmp_path / "second"
+    site = sites("old", settings={"backup.url": first.as_uri()}).create()
+    ledger.write_all(site)
+    site.wait_for_backup()
+    kill(site.compactor)
+    site.settings["backup.url"] = second.as_uri()
+    site.compactor.start()
+    site.wait_for_backup()
+    assert first.as_uri() in str(site.offline.call("DescribeBackup")["problems"])
+    assert first.as_uri() in str(site.offline.job("Purge", feature_group=PEOPLE, records=["1"])["purge"]["not_reached"])
+    site.online.call("DeleteFeatureGroup", name=CACHE)
+    site.offline.job("DropFeatureGroup", feature_group=CACHE)
+    clone = sites("clone", lake="staging").await_restore()
+    assert clone.restore("--yes", f"--clone={first.as_uri()}", "--no-tables")["proof"]["left_out"]["cells"] == len(ledger.keys)
+    assert clone.serve().values(PEOPLE, ledger.keys).keys() == set(ledger.keys) - {1}
+    site.offline.granary("purge", PEOPLE, "--record=1", "--backups")
+    assert not list(first.glob("_granary/backup/*/*/*")) and "problems" not in site.offline.call("DescribeBackup")
+    assert site.backup("verify")["is_newest_state_proven"]

@@ -7,14 +7,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use granary_placement::SlotTable;
-use granary_proto::internal::{AdvanceRestore, BackupErasures, BeginRestore, Catalog, Recovery, RestorePhase};
+use granary_proto::internal::{
+    AdvanceRestore, BackupErasures, BackupSettings, BeginRestore, Catalog, Recovery, RestorePhase,
+};
 use granary_types::{Error, ErrorKind, FeatureGroup, ShardId};
 
 use super::shards::{first_table, invalid};
 use crate::view::DefinitionsVersion;
 use crate::{CatalogState, Policies, bypasses_kms_key};
 
+const FORMER_BACKUPS_MAX: usize = 16;
+
 impl CatalogState {
+    pub(super) fn set_backup(&mut self, settings: &BackupSettings) {
+        let Recovery { backup, former_backups, .. } = &mut self.recovery;
+        former_backups.extend(backup.replace(settings.clone()));
+        former_backups.retain(|former| former.url != settings.url);
+        former_backups.drain(..former_backups.len().saturating_sub(FORMER_BACKUPS_MAX));
+    }
+
     pub(super) fn record_erasures(&mut self, new: BackupErasures) {
         let known = self.recovery.erasures.get_or_insert_default();
         known.count = known.count.max(new.count);
