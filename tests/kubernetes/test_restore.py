@@ -1,6 +1,7 @@
 """Volumes are lost under load, and Helm's values alone bring the store back."""
 
 import asyncio
+import itertools
 import json
 import os
 import pathlib
@@ -11,7 +12,7 @@ import pytest
 
 from chart import HelmError
 from cluster import wait_until
-from deployment import GROUP, SHARDS
+from deployment import GROUP, SHARDS, Granary
 
 # Puts that were acknowledged this shortly before a loss may be missing.
 LONGEST_LOSS_S = 10
@@ -49,15 +50,12 @@ def lose_volumes(granary, lost):
     for process in processes:
         os.kill(process, signal.SIGSTOP)
     granary.kubectl("delete", "pod", *lost, "--grace-period=1")
-    wait_until(lambda: [pod["status"]["phase"] for pod in granary.pods("node")] == ["Running"] * 3, 180, "empty nodes run")
+    running = ["Running"] * granary.values.get("nodes.count", 3)
+    wait_until(lambda: [pod["status"]["phase"] for pod in granary.pods("node")] == running, 180, "empty nodes run")
     return lost_at
 
 
-def restore(granary, values):
-    claims, confirm = names(granary, "pvc"), revision(granary) + 1
-    old = granary.pod_ids("router") | granary.pod_ids("query")
-    with pytest.raises(HelmError, match=f"set restore.confirm={confirm}"):
-        granary.upgrade(values)
+def run_restore_job(granary, values, confirm):
     began = time.monotonic()
     try:
         granary.upgrade({**values, "restore.confirm": confirm}, "--wait", "--wait-for-jobs", "--timeout=8m")
@@ -65,6 +63,14 @@ def restore(granary, values):
         print(granary.logs.of("granary-freeze-*"), granary.logs.of(f"granary-restore-{confirm}-*"))
     print(f"{values}: restored after {time.monotonic() - began:.0f} s")
     granary.wait_until_ready()
+
+
+def restore(granary, values):
+    claims, confirm = names(granary, "pvc"), revision(granary) + 1
+    old = granary.pod_ids("router") | granary.pod_ids("query")
+    with pytest.raises(HelmError, match=f"set restore.confirm={confirm}"):
+        granary.upgrade(values)
+    run_restore_job(granary, values, confirm)
     wait_until(lambda: not old & (granary.pod_ids("router") | granary.pod_ids("query")), 120, "the old pods end")
     assert claims < names(granary, "pvc"), "the old volumes stay"
 
@@ -128,3 +134,45 @@ def test_restores_by_values(granary):
     # With the meta group.
     assert [node["replicas"] for node in granary.nodes()] == [SHARDS + 3] * 3
     granary.helm("test", "granary")
+
+
+def pods_with_the_majority_of_some_shards(granary):
+    """Two nodes whose loss the meta group survives."""
+    status = json.loads(granary.execute("router", "status"))
+    for pair in itertools.combinations(status["nodes"], 2):
+        shared = set.intersection(*({replica["shard"] for replica in node["replicas"]} for node in pair))
+        if shared and 0 not in shared:
+            return [node["address"].split(".")[0] for node in pair]
+    raise AssertionError(status)
+
+
+def test_lost_shards_are_restored_by_values(deploy):
+    granary = deploy({"nodes.count": 5})
+    granary.create_group()
+    with granary.load() as load:
+        load.serve_more(REQUESTS)
+        lost_at = lose_volumes(granary, pods_with_the_majority_of_some_shards(granary))
+    run_restore_job(granary, {"restore.lostShards": True}, revision(granary) + 1)
+    assert "New shards replace the shards" in granary.logs.of("granary-restore-*")
+    rows = check(granary, load, set(), lost_at)
+    with granary.load() as load:
+        load.serve_more()
+    check(granary, load, rows)
+    assert len(granary.nodes()) == 5
+
+
+def test_a_clone_by_values(granary, cluster, image_values, request):
+    with granary.load() as load:
+        load.serve_more()
+    rows = check(granary, load, set())
+    clone = Granary(cluster, "staging", image_values)
+    request.addfinalizer(clone.delete)
+    secret = json.loads(granary.kubectl("get", "secret/granary-object-store", "-o=json"))
+    clone.apply(json.dumps(secret | {"metadata": {"name": "source"}}))
+    store = {"url": "s3://staging/granary", "endpoint": f"http://{granary.address('granary-object-store')}", "existingSecret": "source"}
+    source = json.loads(granary.execute("query", "backup", "status"))["location"]
+    run_restore_job(clone, {f"objectStore.{key}": it for key, it in store.items()} | {"restore.name": "r1", "restore.clone.source": source}, 1)
+    with clone.load() as load_of_clone:
+        load_of_clone.serve_more()
+    check(clone, load_of_clone, rows)
+    assert check(granary, load, set()) == rows
