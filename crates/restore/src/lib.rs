@@ -28,3 +28,4 @@ pub use restore::Restore;
 pub use salvage::{LostWrite, Salvage, SalvagedShard, salvage_directories};
 pub use shards::{Cells, Proof};
 pub use source::Source;
+pub use tables::TableProof;

@@ -48,7 +48,7 @@ impl Restore {
                     unfinished_jobs::wait_for_ended(&request, client.runtime()).await?;
                     let plan = Plan::new(&request, &catalog, None).await?;
                     if !request.mode.is_clone() {
-                        tables::check_not_ahead(&request.warehouse, &plan).await?;
+                        tables::check_before_fence(&request, &plan).await?;
                     }
                     Some(plan)
                 }

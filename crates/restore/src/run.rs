@@ -117,7 +117,7 @@ impl Restore {
             progress(&format!("replayed {done} of {total} shards: cells={}", old.cells()));
         }
         let last_stamp = old.last_stamp().max(plan.summary.complete_at_ms * 1_000_000);
-        let (witnesses, events) = tables.finish(self.request.mode.at().unwrap_or(WriteStamp(last_stamp))).await?;
+        let (witnesses, tables) = tables.finish(self.request.mode.at().unwrap_or(WriteStamp(last_stamp))).await?;
         let recorded = target.warehouse.clone().unwrap_or_default();
         let token = 1 + recorded.token.max(warehouse.token().await.map_err(typed)?);
         warehouse.put_token(token).await.map_err(typed)?;
@@ -125,12 +125,7 @@ impl Restore {
         self.client.propose(Command::SetWarehouse(recorded.raised_to(token, &witnesses))).await?;
         self.own_warehouse().await?;
         let proof = new.prove_and_open(&old, last_stamp.max(plan.erasures.last_stamp())).await?;
-        Ok(Proof {
-            complete_at_ms: plan.summary.complete_at_ms,
-            tables: witnesses.len(),
-            committed_events: events,
-            ..proof
-        })
+        Ok(Proof { complete_at_ms: plan.summary.complete_at_ms, tables, ..proof })
     }
 
     /// Step 6. A write that was acknowledged before the first backup would be in no backup.

@@ -19,6 +19,7 @@ use granary_types::{Error, ErrorKind, FeatureGroupId, FeatureGroupStatus, ShardI
 use prost::Message;
 use tokio::sync::{Mutex, mpsc};
 
+use crate::TableProof;
 use crate::write_ids::WriteIds;
 
 /// The size of one Raft entry.
@@ -41,10 +42,8 @@ pub struct Proof {
     pub left_out: Cells,
     /// The cells that the leaders of the new shards have reported: all others.
     pub restored: Cells,
-    /// The number of tables whose offsets are those of the replayed change logs.
-    pub tables: usize,
-    /// The events that the restore has added to them.
-    pub committed_events: usize,
+    /// The offline store.
+    pub tables: TableProof,
 }
 
 /// A set of cells: live, deleted and expired records.

@@ -2,7 +2,7 @@
 //!
 //! The events that an old shard had not trimmed are committed under the old stream, whose offsets keep each event once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use granary_backup::{ClusterClient, Manifest, time_text};
@@ -28,7 +28,18 @@ pub(crate) struct Tables<'a> {
     complete_at_ms: u64,
     open: BTreeMap<FeatureGroupId, OfflineTable>,
     last_sequences: BTreeMap<StreamId, u64>,
-    committed_events: usize,
+    proof: TableProof,
+}
+
+/// What a restore has found in the tables.
+#[derive(Debug, Clone, Default)]
+pub struct TableProof {
+    /// The number of tables that have all their files, and the offsets of the replayed change logs.
+    pub complete: usize,
+    /// The groups whose tables have lost history, which this attempt has accepted.
+    pub incomplete: BTreeSet<String>,
+    /// The events that the restore has added to the tables.
+    pub committed_events: usize,
 }
 
 impl<'a> Tables<'a> {
@@ -43,7 +54,7 @@ impl<'a> Tables<'a> {
     ) -> Result<Self, Error> {
         let (complete_at_ms, open, last_sequences) = (plan.summary.complete_at_ms, BTreeMap::new(), BTreeMap::new());
         let mut tables =
-            Self { request, warehouse, catalog, complete_at_ms, open, last_sequences, committed_events: 0 };
+            Self { request, warehouse, catalog, complete_at_ms, open, last_sequences, proof: TableProof::default() };
         warehouse.require_witnesses(Box::new(Witnesses(catalog.warehouse.clone().unwrap_or_default())));
         if let Mode::Clone { source, has_tables, .. } = &request.mode {
             warehouse.copy_permissions(source).await.map_err(typed)?;
@@ -67,11 +78,15 @@ impl<'a> Tables<'a> {
     }
 
     async fn take_over(&mut self, group: &FeatureGroup) -> Result<(), Error> {
-        let Some(table) = self.warehouse.take_over_table(group).await.map_err(typed)? else { return Ok(()) };
+        let Some(mut table) = self.warehouse.take_over_table(group).await.map_err(typed)? else { return Ok(()) };
         if let Err(error) = self.warehouse.check_witness(group, Some(&table)).await {
             use granary_offline_store::Error::{ChangesLost, CommitsReplaced};
             matches!(error, ChangesLost { .. } | CommitsReplaced { .. }).then_some(()).ok_or_else(|| typed(error))?;
             accept_loss(self.request, self.warehouse, group).await?;
+            self.proof.incomplete.insert(group.reference());
+        }
+        if !has_all_files(self.request, &mut table).await? {
+            self.proof.incomplete.insert(group.reference());
         }
         self.open.insert(group.id, table);
         Ok(())
@@ -86,6 +101,7 @@ impl<'a> Tables<'a> {
             if !lost.is_empty() {
                 accept_loss(self.request, self.warehouse, table.group()).await?;
                 table.accept_data_loss(&lost).await.map_err(typed)?;
+                self.proof.incomplete.insert(table.group().reference());
             }
         }
         for (id, rows) in untrimmed_rows(stream, control, self.catalog)? {
@@ -96,18 +112,18 @@ impl<'a> Tables<'a> {
                 self.open.insert(id, self.warehouse.table(group).await.map_err(typed)?);
             }
             if let Some(table) = self.open.get_mut(&id) {
-                self.committed_events += commit(table, group, stream, rows).await?;
+                self.proof.committed_events += commit(table, group, stream, rows).await?;
             }
         }
         Ok(())
     }
 
     /// Removes from a clone's tables what is later than its shards, and checks that no table is ahead of the shards.
-    /// Returns the witnesses for the catalog, and the number of events that were committed.
+    /// Returns the witnesses for the catalog.
     pub(crate) async fn finish(
         mut self,
         moment: WriteStamp,
-    ) -> Result<(BTreeMap<FeatureGroupId, TableWitness>, usize), Error> {
+    ) -> Result<(BTreeMap<FeatureGroupId, TableWitness>, TableProof), Error> {
         let (streams, mut witnesses) = (Vec::from_iter(self.last_sequences.keys().copied()), BTreeMap::new());
         let lacks_history =
             |it: &&Arc<FeatureGroup>| !self.request.mode.has_tables() && it.status == FeatureGroupStatus::Created;
@@ -126,8 +142,9 @@ impl<'a> Tables<'a> {
                 return Err(ahead(table.group(), self.complete_at_ms));
             }
             witnesses.insert(*id, table.witness_restore().await.map_err(typed)?);
+            self.proof.complete += usize::from(!self.proof.incomplete.contains(&table.group().reference()));
         }
-        Ok((witnesses, self.committed_events))
+        Ok((witnesses, self.proof))
     }
 }
 
@@ -165,19 +182,29 @@ async fn accept_loss(request: &Request, warehouse: &Warehouse, group: &FeatureGr
     if request.accepts_table_loss {
         return warehouse.accept_lost_changes(group).await.map_err(typed);
     }
-    let deleted = if group.status == FeatureGroupStatus::Created { "" } else { "the deleted group " };
-    let message = format!(
-        "the table of {deleted}{} has lost history: bring its files back, or repeat the restore with --accept-table-loss",
-        group.name
-    );
-    Err(Error::new(ErrorKind::Corrupt, message))
+    Err(lost_history(group, ""))
 }
 
-/// Refuses a backup whose newest objects are gone (BK-1).
-pub(crate) async fn check_not_ahead(warehouse: &Warehouse, plan: &Plan) -> Result<(), Error> {
+/// Only false if the request accepts that.
+async fn has_all_files(request: &Request, table: &mut OfflineTable) -> Result<bool, Error> {
+    match table.find_missing_file().await.map_err(typed)? {
+        Some(path) if !request.accepts_table_loss => Err(lost_history(table.group(), &format!(": path={path}"))),
+        missing => Ok(missing.is_none()),
+    }
+}
+
+fn lost_history(group: &FeatureGroup, details: &str) -> Error {
+    let deleted = if group.status == FeatureGroupStatus::Created { "" } else { "the deleted group " };
+    let advice = "bring its files back, or repeat the restore with --accept-table-loss";
+    Error::new(ErrorKind::Corrupt, format!("the table of {deleted}{} has lost history: {advice}{details}", group.name))
+}
+
+/// Refuses a backup whose newest objects are gone (BK-1), and a table that lacks a file.
+pub(crate) async fn check_before_fence(request: &Request, plan: &Plan) -> Result<(), Error> {
     let (streams, mut head) = (Vec::from_iter(plan.replay.points.keys().copied()), plan.inventory.head.clone());
     for group in groups_with_tables(&plan.catalog) {
-        let Some(mut table) = warehouse.existing_table(group).await.map_err(typed)? else { continue };
+        let Some(mut table) = request.warehouse.existing_table(group).await.map_err(typed)? else { continue };
+        has_all_files(request, &mut table).await?;
         let offsets = table.offsets(&streams).await.map_err(typed)?;
         // The old cluster may still be writing.
         plan.inventory.archive.follow(&mut head).await?;

@@ -109,6 +109,18 @@ def test_damage_is_found_and_refused(story):
     assert (len(status["restorable"]), status["gaps"], status["problems"]) == (1, [], []) and status["verified_at"]
 
 
+def test_a_missing_file_of_a_table_is_found_before_the_fence(story):
+    site, file = story.empty, next(story.empty.lake.glob("**/rides*/**/year=*/**/*.parquet"))
+    intact = file.read_bytes()
+    try:
+        file.write_bytes(intact[:-1])
+        assert file.name in site.restore("--dry-run", code=CORRUPT)
+        file.unlink()
+        assert file.name in site.restore("--dry-run", code=CORRUPT)
+    finally:
+        file.write_bytes(intact)
+
+
 def test_a_clone_has_an_earlier_moment_and_leaves_its_source_alone(story):
     """Covers "purge, then restore to before it". The policy is the newest, and a group that was deleted later is back."""
     source, before = story.site.lake, files_of(story.site.lake)

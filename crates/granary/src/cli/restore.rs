@@ -225,10 +225,14 @@ fn result_text(proof: Option<&Proof>, client: &ClusterClient) -> String {
             row("- of window views and deleted groups", proof.left_out),
             row(&format!("= in the {}", counted(proof.shards, "new shard")), proof.restored),
         ];
-        let (tables, events) = (counted(proof.tables, "table"), counted(proof.committed_events, "event"));
+        let (tables, events) =
+            (counted(proof.tables.complete, "table"), counted(proof.tables.committed_events, "event"));
         text += &format!("\n{}\n", crate::output::table(&["cells", "count", "state hash"], &rows));
         text += &format!(
-            "the offsets of {tables} agree with the backup, so each event is there once; the restore has added {events}\n"
+            "each event is once in {tables}, according to the offsets and the files; the restore has added {events}\n"
+        );
+        text.extend(
+            proof.tables.incomplete.iter().map(|group| format!("NOT PROVEN: the table of {group} has lost history\n")),
         );
     }
     if client.catalog().views().next().is_some() {
@@ -247,7 +251,8 @@ fn proof_json(proof: &Proof) -> Value {
         "purged": cells(proof.purged),
         "left_out": cells(proof.left_out),
         "restored": cells(proof.restored),
-        "tables": proof.tables,
-        "committed_events": proof.committed_events,
+        "tables": proof.tables.complete,
+        "incomplete_tables": proof.tables.incomplete,
+        "committed_events": proof.tables.committed_events,
     })
 }
