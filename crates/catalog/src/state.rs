@@ -152,8 +152,8 @@ impl CatalogState {
                 self.set_backup(settings);
                 Ok(Outcome::Done(true))
             }
-            Command::SetOutdated(value) => {
-                self.recovery.is_outdated = *value;
+            Command::SetFence(value) => {
+                self.recovery.fence = *value;
                 Ok(Outcome::Done(true))
             }
             Command::RecordErasures(erasures) => {

@@ -11,7 +11,7 @@ use granary_backup::ClusterClient;
 use granary_catalog::{BACKUP_VERSION, watch};
 use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal::{
-    BackupReport, Catalog, ClusterMembership, HelloRequest, Node, ReplicaStatus, StatusRequest, WarehouseReport,
+    BackupReport, Catalog, ClusterMembership, Fence, HelloRequest, Node, ReplicaStatus, StatusRequest, WarehouseReport,
     WatchCatalogRequest,
 };
 use granary_runtime::Runtime;
@@ -103,7 +103,8 @@ impl ClusterState {
 
     /// Whether a restore has taken the cluster's warehouse.
     pub(crate) fn is_fenced(&self) -> bool {
-        self.nodes.iter().flat_map(|node| &node.warehouses).any(|report| report.is_fenced)
+        self.catalog.recovery.as_ref().is_some_and(|recovery| recovery.fence() != Fence::None)
+            || self.nodes.iter().flat_map(|node| &node.warehouses).any(|report| report.is_fenced)
     }
 
     /// The newest report of a compactor on the backup.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use granary_catalog::CatalogView;
+use granary_proto::internal::Fence;
 use granary_types::{Error, ErrorKind, FeatureGroup, SchemaVersion};
 
 use crate::{PutCommand, Router};
@@ -100,7 +101,7 @@ impl Router {
 /// Refuses while the nodes belong to another cluster, wait for a restore, or were replaced. Any answer could then be wrong.
 pub(crate) fn check_serving(view: &CatalogView) -> Result<(), Error> {
     view.check_cluster()?;
-    if view.recovery().is_outdated {
+    if view.recovery().fence() == Fence::All {
         let message = "a restore has replaced this cluster, so its values are out of date: use the new cluster";
         return Err(Error::new(ErrorKind::Unavailable, message));
     }

@@ -144,7 +144,11 @@ def test_a_cluster_that_still_runs_is_fenced(sites, ledger):
         assert time.time() - restored_at <= LOST_SECONDS_MAX
         old.wait_for_advice("a restore has replaced this cluster", "granary backup salvage")
     assert set(old.lake.glob("**/_delta_log/*.json")) == commits
-    assert "a restore has replaced" in old.online.outcome("DeleteFeatureGroup", name=CACHE)[1]
+    kill(*old.processes)
+    start(*old.nodes, old.router)
+    old.wait_for_advice("a restore has replaced this cluster", "granary backup salvage")
+    old.change("unfreeze", code=IN_USE)
+    assert "a restore has replaced" in old.connect().online.outcome("DeleteFeatureGroup", name=CACHE)[1]
     ledger.check(new.serve(), seconds_of(result["plan"]["complete_at"]))
     assert_works(new, ledger)
 

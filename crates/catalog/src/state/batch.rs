@@ -91,7 +91,7 @@ pub(super) fn changes_definitions(command: &Command) -> bool {
         | Command::DropFeatureGroup(_)
         | Command::SetWarehouse(_)
         | Command::SetBackup(_)
-        | Command::SetOutdated(_)
+        | Command::SetFence(_)
         | Command::RecordErasures(_)
         | Command::BeginRestore(_)
         | Command::AdvanceRestore(_)

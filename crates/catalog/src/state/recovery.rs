@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use granary_placement::SlotTable;
 use granary_proto::internal::{
-    AdvanceRestore, BackupErasures, BackupSettings, BeginRestore, Catalog, Recovery, RestorePhase,
+    AdvanceRestore, BackupErasures, BackupSettings, BeginRestore, Catalog, Fence, Recovery, RestorePhase,
 };
 use granary_types::{Error, ErrorKind, FeatureGroup, ShardId};
 
@@ -100,7 +100,7 @@ impl CatalogState {
             recovery: Recovery {
                 restoring_shards: (1..=shards).collect(),
                 is_partial: false,
-                is_outdated: false,
+                fence: Fence::None.into(),
                 banned_nodes: self.recovery.banned_nodes.clone(),
                 ..source.recovery
             },

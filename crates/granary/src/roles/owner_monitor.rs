@@ -14,7 +14,7 @@ use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::{RecordedWitnesses, Warehouse};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::node_health_client::NodeHealthClient;
-use granary_proto::internal::{SetWarehouse, WarehouseReport};
+use granary_proto::internal::{Fence, SetWarehouse, WarehouseReport};
 use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
 use granary_types::{FeatureGroupId, TableWitness, with_causes};
@@ -116,27 +116,34 @@ impl OwnerMonitor {
         }
     }
 
-    /// Reads come back if the cluster owns the warehouse again, because that was put back to an earlier copy.
     async fn enforce_fence(&self, client: &ClusterClient) -> anyhow::Result<()> {
-        let catalog = client.catalog();
-        if !self.is_fenced {
-            if catalog.recovery().is_outdated && self.warehouse.owner().is_ok() {
-                client.propose(Command::SetOutdated(false)).await?;
-            }
-            return Ok(());
+        // First, because the shards would otherwise seem to be only frozen. They are fenced without the meta group too.
+        let recorded = timeout(REPORT_TIMEOUT, self.record_fence(client)).await;
+        if self.is_fenced {
+            client.set_read_only(client.streams(), true).await?;
         }
-        let refuse_reads = async {
-            if !catalog.recovery().is_outdated
-                && let Some(since_ms) = self.warehouse.successor_serves_since_ms(catalog.cluster).await?
-                && self.runtime.now_millis().cast_signed() >= since_ms + READ_GRACE_MS
-            {
-                client.propose(Command::SetOutdated(true)).await?;
-            }
-            anyhow::Ok(())
+        recorded?
+    }
+
+    /// The fence ends if the cluster owns the warehouse again, because that was put back to an earlier copy.
+    async fn record_fence(&self, client: &ClusterClient) -> anyhow::Result<()> {
+        let catalog = client.catalog();
+        let recorded = catalog.recovery().fence();
+        let wanted = if self.is_fenced && recorded != Fence::All {
+            let since_ms = self.warehouse.successor_serves_since_ms(catalog.cluster).await?;
+            let now_ms = self.runtime.now_millis().cast_signed();
+            if since_ms.is_some_and(|ms| now_ms >= ms + READ_GRACE_MS) { Fence::All } else { Fence::Writes }
+        } else if recorded != Fence::None && self.warehouse.owner().is_ok() {
+            // This process may only be the last to learn of the fence.
+            let is_owner = self.warehouse.read_owner().await?.is_some_and(|owner| owner.cluster == catalog.cluster);
+            if is_owner { Fence::None } else { recorded }
+        } else {
+            recorded
         };
-        let (writes, reads) = tokio::join!(client.set_read_only(client.streams(), true), refuse_reads);
-        writes?;
-        reads
+        if wanted != recorded {
+            client.propose(Command::SetFence(wanted.into())).await?;
+        }
+        Ok(())
     }
 
     async fn check(&mut self) {

@@ -176,7 +176,8 @@ impl Meta for MetaService {
         if matches!(command.command, Some(Command::Membership(_))) {
             return Err(Status::permission_denied("only the admin API can change the members of a cluster"));
         }
-        let is_fenced = self.warehouses.recent(self.runtime.instant()).iter().any(|report| report.is_fenced);
+        let is_fenced = self.catalog.view().recovery().fence() != internal::Fence::None
+            || self.warehouses.recent(self.runtime.instant()).iter().any(|report| report.is_fenced);
         if is_fenced
             && !matches!(
                 command.command,
@@ -184,7 +185,7 @@ impl Meta for MetaService {
                     Command::RegisterNode(_)
                         | Command::SetWarehouse(_)
                         | Command::BeginRestore(_)
-                        | Command::SetOutdated(_)
+                        | Command::SetFence(_)
                 )
             )
         {
