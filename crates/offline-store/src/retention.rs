@@ -125,12 +125,12 @@ impl OfflineTable {
         Ok((!files.is_ok_and(|files| files.is_empty())).then_some(last_event_us))
     }
 
-    /// Records that an empty table lacks all rows up to a time in microseconds, as if a retention had removed them.
+    /// Records that an empty table lacks all rows up to these times, as if a retention had removed them.
     ///
     /// # Errors
     /// [`Error::Table`], [`Error::Busy`].
-    pub fn note_missing_history(&mut self, until_us: i64) -> BoxFuture<'_, Result<(), Error>> {
-        let missing = RemovedHistory { last_event_us: until_us, last_expiry_us: i64::MAX, last_write_us: until_us };
+    pub fn note_missing_history(&mut self, last_event_us: i64, last_write_us: i64) -> BoxFuture<'_, Result<(), Error>> {
+        let missing = RemovedHistory { last_event_us, last_expiry_us: i64::MAX, last_write_us };
         Box::pin(self.change_history(REMOVED_PROPERTY, move |_| Some(missing)))
     }
 

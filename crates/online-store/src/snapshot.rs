@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use granary_proto::internal::{RestoredCell, ShardControlState};
-use granary_types::{FeatureGroupId, Slot, WriteStamp};
+use granary_types::{EventTime, FeatureGroupId, Slot, WriteStamp};
 
 use crate::error::Error;
 use crate::inner::Inner;
@@ -54,6 +54,8 @@ pub struct ExportedCell {
     pub group: FeatureGroupId,
     /// The stamp of the cell's last change.
     pub changed_at: WriteStamp,
+    /// The event time of the record's newest put or delete.
+    pub event_time: Option<EventTime>,
     /// The cell's part of the state hash.
     pub digest: u128,
     /// The row of a live record, or the state of a view's entity.
@@ -210,12 +212,14 @@ impl PinnedSnapshot {
     /// `SnapshotIo` with the error of `visit`, and those of [`ShardStore::scrub`].
     pub fn for_each_cell(&self, visit: &mut dyn FnMut(ExportedCell) -> std::io::Result<()>) -> Result<(), Error> {
         self.store.visit_cells(&*self.wait_for_sstables()?, |key, cell| {
+            let latest = cell::StoredCell::decode(&key, &cell)?.cell.latest;
             let exported = ExportedCell {
                 slot: Slot(u16::from_be_bytes([key[0], key[1]])),
                 group: cell::group_id(&key),
                 changed_at: cell::changed_at(&cell),
                 digest: cell::digest(&cell),
-                row: cell::StoredCell::decode(&key, &cell)?.cell.latest.and_then(|latest| latest.value),
+                event_time: latest.as_ref().map(|latest| latest.version.event_time),
+                row: latest.and_then(|latest| latest.value),
                 stored: RestoredCell { key, cell },
             };
             visit(exported).map_err(Error::writing)

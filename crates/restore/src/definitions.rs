@@ -39,6 +39,9 @@ pub(crate) fn restored_catalog(request: &Request, source: &CatalogView) -> Resul
     for group in &mut catalog.feature_groups {
         let relocated = request.warehouse.relocate_for_clone(source_warehouse, &feature_group_from_wire(group)?);
         *group = feature_group_to_wire(&relocated.map_err(typed)?);
+        if group.schedule.is_some() && !request.mode.has_tables() {
+            group.view_version.iter_mut().for_each(|version| version.is_ready = false);
+        }
     }
     Ok((catalog, notes))
 }

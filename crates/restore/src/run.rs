@@ -106,13 +106,15 @@ impl Restore {
     async fn fill(&self, plan: &Plan, target: &Arc<CatalogView>, progress: Progress<'_>) -> Result<Proof, Error> {
         let warehouse = self.own_warehouse().await?;
         let mut tables = Tables::open(&self.request, plan, &warehouse, &self.client, target, progress).await?;
-        let (new, mut old) =
-            (NewShards::new(&self.client, target, &plan.erasures), OldShards::new(plan.replay.points.len()));
+        let (new, mut old) = (
+            NewShards::new(&self.client, target, &plan.erasures, self.request.mode.has_tables()),
+            OldShards::new(plan.replay.points.len()),
+        );
         let copies: Vec<_> = plan.replay.points.keys().map(|stream| new.copy(&plan.replay, *stream)).collect();
         let (total, mut copies) = (copies.len(), stream::iter(copies).buffer_unordered(REPLAYS_IN_FLIGHT));
         for done in 1..=total {
             let copied = copies.try_next().await?.expect("each old shard is copied");
-            tables.complete(copied.stream, &copied.control).await?;
+            tables.complete(&copied).await?;
             old.add(copied);
             progress(&format!("replayed {done} of {total} shards: cells={}", old.cells()));
         }

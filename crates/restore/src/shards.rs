@@ -15,7 +15,7 @@ use granary_proto::internal::{
     GroupCells, OwnedSlots, RestoreEnd, RestorePiece, RestoredCell, SealSegment, ShardCommand, ShardControlState,
 };
 use granary_row::RowView;
-use granary_types::{Error, ErrorKind, FeatureGroupId, FeatureGroupStatus, ShardId, StreamId, with_causes};
+use granary_types::{Error, ErrorKind, EventTime, FeatureGroupId, FeatureGroupStatus, ShardId, StreamId, with_causes};
 use prost::Message;
 use tokio::sync::{Mutex, mpsc};
 
@@ -38,7 +38,7 @@ pub struct Proof {
     pub replayed: Cells,
     /// Those of these cells that belong to purged records.
     pub purged: Cells,
-    /// Those that belong to deleted groups, or to window views, which are built again from the tables.
+    /// Those that belong to deleted groups, or to views that are built again from the tables.
     pub left_out: Cells,
     /// The cells that the leaders of the new shards have reported: all others.
     pub restored: Cells,
@@ -67,6 +67,8 @@ pub(crate) struct CopiedShard {
     pub(crate) stream: StreamId,
     /// All events of its change log are in sealed segments.
     pub(crate) control: ShardControlState,
+    /// The newest event time among the restored records of each group.
+    pub(crate) newest_events: BTreeMap<FeatureGroupId, Option<EventTime>>,
     proof: Proof,
 }
 
@@ -108,15 +110,28 @@ pub(crate) struct NewShards {
     client: ClusterClient,
     catalog: Arc<CatalogView>,
     erasures: Arc<Erasures>,
+    /// Without its table, a scheduled view could never remove the keys that leave its result.
+    has_tables: bool,
     /// What each leader has last reported. Locked during a call, because each piece names the cells before it.
     shards: BTreeMap<ShardId, (StreamId, Mutex<Cells>)>,
 }
 
 impl NewShards {
-    pub(crate) fn new(client: &ClusterClient, catalog: &Arc<CatalogView>, erasures: &Arc<Erasures>) -> Arc<Self> {
+    pub(crate) fn new(
+        client: &ClusterClient,
+        catalog: &Arc<CatalogView>,
+        erasures: &Arc<Erasures>,
+        has_tables: bool,
+    ) -> Arc<Self> {
         let restored = catalog.shards().iter().filter(|shard| catalog.is_restoring(shard.id));
         let shards = restored.map(|shard| (shard.id, (shard.stream, Mutex::default()))).collect();
-        Arc::new(Self { client: client.clone(), catalog: Arc::clone(catalog), erasures: Arc::clone(erasures), shards })
+        Arc::new(Self {
+            client: client.clone(),
+            catalog: Arc::clone(catalog),
+            erasures: Arc::clone(erasures),
+            has_tables,
+            shards,
+        })
     }
 
     /// Replays an old shard, and sends its cells.
@@ -155,10 +170,13 @@ impl NewShards {
         let mut proof = Proof { replayed: Cells { count: status.cells, hash: status.state_hash }, ..Proof::default() };
         let mut unsent = BTreeMap::<ShardId, (usize, Vec<RestoredCell>)>::new();
         let send = |shard, (_, cells)| pieces.blocking_send((shard, cells)).map_err(io::Error::other);
+        let mut newest_events = BTreeMap::new();
         let mut visit = |cell: ExportedCell| {
             if self.erasures.contains(&cell) {
                 proof.purged.add(Cells { count: 1, hash: cell.digest });
             } else if let Some(shard) = self.destination(&cell)? {
+                let newest = newest_events.entry(cell.group).or_default();
+                *newest = cell.event_time.max(*newest);
                 let piece = unsent.entry(shard).or_default();
                 piece.0 += cell.stored.encoded_len();
                 piece.1.push(cell.stored);
@@ -172,7 +190,7 @@ impl NewShards {
         };
         state.for_each_cell(&mut visit).map_err(io::Error::other)?;
         unsent.into_iter().try_for_each(|(shard, piece)| send(shard, piece))?;
-        Ok(CopiedShard { stream, control: state.control(), proof })
+        Ok(CopiedShard { stream, control: state.control(), newest_events, proof })
     }
 
     /// `None` for a cell that is not restored.
@@ -196,9 +214,11 @@ impl NewShards {
     }
 
     fn is_restored(&self, group: FeatureGroupId) -> bool {
-        self.catalog
-            .group_by_id(group)
-            .is_some_and(|group| group.status == FeatureGroupStatus::Created && group.view.is_none())
+        self.catalog.group_by_id(group).is_some_and(|group| {
+            group.status == FeatureGroupStatus::Created
+                && group.view.is_none()
+                && (self.has_tables || group.schedule.is_none())
+        })
     }
 
     async fn send(&self, shard: ShardId, piece: RestorePiece) -> Result<(), Error> {

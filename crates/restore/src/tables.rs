@@ -12,11 +12,13 @@ use granary_offline_store::{
 };
 use granary_proto::internal::ShardControlState;
 use granary_types::{
-    Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, StreamId, TableWitness, WriteStamp, with_causes,
+    Error, ErrorKind, EventTime, FeatureGroup, FeatureGroupId, FeatureGroupStatus, StreamId, TableWitness, WriteStamp,
+    with_causes,
 };
 
 use crate::plan::Plan;
 use crate::request::Progress;
+use crate::shards::CopiedShard;
 use crate::source::typed;
 use crate::{Mode, Request};
 
@@ -28,6 +30,7 @@ pub(crate) struct Tables<'a> {
     complete_at_ms: u64,
     open: BTreeMap<FeatureGroupId, OfflineTable>,
     last_sequences: BTreeMap<StreamId, u64>,
+    newest_events: BTreeMap<FeatureGroupId, Option<EventTime>>,
     proof: TableProof,
 }
 
@@ -53,8 +56,16 @@ impl<'a> Tables<'a> {
         progress: Progress<'_>,
     ) -> Result<Self, Error> {
         let (complete_at_ms, open, last_sequences) = (plan.summary.complete_at_ms, BTreeMap::new(), BTreeMap::new());
-        let mut tables =
-            Self { request, warehouse, catalog, complete_at_ms, open, last_sequences, proof: TableProof::default() };
+        let mut tables = Self {
+            request,
+            warehouse,
+            catalog,
+            complete_at_ms,
+            open,
+            last_sequences,
+            newest_events: BTreeMap::new(),
+            proof: TableProof::default(),
+        };
         warehouse.require_witnesses(Box::new(Witnesses(catalog.warehouse.clone().unwrap_or_default())));
         if let Mode::Clone { source, has_tables, .. } = &request.mode {
             warehouse.copy_permissions(source).await.map_err(typed)?;
@@ -93,7 +104,12 @@ impl<'a> Tables<'a> {
     }
 
     /// Commits the rest of an old shard's change log. Each table then has that stream's events exactly to its end.
-    pub(crate) async fn complete(&mut self, stream: StreamId, control: &ShardControlState) -> Result<(), Error> {
+    pub(crate) async fn complete(&mut self, copied: &CopiedShard) -> Result<(), Error> {
+        let (stream, control) = (copied.stream, &copied.control);
+        for (group, time) in &copied.newest_events {
+            let newest = self.newest_events.entry(*group).or_default();
+            *newest = (*time).max(*newest);
+        }
         self.last_sequences.insert(stream, control.next_sequence - 1);
         for trimmed in &control.trimmed_groups {
             let Some(table) = self.open.get_mut(&FeatureGroupId(trimmed.feature_group)) else { continue };
@@ -125,12 +141,14 @@ impl<'a> Tables<'a> {
         moment: WriteStamp,
     ) -> Result<(BTreeMap<FeatureGroupId, TableWitness>, TableProof), Error> {
         let (streams, mut witnesses) = (Vec::from_iter(self.last_sequences.keys().copied()), BTreeMap::new());
-        let lacks_history =
-            |it: &&Arc<FeatureGroup>| !self.request.mode.has_tables() && it.status == FeatureGroupStatus::Created;
+        let lacks_history = |it: &&Arc<FeatureGroup>| {
+            !self.request.mode.has_tables() && it.schedule.is_none() && it.status == FeatureGroupStatus::Created
+        };
         for group in groups_with_tables(self.catalog).into_iter().filter(lacks_history).collect::<Vec<_>>() {
             // Otherwise window views would serve 0, and training sets would have nulls for the values that are served.
             let mut table = self.warehouse.table(group).await.map_err(typed)?;
-            table.note_missing_history(moment.micros()).await.map_err(typed)?;
+            let newest_us = self.newest_events.get(&group.id).copied().flatten().map_or(i64::MIN, EventTime::micros);
+            table.note_missing_history(newest_us.max(moment.micros()), moment.micros()).await.map_err(typed)?;
             witnesses.insert(group.id, table.witness_restore().await.map_err(typed)?);
         }
         for (id, table) in &mut self.open {

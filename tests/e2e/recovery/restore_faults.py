@@ -446,3 +446,23 @@ def test_purges_and_drops_reach_a_former_location(sites, ledger, tmp_path):
     site.offline.granary("purge", PEOPLE, "--record=1", "--backups")
     assert not list(first.glob("_granary/backup/*/*/*")) and "problems" not in site.offline.call("DescribeBackup")
     assert site.backup("verify")["is_newest_state_proven"]
+
+
+def test_a_clone_without_tables_refuses_what_it_cannot_compute(sites):
+    old, clone, tomorrow = sites("old").create(), sites("clone", lake="staging").await_restore(), int(time.time()) + 86_400
+    for key, seconds in enumerate((int(time.time()) - 60, tomorrow)):
+        old.call("PutRecord", **person(PEOPLE, id=key, at=time_text(seconds)))
+    view = "CREATE FEATURE VIEW totals EVERY '5s' AS SELECT id, count(*) AS trips FROM events(people) GROUP BY id"
+    old.online.granary("define", view, f"--timeout={PATIENCE}s", f"--query-endpoint={old.offline.endpoint}")
+    wait_until(lambda: trips_of(old.get("totals", 0)) == 1, PATIENCE, "a run")
+    old.wait_for_backup()
+    kill(*old.processes)
+    killed = clone.spawn_restore(f"--clone={old.lake.as_uri()}", "--no-tables")
+    assert any("serve reads" in line for line in killed.stderr)
+    killed.kill()
+    assert clone.restore("--yes", f"--clone={old.lake.as_uri()}", "--no-tables")["proof"]["tables"] == 0
+    assert clone.serve().get(PEOPLE, 0)["found"]
+    assert clone.online.status("GetRecord", feature_group="totals", record_identifier="0") != "OK"
+    assert int(clone.offline.call("SetRetention", feature_group=PEOPLE)["removed_until_us"]) == tomorrow * 10**6
+    clone.offline.granary("offline", "retention", PEOPLE, "forever", "--history-reloaded")
+    assert trips_of(clone.get("totals", 0)) is None

@@ -222,7 +222,7 @@ fn result_text(proof: Option<&Proof>, client: &ClusterClient) -> String {
         let rows = [
             row("in the backup", proof.replayed),
             row("- purged since", proof.purged),
-            row("- of window views and deleted groups", proof.left_out),
+            row("- of rebuilt views and deleted groups", proof.left_out),
             row(&format!("= in the {}", counted(proof.shards, "new shard")), proof.restored),
         ];
         let (tables, events) =
