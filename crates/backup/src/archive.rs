@@ -207,8 +207,16 @@ impl Archive {
     /// [`Error::Store`].
     pub async fn newest_catalog(&self) -> Result<(u64, Option<Catalog>), Error> {
         let version = self.numbered(CATALOGS).await?.into_keys().last().unwrap_or(0);
+        Ok((version, self.catalog(version).await?))
+    }
+
+    /// A version of the catalog, unless it is missing or damaged.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn catalog(&self, version: u64) -> Result<Option<Catalog>, Error> {
         let catalog = if_intact(frames::read_message::<Catalog>(&self.store, self.path(CATALOGS, version)).await)?;
-        Ok((version, catalog.filter(|catalog| catalog.version == version)))
+        Ok(catalog.filter(|catalog| catalog.version == version))
     }
 
     /// The default if the backup was never verified.

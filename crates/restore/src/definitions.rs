@@ -13,8 +13,13 @@ use crate::{Mode, Request};
 /// The session tokens of earlier clusters are refused.
 const ANCESTORS_MAX: usize = 64;
 
-/// The catalog for `BeginRestore`, and a line for each group that differs from the source.
-pub(crate) fn restored_catalog(request: &Request, source: &CatalogView) -> Result<(Catalog, Vec<String>), Error> {
+/// The catalog for `BeginRestore`, and a line for each group that differs from the source. `at_end` is the
+/// catalog at the end of the log, which may be much older than the newest catalog.
+pub(crate) fn restored_catalog(
+    request: &Request,
+    source: &CatalogView,
+    at_end: Option<&CatalogView>,
+) -> Result<(Catalog, Vec<String>), Error> {
     let (mut catalog, mut notes) = (source.to_wire(), Vec::new());
     request.warehouse.location().clone_into(&mut catalog.warehouse);
     let recovery = catalog.recovery.get_or_insert_default();
@@ -27,9 +32,12 @@ pub(crate) fn restored_catalog(request: &Request, source: &CatalogView) -> Resul
     (catalog.recovery, catalog.warehouse_token) = (None, 0);
     catalog.table_witnesses.clear();
     catalog.training_sets.clear();
-    let at_ms = at.map_or(u64::MAX, |at| at.0 / 1_000_000);
+    let was_live = |group: &FeatureGroup| match at {
+        Some(at) => (group.created_at_ms..group.updated_at_ms).contains(&(at.0 / 1_000_000)),
+        None => at_end.is_some_and(|catalog| catalog.groups_with_versions().any(|live| live.id == group.id)),
+    };
     for group in source.deleted_groups() {
-        if !source.is_dropped(group.id) && (group.created_at_ms..group.updated_at_ms).contains(&at_ms) {
+        if !source.is_dropped(group.id) && was_live(group) {
             notes.push(match undelete(&mut catalog, group) {
                 Ok(()) => format!("{} was deleted later, and comes back", group.name),
                 Err(error) => format!("{} was deleted later, and does NOT come back: {error}", group.name),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use granary_backup::{Erasures, Inventory, ReplayPlan};
 use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
+use granary_proto::internal::Catalog;
 use granary_types::{ClusterId, Error, ErrorKind, StreamId};
 
 use crate::definitions::restored_catalog;
@@ -15,6 +16,8 @@ use crate::{Mode, Request, Source, unfinished_jobs};
 pub(crate) struct Plan {
     /// The source's newest catalog.
     pub(crate) catalog: Arc<CatalogView>,
+    /// The catalog that the restored cluster begins with.
+    pub(crate) restored_catalog: Catalog,
     pub(crate) inventory: Inventory,
     pub(crate) replay: Arc<ReplayPlan>,
     pub(crate) erasures: Arc<Erasures>,
@@ -72,6 +75,8 @@ impl Plan {
         let replay = Arc::new(ReplayPlan::new(&mut inventory, at, &is_selected, &request.backup.temp_dir).await?);
         let erasures = Arc::new(source.repository.erasures(replay.erasures() + 1..=catalog.erasures().count).await?);
         let points = || replay.points.values();
+        let (restored_catalog, notes) =
+            restored_catalog(request, &catalog, catalog_at_end(&inventory).await?.as_ref())?;
         let mut summary = Summary {
             source: inventory.archive.cluster,
             complete_at_ms: points()
@@ -85,13 +90,21 @@ impl Plan {
             bytes: replay.bytes(),
             feature_groups: catalog.groups().len(),
             policies: catalog.policies().by_name.len(),
-            notes: restored_catalog(request, &catalog)?.1,
+            notes,
         };
         let last_ms = points().map(|point| point.complete_at_ms).max().filter(|_| at.is_none());
         let first_ms = summary.complete_at_ms;
         summary.notes.extend(unfinished_jobs::check(request, first_ms, last_ms.unwrap_or(first_ms)).await?);
-        Ok(Self { catalog, inventory, replay, erasures, summary })
+        Ok(Self { catalog, restored_catalog, inventory, replay, erasures, summary })
     }
+}
+
+/// `None` after a salvage, whose entries may have freed the records of a group that this catalog still has.
+async fn catalog_at_end(Inventory { archive, head, .. }: &Inventory) -> Result<Option<CatalogView>, Error> {
+    if head.points().any(|(_, point)| point.digest.is_none()) {
+        return Ok(None);
+    }
+    archive.catalog(head.catalog_version).await?.as_ref().map(CatalogView::from_wire).transpose()
 }
 
 fn source_warehouse(request: &Request) -> &Warehouse {

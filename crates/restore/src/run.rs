@@ -13,7 +13,6 @@ use granary_proto::internal::{AdvanceRestore, BeginRestore, RestorePhase};
 use granary_types::{Error, ErrorKind, WriteStamp};
 use prost::Message;
 
-use crate::definitions::restored_catalog;
 use crate::plan::Plan;
 use crate::request::Progress;
 use crate::salvage::salvage_running_nodes;
@@ -90,7 +89,7 @@ impl Restore {
             begin.phase = plan.catalog.recovery().phase;
             begin.lost_nodes = nodes.iter().map(|node| node.0).collect();
         } else {
-            begin.source = Some(restored_catalog(&self.request, &plan.catalog)?.0);
+            begin.source = Some(plan.restored_catalog.clone());
             begin.shards = self.request.shard_count.unwrap_or(self.client.catalog().shards().len() as u32);
         }
         self.client.propose(Command::BeginRestore(Box::new(begin))).await?;

@@ -438,7 +438,8 @@ def test_purges_and_drops_reach_a_former_location(sites, ledger, tmp_path):
     site.wait_for_backup()
     assert first.as_uri() in str(site.offline.call("DescribeBackup")["problems"])
     assert first.as_uri() in str(site.offline.job("Purge", feature_group=PEOPLE, records=["1"])["purge"]["not_reached"])
-    site.online.call("DeleteFeatureGroup", name=CACHE)
+    for group in (PEOPLE, CACHE):
+        site.online.call("DeleteFeatureGroup", name=group)
     site.offline.job("DropFeatureGroup", feature_group=CACHE)
     clone = sites("clone", lake="staging").await_restore()
     assert clone.restore("--yes", f"--clone={first.as_uri()}", "--no-tables")["proof"]["left_out"]["cells"] == len(ledger.keys)
