@@ -13,7 +13,7 @@ use crate::plan::{Plan, Summary};
 use crate::source::typed;
 use crate::{Mode, Request, Source, tables, unfinished_jobs};
 
-const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A restore that can run.
 #[derive(Debug)]

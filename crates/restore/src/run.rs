@@ -15,6 +15,7 @@ use prost::Message;
 
 use crate::plan::Plan;
 use crate::request::Progress;
+use crate::restore::CATALOG_TIMEOUT;
 use crate::salvage::salvage_running_nodes;
 use crate::shards::{NewShards, OldShards};
 use crate::source::typed;
@@ -48,7 +49,10 @@ impl Restore {
     /// Steps 1 and 2, except for the tables. Returns the plan for the log as it is then, and the new catalog.
     async fn begin(&self, plan: Plan, progress: Progress<'_>) -> Result<(Plan, Arc<CatalogView>), Error> {
         match &self.request.mode {
-            Mode::Clone { .. } => self.begin_attempt(&plan).await.map(|target| (plan, target)),
+            Mode::Clone { .. } => {
+                self.delete_copies_of_dropped_tables(&plan).await?;
+                self.begin_attempt(&plan).await.map(|target| (plan, target))
+            }
             Mode::LostShards { shards, nodes } => {
                 progress("salvaging what the surviving replicas have");
                 salvage_running_nodes(&self.client, &plan, shards, nodes).await?;
@@ -78,6 +82,19 @@ impl Restore {
                 Ok((closed, target))
             }
         }
+    }
+
+    /// An earlier attempt may have copied a table that the source has dropped since, and that no catalog will name.
+    async fn delete_copies_of_dropped_tables(&self, plan: &Plan) -> Result<(), Error> {
+        let earlier = self.client.current_catalog(CATALOG_TIMEOUT).await?;
+        earlier.check_restorable()?;
+        let groups: Vec<_> = earlier.groups_with_deleted().cloned().collect();
+        for group in &groups {
+            if group.offline.is_some() && plan.catalog.is_dropped(group.id) {
+                self.own_warehouse().await?.drop_table(group, &groups).await.map_err(typed)?;
+            }
+        }
+        Ok(())
     }
 
     async fn begin_attempt(&self, plan: &Plan) -> Result<Arc<CatalogView>, Error> {

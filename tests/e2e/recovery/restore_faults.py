@@ -405,12 +405,18 @@ def test_a_clone_right_after_a_load_has_that_load(sites, ledger):
 def test_a_repeated_clone_has_the_purges_since_its_first_attempt(sites, ledger):
     old, clone = sites("old").create(), sites("clone", lake="staging").await_restore()
     ledger.write_all(old)
+    old.online.call("CreateFeatureGroup", **definition("junk"))
+    old.call("PutRecord", **person("junk"))
     old.wait_for_backup()
     killed = clone.spawn_restore(f"--clone={old.lake.as_uri()}")
     assert any("serve reads" in line for line in killed.stderr)
     killed.kill()
     old.offline.granary("purge", PEOPLE, "--record=1")
+    old.online.call("DeleteFeatureGroup", name="junk")
+    old.offline.job("DropFeatureGroup", feature_group="junk")
+    assert list(clone.lake.glob("**/junk-*/**/*.parquet"))
     assert clone.restore("--yes", f"--clone={old.lake.as_uri()}")["proof"]
+    assert not list(clone.lake.glob("**/junk-*/**/*.parquet"))
     assert clone.serve().values(PEOPLE, ledger.keys).keys() == dict(clone.events(PEOPLE)).keys() == set(ledger.keys) - {1}
 
 
