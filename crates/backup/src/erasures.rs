@@ -97,11 +97,18 @@ impl Repository {
         delete(&*self.store, stored.range(..count).map(|(number, _)| self.erasure_path(*number)).collect()).await
     }
 
+    /// The highest number up to `count`, or up to the last stored erasure, whose object does not exist; or 0.
+    pub(crate) async fn last_missing_erasure(&self, count: u64) -> Result<u64, Error> {
+        let stored = list_numbered(&*self.store, self.erasures_directory()).await?;
+        let last = stored.keys().copied().fold(count, u64::max);
+        Ok((1..=last).rfind(|number| !stored.contains_key(number)).unwrap_or(0))
+    }
+
     async fn last_stored_erasure(&self) -> Result<u64, Error> {
         Ok(list_numbered(&*self.store, self.erasures_directory()).await?.into_keys().last().unwrap_or(0))
     }
 
-    fn erasure_path(&self, number: u64) -> Path {
+    pub(crate) fn erasure_path(&self, number: u64) -> Path {
         numbered_path(self.erasures_directory(), number)
     }
 

@@ -66,17 +66,26 @@ impl Repository {
     /// [`Error::Store`].
     pub async fn describe(&self) -> Result<BackupStatus, Error> {
         let mut status = BackupStatus::default();
-        for archive in self.archives().await? {
+        let (archives, mut count) = (self.archives().await?, 0);
+        if let Some(newest) = archives.last() {
+            count = newest.newest_catalog().await?.1.and_then(|it| it.recovery?.erasures).unwrap_or_default().count;
+        }
+        let (missing, mut is_needed) = (self.last_missing_erasure(count).await?, false);
+        for archive in archives {
             let (mut inventory, verification) = (Inventory::read(&archive).await?, archive.verification().await?);
             status.base_bytes += inventory.bases.iter().map(|base| base.bytes).sum::<u64>();
             status.log_bytes += inventory.log.values().sum::<u64>();
             inventory.exclude_damaged(&verification);
-            status.restorable.extend(inventory.periods().await?);
             status.problems = inventory.problems();
             let is_new = |problem: &String| !inventory.problems().contains(problem);
             status.problems.extend(verification.problems.into_iter().filter(is_new));
             status.verified_at_ms = verification.succeeded_at_ms;
+            is_needed |= inventory.bases.iter().any(|base| base.erasures < missing);
+            inventory.bases.retain(|base| base.erasures >= missing);
+            status.restorable.extend(inventory.periods().await?);
         }
+        let path = self.erasure_path(missing);
+        status.problems.extend(is_needed.then(|| format!("a list of purged records is missing: path={path}")));
         let between = |pair: &[BackupPeriod]| BackupPeriod { from_ms: pair[0].until_ms, until_ms: pair[1].from_ms };
         status.gaps = status.restorable.windows(2).map(between).filter(|gap| gap.from_ms < gap.until_ms).collect();
         Ok(status)

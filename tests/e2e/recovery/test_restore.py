@@ -105,6 +105,11 @@ def test_damage_is_found_and_refused(story):
     finally:
         file.write_bytes(intact)
     assert site.backup("verify")["is_newest_state_proven"]
+    (erasure,) = site.lake.glob("_granary/backup/erasures/*")
+    aside = erasure.rename(site.directory / "erasure")
+    status = site.backup("status")
+    aside.rename(erasure)
+    assert not status["restorable"] and erasure.name in status["problems"][0]
     status = site.backup("status")
     assert (len(status["restorable"]), status["gaps"], status["problems"]) == (1, [], []) and status["verified_at"]
 

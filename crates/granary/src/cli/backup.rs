@@ -132,10 +132,11 @@ async fn verify(
             true => format!("the newest state is proven: cells={} state_hash={state_hash}", result.cells),
             false => "the newest state is NOT proven".to_owned(),
         };
-        format!("{problems}checked {}; {verdict}", BinaryBytes(result.read_bytes))
+        format!("{problems}checked {} in {}; {verdict}", BinaryBytes(result.read_bytes), source.location)
     };
     output.write_result(text, || {
         json!({
+            "location": source.location,
             "is_newest_state_proven": is_proven,
             "cells": result.cells,
             "state_hash": state_hash,
