@@ -12,6 +12,7 @@
 
 mod definitions;
 mod plan;
+mod proof;
 mod request;
 mod restore;
 mod run;
@@ -23,9 +24,8 @@ mod unfinished_jobs;
 mod write_ids;
 
 pub use plan::Summary;
+pub use proof::{Cells, Proof, TableProof};
 pub use request::{Mode, Request};
 pub use restore::Restore;
 pub use salvage::{LostWrite, Salvage, SalvagedShard, salvage_directories};
-pub use shards::{Cells, Proof};
 pub use source::Source;
-pub use tables::TableProof;

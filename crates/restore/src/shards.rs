@@ -19,47 +19,13 @@ use granary_types::{Error, ErrorKind, EventTime, FeatureGroupId, FeatureGroupSta
 use prost::Message;
 use tokio::sync::{Mutex, mpsc};
 
-use crate::TableProof;
+use crate::proof::{Cells, Proof};
 use crate::write_ids::WriteIds;
 
 /// The size of one Raft entry.
 const PIECE_BYTES: usize = 256 << 10;
 const QUEUED_PIECES: usize = 4;
 const OPENINGS_IN_FLIGHT: usize = 4;
-
-/// What a restore has compared.
-#[derive(Debug, Clone, Default)]
-pub struct Proof {
-    /// Every write that was acknowledged before this time is restored, in milliseconds since the Unix epoch.
-    pub complete_at_ms: u64,
-    /// The number of new shards.
-    pub shards: usize,
-    /// The cells of the old shards.
-    pub replayed: Cells,
-    /// Those of these cells that belong to purged records.
-    pub purged: Cells,
-    /// Those that belong to deleted groups, or to views that are built again from the tables.
-    pub left_out: Cells,
-    /// The cells that the leaders of the new shards have reported: all others.
-    pub restored: Cells,
-    /// The offline store.
-    pub tables: TableProof,
-}
-
-/// A set of cells: live, deleted and expired records.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Cells {
-    /// Their number.
-    pub count: u64,
-    /// Their state hash, which does not depend on the shards.
-    pub hash: u128,
-}
-
-impl Cells {
-    fn add(&mut self, other: Self) {
-        *self = Self { count: self.count + other.count, hash: self.hash.wrapping_add(other.hash) };
-    }
-}
 
 /// An old shard whose cells were sent.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 //!
 //! The events that an old shard had not trimmed are committed under the old stream, whose offsets keep each event once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use granary_backup::{ClusterClient, Manifest, time_text};
@@ -17,6 +17,7 @@ use granary_types::{
 };
 
 use crate::plan::Plan;
+use crate::proof::TableProof;
 use crate::request::Progress;
 use crate::shards::CopiedShard;
 use crate::source::typed;
@@ -32,17 +33,6 @@ pub(crate) struct Tables<'a> {
     last_sequences: BTreeMap<StreamId, u64>,
     newest_events: BTreeMap<FeatureGroupId, Option<EventTime>>,
     proof: TableProof,
-}
-
-/// What a restore has found in the tables.
-#[derive(Debug, Clone, Default)]
-pub struct TableProof {
-    /// The number of tables that have all their files, and the offsets of the replayed change logs.
-    pub complete: usize,
-    /// The groups whose tables have lost history, which this attempt has accepted.
-    pub incomplete: BTreeSet<String>,
-    /// The events that the restore has added to the tables.
-    pub committed_events: usize,
 }
 
 impl<'a> Tables<'a> {
