@@ -165,7 +165,9 @@ def test_a_clone_by_values(granary, cluster, image_values, request):
     with granary.load() as load:
         load.serve_more()
     rows = check(granary, load, set())
-    clone = Granary(cluster, "staging", image_values)
+    # The machines have no room for the default requests of two releases.
+    small = {"nodes.resources.requests.cpu": "50m", "nodes.resources.requests.memory": "256Mi"}
+    clone = Granary(cluster, "staging", image_values | small)
     request.addfinalizer(clone.delete)
     secret = json.loads(granary.kubectl("get", "secret/granary-object-store", "-o=json"))
     clone.apply(json.dumps(secret | {"metadata": {"name": "source"}}))
