@@ -88,6 +88,10 @@ impl Restore {
     async fn delete_copies_of_dropped_tables(&self, plan: &Plan) -> Result<(), Error> {
         let earlier = self.client.current_catalog(CATALOG_TIMEOUT).await?;
         earlier.check_restorable()?;
+        // The catalog of an attempt in place names original tables, and no copies.
+        if !earlier.recovery().ancestors.is_empty() {
+            return Ok(());
+        }
         let groups: Vec<_> = earlier.groups_with_deleted().cloned().collect();
         for group in &groups {
             if group.offline.is_some() && plan.catalog.is_dropped(group.id) {
