@@ -34,6 +34,7 @@ mod dropped_columns;
 mod erasure;
 mod error;
 mod event_time_bounds;
+mod file_check;
 mod file_writer;
 mod iceberg;
 mod import;

@@ -141,34 +141,6 @@ impl OfflineTable {
         Ok(times)
     }
 
-    /// One of Granary's files that the newest version names, and that is gone or has another size. Lists the table.
-    ///
-    /// # Errors
-    /// [`Error::ObjectStore`], [`Error::Table`], [`Error::LogReplaced`].
-    pub fn find_missing_file(&mut self) -> BoxFuture<'_, Result<Option<Path>, Error>> {
-        Box::pin(async move {
-            let own = self.data_files()?.into_iter().filter(|file| file.imported_at.is_none());
-            let mut unlisted: HashSet<_> = own.map(|file| (file.location, file.bytes)).collect();
-            let mut listing = self.list_outside_log().await?;
-            while let Some(file) = listing.try_next().await? {
-                unlisted.remove(&(file.location, file.size));
-            }
-            drop(listing);
-            // A purge may have replaced files meanwhile, and a listing may be incomplete.
-            self.refresh().await?;
-            for file in self.data_files()? {
-                if unlisted.contains(&(file.location.clone(), file.bytes)) {
-                    match self.delta.object_store().head(&file.location).await {
-                        Ok(found) if found.size == file.bytes => {}
-                        Ok(_) | Err(object_store::Error::NotFound { .. }) => return Ok(Some(file.location)),
-                        Err(error) => return Err(error.into()),
-                    }
-                }
-            }
-            Ok(None)
-        })
-    }
-
     /// The files that the loaded version does not have, if they have paths like Granary's or are among `replaced`. Also
     /// returns the paths of all files among `replaced` that exist.
     ///

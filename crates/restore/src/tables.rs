@@ -86,7 +86,8 @@ impl<'a> Tables<'a> {
             accept_loss(self.request, self.warehouse, group).await?;
             self.proof.incomplete.insert(group.reference());
         }
-        if !has_all_files(self.request, &mut table).await? {
+        let is_checked_before_fence = !self.request.mode.is_clone() && !self.request.accepts_table_loss;
+        if !is_checked_before_fence && !has_all_files(self.request, &mut table).await? {
             self.proof.incomplete.insert(group.reference());
         }
         self.open.insert(group.id, table);
@@ -195,9 +196,9 @@ async fn accept_loss(request: &Request, warehouse: &Warehouse, group: &FeatureGr
 
 /// Only false if the request accepts that.
 async fn has_all_files(request: &Request, table: &mut OfflineTable) -> Result<bool, Error> {
-    match table.find_missing_file().await.map_err(typed)? {
+    match table.find_damaged_file().await.map_err(typed)? {
         Some(path) if !request.accepts_table_loss => Err(lost_history(table.group(), &format!(": path={path}"))),
-        missing => Ok(missing.is_none()),
+        damaged => Ok(damaged.is_none()),
     }
 }
 
@@ -207,12 +208,14 @@ fn lost_history(group: &FeatureGroup, details: &str) -> Error {
     Error::new(ErrorKind::Corrupt, format!("the table of {deleted}{} has lost history: {advice}{details}", group.name))
 }
 
-/// Refuses a backup whose newest objects are gone (BK-1), and a table that lacks a file.
+/// Refuses a backup whose newest objects are gone (BK-1), and a table with a missing or damaged file.
 pub(crate) async fn check_before_fence(request: &Request, plan: &Plan) -> Result<(), Error> {
     let (streams, mut head) = (Vec::from_iter(plan.replay.points.keys().copied()), plan.inventory.head.clone());
     for group in groups_with_tables(&plan.catalog) {
         let Some(mut table) = request.warehouse.existing_table(group).await.map_err(typed)? else { continue };
-        has_all_files(request, &mut table).await?;
+        if !request.accepts_table_loss {
+            has_all_files(request, &mut table).await?;
+        }
         let offsets = table.offsets(&streams).await.map_err(typed)?;
         // The old cluster may still be writing.
         plan.inventory.archive.follow(&mut head).await?;

@@ -114,12 +114,13 @@ def test_damage_is_found_and_refused(story):
     assert (len(status["restorable"]), status["gaps"], status["problems"]) == (1, [], []) and status["verified_at"]
 
 
-def test_a_missing_file_of_a_table_is_found_before_the_fence(story):
+def test_a_missing_or_damaged_file_of_a_table_is_found_before_the_fence(story):
     site, file = story.empty, next(story.empty.lake.glob("**/rides*/**/year=*/**/*.parquet"))
     intact = file.read_bytes()
     try:
-        file.write_bytes(intact[:-1])
-        assert file.name in site.restore("--dry-run", code=CORRUPT)
+        for damaged in (intact[:-1], bytes(len(intact))):
+            file.write_bytes(damaged)
+            assert file.name in site.restore("--dry-run", code=CORRUPT)
         file.unlink()
         assert file.name in site.restore("--dry-run", code=CORRUPT)
     finally:

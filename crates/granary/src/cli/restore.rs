@@ -229,7 +229,7 @@ fn result_text(proof: Option<&Proof>, client: &ClusterClient) -> String {
             (counted(proof.tables.complete, "table"), counted(proof.tables.committed_events, "event"));
         text += &format!("\n{}\n", crate::output::table(&["cells", "count", "state hash"], &rows));
         text += &format!(
-            "each event is once in {tables}, according to the offsets and the files; the restore has added {events}\n"
+            "each event is once in {tables}, according to the offsets and the files' footers; the restore has added {events}\n"
         );
         text.extend(
             proof.tables.incomplete.iter().map(|group| format!("NOT PROVEN: the table of {group} has lost history\n")),

@@ -1,0 +1,63 @@
+//! Checks that the data files of a table are the files that its log describes.
+
+use std::collections::{HashMap, HashSet};
+
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt, TryStreamExt};
+use object_store::ObjectMeta;
+use object_store::path::Path;
+use parquet::file::metadata::ParquetMetaData;
+
+use crate::parquet_reader::{ReadError, open_committed, read_footer};
+use crate::{DataFile, Error, OfflineTable};
+
+const FOOTERS_IN_FLIGHT: usize = 64;
+
+impl OfflineTable {
+    /// One of Granary's files in the newest version that is gone, has no valid footer, or has another size or number of
+    /// rows than the log says. Lists the table, and makes one request for each file.
+    ///
+    /// # Errors
+    /// [`Error::ObjectStore`], [`Error::Table`], [`Error::LogReplaced`].
+    pub fn find_damaged_file(&mut self) -> BoxFuture<'_, Result<Option<Path>, Error>> {
+        Box::pin(async move {
+            let suspects = self.suspect_files().await?;
+            // A purge may have replaced files meanwhile, and a listing may be incomplete.
+            self.refresh().await?;
+            for file in self.data_files()? {
+                if suspects.contains(&file.location) {
+                    let opened = open_committed(&self.delta.object_store(), &file.location).await?;
+                    if !opened.is_some_and(|(meta, footer)| is_as_logged(&file, &meta, footer.metadata())) {
+                        return Ok(Some(file.location));
+                    }
+                }
+            }
+            Ok(None)
+        })
+    }
+
+    async fn suspect_files(&self) -> Result<HashSet<Path>, Error> {
+        let own = self.data_files()?.into_iter().filter(|file| file.imported_at.is_none());
+        let mut unlisted: HashMap<Path, DataFile> = own.map(|file| (file.location.clone(), file)).collect();
+        let check = |meta: ObjectMeta| {
+            let (file, store) = (unlisted.remove(&meta.location), self.delta.object_store());
+            async move {
+                let Some(file) = file else { return Ok(None) };
+                match read_footer(&store, &meta).await {
+                    Ok(footer) if is_as_logged(&file, &meta, &footer) => Ok(None),
+                    Err(ReadError::Store(error)) => Err(error),
+                    _ => Ok(Some(file.location)),
+                }
+            }
+        };
+        let checks = self.list_outside_log().await?.err_into::<Error>().map_ok(check);
+        let differing = checks.try_buffer_unordered(FOOTERS_IN_FLIGHT).try_filter_map(|path| ready(Ok(path)));
+        let mut suspects: HashSet<Path> = differing.try_collect().boxed().await?;
+        suspects.extend(unlisted.into_keys());
+        Ok(suspects)
+    }
+}
+
+fn is_as_logged(file: &DataFile, meta: &ObjectMeta, footer: &ParquetMetaData) -> bool {
+    meta.size == file.bytes && (file.rows == 0 || u64::try_from(footer.file_metadata().num_rows()) == Ok(file.rows))
+}
