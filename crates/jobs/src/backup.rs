@@ -28,12 +28,15 @@ pub(crate) struct Kept {
     pub(crate) not_reached: Vec<String>,
 }
 
-/// The locations that the backup had before, and that may still have states of this cluster.
+/// The locations that the backup had before, and that may still have states of this cluster. A job lists them once,
+/// so that its receipt names exactly the locations that it has left out.
 #[derive(Debug, Default)]
-struct FormerBackups {
+pub(crate) struct FormerBackups {
     found: Vec<(BackupSettings, Repository)>,
     /// The locations that cannot be listed. A deleted bucket must not make all purges fail.
     unreachable: Vec<String>,
+    /// The location of the backup when the others were listed.
+    present: Option<String>,
 }
 
 /// The option `backups` takes the earlier states of all feature groups away, so a permission for one group is not enough.
@@ -63,13 +66,14 @@ impl Context {
     /// Makes every restore leave out these records, also a restore of an earlier time.
     pub(crate) async fn erase_in_backup(
         &self,
+        former: &FormerBackups,
         group: FeatureGroupId,
         records: &[(String, WriteStamp)],
     ) -> Result<(), Error> {
         self.query.sync_catalog().await?;
         let Some(settings) = self.backup_settings() else { return Ok(()) };
         let known = self.catalog.borrow().erasures().count;
-        for (_, former) in self.former_backups().await.found {
+        for (_, former) in &former.found {
             former.add_erasures(known, group, records).await?;
         }
         let count = self.repository(&settings)?.add_erasures(known, group, records).await?;
@@ -77,11 +81,12 @@ impl Context {
     }
 
     /// Makes every restore leave out the dropped groups, also a restore that has only the bucket of a backup.
-    pub(crate) async fn record_drops_in_backup(&self) -> Result<(), Error> {
+    pub(crate) async fn record_drops_in_backup(&self, former: &FormerBackups) -> Result<(), Error> {
         self.query.sync_catalog().await?;
         let Some(settings) = self.backup_settings() else { return Ok(()) };
-        let (catalog, mut repositories) = (Arc::clone(&self.catalog.borrow()), vec![self.repository(&settings)?]);
-        repositories.extend(self.former_backups().await.found.into_iter().map(|(_, former)| former));
+        let (catalog, present) = (Arc::clone(&self.catalog.borrow()), self.repository(&settings)?);
+        let mut repositories = vec![&present];
+        repositories.extend(former.found.iter().map(|(_, former)| former));
         for repository in repositories {
             if let Some(archive) = repository.own_archive(&catalog).await? {
                 // The catalog of an ancestor has versions of its own.
@@ -96,7 +101,7 @@ impl Context {
     }
 
     /// Deletes all states from before this call. The compactor first takes new bases, unless the backup is disabled.
-    pub(crate) async fn discard_backups(&self, job: &RunningJob) -> Result<(), Error> {
+    pub(crate) async fn discard_backups(&self, job: &RunningJob, former: &FormerBackups) -> Result<(), Error> {
         self.query.sync_catalog().await?;
         let Some(settings) = self.backup_settings() else { return Ok(()) };
         job.step("replace the backup");
@@ -107,12 +112,12 @@ impl Context {
         self.record_erasures(count, count).await?;
         self.wait_until_discarded(&repository, count).await?;
         let mut urls = vec![settings.url];
-        for (settings, former) in self.former_backups().await.found {
+        for (settings, former) in &former.found {
             // Another URL of the present location has no such states by now.
             if former.has_states_before(count).await? {
                 former.delete_all_states().await?;
             }
-            urls.push(settings.url);
+            urls.push(settings.url.clone());
         }
         for url in urls {
             let (_, directory) = self.warehouse.backup_store(&url, "")?;
@@ -138,10 +143,13 @@ impl Context {
         Err(ApiError::new(ErrorKind::Unavailable, message).into())
     }
 
-    pub(crate) async fn kept_in_backup(&self, is_discarded: bool) -> Kept {
-        let FormerBackups { found, unreachable } = self.former_backups().await;
+    pub(crate) fn kept_in_backup(&self, former: &FormerBackups, is_discarded: bool) -> Kept {
+        let FormerBackups { found, unreachable, present } = former;
         let unreachable = unreachable.iter().map(|it| format!("the former backup in {it}, which cannot be listed"));
         let mut kept = Kept { until_ms: 0, not_reached: unreachable.collect() };
+        let location = self.backup_settings().map(|settings| self.backup_location(&settings));
+        let left = present.iter().filter(|_| *present != location);
+        kept.not_reached.extend(left.map(|it| format!("the backup in {it}, because backup.url has changed meanwhile")));
         let Some(settings) = self.backup_settings().filter(|_| !is_discarded) else { return kept };
         let line = |kind: &str, settings: &BackupSettings| {
             let location = self.backup_location(settings);
@@ -156,7 +164,7 @@ impl Context {
         kept
     }
 
-    async fn former_backups(&self) -> FormerBackups {
+    pub(crate) async fn former_backups(&self) -> FormerBackups {
         let (catalog, mut backups) = (Arc::clone(&self.catalog.borrow()), FormerBackups::default());
         let present = catalog.backup().map(|settings| self.backup_location(settings));
         for settings in &catalog.recovery().former_backups {
@@ -173,7 +181,7 @@ impl Context {
                 Err(_) => backups.unreachable.push(location),
             }
         }
-        backups
+        FormerBackups { present, ..backups }
     }
 
     async fn record_erasures(&self, count: u64, discard_before: u64) -> Result<(), Error> {

@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::Context;
 use crate::Error;
-use crate::backup::{Kept, authorize_discard};
+use crate::backup::{FormerBackups, Kept, authorize_discard};
 use crate::error::unfinished;
 use crate::job::RunningJob;
 use crate::operation::{Operation, work};
@@ -54,9 +54,11 @@ impl Context {
         let backups = request.backups;
         let work = work(move |job| async move {
             job.begin_change().await?;
-            let deleted_files = self.drop_all(&job, backups).await.map_err(|error| unfinished("drop", error))?;
+            let former = self.former_backups().await;
+            let deleted_files =
+                self.drop_all(&job, &former, backups).await.map_err(|error| unfinished("drop", error))?;
             let dropped = job.groups.iter().map(|group| describe_deleted(&self.warehouse, group)).collect();
-            let Kept { until_ms: in_backup_until_ms, not_reached } = self.kept_in_backup(backups).await;
+            let Kept { until_ms: in_backup_until_ms, not_reached } = self.kept_in_backup(&former, backups);
             Ok(Outcome::Drop(DropFeatureGroupResponse { dropped, deleted_files, in_backup_until_ms, not_reached }))
         });
         Operation {
@@ -69,7 +71,7 @@ impl Context {
     }
 
     /// Returns the number of deleted files.
-    async fn drop_all(&self, job: &RunningJob, backups: bool) -> Result<u64, Error> {
+    async fn drop_all(&self, job: &RunningJob, former: &FormerBackups, backups: bool) -> Result<u64, Error> {
         let (router, groups) = (self.router.for_caller(job.caller.clone()), &job.groups);
         if groups.is_empty() {
             return Ok(0);
@@ -79,7 +81,7 @@ impl Context {
         for group in groups {
             router.record_drop(group, false).await?;
         }
-        self.record_drops_in_backup().await?;
+        self.record_drops_in_backup(former).await?;
         // The compactor now skips the events of the groups. After this, it has ended a flush that had some.
         self.query.wait_until_flushed().await?;
         let mut deleted_files = self.delete_files(groups).await?;
@@ -96,7 +98,7 @@ impl Context {
         )
         .await?;
         if backups {
-            self.discard_backups(job).await?;
+            self.discard_backups(job, former).await?;
         }
         // A process with an older catalog may have written some meanwhile.
         deleted_files += self.delete_files(groups).await?;

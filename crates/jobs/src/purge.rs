@@ -23,7 +23,7 @@ use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 use crate::Error;
-use crate::backup::{BACKUP_TIMEOUT, authorize_discard};
+use crate::backup::{BACKUP_TIMEOUT, Kept, authorize_discard};
 use crate::error::unfinished;
 use crate::job::RunningJob;
 use crate::operation::{Operation, work};
@@ -115,6 +115,7 @@ impl Context {
     async fn erase(&self, job: &RunningJob, targets: &[Target], backups: bool) -> Result<PurgeReceipt, Error> {
         let (before, mut receipt) = (Arc::clone(&self.catalog.borrow()), PurgeReceipt::default());
         before.check_no_restore()?;
+        let former = self.former_backups().await;
         let mentions = Arc::new(Mentions::of(targets.iter().flat_map(|target| &target.records).map(String::as_str)));
         // The last erasure of a shard covers its earlier ones.
         let mut erasures = BTreeMap::new();
@@ -127,7 +128,7 @@ impl Context {
                 stamped.extend(records.into_iter().map(|record| (record.to_owned(), WriteStamp(erasure.stamp))));
                 erasures.insert(shard, erasure);
             }
-            self.erase_in_backup(group.id, &stamped).await?;
+            self.erase_in_backup(&former, group.id, &stamped).await?;
             job.step("erase from the history");
             self.query.forget_served(group).await;
             self.query.wait_until_flushed().await?;
@@ -160,13 +161,12 @@ impl Context {
         }
         rebuilt?;
         if backups {
-            self.discard_backups(job).await?;
+            self.discard_backups(job, &former).await?;
         }
-        Ok(self.complete_receipt(receipt, &before, backups).await)
+        Ok(self.complete_receipt(receipt, &before, self.kept_in_backup(&former, backups)))
     }
 
-    async fn complete_receipt(&self, mut receipt: PurgeReceipt, before: &CatalogView, backups: bool) -> PurgeReceipt {
-        let kept = self.kept_in_backup(backups).await;
+    fn complete_receipt(&self, mut receipt: PurgeReceipt, before: &CatalogView, kept: Kept) -> PurgeReceipt {
         let more = receipt.not_reached.len().saturating_sub(NAMED_OBJECTS_MAX);
         receipt.not_reached.truncate(NAMED_OBJECTS_MAX);
         receipt.not_reached.extend((more > 0).then(|| format!("{more} more such objects")));
