@@ -10,11 +10,12 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::{kind_of_code, stream_to_wire};
 use granary_proto::internal::backup_client::BackupClient;
 use granary_proto::internal::backup_leader_request::Call;
+use granary_proto::internal::erasure_client::ErasureClient;
 use granary_proto::internal::meta_client::MetaClient;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{
     BackupLeaderRequest, BackupLeaderResponse, BackupPollRequest, BackupPollResponse, BasePart, MetaCommand, MetaReply,
-    ProposeRequest, ReadBaseRequest, ReadLogRequest, ReadLogResponse, meta_reply,
+    ProposeRequest, ReadBaseRequest, ReadLogRequest, ReadLogResponse, RemoveTracesRequest, meta_reply,
 };
 use granary_runtime::{Backoff, Runtime};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaClient, ReplicaPolicy, not_leader};
@@ -30,6 +31,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const PART_TIMEOUT: Duration = Duration::from_mins(5);
 /// How long a Raft group may be without a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a node may take to rewrite its Raft log.
+const REWRITE_TIMEOUT: Duration = Duration::from_mins(30);
 const SHARDS_IN_FLIGHT: usize = 64;
 
 /// Calls the nodes of one cluster. Cheap to clone.
@@ -129,6 +132,19 @@ impl ClusterClient {
         }
         let calls = stream::iter(streams).map(|stream| self.call_leader(stream, Call::SetReadOnly(value)));
         calls.buffer_unordered(SHARDS_IN_FLIGHT).collect::<Vec<_>>().await.into_iter().try_for_each(|it| it.map(drop))
+    }
+
+    /// Makes each node rewrite the files that its replicas share, which removes the data of replicas that are gone.
+    ///
+    /// # Errors
+    /// If a node does not respond.
+    pub async fn rewrite_shared_files(&self) -> Result<(), Error> {
+        for node in self.catalog().nodes() {
+            let mut client = ErasureClient::new(self.channel(node.id)?);
+            let rewritten = within(REWRITE_TIMEOUT, client.remove_traces(RemoveTracesRequest::default())).await;
+            rewritten.map_err(|error| Error::new(error.kind, format!("node {}: {error}", node.id)))?;
+        }
+        Ok(())
     }
 
     /// Repeats a call until the leader of a shard answers.

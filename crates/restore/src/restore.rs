@@ -24,6 +24,8 @@ pub struct Restore {
     pub(crate) owner: Option<Owner>,
     /// `None` if an earlier attempt has filled the shards and proven them.
     pub(crate) plan: Option<Plan>,
+    /// An earlier attempt at this clone may have copied records that the source has purged or dropped since.
+    pub(crate) is_repeated_clone: bool,
 }
 
 impl Restore {
@@ -53,7 +55,8 @@ impl Restore {
                     Some(plan)
                 }
             };
-            Ok(Some(Self { client, request, owner, plan }))
+            let is_repeated_clone = request.mode.is_clone() && recovery.attempt != 0;
+            Ok(Some(Self { client, request, owner, plan, is_repeated_clone }))
         })
     }
 

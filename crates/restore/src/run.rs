@@ -9,8 +9,8 @@ use granary_backup::{Archiver, Coverage, Metrics};
 use granary_catalog::CatalogView;
 use granary_offline_store::{Claim, Owner, Warehouse};
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{AdvanceRestore, BeginRestore, RestorePhase};
-use granary_types::{Error, ErrorKind, WriteStamp};
+use granary_proto::internal::{AdvanceRestore, BackupErasures, BackupSettings, BeginRestore, RestorePhase};
+use granary_types::{Error, ErrorKind, FeatureGroupId, WriteStamp};
 use prost::Message;
 
 use crate::plan::Plan;
@@ -40,6 +40,10 @@ impl Restore {
             let filled = Box::pin(self.fill(&plan, &target, progress)).await;
             self.check_is_last_attempt(target.recovery().attempt)?;
             let proof = filled?;
+            if self.is_repeated_clone {
+                progress("removing the data of earlier attempts from the nodes");
+                self.client.rewrite_shared_files().await?;
+            }
             self.advance(&target, RestorePhase::Proven).await?;
             progress("the restored shards serve reads");
             self.finish(&target, progress).await.map(|()| Some(proof))
@@ -165,20 +169,7 @@ impl Restore {
         }
         if let Some(backup) = client.catalog().backup().filter(|backup| backup.is_enabled) {
             progress("taking the first backup of the restored shards");
-            let repository = granary_compactor::backup_repository(&warehouse, &backup.url, &backup.kms_key_id)?;
-            let generation = warehouse.owner().map_err(typed)?.map_or(0, |owner| owner.generation);
-            let metrics =
-                Metrics::register(&prometheus::Registry::new(), client.runtime(), true).expect("the registry is empty");
-            let archiver = Archiver::new(
-                client.clone(),
-                repository,
-                generation,
-                self.request.backup.clone(),
-                metrics,
-                Coverage::default(),
-            );
-            archiver.check_repository().await?;
-            archiver.take_first_backup(FIRST_BACKUP_PATIENCE).await?;
+            self.take_first_backup(&warehouse, backup).await?;
         }
         let catalog = client.catalog();
         warehouse.store_catalog(catalog.version, catalog.to_wire().encode_to_vec()).await.map_err(typed)?;
@@ -190,6 +181,23 @@ impl Restore {
             .filter(|shard| target.is_restoring(shard.id) && !self.request.mode.has_lost(shard.id));
         client.set_read_only(restored.map(|shard| shard.stream).collect(), false).await?;
         self.advance(target, RestorePhase::Done).await
+    }
+
+    async fn take_first_backup(&self, warehouse: &Warehouse, backup: &BackupSettings) -> Result<(), Error> {
+        let (client, settings) = (&self.client, self.request.backup.clone());
+        let repository = granary_compactor::backup_repository(warehouse, &backup.url, &backup.kms_key_id)?;
+        let generation = warehouse.owner().map_err(typed)?.map_or(0, |owner| owner.generation);
+        let metrics =
+            Metrics::register(&prometheus::Registry::new(), client.runtime(), true).expect("the registry is empty");
+        let archiver =
+            Archiver::new(client.clone(), repository.clone(), generation, settings, metrics, Coverage::default());
+        archiver.check_repository().await?;
+        if self.is_repeated_clone {
+            // The compactor then deletes what earlier attempts have backed up.
+            let count = repository.add_erasures(0, FeatureGroupId(0), &[]).await?;
+            client.propose(Command::RecordErasures(BackupErasures { count, discard_before: count })).await?;
+        }
+        archiver.take_first_backup(FIRST_BACKUP_PATIENCE).await
     }
 
     async fn advance(&self, target: &CatalogView, phase: RestorePhase) -> Result<(), Error> {

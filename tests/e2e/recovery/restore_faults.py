@@ -407,17 +407,39 @@ def test_a_repeated_clone_has_the_purges_since_its_first_attempt(sites, ledger):
     ledger.write_all(old)
     old.online.call("CreateFeatureGroup", **definition("junk"))
     old.call("PutRecord", **person("junk"))
+    old.call("PutRecord", **person(PEOPLE, id=(purged := 918273645546)))
     old.wait_for_backup()
     killed = clone.spawn_restore(f"--clone={old.lake.as_uri()}")
-    assert any("serve reads" in line for line in killed.stderr)
+    wait_until(lambda: len(clone.objects("bases")) == 2, PATIENCE, "the first attempt has taken its bases", pause=0.001)
     killed.kill()
-    old.offline.granary("purge", PEOPLE, "--record=1")
+    first_bases = set(clone.objects("bases"))
+    assert files_with(clone.directory, str(purged))
+    old.offline.granary("purge", PEOPLE, "--record=1", f"--record={purged}")
     old.online.call("DeleteFeatureGroup", name="junk")
     old.offline.job("DropFeatureGroup", feature_group="junk")
     assert list(clone.lake.glob("**/junk-*/**/*.parquet"))
     assert clone.restore("--yes", f"--clone={old.lake.as_uri()}")["proof"]
     assert not list(clone.lake.glob("**/junk-*/**/*.parquet"))
     assert clone.serve().values(PEOPLE, ledger.keys).keys() == dict(clone.events(PEOPLE)).keys() == set(ledger.keys) - {1}
+    wait_until(lambda: first_bases.isdisjoint(clone.objects("bases")), PATIENCE, "the first bases are deleted", pause=0.5)
+    assert files_with(clone.directory, str(purged)) == files_with(clone.lake, str(purged)) == []
+
+
+def test_a_clone_after_a_killed_restore_in_place_deletes_no_original_table(sites, ledger):
+    """The dropped group of the clone's source has the id of a group that the killed restore has left in the catalog."""
+    old, other, new = sites("old").create(), sites("other", lake="other-lake").create(), sites("new").await_restore()
+    ledger.write_all(old)
+    assert old.events(PEOPLE)
+    kill(*old.processes)
+    other.online.call("DeleteFeatureGroup", name=PEOPLE)
+    other.offline.job("DropFeatureGroup", feature_group=PEOPLE)
+    other.wait_for_backup()
+    killed = new.spawn_restore()
+    assert any("replayed" in line for line in killed.stderr)
+    killed.kill()
+    originals = set(old.lake.glob("**/year=*/**/*.parquet"))
+    new.spawn_restore(f"--clone={other.lake.as_uri()}").communicate(timeout=PATIENCE)
+    assert originals and all(path.exists() for path in originals)
 
 
 def test_the_loss_of_the_newest_objects_is_noticed_without_events(sites, ledger):
