@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use granary_catalog::CatalogView;
+use serde::{Deserialize, Serialize};
+
 /// What a restore has compared.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Proof {
     /// Every write that was acknowledged before this time is restored, in milliseconds since the Unix epoch.
     pub complete_at_ms: u64,
@@ -21,8 +24,15 @@ pub struct Proof {
     pub tables: TableProof,
 }
 
+impl Proof {
+    /// The proof of the cluster's last restore, if that restore has come so far.
+    pub fn recorded_in(catalog: &CatalogView) -> Option<Self> {
+        serde_json::from_str(&catalog.recovery().proof).ok()
+    }
+}
+
 /// A set of cells: live, deleted and expired records.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cells {
     /// Their number.
     pub count: u64,
@@ -37,11 +47,11 @@ impl Cells {
 }
 
 /// What a restore has found in the tables.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct TableProof {
     /// The number of tables that have all their files, and the offsets of the replayed change logs.
     pub complete: usize,
-    /// The groups whose tables have lost history, which this attempt has accepted.
+    /// The groups whose tables have lost history, which this restore or an operator before it has accepted.
     pub incomplete: BTreeSet<String>,
     /// The events that the restore has added to the tables.
     pub committed_events: usize,

@@ -27,26 +27,26 @@ const REPLAYS_IN_FLIGHT: usize = 4;
 const FIRST_BACKUP_PATIENCE: Duration = Duration::from_mins(2);
 
 impl Restore {
-    /// Restores, and reports each step to `progress`. Returns `None` if an earlier attempt has made the proof.
+    /// Restores, and reports each step to `progress`. Afterwards the catalog has the [`Proof`].
     ///
     /// # Errors
     /// `InUse` if another restore has won, `Corrupt` if the proof fails, `Unavailable`. The restore can be repeated.
-    pub fn run(mut self, progress: Progress<'_>) -> BoxFuture<'_, Result<Option<Proof>, Error>> {
+    pub fn run(mut self, progress: Progress<'_>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let Some(plan) = self.plan.take() else {
-                return self.finish(&self.client.catalog(), progress).await.map(|()| None);
+                return self.finish(&self.client.catalog(), progress).await;
             };
             let (plan, target) = Box::pin(self.begin(plan, progress)).await?;
             let filled = Box::pin(self.fill(&plan, &target, progress)).await;
             self.check_is_last_attempt(target.recovery().attempt)?;
-            let proof = filled?;
+            let proof = serde_json::to_string(&filled?).expect("a proof is JSON");
             if self.is_repeated_clone {
                 progress("removing the data of earlier attempts from the nodes");
                 self.client.rewrite_shared_files().await?;
             }
-            self.advance(&target, RestorePhase::Proven).await?;
+            self.advance(&target, RestorePhase::Proven, proof).await?;
             progress("the restored shards serve reads");
-            self.finish(&target, progress).await.map(|()| Some(proof))
+            self.finish(&target, progress).await
         })
     }
 
@@ -180,7 +180,7 @@ impl Restore {
             .iter()
             .filter(|shard| target.is_restoring(shard.id) && !self.request.mode.has_lost(shard.id));
         client.set_read_only(restored.map(|shard| shard.stream).collect(), false).await?;
-        self.advance(target, RestorePhase::Done).await
+        self.advance(target, RestorePhase::Done, String::new()).await
     }
 
     async fn take_first_backup(&self, warehouse: &Warehouse, backup: &BackupSettings) -> Result<(), Error> {
@@ -200,8 +200,8 @@ impl Restore {
         archiver.take_first_backup(FIRST_BACKUP_PATIENCE).await
     }
 
-    async fn advance(&self, target: &CatalogView, phase: RestorePhase) -> Result<(), Error> {
-        let advance = AdvanceRestore { attempt: target.recovery().attempt, phase: phase.into() };
+    async fn advance(&self, target: &CatalogView, phase: RestorePhase, proof: String) -> Result<(), Error> {
+        let advance = AdvanceRestore { attempt: target.recovery().attempt, phase: phase.into(), proof };
         self.client.propose(Command::AdvanceRestore(advance)).await
     }
 

@@ -84,7 +84,6 @@ impl<'a> Tables<'a> {
             use granary_offline_store::Error::{ChangesLost, CommitsReplaced};
             matches!(error, ChangesLost { .. } | CommitsReplaced { .. }).then_some(()).ok_or_else(|| typed(error))?;
             accept_loss(self.request, self.warehouse, group).await?;
-            self.proof.incomplete.insert(group.reference());
         }
         let is_checked_before_fence = !self.request.mode.is_clone() && !self.request.accepts_table_loss;
         if !is_checked_before_fence && !has_all_files(self.request, &mut table).await? {
@@ -108,7 +107,6 @@ impl<'a> Tables<'a> {
             if !lost.is_empty() {
                 accept_loss(self.request, self.warehouse, table.group()).await?;
                 table.accept_data_loss(&lost).await.map_err(typed)?;
-                self.proof.incomplete.insert(table.group().reference());
             }
         }
         for (id, rows) in untrimmed_rows(stream, control, self.catalog)? {
@@ -151,6 +149,9 @@ impl<'a> Tables<'a> {
                 return Err(ahead(table.group(), self.complete_at_ms));
             }
             witnesses.insert(*id, table.witness_restore().await.map_err(typed)?);
+            if table.loss_accepted_at_ms().map_err(typed)?.is_some() {
+                self.proof.incomplete.insert(table.group().reference());
+            }
             self.proof.complete += usize::from(!self.proof.incomplete.contains(&table.group().reference()));
         }
         Ok((witnesses, self.proof))

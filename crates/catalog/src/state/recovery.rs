@@ -52,6 +52,7 @@ impl CatalogState {
         };
         next.recovery.set_phase(RestorePhase::Filling);
         next.recovery.attempt = command.attempt;
+        next.recovery.proof.clear();
         let shards = next.recovery.restoring_shards.iter().copied().map(ShardId).collect();
         next.place_shards(&shards, self.replication_factor())?;
         let owners = next.table.as_ref().map(|table| table.counts()).unwrap_or_default();
@@ -69,7 +70,10 @@ impl CatalogState {
             return Err(Error::new(ErrorKind::InUse, "a later restore has taken over"));
         }
         match (self.recovery.phase(), command.phase()) {
-            (RestorePhase::Filling, RestorePhase::Proven) => self.recovery.set_phase(RestorePhase::Proven),
+            (RestorePhase::Filling, RestorePhase::Proven) => {
+                self.recovery.set_phase(RestorePhase::Proven);
+                self.recovery.proof.clone_from(&command.proof);
+            }
             (RestorePhase::Proven, RestorePhase::Done) => {
                 self.recovery.set_phase(RestorePhase::Done);
                 self.recovery.restoring_shards.clear();

@@ -13,7 +13,7 @@ fn cluster() -> Meta {
 }
 
 fn advance(attempt: u64, phase: RestorePhase) -> Command {
-    Command::AdvanceRestore(AdvanceRestore { attempt, phase: phase.into() })
+    Command::AdvanceRestore(AdvanceRestore { attempt, phase: phase.into(), proof: String::new() })
 }
 
 fn streams(meta: &Meta) -> Vec<(u32, u32)> {

@@ -75,7 +75,12 @@ pub(super) async fn run(args: RestoreArgs, config: &Config, runtime: &Runtime, g
     print_error("checking the backup ...");
     let Some(restore) = Restore::plan(client.clone(), request).await? else {
         let text = if args.lost_shards { "every shard has its majority" } else { "the cluster was restored before" };
-        return output.write_result(|| format!("{text}, so nothing was changed"), || json!({ "restored": false }));
+        let proof = Proof::recorded_in(&client.catalog());
+        let earlier = proof.as_ref().map(|proof| format!("; the last restore has proven:\n{}", proof_text(proof)));
+        return output.write_result(
+            || format!("{text}, so nothing was changed{}", earlier.unwrap_or_default()),
+            || json!({ "restored": false, "proof": proof.as_ref().map(proof_json) }),
+        );
     };
     let summary = restore.summary().cloned();
     let plan = summary.as_ref().map_or_else(
@@ -96,9 +101,8 @@ pub(super) async fn run(args: RestoreArgs, config: &Config, runtime: &Runtime, g
         );
     }
     let began = runtime.instant();
-    let proof = restore
-        .run(&|step| print_error(&format!("{:6.1} s  {step}", (runtime.instant() - began).as_secs_f64())))
-        .await?;
+    restore.run(&|step| print_error(&format!("{:6.1} s  {step}", (runtime.instant() - began).as_secs_f64()))).await?;
+    let proof = Proof::recorded_in(&client.catalog());
     output.write_result(
         || result_text(proof.as_ref(), &client),
         || json!({ "restored": true, "plan": summary.as_ref().map(plan_json), "proof": proof.as_ref().map(proof_json) }),
@@ -164,11 +168,12 @@ fn effect(request: &Request, client: &ClusterClient) -> String {
             "{target}, and no history, as if a retention had removed it. Views and training sets that need the history are \
              refused until `granary offline retention --history-reloaded`.\nLater purges in the source do not reach it."
         ),
+        Mode::LostShards { shards, .. } if shards.is_empty() => {
+            "The new shards of an earlier attempt are filled again.".to_owned()
+        }
         Mode::LostShards { shards, nodes } => format!(
             "New shards replace the shards {:?}, with all that their surviving replicas have.\nThe nodes {:?} can never come back with their data.",
-            Vec::from_iter(
-                shards.iter().map(|shard| shard.0).chain(catalog.recovery().restoring_shards.iter().copied())
-            ),
+            Vec::from_iter(shards.iter().map(|shard| shard.0)),
             Vec::from_iter(nodes.iter().map(|node| node.0)),
         ),
     }
@@ -216,29 +221,30 @@ fn plan_json(summary: &Summary) -> Value {
 
 fn result_text(proof: Option<&Proof>, client: &ClusterClient) -> String {
     let mut text = "the restored shards accept writes; `granary status` shows what is left to do\n".to_owned();
-    if let Some(proof) = proof {
-        let row =
-            |what: &str, cells: Cells| vec![what.to_owned(), cells.count.to_string(), format!("{:032x}", cells.hash)];
-        let rows = [
-            row("in the backup", proof.replayed),
-            row("- purged since", proof.purged),
-            row("- of rebuilt views and deleted groups", proof.left_out),
-            row(&format!("= in the {}", counted(proof.shards, "new shard")), proof.restored),
-        ];
-        let (tables, events) =
-            (counted(proof.tables.complete, "table"), counted(proof.tables.committed_events, "event"));
-        text += &format!("\n{}\n", crate::output::table(&["cells", "count", "state hash"], &rows));
-        text += &format!(
-            "each event is once in {tables}, according to the offsets and the files' footers; the restore has added {events}\n"
-        );
-        text.extend(
-            proof.tables.incomplete.iter().map(|group| format!("NOT PROVEN: the table of {group} has lost history\n")),
-        );
-    }
+    text.extend(proof.map(proof_text));
     if client.catalog().views().next().is_some() {
         text +=
             "window views refuse reads until a query service has built them again: see `granary feature-view list`\n";
     }
+    text
+}
+
+fn proof_text(proof: &Proof) -> String {
+    let row = |what: &str, cells: Cells| vec![what.to_owned(), cells.count.to_string(), format!("{:032x}", cells.hash)];
+    let rows = [
+        row("in the backup", proof.replayed),
+        row("- purged since", proof.purged),
+        row("- of rebuilt views and deleted groups", proof.left_out),
+        row(&format!("= in the {}", counted(proof.shards, "new shard")), proof.restored),
+    ];
+    let (tables, events) = (counted(proof.tables.complete, "table"), counted(proof.tables.committed_events, "event"));
+    let mut text = format!("\n{}\n", crate::output::table(&["cells", "count", "state hash"], &rows));
+    text += &format!(
+        "each event is once in {tables}, according to the offsets and the files' footers; the restore has added {events}\n"
+    );
+    text.extend(
+        proof.tables.incomplete.iter().map(|group| format!("NOT PROVEN: the table of {group} has lost history\n")),
+    );
     text
 }
 
