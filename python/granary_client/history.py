@@ -30,6 +30,7 @@ class DataLoss(Card):
             instead.
         has_waiting_files: External files are imported as new files once the loss is accepted. They win over all rows of
             the table, and over each other by their modification times, which a restore may have changed.
+        damaged_files: The paths, below the table, of the first 1,000 data files that are gone or have no valid footer.
     """
 
     lost_events: dict[str, range]
@@ -37,6 +38,7 @@ class DataLoss(Card):
     accepted: bool
     has_replaced_commits: bool = False
     has_waiting_files: bool = False
+    damaged_files: tuple[str, ...] = ()
 
 
 def set_retention(group: str, retention: dt.timedelta | None, history_reloaded: bool) -> Call[dt.datetime | None]:
@@ -64,5 +66,10 @@ def accept_data_loss(group: str, dry_run: bool) -> Call[DataLoss]:
 def _parse_loss(response: wire.AcceptDataLossResponse) -> DataLoss:
     events = {lost.stream: range(lost.after + 1, lost.until + 1) for lost in response.lost}
     return DataLoss(
-        events, response.has_lost_loads, response.accepted, response.has_replaced_commits, response.has_waiting_files
+        events,
+        response.has_lost_loads,
+        response.accepted,
+        response.has_replaced_commits,
+        response.has_waiting_files,
+        tuple(response.damaged_files),
     )

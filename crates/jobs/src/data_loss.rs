@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use granary_auth::{Action, Caller, Resource};
 use granary_offline_store::{CommitOutcome, OfflineTable, OffsetMove, lost_events};
 use granary_proto::v1::{AcceptDataLossRequest, AcceptDataLossResponse, LostEvents};
@@ -11,6 +11,8 @@ use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use serde_json::json;
 
 use crate::{Context, Error};
+
+const LISTED_FILES_MAX: usize = 1_000;
 
 impl Context {
     /// Opens a group's table, and creates it if it never had one.
@@ -44,7 +46,7 @@ impl Context {
     ) -> BoxFuture<'static, Result<AcceptDataLossResponse, Error>> {
         Box::pin(async move {
             let group = self.query.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
-            let (table, moves) = self.find_lost_events(&group).await?;
+            let (mut table, moves) = self.find_lost_events(&group).await?;
             let (has_lost_loads, has_replaced_commits) = match self.warehouse.check_witness(&group, None).await {
                 Err(granary_offline_store::Error::CommitsReplaced { .. }) => (true, true),
                 Err(granary_offline_store::Error::ChangesLost { .. }) => (true, false),
@@ -52,16 +54,27 @@ impl Context {
             };
             let has_loss = has_lost_loads || !moves.is_empty();
             let has_waiting_files = has_loss && self.warehouse.imports_files_after_loss(&group, table.as_ref()).await?;
-            let accepted = !request.dry_run && has_loss;
+            let damaged = OptionFuture::from(table.as_mut().map(OfflineTable::damaged_files))
+                .await
+                .transpose()?
+                .unwrap_or_default();
+            let accepted = !request.dry_run && (has_loss || !damaged.is_empty());
             if accepted {
                 let details = json!({
                     "accept_data_loss": true,
                     "lost_streams": moves.len(),
                     "has_lost_loads": has_lost_loads,
                     "has_replaced_commits": has_replaced_commits,
+                    "damaged_files": damaged.len(),
                 });
                 let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
-                audit.finish(self.skip_lost_history(&group, &moves).await.map_err(ApiError::from))?;
+                let accept = async {
+                    if has_loss {
+                        self.skip_lost_history(&group, &moves).await?;
+                    }
+                    Ok::<_, Error>(self.warehouse.table(&group).await?.accept_lost_files(&damaged).await?)
+                };
+                audit.finish(accept.await.map_err(ApiError::from))?;
             }
             let lost =
                 |it: &OffsetMove| LostEvents { stream: it.stream.to_string(), after: it.expected, until: it.new };
@@ -71,6 +84,7 @@ impl Context {
                 has_lost_loads,
                 has_replaced_commits,
                 has_waiting_files,
+                damaged_files: damaged.into_iter().take(LISTED_FILES_MAX).map(String::from).collect(),
             })
         })
     }

@@ -227,7 +227,9 @@ pub enum Error {
         seconds: u64,
     },
     /// The table's newest version has a file that does not exist.
-    #[error("the table has a file that does not exist: restore the file, or the commits that replaced it path={path}")]
+    #[error(
+        "the table has a file that does not exist: restore the file, or the commits that replaced it, or see `granary offline accept-data-loss` path={path}"
+    )]
     FileMissing {
         /// Its path below the table.
         path: String,

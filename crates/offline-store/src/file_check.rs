@@ -1,6 +1,6 @@
 //! Checks that the data files of a table are the files that its log describes.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, TryStreamExt};
@@ -14,25 +14,42 @@ use crate::{DataFile, Error, OfflineTable};
 const FOOTERS_IN_FLIGHT: usize = 64;
 
 impl OfflineTable {
-    /// One of Granary's files in the newest version that is gone, has no valid footer, or has another size or number of
+    /// Granary's files in the newest version that are gone, have no valid footer, or have another size or number of
     /// rows than the log says. Lists the table, and makes one request for each file.
     ///
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Table`], [`Error::LogReplaced`].
-    pub fn find_damaged_file(&mut self) -> BoxFuture<'_, Result<Option<Path>, Error>> {
+    pub fn damaged_files(&mut self) -> BoxFuture<'_, Result<BTreeSet<Path>, Error>> {
         Box::pin(async move {
             let suspects = self.suspect_files().await?;
             // A purge may have replaced files meanwhile, and a listing may be incomplete.
             self.refresh().await?;
+            let mut damaged = BTreeSet::new();
             for file in self.data_files()? {
                 if suspects.contains(&file.location) {
                     let opened = open_committed(&self.delta.object_store(), &file.location).await?;
                     if !opened.is_some_and(|(meta, footer)| is_as_logged(&file, &meta, footer.metadata())) {
-                        return Ok(Some(file.location));
+                        damaged.insert(file.location);
                     }
                 }
             }
-            Ok(None)
+            Ok(damaged)
+        })
+    }
+
+    /// Records that the table has lost history, and removes files of [`Self::damaged_files`] from its log, so that the
+    /// other files can be read again. Does nothing without files.
+    ///
+    /// # Errors
+    /// Those of [`crate::Warehouse::check_witness`], and [`Error::Busy`].
+    pub fn accept_lost_files<'a>(&'a mut self, files: &'a BTreeSet<Path>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if files.is_empty() {
+                return Ok(());
+            }
+            self.warehouse.check_witness(&self.group, Some(self)).await?;
+            self.note_accepted_loss().await?;
+            self.remove_files(|view, _| files.contains(&view.object_store_path())).await
         })
     }
 

@@ -370,11 +370,19 @@ impl OfflineTable {
             return Ok(());
         }
         self.warehouse.check_witness(&self.group, Some(self)).await?;
+        self.remove_files(|view, committed| outdated.get(&*view.path()) == Some(committed)).await
+    }
+
+    /// Removes the chosen files in one witnessed commit. The caller has made [`Warehouse::check_witness`].
+    pub(crate) async fn remove_files(
+        &mut self,
+        is_chosen: impl Fn(&LogicalFileView, &CommittedFile) -> bool,
+    ) -> Result<(), Error> {
         let now = i64::try_from(self.now_ms()).unwrap_or(i64::MAX);
         let operation = || DeltaOperation::Delete { predicate: None };
         self.commit_for_files(operation, |view, committed| {
             let removal = || Action::Remove(Remove { deletion_timestamp: Some(now), ..view.remove_action(true) });
-            (outdated.get(&*view.path()) == Some(committed)).then(removal)
+            is_chosen(view, committed).then(removal)
         })
         .await
     }

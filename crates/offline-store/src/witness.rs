@@ -138,7 +138,7 @@ impl OfflineTable {
         Ok(self.delta.snapshot()?.metadata().configuration().get(LOSS_PROPERTY).and_then(|text| text.parse().ok()))
     }
 
-    async fn note_accepted_loss(&mut self) -> Result<(), Error> {
+    pub(crate) async fn note_accepted_loss(&mut self) -> Result<(), Error> {
         let (attempts, now_ms) = (self.warehouse.settings().commit_attempts_max, self.warehouse.runtime().now_millis());
         for _ in 0..attempts {
             self.try_set_property(LOSS_PROPERTY, now_ms.to_string()).await?;

@@ -2,7 +2,7 @@
 //!
 //! The events that an old shard had not trimmed are committed under the old stream, whose offsets keep each event once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use granary_backup::{ClusterClient, Manifest, time_text};
@@ -15,6 +15,7 @@ use granary_types::{
     Error, ErrorKind, EventTime, FeatureGroup, FeatureGroupId, FeatureGroupStatus, StreamId, TableWitness, WriteStamp,
     with_causes,
 };
+use object_store::path::Path;
 
 use crate::plan::Plan;
 use crate::proof::TableProof;
@@ -86,8 +87,9 @@ impl<'a> Tables<'a> {
             accept_loss(self.request, self.warehouse, group).await?;
         }
         let is_checked_before_fence = !self.request.mode.is_clone() && !self.request.accepts_table_loss;
-        if !is_checked_before_fence && !has_all_files(self.request, &mut table).await? {
-            self.proof.incomplete.insert(group.reference());
+        if !is_checked_before_fence {
+            let damaged = damaged_files(self.request, &mut table).await?;
+            table.accept_lost_files(&damaged).await.map_err(typed)?;
         }
         self.open.insert(group.id, table);
         Ok(())
@@ -151,8 +153,9 @@ impl<'a> Tables<'a> {
             witnesses.insert(*id, table.witness_restore().await.map_err(typed)?);
             if table.loss_accepted_at_ms().map_err(typed)?.is_some() {
                 self.proof.incomplete.insert(table.group().reference());
+            } else {
+                self.proof.complete += 1;
             }
-            self.proof.complete += usize::from(!self.proof.incomplete.contains(&table.group().reference()));
         }
         Ok((witnesses, self.proof))
     }
@@ -195,11 +198,12 @@ async fn accept_loss(request: &Request, warehouse: &Warehouse, group: &FeatureGr
     Err(lost_history(group, ""))
 }
 
-/// Only false if the request accepts that.
-async fn has_all_files(request: &Request, table: &mut OfflineTable) -> Result<bool, Error> {
-    match table.find_damaged_file().await.map_err(typed)? {
+/// Empty unless the request accepts their loss.
+async fn damaged_files(request: &Request, table: &mut OfflineTable) -> Result<BTreeSet<Path>, Error> {
+    let damaged = table.damaged_files().await.map_err(typed)?;
+    match damaged.first() {
         Some(path) if !request.accepts_table_loss => Err(lost_history(table.group(), &format!(": path={path}"))),
-        damaged => Ok(damaged.is_none()),
+        _ => Ok(damaged),
     }
 }
 
@@ -215,7 +219,7 @@ pub(crate) async fn check_before_fence(request: &Request, plan: &Plan) -> Result
     for group in groups_with_tables(&plan.catalog) {
         let Some(mut table) = request.warehouse.existing_table(group).await.map_err(typed)? else { continue };
         if !request.accepts_table_loss {
-            has_all_files(request, &mut table).await?;
+            damaged_files(request, &mut table).await?;
         }
         let offsets = table.offsets(&streams).await.map_err(typed)?;
         // The old cluster may still be writing.

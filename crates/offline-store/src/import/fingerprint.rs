@@ -19,7 +19,7 @@ const LATER_MS_MAX: i64 = 999;
 
 /// A file as the log describes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct CommittedFile {
+pub(crate) struct CommittedFile {
     pub(super) size: i64,
     pub(super) modified_ms: i64,
     pub(super) tags: FileTags,

@@ -37,7 +37,7 @@ pub(super) async fn run(
 }
 
 fn text(group: &str, response: &AcceptDataLossResponse) -> String {
-    let AcceptDataLossResponse { accepted, ref lost, has_lost_loads, has_replaced_commits, has_waiting_files } =
+    let AcceptDataLossResponse { accepted, ref lost, has_lost_loads, has_replaced_commits, has_waiting_files, .. } =
         *response;
     let loads = match (has_lost_loads, accepted) {
         (false, _) => String::new(),
@@ -54,11 +54,12 @@ fn text(group: &str, response: &AcceptDataLossResponse) -> String {
     };
     let loads = if has_replaced_commits { format!("{group}: {REPLACED_COMMITS}\n{loads}") } else { loads };
     let loads = if has_waiting_files { format!("{group}: {WAITING_FILES}\n{loads}") } else { loads };
+    let loads = damaged_files_text(group, response) + &loads;
     if lost.is_empty() {
-        return if has_lost_loads {
-            loads
-        } else {
+        return if loads.is_empty() {
             format!("{group}: no acknowledged history is missing from the table")
+        } else {
+            loads
         };
     }
     let row = |lost: &LostEvents| vec![lost.stream.clone(), (lost.after + 1).to_string(), lost.until.to_string()];
@@ -69,4 +70,13 @@ fn text(group: &str, response: &AcceptDataLossResponse) -> String {
         "these events are missing, accept their loss with --yes"
     };
     format!("{loads}{group}: {what}\n\n{}", output::table(&["stream", "first event", "last event"], &rows))
+}
+
+fn damaged_files_text(group: &str, response: &AcceptDataLossResponse) -> String {
+    let what = if response.accepted {
+        "accepted the loss of a file"
+    } else {
+        "a file is gone or damaged, accept its loss with --yes"
+    };
+    response.damaged_files.iter().map(|path| format!("{group}: {what}: {path}\n")).collect()
 }
