@@ -7,6 +7,8 @@
 mod objects;
 mod places;
 
+use std::collections::BTreeSet;
+
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_types::{FeatureGroup, FeatureGroupStatus};
@@ -25,6 +27,7 @@ const PERMISSIONS: &str = "lake-formation";
 impl Warehouse {
     /// Replaces the table of `group`, which is from [`Self::relocate_for_clone`], by a copy of the newest version of the
     /// source's table, if there is one. Earlier versions, pins and files that are not imported yet are not copied.
+    /// With `accepts_loss`, a table that has lost commits or files is copied too, and the copy records the loss.
     ///
     /// # Errors
     /// Those of [`Self::check_witness`] for the source, and of [`Self::relocate_for_clone`]; [`Error::FileMissing`];
@@ -34,6 +37,7 @@ impl Warehouse {
         source: &'a Self,
         source_group: &'a FeatureGroup,
         group: &'a FeatureGroup,
+        accepts_loss: bool,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.required_owner()?;
@@ -44,14 +48,14 @@ impl Warehouse {
             self.check_tables_apart(source, source_group, group)?;
             let source = source.read_only();
             for _ in 1..ATTEMPTS_MAX {
-                match self.try_copy_table(&source, source_group, group).await {
+                match self.try_copy_table(&source, source_group, group, accepts_loss).await {
                     Err(error @ (Error::FileMissing { .. } | Error::LogReplaced { .. })) => {
                         tracing::info!(%error, group = group.name, "copying the table again");
                     }
                     copied => return copied,
                 }
             }
-            self.try_copy_table(&source, source_group, group).await
+            self.try_copy_table(&source, source_group, group, accepts_loss).await
         })
     }
 
@@ -79,6 +83,7 @@ impl Warehouse {
         source: &'a Self,
         source_group: &'a FeatureGroup,
         group: &'a FeatureGroup,
+        accepts_loss: bool,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.delete_witness(group).await?;
@@ -91,7 +96,13 @@ impl Warehouse {
             // Read before the table, which is then at least as new.
             let checkpoint = last_checkpoint(&copier.from).await?;
             let known = self.recorded_witness(group.id).max(source.recorded_witness(source_group.id));
-            let Some(original) = source.read_intact_table(source_group, known).await? else { return Ok(()) };
+            let intact = source.read_intact_table(source_group, known).await;
+            let has_lost_commits = accepts_loss && intact.as_ref().is_err_and(Error::is_loss_of_commits);
+            let original = if has_lost_commits { source.table_of_any_owner(source_group).await? } else { intact? };
+            let Some(mut original) = original else {
+                return if has_lost_commits { self.accept_lost_changes(group).await } else { Ok(()) };
+            };
+            let damaged = if accepts_loss { original.damaged_files().await? } else { BTreeSet::new() };
             original.copy_load_history(&copier).await?;
             Box::pin(original.check_can_be_copied()).await?;
             copier.copy_all(original.log_paths(checkpoint).await?).await?;
@@ -101,11 +112,16 @@ impl Warehouse {
             }
             let (from, to) = (source.past_imports_directory(source_group)?, self.past_imports_directory(group)?);
             self.copier_from(source).copy_directory(&from, &to).await?;
-            let files: Vec<Path> = copy.files()?.into_iter().map(|file| file.location).collect();
+            let mut files: Vec<Path> = copy.files()?.into_iter().map(|file| file.location).collect();
+            files.retain(|path| !damaged.contains(path));
             copier.copy_all(files).await?;
             copy.check_imports().await?;
             copy.try_set_owner(self).await?;
+            if has_lost_commits {
+                self.accept_lost_changes(group).await?;
+            }
             let mut table = self.table(group).await?;
+            table.accept_lost_files(&damaged).await?;
             table.begin_history().await
         })
     }

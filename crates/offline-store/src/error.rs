@@ -345,6 +345,11 @@ impl Error {
         }
     }
 
+    /// Whether [`crate::Warehouse::accept_lost_changes`] ends this error.
+    pub fn is_loss_of_commits(&self) -> bool {
+        matches!(self, Self::ChangesLost { .. } | Self::CommitsReplaced { .. })
+    }
+
     /// The kind of error, which says what a caller should do.
     pub fn kind(&self) -> ErrorKind {
         match self {

@@ -72,7 +72,7 @@ impl<'a> Tables<'a> {
             }
             if let (Mode::Clone { source, .. }, Some(original)) = (&request.mode, plan.catalog.group_by_id(group.id)) {
                 progress(&format!("copying the table of {}", group.reference()));
-                warehouse.copy_table(source, original, group).await.map_err(typed)?;
+                warehouse.copy_table(source, original, group, request.accepts_table_loss).await.map_err(typed)?;
             }
             tables.take_over(group).await?;
         }
@@ -81,10 +81,9 @@ impl<'a> Tables<'a> {
 
     async fn take_over(&mut self, group: &FeatureGroup) -> Result<(), Error> {
         let Some(mut table) = self.warehouse.take_over_table(group).await.map_err(typed)? else { return Ok(()) };
-        if let Err(error) = self.warehouse.check_witness(group, Some(&table)).await {
-            use granary_offline_store::Error::{ChangesLost, CommitsReplaced};
-            matches!(error, ChangesLost { .. } | CommitsReplaced { .. }).then_some(()).ok_or_else(|| typed(error))?;
-            accept_loss(self.request, self.warehouse, group).await?;
+        match self.warehouse.check_witness(group, Some(&table)).await {
+            Err(error) if error.is_loss_of_commits() => accept_loss(self.request, self.warehouse, group).await?,
+            checked => checked.map_err(typed)?,
         }
         let is_checked_before_fence = !self.request.mode.is_clone() && !self.request.accepts_table_loss;
         if !is_checked_before_fence {

@@ -38,7 +38,7 @@ async fn list(store: &Arc<dyn ObjectStore>, directory: &str) -> Vec<ObjectMeta> 
 async fn clone_table(store: &Arc<dyn ObjectStore>, group: &FeatureGroup) -> Result<OfflineTable, Error> {
     let (source, clone) = (open(store, "old").await, own(store, "new", 1, 9).await);
     let relocated = clone.relocate_for_clone(&source, group)?;
-    clone.copy_table(&source, group, &relocated).await?;
+    clone.copy_table(&source, group, &relocated, false).await?;
     clone.check_witness(&relocated, None).await?;
     clone.table(&relocated).await
 }
