@@ -192,7 +192,10 @@ impl Warehouse {
 
     /// The newest version of a group's table, if it passes the checks of [`Self::check_witness`]. Unlike that, it never
     /// changes the table's columns. `known` is a witness from elsewhere.
-    pub(crate) async fn read_intact_table(
+    ///
+    /// # Errors
+    /// Those of [`Self::check_witness`].
+    pub async fn read_intact_table(
         &self,
         group: &FeatureGroup,
         known: TableWitness,

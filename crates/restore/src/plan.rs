@@ -107,7 +107,7 @@ async fn catalog_at_end(Inventory { archive, head, .. }: &Inventory) -> Result<O
     archive.catalog(head.catalog_version).await?.as_ref().map(CatalogView::from_wire).transpose()
 }
 
-fn source_warehouse(request: &Request) -> &Warehouse {
+pub(crate) fn source_warehouse(request: &Request) -> &Warehouse {
     if let Mode::Clone { source, .. } = &request.mode { source } else { &request.warehouse }
 }
 

@@ -7,7 +7,7 @@ use granary_backup::ClusterClient;
 use granary_catalog::CatalogView;
 use granary_offline_store::Owner;
 use granary_proto::internal::RestorePhase;
-use granary_types::{Error, ErrorKind};
+use granary_types::{Error, ErrorKind, with_causes};
 
 use crate::plan::{Plan, Summary};
 use crate::source::typed;
@@ -60,13 +60,26 @@ impl Restore {
         })
     }
 
-    /// Replays all shards without sending them anywhere, which shows whether hashes agree and the temporary space is enough.
+    /// Replays all shards without sending them anywhere, which shows whether hashes agree, the tables have all
+    /// events, and the temporary space is enough.
     ///
     /// # Errors
     /// Those that [`Self::run`] would meet in a replay.
     pub async fn rehearse(&self) -> Result<(), Error> {
         let Some(plan) = &self.plan else { return Ok(()) };
-        Ok(plan.replay.replay_all(self.client.runtime()).await.map(drop)?)
+        let (runtime, tables) = (self.client.runtime(), Box::pin(tables::intact_tables(&self.request, plan)).await?);
+        for &stream in plan.replay.points.keys() {
+            let replayed = plan.replay.replay(runtime, stream).await?;
+            let read = runtime.blocking(move || {
+                let control = replayed.store.pin_snapshot().map(|state| state.control());
+                drop(replayed);
+                control
+            });
+            let control = read.await.map_err(granary_backup::Error::from)?;
+            let control = control.map_err(|error| Error::new(ErrorKind::Internal, with_causes(&error)))?;
+            tables::check_trimmed_events(&tables, stream, &control).await?;
+        }
+        Ok(())
     }
 
     /// `None` if only the first backup of an earlier attempt is left to do.

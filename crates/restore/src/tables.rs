@@ -17,7 +17,7 @@ use granary_types::{
 };
 use object_store::path::Path;
 
-use crate::plan::Plan;
+use crate::plan::{Plan, source_warehouse};
 use crate::proof::TableProof;
 use crate::request::Progress;
 use crate::shards::CopiedShard;
@@ -212,14 +212,56 @@ fn lost_history(group: &FeatureGroup, details: &str) -> Error {
     Error::new(ErrorKind::Corrupt, format!("the table of {deleted}{} has lost history: {advice}{details}", group.name))
 }
 
-/// Refuses a backup whose newest objects are gone (BK-1), and a table with a missing or damaged file.
+/// The source's tables that the restore needs with their whole history; `None` for a group without a table yet. Refuses a
+/// table that has lost a file, or a commit that is more than a flush.
+pub(crate) async fn intact_tables<'a>(
+    request: &Request,
+    plan: &'a Plan,
+) -> Result<Vec<(&'a FeatureGroup, Option<OfflineTable>)>, Error> {
+    let (recorded, mut tables) = (plan.catalog.warehouse.clone().unwrap_or_default(), Vec::new());
+    if request.accepts_table_loss || !request.mode.has_tables() {
+        return Ok(tables);
+    }
+    let source = source_warehouse(request);
+    for group in groups_with_tables(&plan.catalog) {
+        // A deleted group may do without its table.
+        if group.status != FeatureGroupStatus::Created && !source.has_objects(group).await.map_err(typed)? {
+            continue;
+        }
+        let mut table = match source.read_intact_table(group, recorded.witness(group.id)).await {
+            Err(error) if error.is_loss_of_commits() => return Err(lost_history(group, "")),
+            read => read.map_err(typed)?,
+        };
+        if let Some(table) = &mut table {
+            damaged_files(request, table).await?;
+        }
+        tables.push((&**group, table));
+    }
+    Ok(tables)
+}
+
+/// Refuses a table of [`intact_tables`] that lacks events which a replayed shard has trimmed.
+pub(crate) async fn check_trimmed_events(
+    tables: &[(&FeatureGroup, Option<OfflineTable>)],
+    stream: StreamId,
+    control: &ShardControlState,
+) -> Result<(), Error> {
+    for (group, table) in tables {
+        let trimmed = control.trimmed_groups.iter().find(|trimmed| trimmed.feature_group == group.id.0);
+        let trimmed = trimmed.map(|trimmed| (stream, trimmed.sequence));
+        if !lost_events(table.as_ref(), trimmed.as_slice()).await.map_err(typed)?.is_empty() {
+            return Err(lost_history(group, ""));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a backup whose newest objects are gone (BK-1), and what [`intact_tables`] refuses.
 pub(crate) async fn check_before_fence(request: &Request, plan: &Plan) -> Result<(), Error> {
+    intact_tables(request, plan).await?;
     let (streams, mut head) = (Vec::from_iter(plan.replay.points.keys().copied()), plan.inventory.head.clone());
     for group in groups_with_tables(&plan.catalog) {
         let Some(mut table) = request.warehouse.existing_table(group).await.map_err(typed)? else { continue };
-        if !request.accepts_table_loss {
-            damaged_files(request, &mut table).await?;
-        }
         let offsets = table.offsets(&streams).await.map_err(typed)?;
         // The old cluster may still be writing.
         plan.inventory.archive.follow(&mut head).await?;
