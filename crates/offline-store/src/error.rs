@@ -72,6 +72,17 @@ pub enum Error {
         /// The version that this handle had read.
         version: u64,
     },
+    /// The table cannot be read, because a commit in the middle of its log is gone.
+    #[error(
+        "the table's log has lost a commit: bring its file back, or move the later files of _delta_log away and accept \
+         their loss: location={location} version={version}"
+    )]
+    LogGap {
+        /// The URL of the table.
+        location: String,
+        /// The first missing version.
+        version: u64,
+    },
     /// The requested version was never committed or has left the log, or the requested time is before the oldest one.
     #[error("the table has no such version, it has the versions {existing}: {requested}")]
     NoSuchVersion {
@@ -363,7 +374,7 @@ impl Error {
             | Self::FeatureDropped { .. }
             | Self::NotOwner { .. }
             | Self::TableOfOtherOwner { .. } => ErrorKind::Unavailable,
-            Self::CatalogDamaged { .. } => ErrorKind::Corrupt,
+            Self::CatalogDamaged { .. } | Self::LogGap { .. } => ErrorKind::Corrupt,
             Self::NoSuchVersion { .. }
             | Self::VersionLostFile { .. }
             | Self::VersionReplaced { .. }

@@ -149,12 +149,17 @@ impl OfflineTable {
         if !log_store.is_delta_table_location().await? {
             return Ok(None);
         }
-        let table = match Self::load_newest(group, log_store.clone(), warehouse).await {
-            Ok(table) if table.last_commit.is_some() => table,
+        let loaded = match Self::load_newest(group, log_store.clone(), warehouse).await {
+            Ok(table) if table.last_commit.is_some() => Ok(table),
             // An erasure may have deleted the log's files while they were read. Its checkpoint is complete by then.
-            _ => Self::load_newest(group, log_store, warehouse).await?,
+            _ => Self::load_newest(group, log_store.clone(), warehouse).await,
         };
-        Ok(Some(table))
+        if loaded.is_err()
+            && let Ok(Some(version)) = log::first_gap(&log_store.object_store(None)).await
+        {
+            return Err(Error::LogGap { location: log_store.root_url().to_string(), version });
+        }
+        loaded.map(Some)
     }
 
     pub(crate) async fn load_newest(

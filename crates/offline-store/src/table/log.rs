@@ -179,6 +179,15 @@ pub(crate) fn list_log(store: &dyn ObjectStore, first: u64) -> BoxStream<'static
     listing.try_filter_map(|meta| ready(Ok(log_file(meta)))).err_into().boxed()
 }
 
+/// The first version after the last checkpoint that has no commit, although a later version has.
+pub(super) async fn first_gap(store: &dyn ObjectStore) -> Result<Option<u64>, Error> {
+    let files: Vec<LogFile> = list_log(store, last_checkpoint(store).await?).try_collect().await?;
+    let versions = |kind| BTreeSet::from_iter(files.iter().filter(|file| file.kind == kind).map(|file| file.version));
+    let first = versions(LogFileKind::Checkpoint).last().map_or(0, |checkpoint| checkpoint + 1);
+    let commits = versions(LogFileKind::Commit);
+    Ok((first..commits.last().copied().unwrap_or(0)).find(|version| !commits.contains(version)))
+}
+
 fn log_file(meta: ObjectMeta) -> Option<LogFile> {
     let (version, extension) =
         meta.location.as_ref().strip_prefix(LOG_DIRECTORY)?.strip_prefix('/')?.split_once('.')?;
