@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use granary_backup::ClusterClient;
 use granary_catalog::{BACKUP_VERSION, watch};
 use granary_proto::convert::cluster_from_wire;
@@ -19,6 +21,9 @@ use granary_types::{ClusterId, Error, ErrorKind};
 
 use crate::client::{self, Options};
 use crate::errors;
+
+/// After this time without a response, the next seed is asked too. A machine that is off refuses no connection.
+const SEED_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The catalog, and the reports of its nodes.
 #[derive(Debug)]
@@ -159,8 +164,12 @@ pub(crate) async fn connect(
 /// Gets the catalog from the first seed that has one. With `at_once` it may lack the latest changes.
 pub(crate) async fn first_catalog(seeds: &[String], options: &Options, at_once: bool) -> anyhow::Result<Catalog> {
     let mut last = Error::new(ErrorKind::Invalid, "no addresses of nodes were given");
-    for seed in seeds {
-        match catalog_of(seed, options, at_once).await {
+    let (mut unasked, mut calls) = (seeds.iter(), FuturesUnordered::new());
+    loop {
+        calls.extend(unasked.next().map(|seed| catalog_of(seed, options, at_once)));
+        let Ok(response) = tokio::time::timeout(SEED_PATIENCE, calls.next()).await else { continue };
+        let Some(response) = response else { break };
+        match response {
             Ok(catalog) => return Ok(catalog),
             Err(error) => last = error.downcast().unwrap_or_else(|error| Error::invalid(error.to_string())),
         }
