@@ -51,7 +51,8 @@ class ViewStatus(Card):
 
     Attributes:
         state: `ready`; `backfilling` until the view has its history; `degraded` while some shards have missed events
-            or do not respond. Reads from shards that are not ready fail.
+            or do not respond. Reads from shards that are not ready fail. `incomplete` while reads of the longest window
+            are refused, because that window needs history which the source's table lacks.
         lag: The age of the source's oldest put that the view does not count yet.
         repair_step: What a backfill or a repair is doing now, if one runs.
         repair_events: The events that this repair has read.

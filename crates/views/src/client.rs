@@ -132,13 +132,15 @@ impl ViewClient<'_> {
     }
 
     /// The status of a view. A shard that does not respond is not ready.
-    pub async fn status(&self, view: FeatureGroupId) -> FeatureViewStatus {
-        let statuses = self.shard_statuses(view).await;
+    pub async fn status(&self, id: FeatureGroupId, view: &WindowView) -> FeatureViewStatus {
+        let statuses = self.shard_statuses(id).await;
+        let tail = Layout::of(view).longest_window().tail(self.runtime.now_nanos().cast_signed());
         let responses = || statuses.iter().flatten();
         let states = || responses().filter_map(|response| response.state.as_ref());
         let (shards, ready_shards) = (statuses.len() as u32, states().filter(|state| state.is_ready).count() as u32);
         let is_new = responses().count() == statuses.len() && states().all(|state| state.progress.is_none());
         let state = match (ready_shards == shards, is_new) {
+            (true, _) if states().any(|state| state.complete_from > tail) => "incomplete",
             (true, _) => "ready",
             (false, true) => "backfilling",
             (false, false) => "degraded",
@@ -150,10 +152,7 @@ impl ViewClient<'_> {
 
     /// Whether all shards can serve the longest window now. They cannot while it reaches history that a retention has removed.
     pub async fn has_whole_windows(&self, id: FeatureGroupId, view: &WindowView) -> bool {
-        let tail = Layout::of(view).longest_window().tail(self.runtime.now_nanos().cast_signed());
-        let mut states =
-            self.shard_statuses(id).await.into_iter().map(|status| status.into_iter().find_map(|it| it.state));
-        states.all(|state| state.is_some_and(|it| it.is_ready && it.complete_from <= tail))
+        self.status(id, view).await.state == "ready"
     }
 }
 

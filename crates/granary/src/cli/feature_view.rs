@@ -5,6 +5,7 @@ pub(super) mod runs;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use futures::future::try_join_all;
 use granary_proto::v1::{
     DefineRequest, DeleteFeatureGroupRequest, Feature, FeatureGroup, FeatureViewStatus, GetFeatureViewStatusRequest,
     RepairFeatureViewRequest, VerifyFeatureViewRequest, ViewDifference, ViewVersion,
@@ -23,6 +24,7 @@ use crate::progress::Progress;
 
 /// How often the progress of a backfill is shown.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const STATUSES_IN_FLIGHT: usize = 16;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -257,7 +259,14 @@ async fn fetch_views(context: &Context) -> Result<Vec<FeatureGroup>, Error> {
 }
 
 async fn list(context: &Context) -> anyhow::Result<()> {
-    let views = fetch_views(context).await?;
+    let mut views = fetch_views(context).await?;
+    // The catalog only says that a view was ready once. The shards know whether they serve the view now.
+    for part in views.chunks_mut(STATUSES_IN_FLIGHT) {
+        let statuses = try_join_all(part.iter().map(|view| status(context, &view.name))).await?;
+        for (view, status) in part.iter_mut().zip(statuses) {
+            view.view_version.get_or_insert_default().is_ready = status.state == "ready";
+        }
+    }
     let row = |view: &FeatureGroup| {
         let version = view.view_version.unwrap_or_default();
         let period = view.schedule.as_ref().map(|schedule| Duration::from_secs(schedule.period_seconds.into()));

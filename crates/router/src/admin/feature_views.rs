@@ -48,8 +48,9 @@ impl Router {
             let state = if group.is_ready() { "ready" } else { "backfilling" }.to_owned();
             return Ok(v1::FeatureViewStatus { state, versions, ..Default::default() });
         }
-        group.as_view()?;
-        let mut status = v1::FeatureViewStatus { versions, ..self.view_client(STATUS_TIMEOUT).status(group.id).await };
+        let view = group.as_view()?;
+        let mut status =
+            v1::FeatureViewStatus { versions, ..self.view_client(STATUS_TIMEOUT).status(group.id, view).await };
         if !status.repair_error.is_empty() && self.caller.may_read(Action::ReadHistory, &group)?.is_none() {
             CONCEALED_REPAIR_ERROR.clone_into(&mut status.repair_error);
         }
