@@ -48,7 +48,7 @@ impl OfflineTable {
                 return Ok(());
             }
             self.warehouse.check_witness(&self.group, Some(self)).await?;
-            self.note_accepted_loss().await?;
+            self.note_accepted_loss(None).await?;
             self.remove_files(|view, _| files.contains(&view.object_store_path())).await
         })
     }

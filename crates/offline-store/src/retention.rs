@@ -26,7 +26,7 @@ use crate::table_file::{TableFile, complete};
 use crate::{Error, OfflineTable, OptimizeScope};
 
 /// The table property with the retention in seconds. Without it, or with 0, rows stay forever.
-const PROPERTY: &str = "granary.retentionSeconds";
+pub(crate) const PROPERTY: &str = "granary.retentionSeconds";
 /// The table property with the three numbers of a [`RemovedHistory`], separated by spaces, or [`RELOADED`].
 const REMOVED_PROPERTY: &str = "granary.removedHistory";
 /// The same for the rows that were removed and then loaded again.
@@ -161,7 +161,7 @@ impl OfflineTable {
                 if self.retention()?.unwrap_or_default().as_secs() == retention.as_secs() {
                     return Ok(());
                 }
-                self.try_set_property(PROPERTY, retention.as_secs().to_string()).await?;
+                self.try_set_properties(vec![(PROPERTY, retention.as_secs().to_string())]).await?;
             }
             Err(Error::Busy { attempts })
         })
@@ -240,17 +240,20 @@ impl OfflineTable {
                 Some(all) => format!("{} {} {}", all.last_event_us, all.last_expiry_us, all.last_write_us),
                 None => RELOADED.to_owned(),
             };
-            self.try_set_property(property, text).await?;
+            self.try_set_properties(vec![(property, text)]).await?;
         }
         Err(Error::Busy { attempts })
     }
 
     /// Makes one attempt to commit a property. The caller finds in the table whether it has succeeded.
-    pub(crate) async fn try_set_property(&mut self, key: &str, value: String) -> Result<(), Error> {
-        let metadata = self.delta.snapshot()?.metadata().clone().add_config_key(key.to_owned(), value.clone());
-        let action = Action::Metadata(metadata.map_err(DeltaTableError::from)?);
-        let operation = DeltaOperation::SetTableProperties { properties: [(key.to_owned(), value)].into() };
-        self.try_commit_witnessed(vec![action], operation).await
+    pub(crate) async fn try_set_properties(&mut self, properties: Vec<(&str, String)>) -> Result<(), Error> {
+        let mut metadata = self.delta.snapshot()?.metadata().clone();
+        for (key, value) in &properties {
+            metadata = metadata.add_config_key((*key).to_owned(), value.clone()).map_err(DeltaTableError::from)?;
+        }
+        let properties = properties.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
+        self.try_commit_witnessed(vec![Action::Metadata(metadata)], DeltaOperation::SetTableProperties { properties })
+            .await
     }
 
     /// The earliest event time that the retention keeps now.

@@ -7,8 +7,6 @@
 //!
 //! A commit of another program, such as its `DELETE`, cannot set that time. The next scan for external files sets the time instead.
 
-use std::time::Duration;
-
 use deltalake_core::kernel::{Action, Transaction};
 use deltalake_core::protocol::DeltaOperation;
 use futures::future::BoxFuture;
@@ -138,10 +136,13 @@ impl OfflineTable {
         Ok(self.delta.snapshot()?.metadata().configuration().get(LOSS_PROPERTY).and_then(|text| text.parse().ok()))
     }
 
-    pub(crate) async fn note_accepted_loss(&mut self) -> Result<(), Error> {
+    /// Sets the retention in the same commit, because the first witnessed commit hides the loss from the next attempt.
+    pub(crate) async fn note_accepted_loss(&mut self, retention_seconds: Option<u64>) -> Result<(), Error> {
         let (attempts, now_ms) = (self.warehouse.settings().commit_attempts_max, self.warehouse.runtime().now_millis());
         for _ in 0..attempts {
-            self.try_set_property(LOSS_PROPERTY, now_ms.to_string()).await?;
+            let mut properties = vec![(LOSS_PROPERTY, now_ms.to_string())];
+            properties.extend(retention_seconds.map(|seconds| (crate::retention::PROPERTY, seconds.to_string())));
+            self.try_set_properties(properties).await?;
             if self.loss_accepted_at_ms()? >= Some(now_ms) {
                 return Ok(());
             }
@@ -222,10 +223,7 @@ impl Warehouse {
             let witness = self.recorded_witness(group.id).max(self.stored_witness(group).await?.unwrap_or_default());
             let mut table = self.table(group).await?;
             self.forget_imports(group).await?;
-            if witness.changed_at_us > 0 {
-                table.set_retention(Duration::from_secs(witness.retention_seconds)).await?;
-            }
-            table.note_accepted_loss().await
+            table.note_accepted_loss((witness.changed_at_us > 0).then_some(witness.retention_seconds)).await
         })
     }
 
