@@ -153,10 +153,14 @@ def test_a_clone_without_tables_refuses_a_window_until_its_history_is_back(story
         read = lambda: clone.online.outcome("GetRecord", feature_group="cities", record_identifier="Lisbon")
         wait_until(lambda: read()[0] != "UNAVAILABLE", PATIENCE, "the view is rebuilt", pause=0.5)
         assert "GranaryViewReadsRefused" in read()[1]
+        assert clone.call("GetFeatureViewStatus", name="cities")["state"] == "incomplete"
+        assert re.search(r"cities +1 +no", clone.online.granary("feature-view", "list"))
+        assert "needs some of them" in clone.offline.outcome("Sql", sql="SELECT * FROM cities")[1]
         file.write_text(f"id,at,city,trips\n1,{story.moment},Lisbon,{trips_of(ride)}\n")
         clone.offline.granary("load", "rides", file)
         clone.offline.granary("offline", "retention", "rides", "forever", "--history-reloaded")
         assert_serves_the_view(clone)
+        assert "1234567" in clone.offline.granary("sql", "SELECT * FROM cities")
 
 
 def test_nothing_is_restored_without_consent(story):

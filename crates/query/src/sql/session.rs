@@ -133,7 +133,7 @@ impl Session {
         let mut state = self.context.state();
         let mut statement = statements::parse(sql)?;
         time_travel::resolve(&state, &mut statement)?;
-        rewrite::views::expand(self.access().visible(), &mut statement)?;
+        let views = rewrite::views::expand(self.access().visible(), &mut statement)?;
         workarounds::repair_statement(&mut statement)?;
         with_names::check(&mut statement)?;
         let added_columns = self.extension.prepare(self, &mut state, &mut statement).await?;
@@ -141,6 +141,11 @@ impl Session {
             .await
             .map_err(|error| self.with_existing_tables(error))?;
         self.tables.check_plan(&plan)?;
+        let now = state.execution_props().query_execution_start_time;
+        let now_ns = now.and_then(|now| now.timestamp_nanos_opt()).expect("a session's state has its start time");
+        for view in &views {
+            Box::pin(rewrite::views::check_history(self, view, now_ns)).await?;
+        }
         Ok(self.context.execute_logical_plan(plan).await?)
     }
 

@@ -4,6 +4,7 @@
 //! training set.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use datafusion::error::Result;
 use datafusion::sql::parser::Statement;
@@ -11,27 +12,48 @@ use datafusion::sql::sqlparser::ast::{Query, TableAlias, TableFactor};
 use datafusion::sql::sqlparser::parser::ParserError;
 use granary_catalog::CatalogView;
 use granary_offline_store::{EVENT_TIME, IS_DELETED};
-use granary_types::FeatureGroup;
 use granary_types::computed::{COMPUTED_AT, WindowView};
+use granary_types::{ApiError, EventTime, FeatureGroup};
 use granary_windows::{Layout, SECOND};
 
 use super::ast::{folded, parse_query};
 use super::visitor::{Rewriter, rewrite_statement};
-use crate::sql::{CATALOG, SCHEMA};
+use crate::Error;
+use crate::sql::{CATALOG, SCHEMA, Session};
 
 /// Replaces the views after `FROM` and `JOIN`. A name that some `WITH` of the statement defines needs its schema to
-/// mean the view.
-pub(crate) fn expand(catalog: &CatalogView, statement: &mut Statement) -> Result<()> {
-    let mut views = Views { catalog, with_names: HashSet::new(), result: Ok(()) };
+/// mean the view. Returns these views.
+pub(crate) fn expand(catalog: &CatalogView, statement: &mut Statement) -> Result<Vec<Arc<FeatureGroup>>> {
+    let mut views = Views { catalog, with_names: HashSet::new(), expanded: Vec::new(), result: Ok(()) };
     if catalog.views().next().is_some() {
         let _ = rewrite_statement(statement, &mut views);
     }
-    Ok(views.result?)
+    views.result?;
+    Ok(views.expanded)
+}
+
+/// Refuses a view whose longest window reaches history that its source has lost to a retention. The join checks that only
+/// for the entities that it is given, and the entities of the removed events are not among them.
+pub(crate) async fn check_history(session: &Session, group: &Arc<FeatureGroup>, now_ns: i64) -> Result<(), Error> {
+    let source = session.access().source_of(group)?;
+    let Some(table) = session.table(&source, None).await?.table else { return Ok(()) };
+    let tail_us = Layout::of(group.as_view()?).longest_window().tail(now_ns).div_euclid(1_000);
+    let Some(removed) = table.removed_history()?.filter(|removed| removed.last_event_us >= tail_us) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the retention of feature group {:?} has removed the events up to {}, and a window of feature view {:?} needs some of them",
+        source.name,
+        EventTime::from_micros(removed.last_event_us)?,
+        group.name
+    );
+    Err(ApiError::invalid(message).into())
 }
 
 struct Views<'a> {
     catalog: &'a CatalogView,
     with_names: HashSet<String>,
+    expanded: Vec<Arc<FeatureGroup>>,
     result: Result<(), ParserError>,
 }
 
@@ -52,6 +74,7 @@ impl Rewriter for Views<'_> {
             && let Some(group) = self.catalog.group_in_any_case(&name.value)
             && let Some(view) = &group.view
         {
+            self.expanded.push(Arc::clone(group));
             let alias =
                 alias.take().or(Some(TableAlias { explicit: true, name: name.clone(), columns: Vec::new(), at: None }));
             match parse_query(&query_of(group, view)) {
