@@ -202,7 +202,7 @@ def test_lost_shards_are_restored_while_the_others_serve(sites, ledger):
         assert site.restore("--lost-shards", "--yes")["plan"]["source_shards"] == len(shards)
     assert math.inf not in ledger.writes.values(), "a write to another shard has failed"
     assert not shards & {shard["shard"] for shard in site.status()["shards"]}
-    assert site.restore("--lost-shards", "--yes") == {"restored": False}
+    assert site.restore("--lost-shards", "--yes")["restored"] is False
     ledger.check(site)
     for (group, key), response in responses.items():
         old_session = {"level": "CONSISTENCY_LEVEL_SESSION", "sessions": [response["session"]]}
@@ -495,3 +495,42 @@ def test_a_clone_without_tables_refuses_what_it_cannot_compute(sites):
     assert int(clone.offline.call("SetRetention", feature_group=PEOPLE)["removed_until_us"]) == tomorrow * 10**6
     clone.offline.granary("offline", "retention", PEOPLE, "forever", "--history-reloaded")
     assert trips_of(clone.get("totals", 0)) is None
+
+
+@pytest.mark.parametrize("loss", ["flush", "load", "gap", "file"])
+def test_lost_history_is_found_by_a_dry_run_and_never_proven(sites, ledger, loss):
+    old, new, clone = sites("old").create(), sites("new").await_restore(), sites("clone", lake="staging").await_restore()
+    files = lambda: {*old.lake.glob("**/_delta_log/*.json"), *old.lake.glob("**/year=*/**/*.parquet")}
+    ledger.write_all(old)
+    kept, before = old.events(PEOPLE), files()
+    for key in (100, 101):
+        ledger.bulk_load(old, [key]) if loss == "load" else ledger.send(old, PEOPLE, key)
+        old.events(PEOPLE)
+    is_trimmed = lambda: not any(it["change_log_bytes"] for it in old.status()["nodes"][0]["replicas"])
+    wait_until(is_trimmed, PATIENCE, "the shards have trimmed all events")
+    old.wait_for_backup()
+    kill(*old.processes)
+    later = sorted(path for path in files() - before if path.suffix == (".parquet" if loss == "file" else ".json"))
+    if loss == "gap":
+        later.pop(0).unlink()
+        assert "has lost a commit" in new.restore("--yes", "--accept-table-loss", code=CORRUPT)
+    for path in later:
+        path.unlink()
+    for site, flags in ((clone, [f"--clone={old.lake.as_uri()}"]), (new, [])):
+        assert "has lost history" in site.restore("--dry-run", *flags, code=CORRUPT)
+        for step in ("replayed 2 of 2", "serve reads"):
+            killed = site.spawn_restore("--accept-table-loss", *flags)
+            next((line for line in killed.stderr if step in line), None)
+            killed.kill()
+        proof = site.restore("--yes", "--accept-table-loss", *flags)["proof"]
+        assert (proof["tables"], proof["incomplete_tables"]) == (0, [PEOPLE])
+        assert sorted(site.serve().events(PEOPLE)) == sorted(kept) and len(site.values(PEOPLE, (100, 101))) == 2
+
+
+def test_silent_seeds_do_not_delay_a_restore(sites, lost):
+    new, silent = sites("new").await_restore(), sites("silent", lake="other").await_restore().nodes[0]
+    new.seeds_flag = f"--seeds={silent.address},{silent.address},{new.nodes[0].address}"
+    with paused(silent):
+        began = time.time()
+        new.restore("--dry-run", "--timeout=20s")
+        assert time.time() - began < 20

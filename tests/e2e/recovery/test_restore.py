@@ -127,6 +127,24 @@ def test_a_missing_or_damaged_file_of_a_table_is_found_before_the_fence(story):
         file.write_bytes(intact)
 
 
+def test_a_table_can_be_read_when_the_loss_of_its_file_is_accepted(story):
+    file, source = next(story.empty.lake.glob("**/rides*/**/year=*/**/*.parquet")), f"--clone={story.site.lake.as_uri()}"
+    with story.sites("lossy", lake="lossy-lake").await_restore() as clone:
+        aside = file.rename(clone.directory / "aside")
+        try:
+            assert file.name in clone.restore("--dry-run", source, code=CORRUPT)
+            assert clone.restore("--yes", source, "--accept-table-loss")["proof"]["incomplete_tables"] == ["rides"]
+        finally:
+            aside.rename(file)
+        assert clone.serve().events("rides") == []
+        clone.call("PutRecord", **person("rides", trips=1))
+        assert clone.events("rides") == [(1, 1)]
+        (file,) = clone.lake.glob("**/rides*/**/year=*/**/*.parquet")
+        file.write_bytes(bytes(file.stat().st_size))
+        assert file.name in clone.offline.granary("offline", "accept-data-loss", "rides", "--yes")
+        assert clone.events("rides") == []
+
+
 def test_a_clone_has_an_earlier_moment_and_leaves_its_source_alone(story):
     """Covers "purge, then restore to before it". The policy is the newest, and a group that was deleted later is back."""
     source, before = story.site.lake, files_of(story.site.lake)
@@ -173,9 +191,10 @@ def test_nothing_is_restored_without_consent(story):
 def test_a_lost_cluster_comes_back(story):
     """Covers "all nodes lost under load" and "retry across a restore"."""
     site = story.site = story.empty
-    complete_at = seconds_of(site.restore("--yes")["plan"]["complete_at"])
+    result = site.restore("--yes")
+    complete_at = seconds_of(result["plan"]["complete_at"])
     assert complete_at >= story.backed_up_at
-    assert site.restore("--yes") == {"restored": False}
+    assert site.restore("--yes") == {"restored": False, "proof": result["proof"]}
     old_session = {"level": "CONSISTENCY_LEVEL_SESSION", "sessions": [story.response["session"]]}
     assert trips_of(site.serve().get(PEOPLE, 200, consistency=old_session)) == trips_of(story.request)
     site.call("PutRecord", **story.request)
