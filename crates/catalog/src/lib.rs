@@ -29,7 +29,8 @@ use granary_types::ErrorKind;
 
 pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
 pub use membership::{
-    BACKUP_VERSION, BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, Membership, RaftGroup, ReplicaMove,
+    BACKUP_VERSION, BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, ENCRYPTION_VERSION, Membership,
+    RaftGroup, ReplicaMove,
 };
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};

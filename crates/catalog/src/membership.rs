@@ -16,6 +16,9 @@ pub const CLUSTER_VERSION: u32 = 8;
 /// The first cluster version with batches of definitions and versions of views.
 pub const COMPUTED_FEATURES_VERSION: u32 = 6;
 
+/// The first cluster version that knows encrypted nodes, and whose change logs can hold the events of single groups.
+pub const ENCRYPTION_VERSION: u32 = 9;
+
 /// The first cluster version in which shards take the pieces of bulk loads, and forget dead cells.
 pub const BULK_LOADS_VERSION: u32 = 7;
 /// The first cluster version with backups, restores and read-only shards.

@@ -50,7 +50,7 @@ impl Auditor {
             let live =
                 |group: &Arc<FeatureGroup>| group.offline.is_some() && group.status == FeatureGroupStatus::Created;
             let Some(group) = self.catalog.borrow().group_by_id(id).cloned().filter(live) else {
-                self.failing.clear(id);
+                self.failing.clear_unless_kept(id, self.runtime.instant());
                 continue;
             };
             let mut result = self.runtime.run_outside_simulation(self.audit(&group, known)).await;
@@ -60,7 +60,7 @@ impl Auditor {
             }
             match result {
                 Ok(table) => {
-                    self.failing.clear(id);
+                    self.failing.clear_unless_kept(id, self.runtime.instant());
                     audited.extend((audited.len() < self.settings.tables_open_max).then_some((id, table)));
                 }
                 Err(error) => self.failing.record(&group, &error),

@@ -1,18 +1,21 @@
 //! A consumer of one shard's change log: its position in the stream, and the segments that wait for the next flush.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use granary_proto::convert::stream_from_wire;
 use granary_proto::internal::{ReadSegmentsResponse, Segment};
 use granary_runtime::{Backoff, Runtime};
 use granary_types::invariants::{Invariant, check};
-use granary_types::{ShardId, StreamId};
+use granary_types::{FeatureGroupId, ShardId, StreamId};
 use tokio::time::Instant;
 
 use crate::Error;
 
 /// Events are flushed when they take this part of their change log's budget. Nodes may slow an ingest from a quarter on.
 const BUDGET_DIVISOR: u64 = 5;
+/// The time after which the events of held groups are read and written again.
+pub(crate) const HOLD_FOR: Duration = Duration::from_secs(10);
 
 /// The consumer of one stream. All of its state may be dropped at any time.
 #[derive(Debug)]
@@ -22,6 +25,12 @@ pub(crate) struct ChangeLogConsumer {
     /// Events up to this one are known to be in committed table versions: a replica has trimmed them, or this process
     /// has read the offsets back. `None` before the first response.
     committed: Option<u64>,
+    /// The exceptions from `committed`: feature groups whose tables have refused events. Their later events are skipped
+    /// until the consumer starts again, so that no offset passes a missing event.
+    pub(crate) held: BTreeSet<FeatureGroupId>,
+    held_since: Option<Instant>,
+    /// The end of the sparse segments, as a replica has reported it.
+    sparse_until: u64,
     segments: VecDeque<Segment>,
     /// The Raft entries up to this index have all events of `segments`.
     pub(crate) buffered_index: u64,
@@ -54,6 +63,9 @@ impl ChangeLogConsumer {
             shard,
             stream,
             committed: None,
+            held: BTreeSet::new(),
+            held_since: None,
+            sparse_until: 0,
             segments: VecDeque::new(),
             buffered_index: 0,
             missed_index: 0,
@@ -132,6 +144,7 @@ impl ChangeLogConsumer {
         self.read_backoff.reset();
         self.read_after = None;
         self.budget_bytes = response.budget_bytes;
+        self.sparse_until = response.held.as_ref().map_or(0, |held| held.until);
         let new_bytes = self.buffer(response, now)?;
         self.last_read_bytes = new_bytes.max(self.last_read_bytes / 8 * 7);
         Ok(new_bytes)
@@ -199,6 +212,24 @@ impl ChangeLogConsumer {
         self.blocked_at = blocked_at;
     }
 
+    /// Records that a flush has left out the events of these groups. The time counts once the other groups have caught up.
+    pub(crate) fn hold(&mut self, groups: Vec<FeatureGroupId>, now: Instant) {
+        self.held.extend(groups);
+        if !self.held.is_empty() && self.committed() >= self.sparse_until {
+            self.held_since.get_or_insert(now);
+        }
+    }
+
+    /// Starts again at the first held event, if that is due and drops no buffered events.
+    pub(crate) fn retry_held(&mut self, now: Instant) {
+        if self.segments.is_empty() && self.held_since.is_some_and(|since| now >= since + HOLD_FOR) {
+            *self = Self {
+                last_sequence: self.last_sequence,
+                ..Self::new(self.shard, self.stream, self.read_backoff.clone())
+            };
+        }
+    }
+
     /// Records that no replica responded. The next read waits, and buffered events stay. Returns how many reads in a
     /// row had failed before.
     pub(crate) fn read_failed(&mut self, now: Instant, runtime: &Runtime) -> u32 {
@@ -212,7 +243,8 @@ impl ChangeLogConsumer {
         let pause = self.round_backoff.next_pause(runtime);
         self.read_backoff.reset();
         *self = Self {
-            acknowledged: self.acknowledged,
+            // Held events must be acknowledged again when they are committed.
+            acknowledged: if self.held.is_empty() { self.acknowledged } else { 0 },
             last_sequence: self.last_sequence,
             round_backoff: self.round_backoff.clone(),
             paused_until: Some(now + pause),
@@ -223,8 +255,6 @@ impl ChangeLogConsumer {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use granary_proto::convert::stream_to_wire;
     use granary_types::ClusterId;
 
@@ -256,6 +286,7 @@ mod tests {
             last_sequence: 100,
             trimmed_groups: Vec::new(),
             budget_bytes: 100,
+            held: None,
         }
     }
 

@@ -55,14 +55,19 @@ impl ChangeLogReader {
         response.await.map(|response| response.response).map_err(|failed| failed.error.into_error())
     }
 
-    /// Reports to the shard's leader that the stream is committed up to `sequence`.
+    /// Reports to the shard's leader that the stream is committed up to `sequence`, except for `held_groups`.
     ///
     /// # Errors
     /// The error of the last replica, if no leader responded.
-    pub(crate) async fn acknowledge(&self, stream: StreamId, sequence: u64) -> Result<(), Error> {
+    pub(crate) async fn acknowledge(
+        &self,
+        stream: StreamId,
+        sequence: u64,
+        held_groups: Vec<u32>,
+    ) -> Result<(), Error> {
         // Leaves time for a second and a third replica if the first one hangs.
         let deadline = Deadline(self.runtime.instant() + 3 * self.call_timeout);
-        let request = AcknowledgeRequest { stream: Some(stream_to_wire(stream)), sequence };
+        let request = AcknowledgeRequest { stream: Some(stream_to_wire(stream)), sequence, held_groups };
         let response = self.replicas.call(stream.shard, ReplicaPolicy::Leader, deadline, |channel| {
             let request = request.clone();
             async move {

@@ -52,7 +52,9 @@ pub(crate) fn decode(
     let mut decoded = DecodedEvents { stream, until: committed, groups: BTreeMap::new(), blocked: None };
     for segment in segments {
         let events = granary_online_store::decode_segment(segment).map_err(|error| corrupt(error.to_string()))?;
-        for event in events.into_iter().filter(|event| event.sequence > committed) {
+        // The sparse segment of one replica may overlap the segments of another replica.
+        let done = decoded.until;
+        for event in events.into_iter().filter(|event| event.sequence > done) {
             let sequence = event.sequence;
             decoded.add(event, catalog).map_err(|reason| corrupt(format!("event {sequence}: {reason}")))?;
             if decoded.blocked.is_some() {
@@ -60,6 +62,7 @@ pub(crate) fn decode(
             }
             decoded.until = sequence;
         }
+        decoded.until = done.max(segment.last_sequence);
     }
     Ok(decoded)
 }

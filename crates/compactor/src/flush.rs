@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use granary_catalog::CatalogView;
+use granary_catalog::{CatalogView, ENCRYPTION_VERSION};
 use granary_offline_store::Error::LogReplaced;
 use granary_runtime::Runtime;
 use granary_types::invariants::{Invariant, check};
@@ -12,7 +12,7 @@ use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{FeatureGroupId, StreamId, with_causes};
 
 use crate::Error;
-use crate::change_log_consumer::ChangeLogConsumer;
+use crate::change_log_consumer::{ChangeLogConsumer, HOLD_FOR};
 use crate::commit::{CommittedBatch, TableBatch, TableWriter};
 use crate::decode::{BlockedEvent, DecodedEvents, decode};
 use crate::failpoint::Failpoint;
@@ -22,8 +22,8 @@ use crate::trim_watermarks::TrimWatermarks;
 /// The result of a flush for one stream.
 #[derive(Debug)]
 pub(crate) enum FlushOutcome {
-    /// Every event up to `until` is in a commit whose offsets were read back (CL-3).
-    Committed { until: u64, blocked: Option<BlockedEvent> },
+    /// Every event up to `until` is in a commit whose offsets were read back (CL-3), or is of a held group.
+    Committed { until: u64, blocked: Option<BlockedEvent>, held: Vec<FeatureGroupId> },
     /// The change log could not be decoded, or a table that holds events of the stream failed. This is logged already.
     Failed,
 }
@@ -39,7 +39,10 @@ pub(crate) async fn flush(
     let mut decoded = Vec::new();
     for consumer in consumers {
         match decode_off_thread(consumer, catalog, &writer.runtime).await {
-            Ok(events) => decoded.push(events),
+            Ok(mut events) => {
+                events.groups.retain(|group, _| !consumer.held.contains(group));
+                decoded.push(events);
+            }
             Err(error) => {
                 tracing::error!(error = with_causes(&error), "decode the change log");
                 outcomes.insert(consumer.stream, FlushOutcome::Failed);
@@ -47,10 +50,17 @@ pub(crate) async fn flush(
         }
     }
     let (streams, batches) = split_by_table(decoded, &tables.watermarks);
-    let committed = commit_all(batches, tables, writer).await;
+    let (committed, mut held) = commit_all(batches, tables, writer).await;
+    // If the object store is away, no key is at fault, and all groups may use the whole change log.
+    let can_hold = catalog.membership().cluster_version >= ENCRYPTION_VERSION;
+    if !held.is_empty() && (!can_hold || writer.warehouse.read_owner().await.is_err()) {
+        held.clear();
+    }
+    let next_failure = writer.runtime.instant() + 2 * (HOLD_FOR + writer.settings.flush_interval);
+    held.iter().for_each(|group| tables.failing.keep_until(*group, next_failure));
     writer.settings.reached(Failpoint::ReadBack).await;
     for stream in streams {
-        outcomes.insert(stream.stream, stream.outcome(&committed));
+        outcomes.insert(stream.stream, stream.outcome(&committed, &held));
     }
     for CommittedBatch { table, .. } in committed.into_values() {
         writer.rewrites.note_flush(table.group().id);
@@ -109,11 +119,12 @@ fn split_by_table(
 }
 
 /// Commits the batches, a few tables at a time. A table that fails is recorded as failing and is not in the result.
+/// Also returns the groups whose KMS keys may be the cause.
 async fn commit_all(
     batches: BTreeMap<FeatureGroupId, TableBatch>,
     tables: &mut Tables,
     writer: &TableWriter,
-) -> HashMap<FeatureGroupId, CommittedBatch> {
+) -> (HashMap<FeatureGroupId, CommittedBatch>, Vec<FeatureGroupId>) {
     let batches: Vec<_> = batches.into_iter().map(|(id, batch)| (tables.take(id), batch)).collect();
     let commits = batches.into_iter().map(|(table, batch)| {
         let group = batch.group.clone();
@@ -121,7 +132,7 @@ async fn commit_all(
     });
     let in_flight = writer.settings.tables_in_flight.max(1);
     let results: Vec<_> = stream::iter(commits).buffer_unordered(in_flight).collect().await;
-    let mut committed = HashMap::new();
+    let (mut committed, mut refused) = (HashMap::new(), Vec::new());
     for (group, result) in results {
         match result {
             Ok(batch) => {
@@ -132,16 +143,21 @@ async fn commit_all(
             Err(error @ (Error::OffsetConflict { .. } | Error::Table { source: LogReplaced { .. }, .. })) => {
                 tracing::info!(error = with_causes(&error), "retrying from the committed offsets");
             }
-            Err(error) => tables.failing.record(&group, &error),
+            Err(error) => {
+                tables.failing.record(&group, &error);
+                let has_key = group.offline.as_ref().is_some_and(|offline| offline.kms_key_id.is_some());
+                refused.extend(has_key.then_some(group.id));
+            }
         }
     }
-    committed
+    (committed, refused)
 }
 
 impl FlushedStream {
-    /// The stream is committed if every table with events of it has an offset that covers them.
-    fn outcome(&self, committed: &HashMap<FeatureGroupId, CommittedBatch>) -> FlushOutcome {
-        let success = FlushOutcome::Committed { until: self.until, blocked: self.blocked };
+    /// The stream is committed if every table with events of it has an offset that covers them, or is held.
+    fn outcome(mut self, committed: &HashMap<FeatureGroupId, CommittedBatch>, held: &[FeatureGroupId]) -> FlushOutcome {
+        let held = held.iter().copied().filter(|group| self.last_events.remove(group).is_some()).collect();
+        let success = FlushOutcome::Committed { until: self.until, blocked: self.blocked, held };
         if is_planted(Mutant::AcknowledgesUncommitted) {
             return success;
         }

@@ -203,7 +203,7 @@ impl Compactor {
         self.consumers.retain(|stream, _| catalog.shard(stream.shard).is_some_and(|shard| shard.stream == *stream));
         for shard in catalog.shards() {
             let new = || ChangeLogConsumer::new(shard.id, shard.stream, self.settings.backoff());
-            self.consumers.entry(shard.stream).or_insert_with(new);
+            self.consumers.entry(shard.stream).or_insert_with(new).retry_held(self.runtime.instant());
         }
     }
 
@@ -310,13 +310,14 @@ impl Compactor {
         }
         for (stream, outcome) in outcomes {
             match outcome {
-                FlushOutcome::Committed { until, blocked } => {
+                FlushOutcome::Committed { until, blocked, held } => {
                     let consumer = self.consumers.get_mut(&stream).expect("only streams with a consumer are flushed");
                     if let Some(event) = blocked.filter(|_| !consumer.is_blocked()) {
                         let (sequence, group) = (event.sequence, event.group);
                         tracing::info!(%stream, sequence, %group, "event waits for a newer catalog");
                     }
                     consumer.flushed(until, blocked.map(|_| catalog.version));
+                    consumer.hold(held, self.runtime.instant());
                 }
                 FlushOutcome::Failed => self.restart(stream),
             }
@@ -329,7 +330,7 @@ impl Compactor {
         let behind = self.consumers.values().filter(|consumer| consumer.acknowledged < consumer.committed());
         let calls = behind.map(|consumer| {
             let (stream, sequence) = (consumer.stream, consumer.committed());
-            let call = self.reader.acknowledge(stream, sequence);
+            let call = self.reader.acknowledge(stream, sequence, consumer.held.iter().map(|group| group.0).collect());
             async move { (stream, sequence, call.await) }
         });
         let calls: Vec<_> = calls.collect();

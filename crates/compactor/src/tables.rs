@@ -7,6 +7,7 @@ use granary_catalog::CatalogView;
 use granary_offline_store::OfflineTable;
 use granary_types::{FeatureGroup, FeatureGroupId, with_causes};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::Error;
 use crate::metadata::MetadataPublisher;
@@ -80,6 +81,8 @@ struct FailingTable {
     group: Arc<FeatureGroup>,
     reason: String,
     is_data_loss: bool,
+    /// The table refuses writes, so until then an audit, which only reads, proves nothing.
+    kept_until: Option<Instant>,
 }
 
 impl FailingTables {
@@ -102,8 +105,21 @@ impl FailingTables {
         } else {
             tracing::error!(group = name, error = reason, "offline table fails, retrying from the committed offsets");
         }
-        failing.insert(group.id, FailingTable { group: group.clone(), reason, is_data_loss });
+        let kept_until = failing.get(&group.id).and_then(|known| known.kept_until);
+        failing.insert(group.id, FailingTable { group: group.clone(), reason, is_data_loss, kept_until });
         self.update_metrics(&failing);
+    }
+
+    /// Records that the events of a failing table are held, and will be tried again before `until`.
+    pub(crate) fn keep_until(&self, group: FeatureGroupId, until: Instant) {
+        self.tables.lock().entry(group).and_modify(|table| table.kept_until = Some(until));
+    }
+
+    /// Records that an audit has found no fault.
+    pub(crate) fn clear_unless_kept(&self, group: FeatureGroupId, now: Instant) {
+        if self.tables.lock().get(&group).is_some_and(|table| table.kept_until <= Some(now)) {
+            self.clear(group);
+        }
     }
 
     /// Records that a table works.

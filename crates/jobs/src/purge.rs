@@ -131,7 +131,7 @@ impl Context {
             self.erase_in_backup(&former, group.id, &stamped).await?;
             job.step("erase from the history");
             self.query.forget_served(group).await;
-            self.query.wait_until_flushed().await?;
+            self.query.wait_until_flushed(group.id).await?;
             self.wait_for_backup(BACKUP_TIMEOUT).await?;
             self.erase_in_table(group, &stamped, &mentions, &mut receipt).await?;
             self.erase_in_statistics(group, records).await?;

@@ -122,7 +122,7 @@ impl Context {
         writes: bool,
     ) -> Result<RevertResponse, Error> {
         job.step("wait for the offline store");
-        self.query.wait_until_flushed().await?;
+        self.query.wait_until_flushed(group.id).await?;
         job.counted_step(if writes { "revert records" } else { "check records" }, 0, "records");
         let router = self.router.for_caller(job.caller.clone());
         let history = self.query.history(group).await?;

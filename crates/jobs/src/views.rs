@@ -184,7 +184,7 @@ impl Context {
     pub(crate) async fn catch_up(&self, view: &Arc<FeatureGroup>, rebuild: bool) -> Result<(), Error> {
         let (client, source, mut failures) = (self.view_client(), self.query.view_source(Arc::clone(view)), 0);
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
-        self.query.wait_until_flushed().await?;
+        self.query.wait_until_flushed(view.as_view()?.source).await?;
         client.wait_for_delivery(client.shards()).await?;
         let memory_deadline = self.runtime.instant() + MEMORY_WAIT;
         loop {

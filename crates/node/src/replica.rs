@@ -374,15 +374,16 @@ impl Replica {
         Err(ReplicaError::Failed(Error::new(ErrorKind::Unavailable, why)))
     }
 
-    /// Proposes to trim the change log up to an offset that was read back from table commits (CL-3).
+    /// Proposes to trim the change log up to an offset that was read back from table commits (CL-3). The events of
+    /// `held_groups` stay.
     ///
     /// # Errors
     /// `NotLeader`, or as the proposal failed.
-    pub async fn trim(&self, sequence: u64) -> Result<u64, ReplicaError> {
+    pub async fn trim(&self, sequence: u64, held_groups: Vec<u32>) -> Result<u64, ReplicaError> {
         if self.store.change_log().trimmed_sequence >= sequence {
             return Ok(self.store.change_log().trimmed_sequence);
         }
-        self.propose(Command::Trim(internal::TrimChangeLog { sequence })).await.map_err(propose_error)?;
+        self.propose(Command::Trim(internal::TrimChangeLog { sequence, held_groups })).await.map_err(propose_error)?;
         Ok(self.store.change_log().trimmed_sequence)
     }
 

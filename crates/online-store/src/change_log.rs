@@ -9,13 +9,16 @@
 //! For each feature group, the last trimmed event stays known. By it a compactor distinguishes a table that has lost
 //! history from one that never had any.
 //!
+//! A table that refuses its events must not stop the other tables. So a trim can *hold* feature groups: their events stay
+//! in *sparse* segments at the front, and the trimmed sequence number stays before them.
+//!
 //! Format of a frame in a segment: length (u32 LE), CRC-32 (u32 LE), `ChangeEvent` in protobuf.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use granary_proto::internal::{ChangeEvent, ReadSegmentsResponse, Segment, TrimmedGroup, Write};
+use granary_proto::internal::{ChangeEvent, HeldEvents, ReadSegmentsResponse, Segment, TrimmedGroup, Write};
 use granary_proto::{convert, internal as wire};
 use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
@@ -26,6 +29,8 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::Error;
 
 const FRAME_HEADER_LEN: usize = 8;
+/// Held groups accept writes until their events take this part of the budget. Nodes slow ingests from a quarter on.
+const HELD_BUDGET_DIVISOR: u64 = 8;
 
 /// How full the change log is, and how that limits writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,6 +149,8 @@ pub(crate) struct ChangeLog {
     next_sequence: u64,
     trimmed_sequence: u64,
     trimmed_groups: LastEvents,
+    /// Derived from the sparse segments.
+    held: Option<HeldEvents>,
     /// The digest of all segments ever sealed, the same on every replica. `None` if the state was restored from a
     /// snapshot without it.
     digest: Option<u128>,
@@ -160,6 +167,7 @@ impl Default for ChangeLog {
             next_sequence: 1,
             trimmed_sequence: 0,
             trimmed_groups: LastEvents::new(),
+            held: None,
             digest: Some(0),
         }
     }
@@ -180,12 +188,7 @@ impl ChangeLog {
         record_last(&mut self.open.last_events, Some(&write), sequence);
         let event = ChangeEvent { sequence, stamp: stamp.0, write: Some(write) };
         let at = self.open.tail.len();
-        self.open.tail.put_bytes(0, FRAME_HEADER_LEN);
-        event.encode(&mut self.open.tail).expect("a vector grows");
-        let (header, content) = self.open.tail[at..].split_at_mut(FRAME_HEADER_LEN);
-        let len = u32::try_from(content.len()).expect("a Raft entry is far below 4 GiB");
-        header[..4].copy_from_slice(&len.to_le_bytes());
-        header[4..].copy_from_slice(&crc32fast::hash(content).to_le_bytes());
+        put_frame(&mut self.open.tail, &event);
         self.open.bytes += (self.open.tail.len() - at) as u64;
         self.open.events += 1;
         self.open.oldest_stamp.get_or_insert(stamp);
@@ -212,6 +215,7 @@ impl ChangeLog {
             last_sequence: self.next_sequence - 1,
             sealed_at: sealed_at.0,
             checksum: crc32fast::hash(&events),
+            is_sparse: false,
             events,
         };
         self.digest = self.digest.map(|before| digest_after(before, &segment));
@@ -224,8 +228,9 @@ impl ChangeLog {
     }
 
     /// Drops the segments that end at or before `sequence`. An offset that is not sealed yet cannot come from a commit
-    /// of this stream, so then nothing is dropped. Returns the feature groups of the dropped events.
-    pub(crate) fn trim(&mut self, sequence: u64) -> BTreeSet<u32> {
+    /// of this stream, so then nothing is dropped. The events of the `held` groups stay. Returns the feature groups of the
+    /// dropped events.
+    pub(crate) fn trim(&mut self, sequence: u64, held: &[u32]) -> BTreeSet<u32> {
         let mut groups = BTreeSet::new();
         if sequence > self.sealed_sequence() {
             let sealed = self.sealed_sequence();
@@ -236,15 +241,37 @@ impl ChangeLog {
             let too_far = is_planted(Mutant::TrimsTooFar) && segment.first_sequence <= sequence + 1;
             segment.last_sequence <= sequence || too_far
         };
+        let mut kept: Vec<(Segment, Arc<LastEvents>)> = Vec::new();
         while self.segments.front().is_some_and(reached) {
             let segment = self.segments.pop_front().expect("checked above");
             self.sealed_bytes -= segment.events.len() as u64;
-            self.trimmed_sequence = segment.last_sequence;
             let last_events = self.last_events.pop_front().expect("one for each segment");
-            self.trimmed_groups.extend(last_events.iter());
-            groups.extend(last_events.keys());
+            let (staying, dropped): (LastEvents, LastEvents) =
+                last_events.iter().partition(|(group, _)| held.contains(group));
+            self.trimmed_groups.extend(&dropped);
+            groups.extend(dropped.keys());
+            if !staying.is_empty() {
+                let segment = if dropped.is_empty() { segment } else { with_events_of(held, &segment) };
+                kept.push((Segment { is_sparse: true, ..segment }, Arc::new(staying)));
+            } else if let Some((before, _)) = kept.last_mut() {
+                before.last_sequence = segment.last_sequence;
+            } else {
+                self.trimmed_sequence = segment.last_sequence;
+            }
         }
+        for (segment, last_events) in kept.into_iter().rev() {
+            self.sealed_bytes += segment.events.len() as u64;
+            self.segments.push_front(segment);
+            self.last_events.push_front(last_events);
+        }
+        self.held = held_events(&self.segments, &self.last_events);
         groups
+    }
+
+    /// Whether a feature group is held, and the held events have used up their part of the budget.
+    pub(crate) fn refuses(&self, group: u32, budget: u64) -> bool {
+        let is_full = |held: &HeldEvents| budget > 0 && held.bytes >= budget / HELD_BUDGET_DIVISOR;
+        self.held.as_ref().is_some_and(|held| is_full(held) && held.groups.contains(&group))
     }
 
     /// The last trimmed event of a feature group.
@@ -304,6 +331,7 @@ impl ChangeLog {
         });
         ReadSegmentsResponse {
             segments: segments.cloned().collect(),
+            held: self.held.clone(),
             stream: self.stream.map(convert::stream_to_wire),
             trimmed_sequence: self.trimmed_sequence,
             sealed_sequence: self.sealed_sequence(),
@@ -362,7 +390,7 @@ impl ChangeLog {
             sealed_events.push_back(Arc::new(last_events(&decode_segment(segment)?)));
             last = segment.last_sequence;
         }
-        let open_events = decode_frames(&state.open_events, state.open_first_sequence)?;
+        let open_events = decode_frames(&state.open_events, state.open_first_sequence, false)?;
         if state.open_first_sequence != last + 1 || state.next_sequence != last + 1 + open_events.len() as u64 {
             return Err(Error::Segment(format!("open segment does not follow {last}")));
         }
@@ -388,6 +416,7 @@ impl ChangeLog {
             }
         };
         Ok(Self {
+            held: held_events(&segments, &sealed_events),
             stream,
             segments,
             last_events: sealed_events,
@@ -401,9 +430,38 @@ impl ChangeLog {
     }
 }
 
+fn put_frame(frames: &mut Vec<u8>, event: &ChangeEvent) {
+    let at = frames.len();
+    frames.put_bytes(0, FRAME_HEADER_LEN);
+    event.encode(frames).expect("a vector grows");
+    let (header, content) = frames[at..].split_at_mut(FRAME_HEADER_LEN);
+    let len = u32::try_from(content.len()).expect("a Raft entry is far below 4 GiB");
+    header[..4].copy_from_slice(&len.to_le_bytes());
+    header[4..].copy_from_slice(&crc32fast::hash(content).to_le_bytes());
+}
+
+fn with_events_of(groups: &[u32], segment: &Segment) -> Segment {
+    let mut frames = Vec::new();
+    for event in decode_segment(segment).expect("this replica has sealed or verified the segment") {
+        if event.write.as_ref().is_some_and(|write| groups.contains(&write.feature_group)) {
+            put_frame(&mut frames, &event);
+        }
+    }
+    Segment { checksum: crc32fast::hash(&frames), events: Bytes::copy_from_slice(&frames), ..*segment }
+}
+
+fn held_events(segments: &VecDeque<Segment>, last_events: &VecDeque<Arc<LastEvents>>) -> Option<HeldEvents> {
+    let (mut groups, mut until, mut bytes) = (BTreeSet::<u32>::new(), None, 0);
+    for (segment, last_events) in segments.iter().zip(last_events).take_while(|(segment, _)| segment.is_sparse) {
+        groups.extend(last_events.keys());
+        (until, bytes) = (Some(segment.last_sequence), bytes + segment.events.len() as u64);
+    }
+    Some(HeldEvents { groups: groups.into_iter().collect(), until: until?, bytes })
+}
+
 /// The digest of all segments up to this one. It depends on every byte of the segment and on its position.
 fn digest_after(before: u128, segment: &Segment) -> u128 {
-    let Segment { first_sequence, last_sequence, sealed_at, events, checksum: _ } = segment;
+    let Segment { first_sequence, last_sequence, sealed_at, events, checksum: _, is_sparse: _ } = segment;
     let mut hasher = Xxh3Default::new();
     hasher.update(&before.to_le_bytes());
     for number in [first_sequence, last_sequence, sealed_at] {
@@ -413,7 +471,7 @@ fn digest_after(before: u128, segment: &Segment) -> u128 {
     hasher.digest128()
 }
 
-/// Verifies and decodes a sealed segment. Its events are in order and dense, and share its bytes.
+/// Verifies and decodes a sealed segment. Its events are in order, dense unless it is sparse, and share its bytes.
 ///
 /// # Errors
 /// `Segment` for a wrong checksum, a truncated frame, or a gap in the sequence numbers.
@@ -422,18 +480,19 @@ pub fn decode_segment(segment: &Segment) -> Result<Vec<ChangeEvent>, Error> {
     if crc32fast::hash(&segment.events) != segment.checksum {
         return Err(Error::Segment(format!("segment {first} fails its checksum")));
     }
-    let events = decode_frames(&segment.events, first)?;
-    if events.last().map(|event| event.sequence) != Some(segment.last_sequence) {
+    let events = decode_frames(&segment.events, first, segment.is_sparse)?;
+    let ends = if segment.is_sparse { first } else { segment.last_sequence }..=segment.last_sequence;
+    if events.last().is_none_or(|event| !ends.contains(&event.sequence)) {
         return Err(Error::Segment(format!("segment {first} does not end at {}", segment.last_sequence)));
     }
     Ok(events)
 }
 
-fn decode_frames(frames: &Bytes, first_sequence: u64) -> Result<Vec<ChangeEvent>, Error> {
+fn decode_frames(frames: &Bytes, first_sequence: u64, is_sparse: bool) -> Result<Vec<ChangeEvent>, Error> {
     let mut rest = frames.clone();
     let mut events = Vec::new();
     while rest.has_remaining() {
-        let sequence = first_sequence + events.len() as u64;
+        let sequence = events.last().map_or(first_sequence, |last: &ChangeEvent| last.sequence + 1);
         let wrong = |what: &str| Error::Segment(format!("event {sequence} {what}"));
         let len = rest.try_get_u32_le().map_err(|_| wrong("is truncated"))? as usize;
         let checksum = rest.try_get_u32_le().map_err(|_| wrong("is truncated"))?;
@@ -445,7 +504,7 @@ fn decode_frames(frames: &Bytes, first_sequence: u64) -> Result<Vec<ChangeEvent>
             return Err(wrong("fails its checksum"));
         }
         let event = ChangeEvent::decode(frame).map_err(|_| wrong("is not a change event"))?;
-        if event.sequence != sequence {
+        if event.sequence < sequence || event.sequence > sequence && !is_sparse {
             return Err(wrong("is missing"));
         }
         events.push(event);
@@ -481,17 +540,41 @@ mod tests {
         let events = decode_segment(&read.segments[0]).expect("an intact segment");
         assert_eq!(events.iter().map(|event| event.sequence).collect::<Vec<_>>(), [1, 2, 3]);
 
-        log.trim(4);
+        log.trim(4, &[]);
         assert_eq!((log.trimmed_sequence, log.segments.len()), (3, 1));
-        log.trim(1);
-        log.trim(6);
+        log.trim(1, &[]);
+        log.trim(6, &[]);
         assert_eq!(
             (log.trimmed_sequence, log.segments.len()),
             (3, 1),
             "neither backwards nor beyond the sealed events"
         );
-        log.trim(5);
+        log.trim(5, &[]);
         assert_eq!((log.trimmed_sequence, log.sealed_sequence(), log.last_sequence()), (5, 5, 6));
+    }
+
+    #[test]
+    fn only_the_events_of_held_groups_survive_a_trim_and_a_snapshot() {
+        let mut log = ChangeLog::default();
+        for groups in [[1, 1], [2, 1], [1, 1], [2, 2], [1, 1]] {
+            for feature_group in groups {
+                log.append(WriteStamp(1), Write { feature_group, offline: true, ..Write::default() });
+            }
+            log.seal(WriteStamp(1));
+        }
+        log.trim(10, &[2]);
+        let mut state = wire::ShardControlState { segments: log.segments().cloned().collect(), ..Default::default() };
+        log.scalars_to_wire(&mut state);
+        for mut log in [ChangeLog::from_wire(&mut state).expect("intact"), log] {
+            let read = log.segments_after(0, usize::MAX);
+            let events = read.segments.iter().flat_map(|segment| decode_segment(segment).expect("intact"));
+            assert_eq!(events.map(|event| event.sequence).collect::<Vec<_>>(), [3, 7, 8]);
+            assert_eq!([1, 2].map(|group| read.trimmed_for(&[group])), [10, 2]);
+            assert_eq!([1, 2].map(|group| log.last_trimmed(group)), [Some(10), None]);
+            assert_eq!([log.refuses(1, 8), log.refuses(2, 8), log.refuses(2, 1 << 20)], [false, true, false]);
+            log.trim(10, &[]);
+            assert_eq!((log.bytes(), log.trimmed_sequence, log.refuses(2, 8)), (0, 10, false));
+        }
     }
 
     #[test]
@@ -539,9 +622,9 @@ mod tests {
         let trimmed = |log: &ChangeLog, after| {
             log.groups_trimmed_after(after).iter().map(|g| (g.feature_group, g.sequence)).collect::<Vec<_>>()
         };
-        log.trim(1);
+        log.trim(1, &[]);
         assert_eq!(trimmed(&log, 0), [], "a segment is trimmed only as a whole");
-        log.trim(5);
+        log.trim(5, &[]);
         assert_eq!(trimmed(&log, 0), [(1, 3), (2, 2)]);
 
         let mut state = wire::ShardControlState { open_events: log.open_events(), ..Default::default() };
@@ -550,7 +633,7 @@ mod tests {
         let mut restored = ChangeLog::from_wire(&mut state).expect("an intact segment");
         for log in [&mut log, &mut restored] {
             log.seal(WriteStamp(8));
-            log.trim(7);
+            log.trim(7, &[]);
             assert_eq!(trimmed(log, 0), [(1, 3), (2, 6), (4, 7)]);
             assert_eq!(trimmed(log, 3), [(2, 6), (4, 7)]);
         }
@@ -574,7 +657,7 @@ mod tests {
             assert_ne!(log.digest(), other.digest());
         }
         let before = log.digest();
-        log.trim(3);
+        log.trim(3, &[]);
         assert_eq!(log.digest(), before, "trimmed segments still count");
         let mut state = wire::ShardControlState { segments: log.segments().cloned().collect(), ..Default::default() };
         log.scalars_to_wire(&mut state);

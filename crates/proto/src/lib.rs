@@ -78,3 +78,13 @@ pub use packages::granary::v1;
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 pub use granary_types::MESSAGE_LEN_MAX;
+
+impl internal::ReadSegmentsResponse {
+    /// The sequence number up to which all events of these feature groups are trimmed. No groups stands for all groups.
+    pub fn trimmed_for(&self, groups: &[u32]) -> u64 {
+        match &self.held {
+            Some(held) if !groups.is_empty() && !groups.iter().any(|group| held.groups.contains(group)) => held.until,
+            _ => self.trimmed_sequence,
+        }
+    }
+}

@@ -25,7 +25,9 @@ pub fn entry(index: u64) -> Bytes {
         }
         _ if index.is_multiple_of(50) => Command::Seal(SealSegment { stamp: index }),
         // Trims all but the last few: every hundred entries create five events.
-        _ if index % 100 == 99 => Command::Trim(TrimChangeLog { sequence: (index / 100).saturating_sub(2) * 5 }),
+        _ if index % 100 == 99 => {
+            Command::Trim(TrimChangeLog { sequence: (index / 100).saturating_sub(2) * 5, held_groups: Vec::new() })
+        }
         _ if index % 5 == 2 => Command::Load(piece(index)),
         _ => Command::Write(batch(index)),
     };

@@ -73,7 +73,7 @@ async fn a_stream_waits_for_the_change_logs_and_leaves_room_for_puts() {
                     puts += 1;
                 }
                 for replica in replicas().filter(|replica| replica.leads()) {
-                    drop(replica.trim(replica.store().change_log().sealed_sequence).await);
+                    drop(replica.trim(replica.store().change_log().sealed_sequence, Vec::new()).await);
                 }
             }
         }

@@ -226,6 +226,7 @@ impl Cluster {
             sealed_at: last.stamp,
             checksum: crc32fast::hash(&frames),
             events: frames,
+            is_sparse: false,
         });
     }
 
@@ -470,6 +471,7 @@ impl ChangeLog for FakeNode {
             last_sequence: log.last,
             trimmed_groups,
             budget_bytes: 0,
+            held: None,
         }))
     }
 

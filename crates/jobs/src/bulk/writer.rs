@@ -187,7 +187,7 @@ impl<'a> BulkWriter<'a> {
     /// Reads from the history what the shards may have forgotten.
     async fn read_endings(&self, rows: &SortedRows, memory: MemoryReservation) -> Result<SortedRows, Error> {
         let (query, group, stamps) = (&self.context.query, &self.job.groups[0], self.current_stamps().await?);
-        query.wait_until_flushed().await?;
+        query.wait_until_flushed(group.id).await?;
         let hard_deletes_since = WriteStamp(if self.is_merge { 0 } else { rows.first_stamp });
         let (first_us, now_us) = (rows.first_seconds * 1_000_000, self.last_stamp().micros());
         let history = query.history(group).await?;

@@ -18,7 +18,7 @@ use granary_offline_store::{
 };
 use granary_query::QueryHandle;
 use granary_query::spool::Spool;
-use granary_types::{ApiError, ErrorKind, EventTime, FeatureType, WriteStamp};
+use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroupId, FeatureType, WriteStamp};
 
 use super::check::RowChecker;
 use crate::job::RunningJob;
@@ -65,7 +65,7 @@ impl<'a> PartialRows<'a> {
     ) -> Result<BoxStream<'a, Result<LoadRows, Error>>, Error> {
         let (checker, rows) = (self.checker, self.file.finish()?);
         job.step("wait for the offline store");
-        job.unless_stopped(context.wait_for_writes_until(stamp)).await?;
+        job.unless_stopped(context.wait_for_writes_until(job.groups[0].id, stamp)).await?;
         job.counted_step("merge rows", 0, "rows");
         let others = checker.group.schema.features().iter().filter(|feature| !checker.holds(feature.ordinal));
         let columns: Vec<&str> =
@@ -81,15 +81,15 @@ impl<'a> PartialRows<'a> {
 }
 
 impl Context {
-    /// Waits until the offline tables have every write with an earlier stamp.
-    async fn wait_for_writes_until(&self, stamp: WriteStamp) -> Result<(), Error> {
+    /// Waits until the table of a group has every write with an earlier stamp.
+    async fn wait_for_writes_until(&self, group: FeatureGroupId, stamp: WriteStamp) -> Result<(), Error> {
         let ahead = Duration::from_micros(u64::try_from(stamp.micros() - self.runtime.now_micros()).unwrap_or(0));
         if ahead > CLOCK_WAIT_MAX {
             let message = format!("the table has write times in the future, so a clock is wrong: ahead={ahead:?}");
             return Err(ApiError::new(ErrorKind::Unavailable, message).into());
         }
         self.runtime.sleep(ahead).await;
-        Ok(self.query.wait_until_flushed().await?)
+        Ok(self.query.wait_until_flushed(group).await?)
     }
 }
 

@@ -160,7 +160,7 @@ impl Context {
         memory: MemoryReservation,
     ) -> Result<SortedRows, Error> {
         job.step("read the writes since the load");
-        self.query.wait_for_table(&job.groups[0].name).await?;
+        self.query.wait_until_flushed(job.groups[0].id).await?;
         self.sort_versions(self.query.history(&job.groups[0]).await?.writes_since(load).await?, memory).await
     }
 

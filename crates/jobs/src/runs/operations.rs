@@ -193,7 +193,7 @@ impl Attempt<'_> {
             match views.iter().find(|it| it.id == input.group) {
                 _ if !input.is_direct => {}
                 Some(other) => self.make_missing(other, &needed).await?,
-                None => query.wait_for_table(&input.name).await?,
+                None => query.wait_until_flushed(input.group).await?,
             }
         }
         Ok(())

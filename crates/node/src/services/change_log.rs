@@ -54,7 +54,7 @@ impl ChangeLog for ChangeLogService {
         if replica.stream() != stream {
             return Err(Status::failed_precondition(format!("the shard's stream is {}", replica.stream())));
         }
-        let result = match replica.trim(request.sequence).await {
+        let result = match replica.trim(request.sequence, request.held_groups).await {
             Ok(trimmed) => acknowledge_response::Result::TrimmedSequence(trimmed),
             Err(ReplicaError::NotLeader(leader)) => acknowledge_response::Result::NotLeader(not_leader(leader)),
             Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),

@@ -83,7 +83,7 @@ impl ErasureService {
             }
             if let Some(replica) = replica {
                 let compact = async {
-                    wait_until_erased(&replica, erasure, &request.deleted_groups).await?;
+                    wait_until_erased(&replica, erasure, request).await?;
                     self.reclaimer.compact(&replica).await
                 };
                 tokio::select! {
@@ -113,12 +113,17 @@ impl ErasureService {
 
 /// Waits until neither the rows nor the change log of a replica have the erased records, or anything of the deleted
 /// groups.
-async fn wait_until_erased(replica: &Replica, erasure: &ErasurePoint, deleted_groups: &[u32]) -> Result<(), Error> {
+async fn wait_until_erased(
+    replica: &Replica,
+    erasure: &ErasurePoint,
+    request: &RemoveTracesRequest,
+) -> Result<(), Error> {
+    let groups = [&request.purged_groups[..], &request.deleted_groups[..]].concat();
     let (store, mut applied) = (replica.store(), replica.group().applied());
     while *applied.borrow_and_update() < erasure.index
-        || store.change_log().trimmed_sequence < erasure.sequence
+        || store.segments_after(u64::MAX, 0).trimmed_for(&groups) < erasure.sequence
         || store.outbox().first.is_some_and(|first| first <= erasure.sequence)
-        || !deleted_groups.iter().all(|group| store.has_freed(FeatureGroupId(*group)))
+        || !request.deleted_groups.iter().all(|group| store.has_freed(FeatureGroupId(*group)))
     {
         let stopped = |_| unavailable(&format!("compact shard {}", replica.shard()), "its replica has stopped");
         applied.changed().await.map_err(stopped)?;

@@ -13,7 +13,11 @@ async fn acknowledge(cluster: &Cluster, sequence: u64) {
     eventually("the acknowledgement is accepted", async || {
         let leader = cluster.leader().await;
         let stream = cluster.replica(leader).stream();
-        let request = AcknowledgeRequest { stream: Some(granary_proto::convert::stream_to_wire(stream)), sequence };
+        let request = AcknowledgeRequest {
+            stream: Some(granary_proto::convert::stream_to_wire(stream)),
+            sequence,
+            held_groups: Vec::new(),
+        };
         let answer = ChangeLogClient::new(cluster.client(leader).channel).acknowledge(request).await;
         let result = answer.ok().and_then(|answer| answer.into_inner().result);
         matches!(result, Some(acknowledge_response::Result::TrimmedSequence(trimmed)) if trimmed >= sequence)

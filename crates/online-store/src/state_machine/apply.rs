@@ -45,7 +45,7 @@ impl Apply<'_> {
             Some(Command::Write(batch)) => reply.outcomes = self.batch(batch)?,
             Some(Command::Load(piece)) => reply.load = Some(self.load(piece)?),
             Some(Command::Seal(seal)) => self.seal(WriteStamp(seal.stamp)),
-            Some(Command::Trim(trim)) => self.trim(trim.sequence),
+            Some(Command::Trim(trim)) => self.trim(&trim),
             Some(Command::OpenSlots(open)) => self.open_slots(&open)?,
             Some(Command::ForgetWriteIds(it)) => self.control.recent.forget(it.keep, WriteStamp(it.before_stamp)),
             Some(Command::Erase(erase)) => reply.outcomes = vec![self.erase(&erase)?],
@@ -125,6 +125,9 @@ impl Apply<'_> {
         // A router from before views takes a view for a stored group.
         if self.control.deleted_groups.contains(write.group.0) || self.control.views.open.contains_key(&write.group.0) {
             return Ok(outcome(Status::GroupDeleted, 0, 0));
+        }
+        if write.targets.offline && self.control.change_log.refuses(write.group.0, budget) {
+            return Ok(outcome(Status::TableRefused, 0, 0));
         }
         let pressure = Pressure::of(self.control.change_log.bytes(), budget);
         if write.targets.offline && pressure == Pressure::Refuse {
@@ -275,9 +278,9 @@ impl Apply<'_> {
         Ok(())
     }
 
-    fn trim(&mut self, sequence: u64) {
+    fn trim(&mut self, trim: &wire::TrimChangeLog) {
         let Control { deleted_groups, change_log, .. } = &mut *self.control;
-        if change_log.trim(sequence).into_iter().any(|group| deleted_groups.contains(group)) {
+        if change_log.trim(trim.sequence, &trim.held_groups).into_iter().any(|group| deleted_groups.contains(group)) {
             deleted_groups.freed_at = self.index;
         }
     }

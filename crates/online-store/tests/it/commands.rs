@@ -72,7 +72,7 @@ pub(crate) fn free(stamp: u64, groups: &[u32], work_max: u32) -> Bytes {
 }
 
 pub(crate) fn trim(sequence: u64) -> Bytes {
-    encode(Command::Trim(TrimChangeLog { sequence }))
+    encode(Command::Trim(TrimChangeLog { sequence, held_groups: Vec::new() }))
 }
 
 /// A put to both stores.

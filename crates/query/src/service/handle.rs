@@ -12,7 +12,6 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_auth::{Action, Caller};
 use granary_offline_store::{Mentions, RunLog};
-use granary_proto::v1::WaitForOfflineRequest;
 use granary_runtime::Runtime;
 use granary_shard_client::ReplicaClient;
 use granary_statistics::ProfileOptions;
@@ -64,15 +63,9 @@ impl QueryHandle {
         self.0.current_group(caller, action, name).await
     }
 
-    /// Waits until the offline tables have every event that was acknowledged.
-    pub async fn wait_until_flushed(&self) -> Result<(), ApiError> {
-        self.wait_for_table("").await
-    }
-
-    /// As [`Self::wait_until_flushed`] for the group with this name, or for all groups if the name is empty.
-    pub async fn wait_for_table(&self, group: &str) -> Result<(), ApiError> {
-        let request = WaitForOfflineRequest { feature_group: group.to_owned(), ..Default::default() };
-        let waited = self.0.offline_waiter.wait(&Caller::trusted(), &request, None).await?;
+    /// Waits until the table of a group has every event that was acknowledged.
+    pub async fn wait_until_flushed(&self, group: FeatureGroupId) -> Result<(), ApiError> {
+        let waited = self.0.offline_waiter.wait_for(group).await?;
         let message = || format!("the offline store is behind, see `granary status`: events={}", waited.pending_events);
         if waited.caught_up { Ok(()) } else { Err(ApiError::new(ErrorKind::Unavailable, message())) }
     }
@@ -203,7 +196,7 @@ struct ViewSource {
 #[tonic::async_trait]
 impl Source for ViewSource {
     async fn wait_until_flushed(&self) -> Result<(), ApiError> {
-        self.query.wait_until_flushed().await
+        self.query.wait_until_flushed(self.view.as_view()?.source).await
     }
 
     async fn open(&self) -> Result<Box<dyn SourceTable>, ApiError> {

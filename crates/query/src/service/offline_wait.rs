@@ -6,7 +6,8 @@
 //! that were acknowledged before (LIN-1). So the service sends one before it asks for the last sequence number. Other
 //! replicas may lag.
 //!
-//! A change log has the events of all feature groups, so waiting for one group means waiting for all.
+//! A change log has the events of all feature groups, so waiting for one group means waiting for all, except for
+//! those whose tables refuse their events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +22,9 @@ use granary_proto::v1::{PendingShard, WaitForOfflineRequest, WaitForOfflineRespo
 use granary_runtime::Runtime;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaClient, ReplicaPolicy, not_leader};
 use granary_transport::Channel;
-use granary_types::{Error, ErrorKind, ShardId};
+use granary_types::{Error, ErrorKind, FeatureGroupId, ShardId};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use crate::trim_watermarks::{AFTER_ALL_EVENTS, read_change_log};
 use crate::{GroupAccess, Settings};
@@ -49,6 +51,8 @@ struct Progress {
     /// The last event that was acknowledged before the call. `None` until a replica has reported it.
     target: Option<u64>,
     trimmed: u64,
+    /// The feature group for which `trimmed` holds; `None` for all groups.
+    group: Option<u32>,
 }
 
 impl Progress {
@@ -119,15 +123,30 @@ impl OfflineWaiter {
             self.catalog_sync.run(self.call_timeout).await?;
         }
         let catalog = Arc::clone(&self.catalog.borrow());
+        if !group.is_empty() {
+            GroupAccess::new(caller, Arc::clone(&catalog))?.group(Action::DescribeFeatureGroup, group)?;
+        }
+        let id = catalog.group(group).map(|group| group.view.as_ref().map_or(group.id, |view| view.source));
+        self.wait_until(id, until).await
+    }
+
+    /// Waits for the default time at most. Nobody is authorized.
+    pub(crate) async fn wait_for(&self, group: FeatureGroupId) -> Result<WaitForOfflineResponse, Error> {
+        self.wait_until(Some(group), self.runtime.instant() + self.wait_default).await
+    }
+
+    /// `None` stands for all groups.
+    async fn wait_until(&self, group: Option<FeatureGroupId>, until: Instant) -> Result<WaitForOfflineResponse, Error> {
+        let catalog = Arc::clone(&self.catalog.borrow());
         // The change logs of new shards are empty, while the tables may lack the last events of the lost shards.
         if catalog.recovery().phase() == RestorePhase::Filling {
             return Err(Error::new(ErrorKind::Unavailable, "a restore has not brought the tables up to date yet"));
         }
-        if !group.is_empty() {
-            GroupAccess::new(caller, Arc::clone(&catalog))?.group(Action::DescribeFeatureGroup, group)?;
-        }
-        let mut shards: Vec<(ShardId, Progress)> =
-            catalog.shards().iter().map(|shard| (shard.id, Progress::default())).collect();
+        let mut shards: Vec<(ShardId, Progress)> = catalog
+            .shards()
+            .iter()
+            .map(|shard| (shard.id, Progress { group: group.map(|id| id.0), ..Progress::default() }))
+            .collect();
         loop {
             let remaining = until.saturating_duration_since(self.runtime.instant());
             tokio::select! {
@@ -173,7 +192,7 @@ impl OfflineWaiter {
         });
         match response.await {
             Ok(response) => {
-                progress.trimmed = progress.trimmed.max(response.response.trimmed_sequence);
+                progress.trimmed = progress.trimmed.max(response.response.trimmed_for(progress.group.as_slice()));
                 progress.target = progress.target.or(Some(response.response.last_sequence));
             }
             Err(failed) => tracing::debug!(%shard, error = ?failed.error, "cannot read the change log of the shard"),

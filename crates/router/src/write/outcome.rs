@@ -98,6 +98,10 @@ fn write_result(
             let message = format!("a hard delete needs an event time that is not older than the record's{}", named());
             return Err(AttemptError::permanent("stale_hard_delete", Error::invalid(message)));
         }
+        Status::TableRefused => {
+            let message = "the offline table of this group fails, perhaps because of its KMS key: see `granary status`";
+            return Err(AttemptError::permanent("table_refused", Error::new(ErrorKind::Unavailable, message)));
+        }
         Status::BeforeWatermark => {
             let message = format!(
                 "the record may have been deleted or have expired after this event time, because the online store has \
