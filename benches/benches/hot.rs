@@ -104,7 +104,7 @@ fn batch(first: u64, count: u64) -> Bytes {
 fn store(dir: &std::path::Path) -> Arc<ShardStore> {
     let tree = MemoryEngine::new().tree("bench").expect("memory engine");
     let settings = Settings { checkpoint_age_ms: u64::from(u32::MAX), ..Settings::default() };
-    let store = ShardStore::open(dir, settings).expect("opens");
+    let store = ShardStore::open(dir, settings, None).expect("opens");
     store.attach_tree(tree);
     store.wait_until_verified().expect("is empty");
     let stream = internal::StreamId { cluster: vec![1; 16].into(), shard: 1, incarnation: 1 };

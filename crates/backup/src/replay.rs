@@ -231,7 +231,7 @@ impl ReplayPlan {
     ) -> Result<ReplayedShard, Error> {
         let (plan, point, failed) = (&self.shards[&stream], &self.points[&stream], |error| store_error(stream, error));
         let directory = SpillDirectory::create(&self.temp_dir)?;
-        let store = ShardStore::open(&directory.path, store_settings()).map_err(failed)?;
+        let store = ShardStore::open(&directory.path, store_settings(), None).map_err(failed)?;
         store.restore(plan.base.index, &mut body).map_err(failed)?;
         'log: for chunk in &plan.chunks {
             let mut content = vec![0; chunk.len];

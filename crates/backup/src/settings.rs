@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use granary_encryption::WrappingKeys;
+
 /// Settings of the backup.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -12,6 +14,8 @@ pub struct Settings {
     pub url: String,
     /// The KMS key with which S3 encrypts the backup, or empty.
     pub kms_key_id: String,
+    /// The keys with which Granary itself encrypts the backup.
+    pub wrapping_keys: WrappingKeys,
     /// Every moment of this last period can be restored.
     pub retention: Duration,
     /// The longest time between two bases of a shard.
@@ -28,6 +32,7 @@ impl Default for Settings {
             is_enabled: true,
             url: String::new(),
             kms_key_id: String::new(),
+            wrapping_keys: WrappingKeys::default(),
             retention: Duration::from_hours(7 * 24),
             base_interval: Duration::from_hours(24),
             verify_interval: Duration::from_hours(24),

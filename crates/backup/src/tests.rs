@@ -28,7 +28,7 @@ const HOUR_MS: u64 = 3_600_000;
 /// It has bases from the seconds 1 and 4.
 async fn six_seconds() -> Archive {
     let (runtime, directory) = (Runtime::system(), tempfile::tempdir().expect("a directory"));
-    let store = ShardStore::open(directory.path(), Default::default()).expect("a store");
+    let store = ShardStore::open(directory.path(), Default::default(), None).expect("a store");
     let archive = Repository::new(Arc::new(InMemory::new()), Path::default()).archive(1, STREAM.cluster);
     let encode = |command| Bytes::from(ShardCommand { command: Some(command) }.encode_to_vec());
     let open = OpenSlots { slots: vec![0], epoch: 1, stream: Some(stream_to_wire(STREAM)) };

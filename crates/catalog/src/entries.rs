@@ -12,6 +12,8 @@ pub struct NodeEntry {
     pub uuid: u128,
     /// Where the node listens, as `host:port`. The host is a stable name that is resolved again for each connection.
     pub address: String,
+    /// The name of the key that has wrapped the node's data key. Empty if the node does not encrypt.
+    pub wrapping_key: String,
 }
 
 /// A shard.

@@ -363,6 +363,11 @@ impl CatalogView {
         &self.nodes
     }
 
+    /// Whether all nodes encrypt their disks.
+    pub fn is_encrypted(&self) -> bool {
+        !self.nodes().is_empty() && self.nodes().iter().all(|node| !node.wrapping_key.is_empty())
+    }
+
     /// The node with this id.
     pub fn node(&self, id: NodeId) -> Option<&NodeEntry> {
         self.nodes.binary_search_by_key(&id, |node| node.id).ok().map(|index| &self.nodes[index])

@@ -713,10 +713,12 @@ async fn open_storage(
     let blocking = runtime.clone();
     let opened = blocking.blocking(move || {
         let dir = spec.dir.join("snapshots");
-        let mut snapshots = SnapshotStore::open(&dir, spec.cluster, spec.group).map_err(|error| match error {
-            SnapshotError::Io { path, source } => Error::Io { action: "open snapshots", path, source },
-            other => Error::Io { action: "open snapshots", path: dir.clone(), source: other.into() },
-        })?;
+        let mut snapshots = SnapshotStore::open(&dir, spec.cluster, spec.group, settings.cipher.clone()).map_err(
+            |error| match error {
+                SnapshotError::Io { path, source } => Error::Io { action: "open snapshots", path, source },
+                other => Error::Io { action: "open snapshots", path: dir.clone(), source: other.into() },
+            },
+        )?;
         let log_dir = spec.dir.join("log");
         let log = match shared_log {
             Some(log) => LogStore::new(&log, spec.group, spec.replica, &settings)

@@ -1,5 +1,6 @@
 //! Settings of a Raft group. They bound every queue and batch, in bytes where it contains bytes.
 
+use granary_encryption::Cipher;
 use granary_proto::MESSAGE_LEN_MAX;
 
 use crate::Error;
@@ -10,6 +11,8 @@ pub(crate) const RAFT_HEARTBEAT_TICKS: u64 = 3;
 /// Settings of a Raft group. The defaults suit a dozen groups on three nodes that share two busy cores.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
+    /// Encrypts the Raft log and the snapshot files.
+    pub cipher: Option<Cipher>,
     /// The interval between a leader's heartbeats, in milliseconds.
     pub heartbeat_ms: u64,
     /// The shortest time without a heartbeat after which a follower starts an election, in milliseconds. It begins when
@@ -69,6 +72,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
+            cipher: None,
             heartbeat_ms: 300,
             election_min_ms: 1_500,
             election_max_ms: 3_000,

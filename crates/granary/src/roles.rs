@@ -15,6 +15,7 @@ mod controller;
 mod corked;
 pub(crate) mod dev;
 mod http;
+mod kms;
 mod offline;
 pub(crate) mod owner_monitor;
 mod ports;

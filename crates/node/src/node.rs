@@ -154,7 +154,7 @@ impl Node {
     /// Boxed and without type parameters, so that the node is compiled in this crate and not in each crate that starts
     /// one.
     fn start_boxed<'a>(
-        settings: Settings,
+        mut settings: Settings,
         runtime: &'a Runtime,
         port: Port,
         registry: &'a prometheus::Registry,
@@ -162,7 +162,7 @@ impl Node {
         Box::pin(async move {
             let runtime = runtime.child();
             let metrics = Arc::new(Metrics::register(registry)?);
-            let opened = open(&settings, &runtime).await?;
+            let opened = open(&mut settings, &runtime).await?;
             let identity = Arc::clone(&opened.identity);
             let own_cluster = OwnCluster::new(move || identity.lock().membership().map(|(cluster, _)| cluster));
             let peers = Arc::new(PeerPool::new(&runtime, own_cluster.clone()));
@@ -288,11 +288,15 @@ impl Node {
     }
 }
 
-/// Opens the data directory. A thread that starts here gets the priority of the one that starts it: those of the Raft
+/// Opens the data directory, and puts its cipher into the settings.
+///
+/// A thread that starts here gets the priority of the one that starts it: those of the Raft
 /// log keep the normal one, because they compute little and every write waits for them.
-async fn open(settings: &Settings, runtime: &Runtime) -> Result<Opened, Error> {
-    let identity = Identity::open(&settings.data_dir, runtime.random_id())
-        .map_err(|source| Error::Identity { path: settings.data_dir.clone(), source })?;
+async fn open(settings: &mut Settings, runtime: &Runtime) -> Result<Opened, Error> {
+    let unusable = |source| Error::Identity { path: settings.data_dir.clone(), source };
+    let mut identity = Identity::open(&settings.data_dir, runtime.random_id()).map_err(unusable)?;
+    settings.consensus.cipher =
+        identity.unlock(&settings.wrapping_keys, settings.allows_unencrypted).await.map_err(unusable)?;
     let own = settings.clone();
     let logs = runtime.blocking(move || raft_log::open(&own)).await.map_err(Error::Thread)??;
     let processors =
@@ -435,7 +439,9 @@ impl Start {
         let (orchestrator, engine) = (Arc::clone(&supervisor.orchestrator), settings.engine.name());
         context.set(ClusterContext { node, cluster, orchestrator, engine, minimum_version }).expect("set once, here");
         supervisor.consensus.start_heartbeats(cluster, Arc::clone(&peers), &settings.consensus, &runtime);
+        let wrapping_key = identity.lock().wrapping_key();
         let registration = Registration {
+            wrapping_key,
             settings: Settings::clone(&settings),
             runtime: runtime.clone(),
             catalog: Arc::clone(&catalog),

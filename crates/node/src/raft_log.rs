@@ -46,6 +46,11 @@ pub(crate) fn open(settings: &Settings) -> Result<SharedLog, Error> {
     Ok(log)
 }
 
+/// Removes the log of a node that has never had a replica.
+pub(crate) fn remove(data_dir: &Path) -> io::Result<()> {
+    remove_dir(&data_dir.join(DIR))
+}
+
 /// The newest file is always in memory. A third of the memory is left for the index.
 fn log_settings(settings: &Settings) -> granary_consensus::Settings {
     let (memory, consensus) = (settings.raft_log_memory_bytes, settings.consensus.clone());

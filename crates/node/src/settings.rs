@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use granary_consensus::MemoryDisk;
+use granary_encryption::WrappingKeys;
 use granary_runtime::MemoryUse;
 use granary_store::Engine;
 
@@ -45,6 +46,10 @@ pub struct Simulated {
 pub struct Settings {
     /// The directory of all the node's files.
     pub data_dir: PathBuf,
+    /// The keys that wrap the data key of the directory. With a key, a new directory is encrypted.
+    pub wrapping_keys: WrappingKeys,
+    /// Whether the node starts in spite of a key if its directory is not encrypted.
+    pub allows_unencrypted: bool,
     /// host:port under which the other nodes reach this one.
     pub advertise: String,
     /// host:port of the nodes that initialize the cluster: the same list in the same order on each of them.
@@ -119,6 +124,8 @@ impl Settings {
         let replicas = u32::try_from(seeds.len().clamp(1, 3)).expect("1 to 3");
         Self {
             data_dir,
+            wrapping_keys: WrappingKeys::default(),
+            allows_unencrypted: false,
             advertise,
             seeds,
             shards: 3,

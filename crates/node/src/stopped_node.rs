@@ -7,6 +7,7 @@ use futures::stream::BoxStream;
 use granary_catalog::CatalogState;
 use granary_consensus::SharedLog;
 use granary_consensus::snapshot::{SnapshotFile, SnapshotStore};
+use granary_encryption::{Cipher, WrappingKeys};
 use granary_online_store::ShardStore;
 use granary_proto::internal::{BasePart, Catalog, MetaCommand, ReadLogRequest, ReadLogResponse};
 use granary_runtime::Runtime;
@@ -25,14 +26,15 @@ pub struct StoppedNode {
     id: NodeId,
     logs: SharedLog,
     identity: Identity,
+    cipher: Option<Cipher>,
 }
 
 impl StoppedNode {
     /// Opens a directory. As at the start of a node, a torn end of its Raft log is removed.
     ///
     /// # Errors
-    /// `InUse` while the node runs, `Invalid` if the directory belongs to no cluster, `Corrupt`.
-    pub fn open(dir: &Path) -> Result<Self, Error> {
+    /// `InUse` while the node runs, `Invalid` if the directory belongs to no cluster or needs another key, `Corrupt`.
+    pub async fn open(dir: &Path, keys: &WrappingKeys) -> Result<Self, Error> {
         let identity = Identity::read(dir).map_err(|error| {
             let kind =
                 if matches!(error, identity::Error::InUse { .. }) { ErrorKind::InUse } else { ErrorKind::Invalid };
@@ -40,8 +42,17 @@ impl StoppedNode {
         })?;
         let unused = || Error::invalid(format!("the node has never joined a cluster: path={}", dir.display()));
         let (cluster, id) = identity.membership().ok_or_else(unused)?;
-        let logs = SharedLog::open(&raft_log::log_dir(dir), &granary_consensus::Settings::default());
-        Ok(Self { dir: dir.to_owned(), cluster, id, logs: logs.map_err(|error| unreadable(dir, &error))?, identity })
+        let cipher = identity.cipher(keys).await.map_err(|error| Error::invalid(unreadable(dir, &error).message))?;
+        let settings = granary_consensus::Settings { cipher: cipher.clone(), ..Default::default() };
+        let logs = SharedLog::open(&raft_log::log_dir(dir), &settings);
+        Ok(Self {
+            dir: dir.to_owned(),
+            cluster,
+            id,
+            logs: logs.map_err(|error| unreadable(dir, &error))?,
+            identity,
+            cipher,
+        })
     }
 
     /// The node's cluster.
@@ -78,7 +89,8 @@ impl StoppedNode {
         replica: ReplicaId,
     ) -> Result<BoxStream<'static, Result<BasePart, Error>>, Error> {
         let dir = raft_log::replica_dir(&self.dir, shard, replica);
-        let store = ShardStore::open(&dir.join("sstables"), granary_online_store::Settings::default());
+        let store =
+            ShardStore::open(&dir.join("sstables"), granary_online_store::Settings::default(), self.cipher.clone());
         let (store, snapshot) = (store.map_err(|error| unreadable(&dir, &error))?, self.snapshot(shard, replica)?);
         if let Some(snapshot) = &snapshot {
             store.restore(snapshot.index(), &mut snapshot.body()).map_err(|error| unreadable(&dir, &error))?;
@@ -122,7 +134,9 @@ impl StoppedNode {
 
     fn snapshot(&self, shard: ShardId, replica: ReplicaId) -> Result<Option<SnapshotFile>, Error> {
         let dir = raft_log::replica_dir(&self.dir, shard, replica).join("snapshots");
-        Ok(SnapshotStore::open(&dir, self.cluster, shard).map_err(|error| unreadable(&dir, &error))?.newest())
+        Ok(SnapshotStore::open(&dir, self.cluster, shard, self.cipher.clone())
+            .map_err(|error| unreadable(&dir, &error))?
+            .newest())
     }
 }
 

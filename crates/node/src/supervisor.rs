@@ -371,9 +371,10 @@ impl Supervisor {
     ) -> Result<Arc<ShardStore>, Error> {
         let position = (spec.group.0 as usize).checked_rem(self.checkpointers.len());
         let (thread, dir) = (position.map(|position| self.checkpointers[position].clone()), spec.dir.join("sstables"));
+        let cipher = self.settings.consensus.cipher.clone();
         let open = move || match &thread {
-            Some(thread) => ShardStore::open_with(&dir, settings, thread),
-            None => ShardStore::open_stepped(&dir, settings),
+            Some(thread) => ShardStore::open_with(&dir, settings, thread, cipher),
+            None => ShardStore::open_stepped(&dir, settings, cipher),
         };
         let store = self.runtime.background().blocking(open).await??;
         if self.runtime.is_simulated() {
@@ -406,7 +407,8 @@ impl Supervisor {
         tracing::warn!(%shard, %missing, "no usable snapshot, fetching one from a peer");
         self.metrics.rebuilds.with_label_values(&[&shard.to_string(), "snapshot_missing"]).inc();
         for peer in members.iter().filter(|member| member.replica != context.spec.replica) {
-            let fetched = granary_consensus::fetch_snapshot(&context.spec, &self.peers, peer, &self.runtime);
+            let cipher = self.settings.consensus.cipher.clone();
+            let fetched = granary_consensus::fetch_snapshot(&context.spec, &self.peers, peer, &self.runtime, cipher);
             if let Err(error) = fetched.await {
                 tracing::warn!(%shard, %error, "could not fetch a snapshot from this peer");
                 continue;

@@ -121,6 +121,7 @@ async fn register(client: &mut MetaClient<Channel>, uuid: u128) -> Option<u64> {
         node: 0,
         uuid: u128_to_wire(uuid),
         address: format!("127.0.0.1:{uuid}"),
+        wrapping_key: String::new(),
     });
     let mut request = tonic::Request::new(internal::ProposeRequest {
         command: Some(internal::MetaCommand { command: Some(command) }),

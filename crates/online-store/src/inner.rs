@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use granary_encryption::Cipher;
 use parking_lot::{Condvar, Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore};
 
@@ -70,6 +71,7 @@ impl Inner {
         window: DedupWindow,
         driver: Driver,
         large_merges: Arc<Semaphore>,
+        cipher: Option<Cipher>,
     ) -> Result<Self, Error> {
         Ok(Self {
             settings: RwLock::new(settings),
@@ -83,7 +85,7 @@ impl Inner {
             outbox_listener: OnceLock::new(),
             change_log_bytes: AtomicU64::new(0),
             is_read_only: AtomicBool::new(false),
-            rows: Rows::open(dir, &settings)?,
+            rows: Rows::open(dir, &settings, cipher)?,
             checkpointer: Mutex::default(),
             driver,
             worker: Mutex::default(),

@@ -3,6 +3,7 @@
 mod bloom_filter;
 pub(crate) mod cell;
 pub(crate) mod checkpointer;
+mod engine_cipher;
 pub(crate) mod engine_rows;
 pub(crate) mod memtable;
 mod merge;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
+use granary_encryption::Cipher;
 use granary_proto::internal::{ReadSegmentsResponse, ShardCommand, ShardReply, TrimmedGroup};
 use granary_store::Tree;
 use granary_types::{FeatureGroupId, WriteStamp};
@@ -91,21 +92,26 @@ pub struct ShardStore {
 impl ShardStore {
     /// Opens the store with its SSTables in `dir`, which nothing else may use, and starts its checkpointer. The state is
     /// that of a shard that has never applied anything: the caller must restore the newest snapshot, if there is one,
-    /// replay the Raft log, and [attach](Self::attach_tree) a tree.
+    /// replay the Raft log, and [attach](Self::attach_tree) a tree. `cipher` encrypts the SSTables and the tree.
     ///
     /// # Errors
     /// `File` if the directory cannot be created or listed.
-    pub fn open(dir: &Path, settings: Settings) -> Result<Arc<Self>, Error> {
+    pub fn open(dir: &Path, settings: Settings, cipher: Option<Cipher>) -> Result<Arc<Self>, Error> {
         let thread = CheckpointerThread::start().map_err(|error| granary_store::Error::Io(error.to_string()))?;
-        Self::open_with(dir, settings, &thread)
+        Self::open_with(dir, settings, &thread, cipher)
     }
 
     /// Like [`Self::open`], but the checkpointer runs on a thread that stores share.
     ///
     /// # Errors
     /// Those of `open`.
-    pub fn open_with(dir: &Path, settings: Settings, thread: &CheckpointerThread) -> Result<Arc<Self>, Error> {
-        Self::open_with_window(dir, settings, thread, DedupWindow::OF_FORMAT)
+    pub fn open_with(
+        dir: &Path,
+        settings: Settings,
+        thread: &CheckpointerThread,
+        cipher: Option<Cipher>,
+    ) -> Result<Arc<Self>, Error> {
+        Self::open_with_window(dir, settings, thread, DedupWindow::OF_FORMAT, cipher)
     }
 
     /// Like [`Self::open_with`], but with another window of remembered ids, which makes it a different state machine.
@@ -116,8 +122,10 @@ impl ShardStore {
         settings: Settings,
         thread: &CheckpointerThread,
         window: DedupWindow,
+        cipher: Option<Cipher>,
     ) -> Result<Arc<Self>, Error> {
-        let inner = Arc::new(Inner::open(dir, settings, window, thread.driver(), Arc::clone(&thread.large_merges))?);
+        let inner =
+            Arc::new(Inner::open(dir, settings, window, thread.driver(), Arc::clone(&thread.large_merges), cipher)?);
         thread.add(Arc::clone(&inner));
         Ok(Arc::new(Self { inner }))
     }
@@ -127,15 +135,16 @@ impl ShardStore {
     ///
     /// # Errors
     /// Those of `open`.
-    pub fn open_stepped(dir: &Path, settings: Settings) -> Result<Arc<Self>, Error> {
-        let inner = Inner::open(dir, settings, DedupWindow::OF_FORMAT, Driver::Steps, Arc::new(Semaphore::new(1)))?;
+    pub fn open_stepped(dir: &Path, settings: Settings, cipher: Option<Cipher>) -> Result<Arc<Self>, Error> {
+        let inner =
+            Inner::open(dir, settings, DedupWindow::OF_FORMAT, Driver::Steps, Arc::new(Semaphore::new(1)), cipher)?;
         Ok(Arc::new(Self { inner: Arc::new(inner) }))
     }
 
     /// Gives the store a tree that nothing else writes to, whatever pairs the tree has. The checkpointer makes the tree
     /// equal to the rows while the store serves, and only then do reads use it (ST-1). Blocks for a step of the checkpointer.
     pub fn attach_tree(&self, tree: Arc<dyn Tree>) {
-        self.set_engine(Some(EngineRows::unverified(tree)));
+        self.set_engine(Some(EngineRows::unverified(tree, self.inner.rows.directory.cipher.clone())));
     }
 
     /// Stops using the tree. Blocks until no call into the tree is running.

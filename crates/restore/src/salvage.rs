@@ -115,7 +115,10 @@ pub fn salvage_directories<'a>(
     directories: &'a [PathBuf],
 ) -> BoxFuture<'a, Result<Salvage, Error>> {
     Box::pin(async move {
-        let nodes = directories.iter().map(|directory| StoppedNode::open(directory)).collect::<Result<Vec<_>, _>>()?;
+        let mut nodes = Vec::new();
+        for directory in directories {
+            nodes.push(StoppedNode::open(directory, &settings.wrapping_keys).await?);
+        }
         let source = Source::find(warehouse, settings).await?;
         let is_theirs = |archive: &Archive| nodes.iter().all(|node| node.cluster() == archive.cluster);
         let archive = source.repository.archives().await?.into_iter().rfind(is_theirs);

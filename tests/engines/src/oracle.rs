@@ -21,7 +21,7 @@ pub struct Oracle {
 impl Default for Oracle {
     fn default() -> Self {
         let dir = tempdir();
-        let store = ShardStore::open_stepped(dir.path(), Settings::default()).expect("opens");
+        let store = ShardStore::open_stepped(dir.path(), Settings::default(), None).expect("opens");
         Self { store, applied: 0, reads: None, _dir: dir }
     }
 }

@@ -114,7 +114,7 @@ impl Replica {
         let log = File::options().read(true).write(true).create(true).truncate(false).open(dir.join("log"))?;
         let length = length(&log)?;
         let snapshot = newest_snapshot(dir)?;
-        let store = ShardStore::open(&dir.join("sstables"), settings())?;
+        let store = ShardStore::open(&dir.join("sstables"), settings(), None)?;
         if let Some(index) = snapshot {
             store.restore(index, &mut BufReader::new(File::open(dir.join("snapshots").join(index.to_string()))?))?;
         }

@@ -127,7 +127,12 @@ impl Cluster {
                 .add_service(MetaServer::new(node));
             tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
             let uuid = Bytes::copy_from_slice(&u128::from(id).to_be_bytes());
-            shared.apply(&Command::RegisterNode(internal::RegisterNode { node: id, uuid, address }));
+            shared.apply(&Command::RegisterNode(internal::RegisterNode {
+                node: id,
+                uuid,
+                address,
+                wrapping_key: String::new(),
+            }));
         }
         shared.apply(&Command::CreateShards(internal::CreateShards { shards, replicas: 3, awaits_restore: false }));
         Self { shared, catalog }

@@ -145,7 +145,12 @@ async fn a_write_that_was_never_sent_is_unavailable_and_not_unknown() {
         });
     }
     let uuid = granary_proto::convert::u128_to_wire(1);
-    wire.nodes.push(granary_proto::internal::Node { id: 1, uuid, address: "127.0.0.1:1".into() });
+    wire.nodes.push(granary_proto::internal::Node {
+        id: 1,
+        uuid,
+        address: "127.0.0.1:1".into(),
+        wrapping_key: String::new(),
+    });
     let (_sender, catalog) = watch::channel(Arc::new(CatalogView::from_wire(&wire).expect("a whole catalog")));
     let router = Router::new(
         Runtime::system(),

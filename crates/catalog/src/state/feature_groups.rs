@@ -40,6 +40,7 @@ impl CatalogState {
         check_one_case("tags", group.tags.keys().map(String::as_str))?;
         self.check_location_is_free(&group, command)?;
         self.check_backup_keeps_key(&group)?;
+        self.check_online_key(&group)?;
         if group.is_current() {
             self.check_group_count(command.feature_groups_max)?;
         }

@@ -2,9 +2,9 @@
 
 use granary_proto::convert::u128_from_wire;
 use granary_proto::internal::RegisterNode;
-use granary_types::{Error, ErrorKind, NodeId};
+use granary_types::{Error, ErrorKind, FeatureGroup, NodeId};
 
-use crate::{CatalogState, NodeEntry};
+use crate::{CatalogState, ENCRYPTION_VERSION, NodeEntry};
 
 /// The most nodes in a cluster, including lost ones. Without this limit, a node that loses its disk at every start
 /// would make the catalog grow forever.
@@ -30,6 +30,15 @@ impl CatalogState {
                     known.id
                 )));
             }
+            (None, _)
+                if command.wrapping_key.is_empty()
+                    && self.membership.cluster_version > 0
+                    && self.view().is_encrypted() =>
+            {
+                return Err(Error::invalid(
+                    "the cluster is encrypted, so a new node needs encryption.key_file or encryption.kms_key_id",
+                ));
+            }
             (None, requested) => self.new_node(requested)?,
         };
         if self.recovery.banned_nodes.contains(&id.0) {
@@ -38,8 +47,25 @@ impl CatalogState {
         if !self.nodes.contains_key(&id) && self.is_being_emptied(&command.address) {
             self.membership.draining.insert(id);
         }
-        self.nodes.insert(id, NodeEntry { id, uuid, address: command.address.clone() });
+        self.nodes.insert(
+            id,
+            NodeEntry { id, uuid, address: command.address.clone(), wrapping_key: command.wrapping_key.clone() },
+        );
         Ok(id)
+    }
+
+    /// Refuses a group that asks for an encrypted online store, unless all nodes encrypt.
+    pub(super) fn check_online_key(&self, group: &FeatureGroup) -> Result<(), Error> {
+        let has_key = group.online.as_ref().is_some_and(|online| online.kms_key_id.is_some());
+        // Earlier entries must have the effect that they had.
+        if has_key && !(1..ENCRYPTION_VERSION).contains(&self.membership.cluster_version) && !self.view().is_encrypted()
+        {
+            return Err(Error::invalid(
+                "the cluster does not encrypt the disks of all its nodes: set encryption.kms_key_id or \
+                 encryption.key_file for them, or leave out the online store's KmsKeyId",
+            ));
+        }
+        Ok(())
     }
 
     /// Whether a draining node with this address still has replicas. If it loses its disk, its successor must not get

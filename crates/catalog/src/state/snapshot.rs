@@ -151,14 +151,24 @@ impl CatalogView {
 }
 
 fn node_to_wire(node: &NodeEntry) -> Node {
-    Node { id: node.id.0, uuid: u128_to_wire(node.uuid), address: node.address.clone() }
+    Node {
+        id: node.id.0,
+        uuid: u128_to_wire(node.uuid),
+        address: node.address.clone(),
+        wrapping_key: node.wrapping_key.clone(),
+    }
 }
 
 fn nodes_from_wire(wire: &[Node]) -> Result<BTreeMap<NodeId, NodeEntry>, Error> {
     let mut nodes = BTreeMap::new();
     for node in wire {
         let id = NodeId(node.id);
-        let entry = NodeEntry { id, uuid: u128_from_wire("node uuid", &node.uuid)?, address: node.address.clone() };
+        let entry = NodeEntry {
+            id,
+            uuid: u128_from_wire("node uuid", &node.uuid)?,
+            address: node.address.clone(),
+            wrapping_key: node.wrapping_key.clone(),
+        };
         if nodes.insert(id, entry).is_some() {
             return Err(Error::Inconsistent(format!("node {id} is listed twice")));
         }

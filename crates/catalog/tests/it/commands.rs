@@ -89,7 +89,7 @@ pub(crate) fn group_of(outcome: Outcome) -> v1::FeatureGroup {
 
 pub(crate) fn register(node: u64, uuid: u128, address: &str) -> Command {
     let uuid = Bytes::copy_from_slice(&uuid.to_be_bytes());
-    Command::RegisterNode(RegisterNode { node, uuid, address: address.to_owned() })
+    Command::RegisterNode(RegisterNode { node, uuid, address: address.to_owned(), wrapping_key: String::new() })
 }
 
 pub(crate) fn shards(shards: u32, replicas: u32) -> Command {

@@ -115,7 +115,7 @@ fn version(version: u64) -> Catalog {
 
 /// A catalog with one node.
 fn with_node(number: u64, address: SocketAddr) -> Catalog {
-    let node = Node { id: 1, uuid: vec![1; 16].into(), address: address.to_string() };
+    let node = Node { id: 1, uuid: vec![1; 16].into(), address: address.to_string(), wrapping_key: String::new() };
     Catalog { nodes: vec![node], ..version(number) }
 }
 

@@ -164,6 +164,7 @@ impl Cluster {
             id,
             uuid: u128_to_wire(u128::from(id)),
             address: address.clone(),
+            wrapping_key: String::new(),
         });
         let shards = (1..=self.shards).map(|id| ShardInfo {
             id,

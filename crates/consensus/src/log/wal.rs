@@ -7,6 +7,7 @@
 use std::io;
 use std::path::Path;
 
+use granary_encryption::Cipher;
 use granary_proto::internal::{LogRecord, log_record::Kind};
 use granary_types::mutants::{Mutant, is_planted};
 use prost::Message;
@@ -39,6 +40,8 @@ pub(crate) const PADDING_KEY: ReplicaKey = (u32::MAX, 0);
 #[derive(Debug)]
 pub(crate) struct Wal {
     pub(crate) medium: Medium,
+    /// Encrypts each record, with its number as the context.
+    cipher: Option<Cipher>,
     pub(crate) index: Index,
     /// The position in the files after the last record.
     pub(crate) end: u64,
@@ -55,12 +58,17 @@ impl Wal {
     /// Opens or creates the log in `dir`, and reads all its records. Blocks.
     pub(crate) fn open(dir: &Path, settings: &Settings) -> Result<(Self, RecoveryPointFile), Error> {
         let (mut files, recovery_point) = files::open(dir, settings)?;
+        // A log with another key is refused here, and so never counts as damaged.
+        let expected = match &settings.cipher {
+            Some(cipher) => format!("{FORMAT} key {:016x}", cipher.id()),
+            None => FORMAT.to_owned(),
+        };
         match files.log_state().user_data.clone() {
-            Some(found) if found == FORMAT => {}
+            Some(found) if found == expected => {}
             Some(found) => {
-                return Err(Error::LogOwnerMismatch { path: dir.to_owned(), found, expected: FORMAT.to_owned() });
+                return Err(Error::LogOwnerMismatch { path: dir.to_owned(), found, expected });
             }
-            None => _ = files.save_user_data(Some(FORMAT.to_owned())).map_err(Error::io("write raft log", dir))?,
+            None => _ = files.save_user_data(Some(expected)).map_err(Error::io("write raft log", dir))?,
         }
         Ok((Self::replay(Medium::Files(Box::new(files)), dir, settings)?, recovery_point))
     }
@@ -70,6 +78,7 @@ impl Wal {
         let ((mut numbers, end), slack_bytes) = (medium.extent(), SLACK_FILES * settings.log_chunk_bytes as u64);
         let mut wal = Self {
             medium,
+            cipher: settings.cipher.clone(),
             index: Index::default(),
             end,
             slack_bytes,
@@ -129,16 +138,24 @@ impl Wal {
     }
 
     fn append_record(&mut self, record: &LogRecord) -> io::Result<()> {
-        let bytes = record.encode_to_vec();
+        let (number, mut bytes) =
+            (self.index.records.next(), Vec::with_capacity(record.encoded_len() + Cipher::OVERHEAD));
+        record.encode(&mut bytes).expect("a vector grows");
+        if let Some(cipher) = &self.cipher {
+            cipher.encrypt(&number.to_be_bytes(), &mut bytes, 0);
+        }
         let len = bytes.len();
-        self.end = self.medium.append(self.index.records.next(), bytes.into())?;
+        self.end = self.medium.append(number, bytes.into())?;
         Ok(self.index.apply(record, len)?)
     }
 
     /// The record with this number, and its length in bytes.
     fn read(&self, number: u64) -> io::Result<(LogRecord, usize)> {
-        let bytes = self.medium.read(number)?;
+        let mut bytes = self.medium.read(number)?;
         let len = bytes.len();
+        if let Some(cipher) = &self.cipher {
+            bytes = cipher.decrypt(&number.to_be_bytes(), bytes.into())?.into();
+        }
         Ok((LogRecord::decode(bytes).map_err(|_| Malformed("record"))?, len))
     }
 

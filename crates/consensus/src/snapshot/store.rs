@@ -10,6 +10,8 @@
 //! | body length | u64 |
 //! | checksum | u64, XXH3-64 of everything before it |
 //!
+//! With a cipher, these bytes are stored in encrypted blocks. Lengths, offsets and transfers are those of the plain bytes.
+//!
 //! Invariants:
 //!
 //! - A file with its final name is synced, and so is the name in the directory.
@@ -32,6 +34,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
+use granary_encryption::Cipher;
+use granary_encryption::blocks::{BlockFile, BlockWriter};
 use granary_proto::convert::{cluster_from_wire, cluster_to_wire};
 use granary_proto::internal as wire;
 use granary_types::{ClusterId, ShardId, with_causes};
@@ -108,7 +112,10 @@ impl From<SnapshotError> for io::Error {
 
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> SnapshotError {
     let path = path.to_owned();
-    move |source| SnapshotError::Io { path, source }
+    move |source| match source.kind() {
+        io::ErrorKind::InvalidData => SnapshotError::Damaged { path, found: "block that cannot be decrypted" },
+        _ => SnapshotError::Io { path, source },
+    }
 }
 
 /// Identifies a snapshot file, and during a transfer the file that is exported from it.
@@ -127,7 +134,7 @@ pub struct SnapshotFile(Arc<OpenFile>);
 #[derive(Debug)]
 struct OpenFile {
     path: PathBuf,
-    file: File,
+    file: BlockFile,
     meta: SnapshotMeta,
     len: u64,
     body_start: u64,
@@ -214,6 +221,7 @@ pub struct SnapshotStore {
     dir: PathBuf,
     cluster: ClusterId,
     group: ShardId,
+    cipher: Option<Cipher>,
     newest: Mutex<Option<SnapshotFile>>,
     temporary_names: AtomicU64,
     /// The owner of the files that snapshots refer to, once it is restored.
@@ -232,12 +240,13 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// If the directory or a file cannot be read.
-    pub fn open(dir: &Path, cluster: ClusterId, group: ShardId) -> Result<Self, SnapshotError> {
+    pub fn open(dir: &Path, cluster: ClusterId, group: ShardId, cipher: Option<Cipher>) -> Result<Self, SnapshotError> {
         fsync::create_synced(dir).map_err(io_error(dir))?;
         let store = Self {
             dir: dir.to_owned(),
             cluster,
             group,
+            cipher,
             newest: Mutex::new(None),
             temporary_names: AtomicU64::new(0),
             machine: None,
@@ -353,7 +362,7 @@ impl SnapshotStore {
         let name = path.file_name()?.to_str()?.strip_suffix(SUFFIX_PARTIAL)?.to_owned();
         let (len, checksum) = name.split_once('-')?;
         let id = FileId { len: len.parse().ok()?, checksum: u64::from_str_radix(checksum, 16).ok()? };
-        Some((id, fs::metadata(path).ok()?.len()))
+        Some((id, self.open_file(&path).ok()?.whole_blocks().ok()?.0))
     }
 
     /// Removes the file of an interrupted transfer.
@@ -366,18 +375,22 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// If the part that is here does not end at `offset`, or on an I/O error.
-    pub(crate) fn open_partial(&self, id: FileId, offset: u64) -> io::Result<(PathBuf, impl Write + use<>)> {
+    pub(crate) fn open_partial(
+        &self,
+        id: FileId,
+        offset: u64,
+    ) -> io::Result<(PathBuf, BlockWriter<impl Write + use<>>)> {
         let path = self.dir.join(format!("{}-{:016x}{SUFFIX_PARTIAL}", id.len, id.checksum));
         for other in self.files(SUFFIX_PARTIAL)?.into_iter().filter(|other| *other != path) {
             fs::remove_file(other)?;
         }
         let file = File::options().create(true).append(true).open(&path)?;
-        if offset == 0 {
-            file.set_len(0)?;
-        } else if file.metadata()?.len() != offset {
+        let (len, stored_len) = if offset == 0 { (0, 0) } else { self.open_file(&path)?.whole_blocks()? };
+        if len != offset {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "partial snapshot does not end at that offset"));
         }
-        Ok((path, PeriodicSyncWriter { file, unsynced: 0 }))
+        file.set_len(stored_len)?;
+        Ok((path, BlockWriter::new(PeriodicSyncWriter { file, unsynced: 0 }, self.cipher.clone(), offset)))
     }
 
     /// Writes a snapshot, which is durable when this returns. Blocks.
@@ -404,10 +417,11 @@ impl SnapshotStore {
         meta: &SnapshotMeta,
         write_body: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut out =
+        let out =
             BufWriter::with_capacity(BUFFER_LEN, PeriodicSyncWriter { file: File::create_new(path)?, unsynced: 0 });
+        let mut out = BlockWriter::new(out, self.cipher.clone(), 0);
         self.encode(&mut out, meta, write_body)?;
-        out.into_inner().map_err(io::IntoInnerError::into_error)?.file.sync_all()
+        out.finish()?.into_inner().map_err(io::IntoInnerError::into_error)?.file.sync_all()
     }
 
     fn encode(
@@ -460,7 +474,7 @@ impl SnapshotStore {
             return Ok(received.clone());
         }
         if here {
-            received.0.file.sync_all()?;
+            received.0.file.file.sync_all()?;
             return Ok(self.publish(received.path())?);
         }
         let path = self.temporary_path();
@@ -550,7 +564,7 @@ impl SnapshotStore {
         for path in &kept {
             bodies.push(Box::new(SnapshotFile(Arc::new(self.read_header(path)?)).body()));
         }
-        machine.remove_unused_files(&mut bodies).map_err(io_error(&self.dir))
+        machine.remove_unused_files(&mut bodies).map_err(|source| SnapshotError::Io { path: self.dir.clone(), source })
     }
 
     /// The files with this suffix, oldest first.
@@ -566,8 +580,12 @@ impl SnapshotStore {
         Ok(files)
     }
 
+    fn open_file(&self, path: &Path) -> Result<BlockFile, SnapshotError> {
+        Ok(BlockFile { file: File::open(path).map_err(io_error(path))?, cipher: self.cipher.clone() })
+    }
+
     fn verify(&self, path: &Path, temporary: bool) -> Result<SnapshotFile, SnapshotError> {
-        verify_checksum(&File::open(path).map_err(io_error(path))?, path)?;
+        verify_checksum(&self.open_file(path)?, path)?;
         let mut opened = self.read_header(path)?;
         opened.temporary = temporary;
         Ok(SnapshotFile(Arc::new(opened)))
@@ -575,8 +593,8 @@ impl SnapshotStore {
 
     /// Opens a file and reads its header, without verifying its checksum.
     fn read_header(&self, path: &Path) -> Result<OpenFile, SnapshotError> {
-        let file = File::open(path).map_err(io_error(path))?;
-        let len = file.metadata().map_err(io_error(path))?.len();
+        let file = self.open_file(path)?;
+        let len = file.content_len().map_err(io_error(path))?;
         let damaged = |found| SnapshotError::Damaged { path: path.to_owned(), found };
         let mut prefix = [0; PREFIX_LEN as usize];
         file.read_exact_at(&mut prefix, 0).map_err(io_error(path))?;
@@ -618,8 +636,8 @@ impl SnapshotStore {
     }
 }
 
-fn verify_checksum(file: &File, path: &Path) -> Result<(), SnapshotError> {
-    let len = file.metadata().map_err(io_error(path))?.len();
+fn verify_checksum(file: &BlockFile, path: &Path) -> Result<(), SnapshotError> {
+    let len = file.content_len().map_err(io_error(path))?;
     let damaged = |found| SnapshotError::Damaged { path: path.to_owned(), found };
     if len < PREFIX_LEN + TRAILER_LEN {
         return Err(damaged("short file"));
@@ -730,9 +748,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_encrypted_transfer_resumes_after_its_last_whole_block() -> io::Result<()> {
+        let (dir, body, mut sent) = (tempfile::tempdir()?, b"secret".repeat(10_000), Vec::new());
+        let store = SnapshotStore::open(dir.path(), ClusterId(1), ShardId(1), Some(Cipher::random()))?;
+        store.encode(&mut sent, &SnapshotMeta::default(), |out| out.write_all(&body))?;
+        let (path, mut first) = store.open_partial(FileId::default(), 0)?;
+        first.write_all(&sent[..40_000])?;
+        first.finish()?;
+        assert!(!fs::read(&path)?.windows(6).any(|bytes| bytes == b"secret"));
+        assert_eq!(store.partial(), Some((FileId::default(), 32_768)));
+        let ((_, mut rest), mut received) = (store.open_partial(FileId::default(), 32_768)?, Vec::new());
+        rest.write_all(&sent[32_768..])?;
+        rest.finish()?;
+        store.receive(&path)?.body().read_to_end(&mut received)?;
+        assert!(received == body);
+        Ok(())
+    }
+
+    #[test]
     fn two_callers_can_remove_old_files_at_the_same_time() {
         let dir = tempfile::tempdir().expect("a directory");
-        let store = SnapshotStore::open(dir.path(), ClusterId(1), ShardId(1)).expect("an empty store");
+        let store = SnapshotStore::open(dir.path(), ClusterId(1), ShardId(1), None).expect("an empty store");
         for index in 0..1_000 {
             fs::write(dir.path().join(format!("{index:020}-1-1{SUFFIX}")), b"").expect("a file");
         }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt};
+use granary_encryption::Cipher;
 use granary_proto::convert::cluster_to_wire;
 use granary_proto::internal as wire;
 use granary_runtime::Runtime;
@@ -58,7 +59,13 @@ pub(crate) async fn forward(
 ///
 /// # Errors
 /// [`Error::Raft`] if the peer has no snapshot, does not respond or sends a damaged one; [`Error::Io`].
-pub async fn fetch_snapshot(spec: &GroupSpec, peers: &PeerPool, from: &Member, runtime: &Runtime) -> Result<(), Error> {
+pub async fn fetch_snapshot(
+    spec: &GroupSpec,
+    peers: &PeerPool,
+    from: &Member,
+    runtime: &Runtime,
+    cipher: Option<Cipher>,
+) -> Result<(), Error> {
     let refused = |what: String| Error::Raft(format!("fetch snapshot from {}: {what}", from.address));
     let header = wire::PeerHeader {
         cluster: cluster_to_wire(spec.cluster),
@@ -68,7 +75,8 @@ pub async fn fetch_snapshot(spec: &GroupSpec, peers: &PeerPool, from: &Member, r
         ..Default::default()
     };
     let dir = spec.dir.join("snapshots");
-    let store = SnapshotStore::open(&dir, spec.cluster, spec.group).map_err(|error| refused(error.to_string()))?;
+    let store =
+        SnapshotStore::open(&dir, spec.cluster, spec.group, cipher).map_err(|error| refused(error.to_string()))?;
     let store = Arc::new(store);
     let (id, offset) = store.partial().unwrap_or_default();
     let mut client = consensus_client(peers.channel(&from.address).map_err(|error| refused(error.to_string()))?);
@@ -139,7 +147,7 @@ pub(crate) async fn receive(
         }
         chunk = next_chunk(&mut rest, CHUNK_TIMEOUT).await?;
     }
-    drop(file);
+    runtime.blocking(move || file.finish().map(drop)).await.flatten().map_err(|error| internal(&error))?;
     let store = Arc::clone(store);
     let received = runtime.blocking(move || verify_received(&store, &path)).await.flatten();
     received.map_err(|error| Status::data_loss(format!("snapshot is refused: {error}")))

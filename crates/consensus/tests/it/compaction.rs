@@ -129,7 +129,7 @@ async fn a_snapshot_without_its_file_gives_way_to_the_fallback_or_a_peer() {
     assert!(matches!(cluster.try_start_replica(n).await, Err(Error::SnapshotMissing { .. })));
     assert!(unused.exists(), "a start that fails removes nothing");
     let peer = cluster.members().remove(leader);
-    fetch_snapshot(&cluster.spec(n), &PeerPool::default(), &peer, &Runtime::system()).await.unwrap();
+    fetch_snapshot(&cluster.spec(n), &PeerPool::default(), &peer, &Runtime::system(), None).await.unwrap();
     cluster.start_replica(n).await;
     write(&cluster, &group, 1).await;
 }
@@ -150,7 +150,7 @@ async fn neither_an_unreadable_fallback_nor_an_unchanged_index_keeps_old_files()
 /// Makes the newest snapshot of a stopped replica as large as one from a peer. The state machine ignores the padding.
 fn pad_snapshot(cluster: &Cluster, n: usize) {
     let spec = cluster.spec(n);
-    let store = SnapshotStore::open(&spec.dir.join("snapshots"), spec.cluster, spec.group).unwrap();
+    let store = SnapshotStore::open(&spec.dir.join("snapshots"), spec.cluster, spec.group, None).unwrap();
     let (newest, mut body) = (store.newest().unwrap(), Vec::new());
     std::io::copy(&mut newest.body(), &mut body).unwrap();
     body.append(&mut vec![0; 16 << 20]);

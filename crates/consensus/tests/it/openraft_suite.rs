@@ -20,7 +20,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachineAdapter, TempDir> for InTemp
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachineAdapter), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let log = LogStore::open(&dir.path().join("log"), &Settings::default()).unwrap();
-        let snapshots = SnapshotStore::open(&dir.path().join("snapshots"), ClusterId(1), ShardId(1)).unwrap();
+        let snapshots = SnapshotStore::open(&dir.path().join("snapshots"), ClusterId(1), ShardId(1), None).unwrap();
         let adapter = StateMachineAdapter::new(Arc::new(ListMachine::default()), Arc::new(snapshots));
         Ok((dir, log, adapter))
     }

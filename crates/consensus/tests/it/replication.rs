@@ -339,7 +339,7 @@ async fn a_replica_that_lost_its_snapshots_fetches_one_from_a_peer() {
     );
 
     let peer = cluster.members().remove(leader);
-    fetch_snapshot(&spec, &PeerPool::default(), &peer, &Runtime::system()).await.unwrap();
+    fetch_snapshot(&spec, &PeerPool::default(), &peer, &Runtime::system(), None).await.unwrap();
     cluster.start_replica(stopped).await;
     let index = group.propose(command(4)).await.unwrap().index;
     cluster.nodes[stopped].group().wait_applied(index, TIMEOUT).await.unwrap();

@@ -22,7 +22,7 @@ const DIR: &str = "GRANARY_SNAPSHOT_TEST_DIR";
 const BODY_LEN: usize = 2_500_000;
 
 fn open(dir: &Path) -> SnapshotStore {
-    SnapshotStore::open(&dir.join("snapshots"), ClusterId(7), ShardId(3)).unwrap()
+    SnapshotStore::open(&dir.join("snapshots"), ClusterId(7), ShardId(3), None).unwrap()
 }
 
 fn write(store: &SnapshotStore, index: u64) -> std::io::Result<()> {

@@ -14,7 +14,7 @@ const CLUSTER: ClusterId = ClusterId(7);
 const GROUP: ShardId = ShardId(3);
 
 fn open(dir: &Path) -> SnapshotStore {
-    SnapshotStore::open(dir, CLUSTER, GROUP).unwrap()
+    SnapshotStore::open(dir, CLUSTER, GROUP, None).unwrap()
 }
 
 fn write(store: &SnapshotStore, index: u64, body: &[u8]) -> SnapshotFile {
@@ -101,7 +101,7 @@ fn a_received_file_is_verified_and_removed_unless_installed() {
     assert_eq!(index_and_body(&installed), (8, b"theirs".to_vec()));
     assert_eq!(index_and_body(&open(here.path()).newest().unwrap()), (8, b"theirs".to_vec()));
 
-    let foreign = SnapshotStore::open(here.path(), ClusterId(8), GROUP);
+    let foreign = SnapshotStore::open(here.path(), ClusterId(8), GROUP, None);
     assert!(foreign.unwrap().newest().is_none(), "a file of another cluster is not used");
 }
 
@@ -109,7 +109,7 @@ fn a_received_file_is_verified_and_removed_unless_installed() {
 fn a_snapshot_of_another_group_is_refused() {
     let (here, there) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let sent = write(&open(there.path()), 8, b"theirs");
-    let store = SnapshotStore::open(here.path(), CLUSTER, ShardId(4)).unwrap();
+    let store = SnapshotStore::open(here.path(), CLUSTER, ShardId(4), None).unwrap();
     let path = store.temporary_path();
     fs::copy(sent.path(), &path).unwrap();
     assert!(matches!(store.receive(&path), Err(SnapshotError::Foreign { group: 3, .. })));

@@ -113,7 +113,7 @@ async fn a_transfer_that_resumed_a_damaged_file_starts_over() {
     leave_partial(&spec.dir, &bytes, &part);
     let peer = cluster.members().remove(leader);
     let runtime = Runtime::system();
-    let fetch = || fetch_snapshot(&spec, &cluster.nodes[behind].peers, &peer, &runtime);
+    let fetch = || fetch_snapshot(&spec, &cluster.nodes[behind].peers, &peer, &runtime, None);
     let refused = fetch().await.unwrap_err().to_string();
     assert!(refused.contains("checksum"), "{refused}");
     fetch().await.unwrap();

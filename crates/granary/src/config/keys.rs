@@ -263,6 +263,21 @@ keys! {
             "Directory in which verifications and restores replay shards. Defaults to that of the system.",
     }
 
+    /// Encryption of data directories, the backup and temporary files. Routers need no key.
+    encryption: Encryption {
+        key_file: Option<PathBuf> = None =>
+            "File with a wrapping key on each line, as `openssl rand -base64 32` prints it. The first key wraps the \
+             data keys. The other keys only unwrap, during a rotation.",
+        kms_key_id: Option<String> = None =>
+            "Id, alias or ARN of the key in AWS KMS that wraps the data keys. A key file then only unwraps.",
+        kms_region: Option<String> = None =>
+            "Region of a KMS key that is not given by its ARN. Defaults to AWS_REGION.",
+        kms_endpoint: Option<String> = None =>
+            "URL of AWS KMS. Defaults to that of the key's region.",
+        allow_unencrypted: bool = false =>
+            "Whether a node with a key starts on a data directory that is not encrypted, and leaves it so.",
+    }
+
     /// The Athena API.
     athena: Athena {
         output_location: Option<String> = None =>

@@ -123,6 +123,10 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
             "backup.kms_key_id: needs a backup.url on S3".to_owned(),
         );
     }
+    rule(
+        config.encryption.kms_endpoint.as_deref().is_none_or(is_private_endpoint),
+        "encryption.kms_endpoint: must be a URL with https, or with http on this machine".to_owned(),
+    );
     let account = &config.sagemaker.account_id;
     rule(
         account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit()),
@@ -150,6 +154,13 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
         rule(known, format!("object_store.url: {url:?} is neither file:///path nor s3://bucket/prefix"));
     }
     broken
+}
+
+/// Whether a key can be sent to this URL.
+fn is_private_endpoint(text: &str) -> bool {
+    let Ok(url) = url::Url::parse(text) else { return false };
+    url.scheme() == "https"
+        || url.scheme() == "http" && matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"))
 }
 
 /// Whether `text` is a host and a port. `[::1]:80` is one, too.

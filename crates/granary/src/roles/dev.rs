@@ -181,6 +181,9 @@ impl Cluster {
 
         let warehouse = parts.warehouse(&data_dir).await?.for_cluster(with_meta.cluster(), Claim::IfUnused).await?;
         let warehouse = Arc::new(warehouse);
+        if warehouse.is_local() && parts.wrapping_keys().is_configured() {
+            tracing::warn!(location = warehouse.location(), "the offline tables in this directory are not encrypted");
+        }
         if let Err(error) = warehouse.owner() {
             // Nobody could use the cluster, whose processes cannot be given another warehouse one by one.
             futures::future::join_all(nodes.iter().map(|node| node.stop())).await;

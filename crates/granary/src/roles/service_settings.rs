@@ -4,11 +4,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context;
+use granary_encryption::WrappingKeys;
 use granary_offline_store::{Options, Warehouse};
 use granary_runtime::{MemoryUse, Runtime, background_runtime};
 use prometheus::Registry;
 use tokio::runtime::{Builder, Handle, Runtime as TokioRuntime};
 
+use super::kms::Kms;
 use crate::config::{ByteCount, Config, Engine};
 use crate::memory::{self, MemoryBudget};
 
@@ -45,6 +47,8 @@ impl<'a> ServiceSettings<'a> {
         let (cluster, node) = (&self.config.cluster, &self.config.node);
         let mut settings = granary_node::Settings::new(data_dir, advertise, seeds);
         settings.expressions = Arc::new(granary_query::SqlEngine::default());
+        settings.wrapping_keys = self.wrapping_keys();
+        settings.allows_unencrypted = self.config.encryption.allow_unencrypted;
         settings.shards = cluster.shards.unwrap_or(DEFAULT_SHARDS);
         settings.replicas = cluster.replicas.min(u32::try_from(settings.seeds.len()).unwrap_or(u32::MAX));
         settings.awaits_restore = cluster.restore;
@@ -71,6 +75,13 @@ impl<'a> ServiceSettings<'a> {
         settings.consensus.election_min_ms = millis(node.raft_election_timeout_min);
         settings.consensus.election_max_ms = millis(node.raft_election_timeout_max);
         settings
+    }
+
+    pub(crate) fn wrapping_keys(&self) -> WrappingKeys {
+        let encryption = self.config.encryption.clone();
+        let kms =
+            Kms { runtime: self.runtime.clone(), region: encryption.kms_region, endpoint: encryption.kms_endpoint };
+        WrappingKeys { key_file: encryption.key_file, service_key: encryption.kms_key_id, service: Some(Arc::new(kms)) }
     }
 
     /// Divides the memory of a node. The table is in [`crate::memory`].
@@ -139,6 +150,7 @@ impl<'a> ServiceSettings<'a> {
             is_enabled: backup.enabled,
             url: backup.url.unwrap_or_default(),
             kms_key_id: backup.kms_key_id.unwrap_or_default(),
+            wrapping_keys: self.wrapping_keys(),
             retention: backup.retention,
             base_interval: backup.base_interval,
             verify_interval: backup.verify_interval,

@@ -134,10 +134,12 @@ impl Bootstrap {
     async fn join(&self, member: &SeedStatus) -> Result<(), String> {
         let cluster = member.cluster.ok_or("the seed has no cluster")?;
         let uuid = self.identity.lock().uuid();
+        let wrapping_key = self.identity.lock().wrapping_key();
         let command = Command::RegisterNode(internal::RegisterNode {
             node: 0,
             uuid: u128_to_wire(uuid),
             address: self.settings.advertise.clone(),
+            wrapping_key,
         });
         let request = internal::ProposeRequest { command: Some(internal::MetaCommand { command: Some(command) }) };
         let response = self.client(&member.address)?.propose(with_timeout(request)).await.map_err(|s| s.to_string())?;
@@ -209,6 +211,7 @@ pub(crate) fn member_to_wire(member: &MetaMember) -> internal::Node {
         id: member.node,
         uuid: u128_to_wire(unhex(&member.uuid).unwrap_or_default()),
         address: member.address.clone(),
+        wrapping_key: String::new(),
     }
 }
 

@@ -16,9 +16,12 @@ use std::time::UNIX_EPOCH;
 
 use granary_catalog::RaftGroup;
 use granary_consensus::create_synced;
+use granary_encryption::{Cipher, WrappedKey, WrappingKeys};
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::raft_log;
 
 const FILE: &str = "identity.json";
 const LOCK: &str = "lock";
@@ -100,6 +103,15 @@ pub enum Error {
         /// What the file says.
         found: u32,
     },
+    /// The data key cannot be wrapped or unwrapped.
+    #[error(transparent)]
+    Key(#[from] granary_encryption::Error),
+    /// A key is configured for a directory that was created without a key.
+    #[error(
+        "a key is configured, but the directory is not encrypted: set encryption.allow_unencrypted, and replace the \
+         nodes one by one (docs/operations/encryption.md)"
+    )]
+    NotEncrypted,
     /// The file system returned an error.
     #[error("read or write the identity")]
     Io(#[from] io::Error),
@@ -122,6 +134,9 @@ struct IdentityFile {
     /// The version of the catalog by which a replica was last deleted here. An older catalog may still list it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deleted_at_version: Option<u64>,
+    /// The key of all other files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    data_key: Option<WrappedKey>,
 }
 
 /// The node's replica of the meta group and the group's first members.
@@ -167,6 +182,7 @@ impl IdentityFile {
             meta: None,
             replicas: vec![],
             deleted_at_version: None,
+            data_key: None,
         }
     }
 
@@ -263,6 +279,44 @@ impl Identity {
         lock.try_lock().map_err(|_| Error::InUse { path: dir.to_owned() })?;
         let state = IdentityFile::read(&path)?.ok_or(Error::Missing { path })?;
         Ok(Self { dir: dir.to_owned(), state, _lock: lock })
+    }
+
+    /// The cipher of the directory, if that is encrypted. Changes nothing.
+    pub(crate) async fn cipher(&self, keys: &WrappingKeys) -> Result<Option<Cipher>, Error> {
+        let Some(wrapped) = &self.state.data_key else { return Ok(None) };
+        Ok(Some(keys.unwrap_key(wrapped).await?))
+    }
+
+    /// Like [`Self::cipher`], but a node that has not joined a cluster gets a data key, and the current wrapping key takes
+    /// the place of an earlier key. Must succeed before any other file is opened.
+    pub(crate) async fn unlock(
+        &mut self,
+        keys: &WrappingKeys,
+        allows_unencrypted: bool,
+    ) -> Result<Option<Cipher>, Error> {
+        let cipher = match self.cipher(keys).await? {
+            Some(cipher) => cipher,
+            None if !keys.is_configured() => return Ok(None),
+            None if self.membership().is_none() && !["meta", "shards"].iter().any(|it| self.dir.join(it).exists()) => {
+                // A start without the key has left an empty Raft log.
+                raft_log::remove(&self.dir)?;
+                Cipher::random()
+            }
+            None if allows_unencrypted => return Ok(None),
+            None => return Err(Error::NotEncrypted),
+        };
+        let wrapped = keys.wrap_key(&cipher).await?;
+        if wrapped.wrapping_key != self.wrapping_key() {
+            self.state.data_key = Some(wrapped);
+            self.save()?;
+            tracing::info!(wrapping_key = self.wrapping_key(), "wrapped the data key");
+        }
+        Ok(Some(cipher))
+    }
+
+    /// The name of the key that the directory needs. Empty if the directory is not encrypted.
+    pub(crate) fn wrapping_key(&self) -> String {
+        self.state.data_key.as_ref().map(|key| key.wrapping_key.clone()).unwrap_or_default()
     }
 
     /// The id of the disk.

@@ -33,6 +33,7 @@ pub(crate) struct Registration {
     pub(crate) catalog: Arc<LocalCatalog>,
     pub(crate) node: NodeId,
     pub(crate) uuid: u128,
+    pub(crate) wrapping_key: String,
     /// The version of the catalog that results from the registration; 0 before it.
     pub(crate) registered_at: watch::Sender<u64>,
 }
@@ -85,6 +86,7 @@ impl Registration {
             node: self.node.0,
             uuid: u128_to_wire(self.uuid),
             address: self.settings.advertise.clone(),
+            wrapping_key: self.wrapping_key.clone(),
         });
         let request = internal::ProposeRequest { command: Some(internal::MetaCommand { command: Some(command) }) };
         MetaClient::new(self.peers.channel(address).ok()?).propose(request).await.ok()?.into_inner().reply

@@ -193,7 +193,8 @@ mod tests {
     #[test]
     fn the_wait_for_a_clean_disk_ends_also_if_the_node_is_slow_or_lost() {
         let (node, mut state) = (NodeId(100), CatalogState::new(ClusterId(1)));
-        let register = RegisterNode { node: 0, uuid: vec![7; 16].into(), address: "n4:4".to_owned() };
+        let register =
+            RegisterNode { node: 0, uuid: vec![7; 16].into(), address: "n4:4".to_owned(), ..Default::default() };
         let command = MetaCommand { command: Some(Command::RegisterNode(register)) };
         state.apply(1, &command).expect("is known");
         let (view, start, mut report) = (state.view(), Instant::now(), NodeReport::default());

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use granary_encryption::Cipher;
 use parking_lot::RwLock;
 
 use crate::Error;
@@ -48,8 +49,8 @@ pub(crate) struct Rows {
 
 impl Rows {
     /// No rows, whatever files the directory has.
-    pub(crate) fn open(dir: &Path, settings: &Settings) -> Result<Self, Error> {
-        let (directory, cache) = (Directory::open(dir)?, RowCache::new(settings.row_cache_bytes));
+    pub(crate) fn open(dir: &Path, settings: &Settings, cipher: Option<Cipher>) -> Result<Self, Error> {
+        let (directory, cache) = (Directory::open(dir, cipher)?, RowCache::new(settings.row_cache_bytes));
         directory.usage.index_bytes_max.store(settings.index_cache_bytes, Relaxed);
         Ok(Self { memory: RwLock::default(), cache, engine: RwLock::default(), sstables: RwLock::default(), directory })
     }
@@ -69,7 +70,7 @@ impl Rows {
     /// Begins a new scan of the tree, which also builds a new Bloom filter. The caller holds the checkpointer's worker.
     pub(crate) fn verify_tree_again(&self) {
         if let Some(engine) = &mut *self.engine.write() {
-            *engine = EngineRows::unverified(Arc::clone(&engine.tree));
+            *engine = EngineRows::unverified(Arc::clone(&engine.tree), self.directory.cipher.clone());
         }
     }
 
@@ -194,7 +195,7 @@ impl Rows {
             if !engine.keys.may_contain(key) {
                 return if sstables.hash.loaded_bytes == 0 { Ok(None) } else { sstables.get_loaded(key) };
             }
-            if let Some(cell) = engine.tree.get(key)? {
+            if let Some(cell) = engine.get(key)? {
                 // Here, because some callers decide by the stamp of a cell without decoding the cell.
                 return cell::verify(key, &cell).map(|()| Some(cell));
             }

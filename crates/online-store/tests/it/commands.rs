@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use granary_encryption::Cipher;
 use granary_online_store::{CheckpointerThread, DedupWindow, Progress, Settings, ShardStore};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
@@ -176,6 +177,7 @@ pub(crate) fn any_entries() -> impl Strategy<Value = Vec<(u64, Bytes)>> {
 pub(crate) struct TestStore {
     store: Arc<ShardStore>,
     dir: TempDir,
+    pub(crate) cipher: Option<Cipher>,
 }
 
 impl Deref for TestStore {
@@ -189,14 +191,18 @@ impl Deref for TestStore {
 impl TestStore {
     /// An empty store without a tree, whose checkpointer the test steps. It remembers as many ids as a real shard.
     pub(crate) fn stepped(settings: Settings) -> Self {
+        Self::stepped_with(settings, None)
+    }
+
+    pub(crate) fn stepped_with(settings: Settings, cipher: Option<Cipher>) -> Self {
         let dir = temp_dir();
-        Self { store: ShardStore::open_stepped(dir.path(), settings).expect("opens"), dir }
+        Self { store: ShardStore::open_stepped(dir.path(), settings, cipher.clone()).expect("opens"), dir, cipher }
     }
 
     /// Replaces the store by one like [`Self::stepped`] on the same files. The caller restores a snapshot.
     pub(crate) fn restart(&mut self, settings: Settings) {
         self.store.close();
-        self.store = ShardStore::open_stepped(self.dir.path(), settings).expect("opens");
+        self.store = ShardStore::open_stepped(self.dir.path(), settings, self.cipher.clone()).expect("opens");
     }
 
     /// Attaches a tree, and waits until reads use it.
@@ -233,8 +239,8 @@ fn temp_dir() -> TempDir {
 /// An empty store with a checkpointer thread and a verified tree.
 pub(crate) fn fresh_as(settings: Settings) -> (Arc<TestTree>, TestStore) {
     let (tree, dir, thread) = (Arc::default(), temp_dir(), CheckpointerThread::start().expect("starts"));
-    let store = ShardStore::open_with_window(dir.path(), settings, &thread, WINDOW).expect("opens");
-    let store = TestStore { store, dir };
+    let store = ShardStore::open_with_window(dir.path(), settings, &thread, WINDOW, None).expect("opens");
+    let store = TestStore { store, dir, cipher: None };
     store.attach(&tree);
     (tree, store)
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use granary_encryption::Cipher;
 use granary_online_store::{EngineState, Error, PinnedSnapshot, Progress, Settings, ShardStore};
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::shard_list_response::Result as Listed;
@@ -176,10 +177,10 @@ struct Replica {
 }
 
 impl Replica {
-    fn new(history: History, settings: Settings) -> Self {
+    fn new(history: History, settings: Settings, cipher: Option<Cipher>) -> Self {
         let Reference { store: reference, entries, answers: expected, .. } = Reference::of(history);
         // The first of the earlier trees is that of the last entry, and so too new.
-        let (store, tree) = (TestStore::stepped(settings), Arc::default());
+        let (store, tree) = (TestStore::stepped_with(settings, cipher), Arc::default());
         reference.checkpoint().expect("is written");
         reference.attach(&tree);
         store.attach_tree(Arc::clone(&tree) as _);
@@ -278,21 +279,23 @@ impl Replica {
         assert!(snapshot(&self.store) == snapshot(&in_memory(&self.entries)));
         self.store.step_until_idle();
         self.check();
-        assert!(self.tree.pairs() == self.earlier_trees[0]);
+        assert_eq!(self.tree.pairs().len(), self.earlier_trees[0].len());
+        assert!(self.store.cipher.is_some() || self.tree.pairs() == self.earlier_trees[0]);
     }
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 100, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
 
     #[test]
     fn replica_answers_the_same_wherever_its_rows_are(
         history in any_history(), actions in prop::collection::vec(any_action(), 120),
         checkpoint_bytes in select(&[1, 1, 1_000][..]), checkpoint_step_cells in 1_usize..5,
-        cache_bytes in select(&[0, 0, 20_000][..]),
+        cache_bytes in select(&[0, 0, 20_000][..]), is_encrypted in select(&[false, false, true][..]),
     ) {
         let cached = Settings { row_cache_bytes: cache_bytes, index_cache_bytes: cache_bytes, ..SETTINGS };
-        let mut replica = Replica::new(history, Settings { checkpoint_bytes, checkpoint_step_cells, ..cached });
+        let settings = Settings { checkpoint_bytes, checkpoint_step_cells, ..cached };
+        let mut replica = Replica::new(history, settings, is_encrypted.then(Cipher::random));
         for action in actions {
             if replica.apply_next() {
                 replica.act(action);

@@ -155,7 +155,12 @@ async fn fixture(nodes: Vec<Node>) -> Fixture {
             .add_service(MetaServer::new(Service(Arc::clone(&node))))
             .add_service(ShardServer::new(Service(node)));
         let address = serve(router).await.to_string();
-        catalog.nodes.push(internal::Node { id, uuid: u128_to_wire(u128::from(id)), address });
+        catalog.nodes.push(internal::Node {
+            id,
+            uuid: u128_to_wire(u128::from(id)),
+            address,
+            wrapping_key: String::new(),
+        });
         replicas.push(internal::ReplicaInfo { replica: id, node: id });
     }
     let stream = internal::StreamId { cluster: u128_to_wire(CLUSTER), shard: 1, incarnation: 1 };

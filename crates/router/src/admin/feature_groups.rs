@@ -64,9 +64,6 @@ impl Router {
         for _ in 0..CREATE_ATTEMPTS_MAX {
             let now_ms = runtime.now_millis();
             if let Some(group) = self.create_at(now_ms, request.clone(), deadline).await? {
-                if group.online.as_ref().is_some_and(|online| online.kms_key_id.is_some()) {
-                    tracing::warn!(group = group.name, "the online store's KmsKeyId has no effect, encrypt the disks");
-                }
                 return Ok(group);
             }
             // Locations and tables are named after the second of creation, and another group has taken the name of this

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use granary_encryption::Cipher;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -24,6 +25,7 @@ pub(crate) struct Directory {
     path: PathBuf,
     files: Mutex<Files>,
     pub(crate) usage: Arc<Usage>,
+    pub(crate) cipher: Option<Cipher>,
 }
 
 #[derive(Debug, Default)]
@@ -49,6 +51,8 @@ pub(super) struct OpenFile {
     pub(super) number: u64,
     path: PathBuf,
     file: File,
+    /// Encrypts each part, with its offset as the context. Extents and checksums are those of the stored bytes.
+    pub(super) cipher: Option<Cipher>,
     synced_len: AtomicU64,
     /// This file's part of [`Usage::index_bytes`].
     index_bytes: AtomicUsize,
@@ -59,9 +63,9 @@ pub(super) struct OpenFile {
 
 impl Directory {
     /// Creates the directory if it is missing.
-    pub(crate) fn open(path: &Path) -> Result<Self, Error> {
+    pub(crate) fn open(path: &Path, cipher: Option<Cipher>) -> Result<Self, Error> {
         create_synced(path).map_err(Error::file("create", path))?;
-        let directory = Self { path: path.to_owned(), files: Mutex::default(), usage: Arc::default() };
+        let directory = Self { path: path.to_owned(), files: Mutex::default(), usage: Arc::default(), cipher };
         directory.files.lock().last_number = directory.list()?.iter().map(|(number, _)| *number).max().unwrap_or(0);
         Ok(directory)
     }
@@ -93,6 +97,7 @@ impl Directory {
             number,
             path,
             file,
+            cipher: self.cipher.clone(),
             synced_len: synced_len.into(),
             index_bytes: 0.into(),
             usage,
@@ -162,7 +167,13 @@ impl OpenFile {
     pub(super) fn read(&self, extent: Extent) -> Result<Bytes, Error> {
         let mut bytes = vec![0; extent.len as usize];
         let what = match self.file.read_exact_at(&mut bytes, extent.offset) {
-            Ok(()) if xxh3_64(&bytes) == extent.checksum => return Ok(bytes.into()),
+            Ok(()) if xxh3_64(&bytes) == extent.checksum => {
+                let Some(cipher) = &self.cipher else { return Ok(bytes.into()) };
+                match cipher.decrypt(&extent.offset.to_be_bytes(), bytes) {
+                    Ok(part) => return Ok(part.into()),
+                    Err(_) => "cannot be decrypted",
+                }
+            }
             Ok(()) => "fails a checksum",
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => "is truncated",
             Err(error) => return Err(Error::file("read", &self.path)(error)),

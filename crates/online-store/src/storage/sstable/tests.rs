@@ -21,7 +21,7 @@ const KEYS: u16 = 300;
 
 fn directory() -> (TempDir, Directory) {
     let dir = TempDir::new().expect("is created");
-    let directory = Directory::open(dir.path()).expect("opens");
+    let directory = Directory::open(dir.path(), None).expect("opens");
     (dir, directory)
 }
 

@@ -118,9 +118,13 @@ impl SstableWriter {
     }
 
     fn end_part(&mut self) -> Extent {
+        let offset = self.written + self.part_start as u64;
+        if let Some(cipher) = &self.table.file.cipher {
+            cipher.encrypt(&offset.to_be_bytes(), &mut self.buffer, self.part_start);
+        }
         let start = std::mem::replace(&mut self.part_start, self.buffer.len());
         let len = u32::try_from(self.buffer.len() - start).expect("a part is far below 4 GiB");
-        Extent { offset: self.written + start as u64, len, checksum: xxh3_64(&self.buffer[start..]) }
+        Extent { offset, len, checksum: xxh3_64(&self.buffer[start..]) }
     }
 
     fn write_buffer(&mut self) -> Result<(), Error> {
