@@ -15,6 +15,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use prost::Message;
 use tokio::io::AsyncWriteExt;
 
+use crate::data_keys::DataKeys;
 use crate::error::if_intact;
 use crate::frames::{self, FrameReader};
 use crate::{Base, Error, Manifest};
@@ -36,6 +37,7 @@ pub struct Archive {
     pub cluster: ClusterId,
     pub(crate) store: Arc<dyn ObjectStore>,
     pub(crate) root: Path,
+    pub(crate) keys: Arc<DataKeys>,
 }
 
 type Listing = BoxStream<'static, object_store::Result<ObjectMeta>>;
@@ -50,18 +52,20 @@ impl Archive {
     /// [`Error::Overtaken`] if that object exists. `manifest` is unchanged after any error.
     pub async fn append(&self, runtime: &Runtime, manifest: &mut Manifest) -> Result<u64, Error> {
         let mut next = Manifest { number: manifest.number + 1, ..manifest.clone() };
+        let writer = self.keys.writer(self.path(LOG, next.number)).await?;
         let encode = move || {
             let mut frames = vec![Bytes::new()];
             for shard in next.shards.values_mut().filter(|shard| !shard.pending.is_empty()) {
-                let frame = frames::frame(
+                let frame = writer.frame(
+                    frames.len() as u64,
                     &LogChunk { commands: shard.pending.clone(), ..LogChunk::default() }.encode_to_vec(),
                 )?;
                 shard.log_bytes += frame.len() as u64;
                 frames.push(frame);
             }
-            frames[0] = frames::frame(&next.to_wire().encode_to_vec())?;
+            frames[0] = writer.frame(0, &next.to_wire().encode_to_vec())?;
             next.shards.values_mut().for_each(|shard| shard.pending.clear());
-            Ok::<_, Error>((next, frames::object(frames)))
+            Ok::<_, Error>((next, writer.object(frames)))
         };
         let (next, object) = runtime.blocking(encode).await??;
         let bytes = object.content_length() as u64;
@@ -114,7 +118,7 @@ impl Archive {
 
     /// Also returns how many entries of each shard follow.
     async fn open_log(&self, number: u64) -> Result<(FrameReader, Manifest, Vec<u64>), Error> {
-        let mut reader = FrameReader::open(&self.store, self.path(LOG, number)).await?;
+        let mut reader = self.keys.reader(self.path(LOG, number)).await?;
         let wire: BackupManifest = reader.next_message().await?;
         let entries = wire.shards.iter().map(|shard| shard.entries).collect();
         let is_here =
@@ -125,12 +129,11 @@ impl Archive {
 
     /// The number of an object that the log has had, or 0. Without it, nothing would show that the newest objects are gone.
     pub(crate) async fn recorded_end(&self) -> Result<u64, Error> {
-        Ok(if_intact(frames::read_message(&self.store, self.directory(LOG_END)).await)?.unwrap_or(0))
+        Ok(if_intact(self.keys.read_message(self.directory(LOG_END)).await)?.unwrap_or(0))
     }
 
     pub(crate) async fn record_end(&self, number: u64) -> Result<(), Error> {
-        self.store.put(&self.directory(LOG_END), frames::object_of(&number)?).await?;
-        Ok(())
+        self.keys.put_message(self.directory(LOG_END), &number).await
     }
 
     pub(crate) async fn has_log(&self, number: u64) -> Result<bool, Error> {
@@ -152,13 +155,16 @@ impl Archive {
         };
         let BasePart { index, taken_at_ms, .. } = parts.try_next().await?.ok_or_else(early)?;
         let mut base = Base { index, taken_at_ms, ..base };
+        let (writer, mut number) = (self.keys.writer(self.base_path(&base)).await?, 0);
         let upload = BufWriter::with_capacity(Arc::clone(&self.store), self.base_path(&base), UPLOAD_PART_BYTES);
         let mut upload = upload.with_max_concurrency(1);
         let copy = async {
-            upload.put(frames::MAGIC).await?;
-            upload.put(frames::frame(base.name().as_bytes())?).await?;
+            upload.put(writer.head()).await?;
+            upload.put(writer.frame(0, base.name().as_bytes())?).await?;
             while let BasePart { is_last: false, body, .. } = parts.try_next().await?.ok_or_else(early)? {
-                let frame = runtime.blocking(move || frames::frame(&body)).await??;
+                number += 1;
+                let writer = writer.clone();
+                let frame = runtime.blocking(move || writer.frame(number, &body)).await??;
                 base.bytes += frame.len() as u64;
                 upload.put(frame).await?;
             }
@@ -178,7 +184,7 @@ impl Archive {
 
     /// The frames of a base's body.
     pub(crate) async fn open_base(&self, base: &Base) -> Result<FrameReader, Error> {
-        let mut reader = FrameReader::open(&self.store, self.base_path(base)).await?;
+        let mut reader = self.keys.reader(self.base_path(base)).await?;
         let name = reader.next().await?.and_then(|name| frames::decompress(&name).ok());
         if name.is_some_and(|name| name == base.name()) { Ok(reader) } else { Err(reader.damaged()) }
     }
@@ -197,8 +203,7 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub async fn put_catalog(&self, catalog: &Catalog) -> Result<(), Error> {
-        self.store.put(&self.path(CATALOGS, catalog.version), frames::object_of(catalog)?).await?;
-        Ok(())
+        self.keys.put_message(self.path(CATALOGS, catalog.version), catalog).await
     }
 
     /// The highest stored version of the catalog, or 0, and that catalog unless it is damaged.
@@ -215,18 +220,17 @@ impl Archive {
     /// # Errors
     /// [`Error::Store`].
     pub async fn catalog(&self, version: u64) -> Result<Option<Catalog>, Error> {
-        let catalog = if_intact(frames::read_message::<Catalog>(&self.store, self.path(CATALOGS, version)).await)?;
+        let catalog = if_intact(self.keys.read_message::<Catalog>(self.path(CATALOGS, version)).await)?;
         Ok(catalog.filter(|catalog| catalog.version == version))
     }
 
     /// The default if the backup was never verified.
     pub(crate) async fn verification(&self) -> Result<BackupVerification, Error> {
-        Ok(if_intact(frames::read_message(&self.store, self.directory(VERIFICATION)).await)?.unwrap_or_default())
+        Ok(if_intact(self.keys.read_message(self.directory(VERIFICATION)).await)?.unwrap_or_default())
     }
 
     pub(crate) async fn put_verification(&self, verification: &BackupVerification) -> Result<(), Error> {
-        self.store.put(&self.directory(VERIFICATION), frames::object_of(verification)?).await?;
-        Ok(())
+        self.keys.put_message(self.directory(VERIFICATION), verification).await
     }
 
     pub(crate) async fn numbered(&self, directory: &str) -> Result<BTreeMap<u64, u64>, Error> {

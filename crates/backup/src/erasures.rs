@@ -62,7 +62,8 @@ impl Repository {
         let mut message = ErasedRecords { records: records.iter().map(erased).collect(), number };
         loop {
             message.number += 1;
-            match frames::create(&*self.store, &self.erasure_path(message.number), frames::object_of(&message)?).await {
+            let writer = self.keys.writer(self.erasure_path(message.number)).await?;
+            match frames::create(&*self.store, &writer.path, writer.object_of(&message)?).await {
                 Err(Error::Overtaken) => {}
                 created => return created.map(|()| message.number),
             }
@@ -77,7 +78,7 @@ impl Repository {
         let mut erasures = Erasures::default();
         for number in *numbers.start()..=self.last_stored_erasure().await?.max(*numbers.end()) {
             let path = self.erasure_path(number);
-            let read = if_intact(frames::read_message::<ErasedRecords>(&self.store, path.clone()).await)?;
+            let read = if_intact(self.keys.read_message::<ErasedRecords>(path.clone()).await)?;
             let Some(ErasedRecords { records, .. }) = read.filter(|read| read.number == number) else {
                 let reason = format!("the list of the purged records is missing or damaged: path={path}");
                 return Err(Error::NotRestorable { wanted: "a moment before a purge".to_owned(), reason });
@@ -88,6 +89,22 @@ impl Repository {
             }
         }
         Ok(erasures)
+    }
+
+    /// Encrypts the lists from before the backup had a key, because the retention keeps the last list forever.
+    pub(crate) async fn encrypt_erasures(&self) -> Result<(), Error> {
+        let stored = list_numbered(&*self.store, self.erasures_directory()).await?;
+        let Some(oldest) = stored.keys().next() else { return Ok(()) };
+        // The oldest list is encrypted last.
+        if self.keys.is_plain(self.erasure_path(*oldest)).await? {
+            for number in stored.into_keys().rev() {
+                let path = self.erasure_path(number);
+                if let Some(list) = if_intact(self.keys.read_message::<ErasedRecords>(path.clone()).await)? {
+                    self.keys.put_message(path, &list).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the erasures that all bases have. The last of them stays, so that no number is used twice.

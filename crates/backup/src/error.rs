@@ -14,6 +14,9 @@ pub enum Error {
     /// A call to the nodes has failed.
     #[error(transparent)]
     Cluster(#[from] ApiError),
+    /// The process cannot use the key of the backup. That is never taken for damage.
+    #[error("use the key of the backup")]
+    Key(#[from] granary_encryption::Error),
     /// An object fails its checksum, or has another format.
     #[error("an object of the backup is damaged: path={path}")]
     Damaged {
@@ -67,6 +70,8 @@ impl From<Error> for ApiError {
         let kind = match error {
             Error::Cluster(error) => return error,
             Error::Store(_) | Error::Overtaken => ErrorKind::Unavailable,
+            Error::Key(granary_encryption::Error::Service { .. }) => ErrorKind::Unavailable,
+            Error::Key(_) => ErrorKind::Invalid,
             Error::Io(_) => ErrorKind::Internal,
             Error::Damaged { .. } | Error::Diverged { .. } => ErrorKind::Corrupt,
             Error::Closed => ErrorKind::InUse,

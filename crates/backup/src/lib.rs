@@ -19,6 +19,7 @@ mod archive;
 mod archiver;
 mod base;
 mod client;
+mod data_keys;
 mod erasures;
 mod error;
 mod frames;

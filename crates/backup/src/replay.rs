@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use futures::{StreamExt, stream};
+use granary_encryption::Cipher;
 use granary_online_store::ShardStore;
 use granary_proto::convert::u128_to_wire;
 use granary_proto::internal::shard_command::Command;
@@ -39,6 +40,8 @@ pub struct ReplayPlan {
     at: Option<WriteStamp>,
     shards: BTreeMap<StreamId, ShardPlan>,
     spool: File,
+    /// Encrypts the spool and the replayed shards, with a key that is stored nowhere.
+    cipher: Option<Cipher>,
     temp_dir: PathBuf,
 }
 
@@ -91,6 +94,7 @@ impl ReplayPlan {
             at,
             shards: BTreeMap::new(),
             spool: tempfile::tempfile_in(temp_dir)?,
+            cipher: inventory.archive.keys.wrapping.is_configured().then(Cipher::random),
             temp_dir: temp_dir.to_owned(),
         };
         plan.choose_bases(inventory, &manifest).await?;
@@ -171,12 +175,12 @@ impl ReplayPlan {
                 && let after_index = shard.last.index - entries
                 && (after_index..shard.last.index).contains(&plan.last_index)
             {
-                plan.chunks.push(SpooledChunk {
-                    after_index,
-                    offset: self.spool.stream_position()?,
-                    len: content.len(),
-                });
-                self.spool.write_all(content)?;
+                let (offset, mut content) = (self.spool.stream_position()?, content.to_vec());
+                if let Some(cipher) = &self.cipher {
+                    cipher.encrypt(&offset.to_be_bytes(), &mut content, 0);
+                }
+                plan.chunks.push(SpooledChunk { after_index, offset, len: content.len() });
+                self.spool.write_all(&content)?;
                 plan.last_index = shard.last.index;
             }
             if let Some(point) = shard.point.as_ref().filter(|point| point.index <= plan.last_index) {
@@ -231,11 +235,14 @@ impl ReplayPlan {
     ) -> Result<ReplayedShard, Error> {
         let (plan, point, failed) = (&self.shards[&stream], &self.points[&stream], |error| store_error(stream, error));
         let directory = SpillDirectory::create(&self.temp_dir)?;
-        let store = ShardStore::open(&directory.path, store_settings(), None).map_err(failed)?;
+        let store = ShardStore::open(&directory.path, store_settings(), self.cipher.clone()).map_err(failed)?;
         store.restore(plan.base.index, &mut body).map_err(failed)?;
         'log: for chunk in &plan.chunks {
             let mut content = vec![0; chunk.len];
             self.spool.read_exact_at(&mut content, chunk.offset)?;
+            if let Some(cipher) = &self.cipher {
+                content = cipher.decrypt(&chunk.offset.to_be_bytes(), content)?;
+            }
             let commands = LogChunk::decode(frames::decompress(&content)?).map_err(io::Error::other)?.commands;
             let entries = (chunk.after_index + 1..=point.index).zip(commands);
             for (index, command) in entries.filter(|(index, command)| *index > plan.base.index && !command.is_empty()) {

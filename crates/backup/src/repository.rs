@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 use granary_catalog::CatalogView;
+use granary_encryption::WrappingKeys;
 use granary_proto::v1::{BackupPeriod, BackupStatus};
 use granary_types::ClusterId;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
+use crate::archive::LOG;
+use crate::data_keys::DataKeys;
 use crate::{Archive, Error, Inventory};
 
 /// The directory of a backup. Cheap to clone.
@@ -15,18 +18,29 @@ use crate::{Archive, Error, Inventory};
 pub struct Repository {
     pub(crate) store: Arc<dyn ObjectStore>,
     pub(crate) root: Path,
+    pub(crate) keys: Arc<DataKeys>,
 }
 
 impl Repository {
     /// The backup in the directory `root` of a store. Makes no request.
-    pub fn new(store: Arc<dyn ObjectStore>, root: Path) -> Self {
-        Self { store, root }
+    pub fn new(store: Arc<dyn ObjectStore>, root: Path, wrapping_keys: WrappingKeys) -> Self {
+        Self { keys: Arc::new(DataKeys::new(Arc::clone(&store), root.clone(), wrapping_keys)), store, root }
+    }
+
+    /// Makes the current wrapping key the only key that the backup needs, and returns its name. `None` without encryption.
+    ///
+    /// # Errors
+    /// [`Error::Key`], [`Error::Store`].
+    pub async fn use_current_key(&self) -> Result<Option<String>, Error> {
+        let Some(name) = self.keys.rewrap().await? else { return Ok(None) };
+        self.encrypt_erasures().await?;
+        Ok(Some(name))
     }
 
     /// The archive of a cluster, which may have no objects yet.
     pub fn archive(&self, generation: u64, cluster: ClusterId) -> Archive {
         let root = self.root.clone().join(format!("{generation}-{cluster}"));
-        Archive { generation, cluster, store: Arc::clone(&self.store), root }
+        Archive { generation, cluster, store: Arc::clone(&self.store), root, keys: Arc::clone(&self.keys) }
     }
 
     /// All archives, oldest first.
@@ -71,10 +85,12 @@ impl Repository {
             count = newest.newest_catalog().await?.1.and_then(|it| it.recovery?.erasures).unwrap_or_default().count;
         }
         let (missing, mut is_needed) = (self.last_missing_erasure(count).await?, false);
+        let mut has_plain_states = false;
         for archive in archives {
             let (mut inventory, verification) = (Inventory::read(&archive).await?, archive.verification().await?);
             status.base_bytes += inventory.bases.iter().map(|base| base.bytes).sum::<u64>();
             status.log_bytes += inventory.log.values().sum::<u64>();
+            has_plain_states |= self.keys.wrapping.is_configured() && self.begins_unencrypted(&inventory).await?;
             inventory.exclude_damaged(&verification);
             status.problems = inventory.problems();
             let is_new = |problem: &String| !inventory.problems().contains(problem);
@@ -86,9 +102,21 @@ impl Repository {
         }
         let path = self.erasure_path(missing);
         status.problems.extend(is_needed.then(|| format!("a list of purged records is missing: path={path}")));
+        let plain = "the oldest states are not encrypted, until the retention or a purge with `backups` removes them";
+        status.problems.extend(has_plain_states.then(|| plain.to_owned()));
         let between = |pair: &[BackupPeriod]| BackupPeriod { from_ms: pair[0].until_ms, until_ms: pair[1].from_ms };
         status.gaps = status.restorable.windows(2).map(between).filter(|gap| gap.from_ms < gap.until_ms).collect();
         Ok(status)
+    }
+
+    async fn begins_unencrypted(&self, Inventory { archive, bases, log, .. }: &Inventory) -> Result<bool, Error> {
+        let base = bases.iter().min_by_key(|base| base.taken_at_ms).map(|base| archive.base_path(base));
+        for path in base.into_iter().chain(log.keys().next().map(|number| archive.path(LOG, *number))) {
+            if self.keys.is_plain(path).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Whether a base or its log may still have the records of the erasure with this number.

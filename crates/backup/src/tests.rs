@@ -29,7 +29,8 @@ const HOUR_MS: u64 = 3_600_000;
 async fn six_seconds() -> Archive {
     let (runtime, directory) = (Runtime::system(), tempfile::tempdir().expect("a directory"));
     let store = ShardStore::open(directory.path(), Default::default(), None).expect("a store");
-    let archive = Repository::new(Arc::new(InMemory::new()), Path::default()).archive(1, STREAM.cluster);
+    let archive =
+        Repository::new(Arc::new(InMemory::new()), Path::default(), Default::default()).archive(1, STREAM.cluster);
     let encode = |command| Bytes::from(ShardCommand { command: Some(command) }.encode_to_vec());
     let open = OpenSlots { slots: vec![0], epoch: 1, stream: Some(stream_to_wire(STREAM)) };
     store.apply(1, &encode(Command::OpenSlots(open))).expect("applied");
@@ -142,13 +143,13 @@ async fn the_stored_backup_of_format_1_is_restored() {
             files.put(&format!("format-1/{path}").into(), bytes.into()).await.expect("written");
         }
     }
-    let archive = Repository::new(Arc::new(files), "format-1".into()).archive(1, STREAM.cluster);
+    let archive = Repository::new(Arc::new(files), "format-1".into(), Default::default()).archive(1, STREAM.cluster);
     assert_eq!((cells_at(&archive, Some(3_000)).await.ok(), cells_at(&archive, None).await.ok()), (Some(3), Some(6)));
 }
 
 #[tokio::test]
 async fn a_missing_list_of_erasures_is_noticed() {
-    let repository = Repository::new(Arc::new(InMemory::new()), Path::default());
+    let repository = Repository::new(Arc::new(InMemory::new()), Path::default(), Default::default());
     for count in 1..=2 {
         let added = repository.add_erasures(0, FeatureGroupId(1), &[("r".to_owned(), WriteStamp(count))]).await;
         assert_eq!(added.ok(), Some(count));

@@ -1,5 +1,6 @@
 //! Records the configured backup in the catalog, and runs its archiver (`docs/internals/adr/0051-backup.md`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -54,23 +55,39 @@ impl BackupTask {
 
     /// Returns when the conditions have changed.
     async fn archive(&self, generation: u64) -> Result<(), Error> {
-        let wanted = backup_settings(&self.settings, &self.warehouse);
+        let mut wanted = backup_settings(&self.settings, &self.warehouse);
         let allowed = check_kms_keys(&wanted, &self.client.catalog());
         if !wanted.is_enabled || allowed.is_err() {
             // The location stays, because purges must still be recorded there.
-            self.record(self.client.catalog().backup().map(|it| BackupSettings { is_enabled: false, ..it.clone() }))
-                .await?;
+            let mut disabled =
+                self.client.catalog().backup().map(|it| BackupSettings { is_enabled: false, ..it.clone() });
+            if let Some(disabled) = disabled.as_mut().filter(|_| self.settings.wrapping_keys.is_configured()) {
+                disabled.wrapping_keys = self.rewrap_unused(None).await.into_iter().collect();
+            }
+            self.record(disabled).await?;
             self.coverage.reset(false);
             allowed?;
             self.wait_for_change().await;
             return Ok(());
         }
         self.coverage.reset(true);
-        let repository = backup_repository(&self.warehouse, &wanted.url, &wanted.kms_key_id)?;
+        check_has_key(&self.settings, &self.client.catalog())?;
+        let repository = backup_repository(&self.warehouse, &wanted.url, &wanted.kms_key_id, &self.settings)?;
         let Self { client, settings, metrics, coverage, .. } = self;
-        let archiver =
-            Archiver::new(client.clone(), repository, generation, settings.clone(), metrics.clone(), coverage.clone());
+        let archiver = Archiver::new(
+            client.clone(),
+            repository.clone(),
+            generation,
+            settings.clone(),
+            metrics.clone(),
+            coverage.clone(),
+        );
         archiver.check_repository().await?;
+        if let Some(current) = repository.use_current_key().await? {
+            let mut needed = self.rewrap_unused(Some(&wanted.url)).await;
+            needed.insert(current);
+            wanted.wrapping_keys = needed.into_iter().collect();
+        }
         self.record(Some(wanted.clone())).await?;
         self.remove_abandoned_files().await;
         // From now on the meta group refuses such groups.
@@ -79,6 +96,31 @@ impl BackupTask {
             never = archiver.run() => match never {},
             () = self.wait_for_change() => Ok(()),
         }
+    }
+
+    /// Gives the current wrapping key to the locations that are no longer written, because purges still reach them. Returns
+    /// the keys that these locations need.
+    async fn rewrap_unused(&self, used_url: Option<&String>) -> BTreeSet<String> {
+        let (catalog, mut needed) = (self.client.catalog(), BTreeSet::new());
+        let mut unused = catalog.recovery().former_backups.clone();
+        unused.extend(catalog.backup().cloned());
+        unused.retain(|backup| Some(&backup.url) != used_url);
+        for backup in unused {
+            match self.rewrap(&backup, &catalog).await {
+                Ok(key) => needed.extend(key),
+                Err(error) => {
+                    tracing::warn!(%error, url = backup.url, "wrap the data key of a former backup");
+                    needed.insert(format!("unknown (former backup.url={})", backup.url));
+                }
+            }
+        }
+        needed
+    }
+
+    async fn rewrap(&self, backup: &BackupSettings, catalog: &CatalogView) -> Result<Option<String>, Error> {
+        let repository = backup_repository(&self.warehouse, &backup.url, &backup.kms_key_id, &self.settings)?;
+        let is_own = repository.own_archive(catalog).await?.is_some();
+        Ok(if is_own { repository.use_current_key().await? } else { None })
     }
 
     /// A compactor that was killed during a put to a local disk has left a hidden file. A second compactor repeats its put.
@@ -116,17 +158,23 @@ pub fn backup_settings(settings: &Settings, warehouse: &Warehouse) -> BackupSett
         kept_seconds_max: settings.kept_max().as_secs(),
         lacks_kms_key: warehouse.has_kms() && settings.kms_key_id.is_empty(),
         kms_exempt_groups: warehouse.settings().kms_exempt_groups.clone(),
+        wrapping_keys: Vec::new(),
     }
 }
 
-/// The backup below `url`, or in the warehouse if that is empty. Makes no request.
+/// The backup below `url`, or in the warehouse if that is empty, with the wrapping keys of `settings`. Makes no request.
 ///
 /// # Errors
 /// `Invalid` for a URL or a key that cannot be used.
-pub fn backup_repository(warehouse: &Warehouse, url: &str, kms_key_id: &str) -> Result<Repository, Error> {
+pub fn backup_repository(
+    warehouse: &Warehouse,
+    url: &str,
+    kms_key_id: &str,
+    settings: &Settings,
+) -> Result<Repository, Error> {
     let opened = warehouse.backup_store(url, kms_key_id);
     opened
-        .map(|(store, root)| Repository::new(store, root))
+        .map(|(store, root)| Repository::new(store, root, settings.wrapping_keys.clone()))
         .map_err(|error| Error::new(error.kind(), with_causes(&error)))
 }
 
@@ -141,5 +189,18 @@ pub fn check_kms_keys(settings: &BackupSettings, catalog: &CatalogView) -> Resul
             group.name
         ))),
         None => Ok(()),
+    }
+}
+
+/// Checks that the process would not write the records of an encrypted cluster without encryption.
+///
+/// # Errors
+/// `Invalid`.
+pub fn check_has_key(settings: &Settings, catalog: &CatalogView) -> Result<(), Error> {
+    let message = "the nodes are encrypted, so the backup needs encryption.key_file or encryption.kms_key_id too";
+    if catalog.is_encrypted() && !settings.wrapping_keys.is_configured() {
+        Err(Error::invalid(message))
+    } else {
+        Ok(())
     }
 }

@@ -210,6 +210,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
         GuardedRouter::new(granary_router::Router::new(runtime.clone(), catalog.clone(), parts.router(), &registry));
     let (query, documents) = (service.handle(), aws_compat.document_eraser());
     let jobs = granary_jobs::Context {
+        wrapping_keys: parts.wrapping_keys(),
         access: security.access.clone(),
         runtime: runtime.clone(),
         catalog,

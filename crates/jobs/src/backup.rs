@@ -203,6 +203,6 @@ impl Context {
 
     fn repository(&self, settings: &BackupSettings) -> Result<Repository, Error> {
         let (store, path) = self.warehouse.backup_store(&settings.url, &settings.kms_key_id)?;
-        Ok(Repository::new(store, path))
+        Ok(Repository::new(store, path, self.wrapping_keys.clone()))
     }
 }

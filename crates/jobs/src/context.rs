@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use granary_auth::{AccessControl, Caller};
 use granary_catalog::{CatalogView, WarehouseEntry};
+use granary_encryption::WrappingKeys;
 use granary_offline_store::{Mentions, Warehouse};
 use granary_query::{MemoryReservation, QueryHandle};
 use granary_router::GuardedRouter;
@@ -34,6 +35,8 @@ pub struct Context {
     pub catalog: watch::Receiver<Arc<CatalogView>>,
     /// Their tables.
     pub warehouse: Arc<Warehouse>,
+    /// The keys of the backup.
+    pub wrapping_keys: WrappingKeys,
     /// Writes for reverts, and changes the catalog.
     pub router: GuardedRouter,
     /// Reads the tables.

@@ -38,6 +38,7 @@ impl Restore {
     pub fn plan(client: ClusterClient, request: Request) -> BoxFuture<'static, Result<Option<Self>, Error>> {
         Box::pin(async move {
             let catalog = client.current_catalog(CATALOG_TIMEOUT).await?;
+            granary_compactor::check_has_key(&request.backup, &catalog)?;
             let (owner, recovery) = (request.warehouse.read_owner().await.map_err(typed)?, catalog.recovery());
             let is_owner = owner.is_some_and(|owner| owner.cluster == catalog.cluster);
             let is_repeated = is_owner && recovery.attempt != 0 && recovery.is_partial == request.mode.is_partial();
@@ -105,6 +106,11 @@ async fn can_finish(request: &Request, catalog: &CatalogView) -> Result<bool, Er
 fn check_target(request: &Request, catalog: &CatalogView, owner: Option<Owner>) -> Result<(), Error> {
     if !request.mode.is_partial() {
         catalog.check_restorable()?;
+        if request.backup.wrapping_keys.is_configured() && !catalog.is_encrypted() {
+            return Err(Error::invalid(
+                "the restore has a key, but not all nodes encrypt: start empty nodes with a key",
+            ));
+        }
     }
     let why = match (&request.mode, owner.map(|owner| owner.cluster == catalog.cluster)) {
         (Mode::Clone { .. }, Some(false)) => "a clone needs a warehouse that no other cluster has used",

@@ -185,7 +185,7 @@ impl Restore {
 
     async fn take_first_backup(&self, warehouse: &Warehouse, backup: &BackupSettings) -> Result<(), Error> {
         let (client, settings) = (&self.client, self.request.backup.clone());
-        let repository = granary_compactor::backup_repository(warehouse, &backup.url, &backup.kms_key_id)?;
+        let repository = granary_compactor::backup_repository(warehouse, &backup.url, &backup.kms_key_id, &settings)?;
         let generation = warehouse.owner().map_err(typed)?.map_or(0, |owner| owner.generation);
         let metrics =
             Metrics::register(&prometheus::Registry::new(), client.runtime(), true).expect("the registry is empty");

@@ -36,11 +36,11 @@ impl Source {
         let recorded = |catalog: &Option<Catalog>| catalog.as_ref()?.recovery.as_ref()?.backup.clone();
         let BackupSettings { mut url, kms_key_id, .. } =
             recorded(&stored.1).unwrap_or_else(|| granary_compactor::backup_settings(configured, warehouse));
-        let mut repository = granary_compactor::backup_repository(warehouse, &url, &kms_key_id)?;
+        let mut repository = granary_compactor::backup_repository(warehouse, &url, &kms_key_id, configured)?;
         let mut inventory = newest_inventory(&repository, owner).await?;
         if inventory.is_none() && url != configured.url {
             url.clone_from(&configured.url);
-            repository = granary_compactor::backup_repository(warehouse, &url, &kms_key_id)?;
+            repository = granary_compactor::backup_repository(warehouse, &url, &kms_key_id, configured)?;
             inventory = newest_inventory(&repository, owner).await?;
         }
         let location = if url.is_empty() { warehouse.location().to_owned() } else { url };

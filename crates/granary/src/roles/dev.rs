@@ -214,6 +214,7 @@ impl Cluster {
         let router = granary_router::Router::new(runtime.clone(), catalog.clone(), settings, &registry);
         let guarded = GuardedRouter::new(router.clone());
         let jobs = granary_jobs::Context {
+            wrapping_keys: parts.wrapping_keys(),
             access: security.access.clone(),
             runtime: runtime.clone(),
             catalog,
