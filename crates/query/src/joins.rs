@@ -89,7 +89,6 @@ pub(crate) use partial::run_partial;
 pub(crate) use plan::JoinPlan;
 pub(crate) use request::{joined_groups, joins_of, statement_of};
 pub(crate) use result_columns::ResultColumns;
-pub(crate) use spill::open as open_temporary_file;
 pub(crate) use spine::{JOINED_BATCH_ROWS, batch_bytes, column_indexes, plain_type};
 pub(crate) use table_function::JoinFunction;
 pub(crate) use view_source::{SeenFiles, ViewTable};

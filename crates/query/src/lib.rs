@@ -29,6 +29,7 @@ mod service;
 mod settings;
 pub mod spool;
 mod sql;
+mod temp_files;
 mod trim_watermarks;
 pub mod trino;
 

@@ -28,6 +28,8 @@ pub struct Settings {
     pub spill_bytes_max: u64,
     /// The directory for temporary files; `None` is that of the system.
     pub spill_dir: Option<PathBuf>,
+    /// Whether temporary files are encrypted.
+    pub encrypts_spills: bool,
     /// The most concurrent calls, including those to `WaitForOffline`. Further calls are refused as overloaded.
     pub queries_max: usize,
     /// The parallelism of one query: DataFusion's target partitions.
@@ -63,6 +65,7 @@ impl Default for Settings {
             memory: MemoryUse::default(),
             spill_bytes_max: 16 << 30,
             spill_dir: None,
+            encrypts_spills: false,
             queries_max: 16,
             partitions: std::thread::available_parallelism().map_or(2, usize::from),
             query_time_max: Duration::from_secs(30 * 60),

@@ -4,7 +4,6 @@
 //! when the [`Spool`] is dropped, and counts as a temporary file of queries, whose total size is limited.
 
 use std::fmt;
-use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -36,7 +35,8 @@ use tokio::time::timeout;
 use tonic::Streaming;
 
 use crate::Error;
-use crate::joins::{JOINED_BATCH_ROWS, batch_bytes, open_temporary_file, plain_type};
+use crate::joins::{JOINED_BATCH_ROWS, batch_bytes, plain_type};
+use crate::temp_files::{TempFile, TempFileReader};
 
 /// The approximate size limit of a batch. A join holds whole batches, also those of which it takes only some rows.
 const BATCH_BYTES: usize = 1 << 20;
@@ -48,7 +48,7 @@ const ROWS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Rows that are being received. All batches have at most `JOINED_BATCH_ROWS` rows.
 pub struct Spool {
-    file: Arc<dyn SpillFile>,
+    file: TempFile,
     writer: StreamWriter<BufWriter<Box<dyn SpillWriter>>>,
     /// The schema that the client sends.
     sent: SchemaRef,
@@ -61,7 +61,7 @@ impl Spool {
     ///
     /// # Errors
     /// `Invalid` for a column whose type is not supported.
-    pub(crate) fn create(file: Arc<dyn SpillFile>, sent: SchemaRef) -> Result<Self, Error> {
+    pub(crate) fn create(file: TempFile, sent: SchemaRef) -> Result<Self, Error> {
         let fields = sent.fields().iter().map(|field| plain_field(field)).collect::<Result<Vec<_>, _>>()?;
         let schema = Arc::new(Schema::new(fields));
         let writer = StreamWriter::try_new_buffered(file.open_writer()?, &schema).map_err(|error| no_space(&error))?;
@@ -108,15 +108,11 @@ impl Spool {
 
 /// A complete temporary file with an Arrow stream. It is removed when this is dropped.
 #[derive(Clone)]
-pub struct SpooledRows(Arc<dyn SpillFile>);
+pub struct SpooledRows(TempFile);
 
 impl SpooledRows {
     /// Copies an object that [`Self::upload`] has written into an empty temporary file.
-    pub(crate) async fn download(
-        file: Arc<dyn SpillFile>,
-        store: &dyn ObjectStore,
-        path: &Path,
-    ) -> Result<Self, Error> {
+    pub(crate) async fn download(file: TempFile, store: &dyn ObjectStore, path: &Path) -> Result<Self, Error> {
         let (mut writer, mut parts) = (file.open_writer()?, store.get(path).await?.into_stream());
         while let Some(part) = parts.try_next().await? {
             writer.write_all(&part).map_err(ArrowError::from)?;
@@ -131,7 +127,7 @@ impl SpooledRows {
     /// Those of the object store.
     pub(crate) async fn upload(&self, store: &dyn ObjectStore, path: &Path) -> Result<(), Error> {
         let mut upload = WriteMultipart::new_with_chunk_size(store.put_multipart(path).await?, PART_BYTES);
-        let (mut file, mut part) = (self.open()?, vec![0; PART_BYTES]);
+        let (mut file, mut part) = (self.0.open()?, vec![0; PART_BYTES]);
         while let len @ 1.. = file.read(&mut part).map_err(ArrowError::from)? {
             upload.wait_for_capacity(2).await?;
             upload.write(&part[..len]);
@@ -140,16 +136,12 @@ impl SpooledRows {
         Ok(())
     }
 
-    fn open(&self) -> Result<File, Error> {
-        Ok(open_temporary_file(self.0.as_ref())?)
-    }
-
     /// Reads the batches in their order.
     ///
     /// # Errors
     /// If the file cannot be read.
-    pub fn read(&self) -> Result<StreamReader<BufReader<File>>, Error> {
-        Ok(StreamReader::try_new_buffered(self.open()?, None)?)
+    pub fn read(&self) -> Result<StreamReader<BufReader<TempFileReader>>, Error> {
+        Ok(StreamReader::try_new_buffered(self.0.open()?, None)?)
     }
 
     /// A plan that returns the rows in order.
@@ -164,13 +156,12 @@ impl SpooledRows {
 pub struct TemporaryFile {
     /// The lock only makes the file `Sync`.
     writer: Mutex<Box<dyn SpillWriter>>,
-    reader: File,
-    _file: Arc<dyn SpillFile>,
+    reader: TempFileReader,
 }
 
 impl TemporaryFile {
-    pub(crate) fn create(file: Arc<dyn SpillFile>) -> Result<Self, Error> {
-        Ok(Self { writer: Mutex::new(file.open_writer()?), reader: open_temporary_file(file.as_ref())?, _file: file })
+    pub(crate) fn create(file: TempFile) -> Result<Self, Error> {
+        Ok(Self { writer: Mutex::new(file.open_writer()?), reader: file.open()? })
     }
 
     /// Adds bytes at the end.

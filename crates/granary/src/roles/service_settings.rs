@@ -164,6 +164,7 @@ impl<'a> ServiceSettings<'a> {
             tokio_runtime,
             memory_bytes_max: size(self.config.query.memory_limit.map_or(self.memory.data(50), |limit| limit.0)),
             memory: self.memory_use.clone(),
+            encrypts_spills: self.wrapping_keys().is_configured(),
             spill_bytes_max: self.config.query.spill_limit.0,
             queries_max: self.config.query.max_in_flight as usize,
             workers: self.config.query.workers.clone(),

@@ -1,7 +1,6 @@
 //! The features of the groups that a block has been joined with. They are spilled when the next group needs their memory.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::ipc::reader::StreamReader;
@@ -10,15 +9,16 @@ use datafusion::execution::SpillFile;
 use granary_types::{ApiError, ErrorKind};
 
 use super::group_join::JoinedFeatures;
-use super::spill::{ends_early, open};
+use super::spill::ends_early;
 use super::spine::{Spine, batch_bytes};
 use crate::Error;
+use crate::temp_files::TempFile;
 
 /// The output columns of some groups, in order.
 #[derive(Default)]
 pub(super) struct FinishedGroups {
     /// The first groups. Each file is an Arrow stream with a batch for each of the [`Spine::slices`].
-    spilled: Vec<Arc<dyn SpillFile>>,
+    spilled: Vec<TempFile>,
     in_memory: Vec<JoinedFeatures>,
     memory_bytes: usize,
 }
@@ -37,7 +37,7 @@ impl FinishedGroups {
     ///
     /// The file has a value once for each row that gets it, so it can be far larger than the memory. It is given up at
     /// `bytes_max`.
-    pub(super) fn spill(&mut self, spine: &Spine, file: Arc<dyn SpillFile>, bytes_max: usize) -> Result<(), Error> {
+    pub(super) fn spill(&mut self, spine: &Spine, file: TempFile, bytes_max: usize) -> Result<(), Error> {
         let mut batches = spine.slices().map(|(rows, _)| {
             let columns = self.gather(&rows)?.into_iter().map(|column| ("", column, true));
             Ok::<_, Error>(RecordBatch::try_from_iter_with_nullable(columns)?)
@@ -65,7 +65,7 @@ impl FinishedGroups {
         &'a self,
         spine: &'a Spine,
     ) -> Result<impl Iterator<Item = Result<Vec<ArrayRef>, Error>> + 'a, Error> {
-        let read = |file: &Arc<dyn SpillFile>| StreamReader::try_new_buffered(open(file.as_ref())?, None);
+        let read = |file: &TempFile| Ok::<_, Error>(StreamReader::try_new_buffered(file.open()?, None)?);
         let mut spilled = self.spilled.iter().map(read).collect::<Result<Vec<_>, _>>()?;
         Ok(spine.slices().map(move |(rows, slice)| {
             let mut columns = slice.columns().to_vec();

@@ -3,9 +3,7 @@
 //! A file that cannot be written gives an `Overloaded` error, after which the join goes on without it.
 
 use std::fmt::Display;
-use std::fs::File;
 use std::io::BufWriter;
-use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
@@ -19,6 +17,7 @@ use granary_types::{ApiError, ErrorKind, with_causes};
 use super::spine_reader::Batches;
 use crate::Error;
 use crate::sql::Session;
+use crate::temp_files::{TempFile, TempFileReader};
 
 type Output = BufWriter<Box<dyn SpillWriter>>;
 
@@ -46,26 +45,26 @@ impl SequentialWriter {
 
 /// The batches that a [`SequentialWriter`] has written. They can be read any number of times.
 pub(super) struct SequentialFile {
-    file: Arc<dyn SpillFile>,
+    file: TempFile,
     batches: usize,
     pub(super) rows: usize,
 }
 
 impl SequentialFile {
     pub(super) fn bytes(&self) -> usize {
-        size(self.file.as_ref())
+        size(&self.file)
     }
 
     /// The file exists as long as they are read.
     pub(super) fn read(&self) -> Result<Batches, Error> {
-        let reader = (StreamReader::try_new_buffered(open(self.file.as_ref())?, None)?, Arc::clone(&self.file));
-        Ok(read_each(reader, 0..self.batches, |(reader, _), _| Ok(reader.next().ok_or_else(ends_early)??)))
+        let reader = StreamReader::try_new_buffered(self.file.open()?, None)?;
+        Ok(read_each(reader, 0..self.batches, |reader, _| Ok(reader.next().ok_or_else(ends_early)??)))
     }
 }
 
 /// Writes a file whose batches are read by their indexes. Its columns must be no dictionaries.
 pub(super) struct IndexedWriter {
-    file: Arc<dyn SpillFile>,
+    file: TempFile,
     writer: FileWriter<Output>,
     batches: usize,
     bytes_max: usize,
@@ -81,7 +80,7 @@ impl IndexedWriter {
     /// Returns the index of the batch.
     pub(super) fn write(&mut self, batch: &RecordBatch) -> Result<usize, ApiError> {
         self.writer.write(batch).map_err(cannot_write)?;
-        if size(self.file.as_ref()) > self.bytes_max {
+        if size(&self.file) > self.bytes_max {
             return Err(cannot_write(format!("it is too large: bytes_max={}", self.bytes_max)));
         }
         self.batches += 1;
@@ -90,14 +89,14 @@ impl IndexedWriter {
 
     pub(super) fn finish(mut self) -> Result<IndexedFile, Error> {
         self.writer.finish().map_err(cannot_write)?;
-        Ok(IndexedFile { reader: FileReader::try_new(open(self.file.as_ref())?, None)?, file: self.file })
+        Ok(IndexedFile { reader: FileReader::try_new(self.file.open()?, None)?, file: self.file })
     }
 }
 
 /// The complete file of an [`IndexedWriter`].
 pub(super) struct IndexedFile {
-    file: Arc<dyn SpillFile>,
-    reader: FileReader<File>,
+    file: TempFile,
+    reader: FileReader<TempFileReader>,
 }
 
 impl IndexedFile {
@@ -112,13 +111,8 @@ impl IndexedFile {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        size(self.file.as_ref())
+        size(&self.file)
     }
-}
-
-/// Opens a temporary file for reading.
-pub(crate) fn open(file: &dyn SpillFile) -> Result<File, ArrowError> {
-    Ok(File::open(file.path().expect("temporary files are local"))?)
 }
 
 pub(super) fn ends_early() -> ArrowError {
@@ -138,7 +132,7 @@ fn read_each<Reader: Send + 'static>(
     stream::iter(indexes).then(after_yield).map(move |index| read(&mut reader, index)).boxed()
 }
 
-fn create(session: &Session) -> Result<(Arc<dyn SpillFile>, Output), ApiError> {
+fn create(session: &Session) -> Result<(TempFile, Output), ApiError> {
     let file = session.temporary_file().map_err(|error| cannot_write(with_causes(&error)))?;
     let output = BufWriter::new(file.open_writer().map_err(cannot_write)?);
     Ok((file, output))

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
+use datafusion::execution::FunctionRegistry;
 use datafusion::execution::cache::cache_manager::CacheManagerConfig;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation, TrackConsumersPool};
 use datafusion::execution::object_store::ObjectStoreUrl;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::session_state::{SessionState, SessionStateBuilder};
-use datafusion::execution::{FunctionRegistry, SpillFile};
 use datafusion::prelude::{SessionConfig, SessionContext};
 use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
@@ -30,6 +30,7 @@ use super::tables::open_tables::{OpenTables, QueryTables};
 use super::type_erased::TypeErased;
 use super::workarounds::{self, function_aliases};
 use super::{CATALOG, Dialect, SCHEMA};
+use crate::temp_files::{TempFile, TempFiles};
 use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{self, ArrayPlanner, TrinoCatalog, TrinoQuery};
 use crate::{Error, GroupAccess, Settings};
@@ -59,6 +60,7 @@ pub(crate) struct Engine {
     trino_template: TypeErased<Arc<SessionState>>,
     extension: Arc<dyn SqlExtension>,
     runtime: Runtime,
+    temp_files: TempFiles,
     _spill_directory: Option<SpillDirectory>,
 }
 
@@ -73,7 +75,8 @@ impl Engine {
         extension: Arc<dyn SqlExtension>,
     ) -> Result<Self, Error> {
         let spill_directory = spill_directory(settings);
-        let environment = environment(settings, spill_directory.as_ref(), memory)?;
+        let temp_files = temp_files(settings, spill_directory.as_ref())?;
+        let environment = environment(settings, temp_files.clone(), memory)?;
         let url = ObjectStoreUrl::parse(WAREHOUSE_URL)?;
         environment.register_object_store(url.as_ref(), warehouse.object_store());
         let builder = SessionStateBuilder::new()
@@ -90,6 +93,7 @@ impl Engine {
             trino_template,
             extension,
             runtime,
+            temp_files,
             _spill_directory: spill_directory,
         })
     }
@@ -104,7 +108,7 @@ impl Engine {
         for name in [CATALOG.to_owned(), AWS_CATALOG.to_owned(), AWS_CATALOG.to_lowercase()] {
             context.register_catalog(name, Arc::clone(&groups) as _);
         }
-        Session::new(context, tables, Arc::clone(&self.extension))
+        Session::new(context, tables, Arc::clone(&self.extension), self.temp_files.clone())
     }
 
     /// Creates a session for one query in Trino's SQL. The caller may not read the tables in `forbidden`.
@@ -142,8 +146,8 @@ impl Engine {
     }
 
     /// Creates a temporary file in the space that all queries share. It is removed when it is dropped.
-    pub(crate) fn temporary_file(&self) -> Result<Arc<dyn SpillFile>, Error> {
-        Ok(self.environment.disk_manager.create_tmp_file("receive a spine")?)
+    pub(crate) fn temporary_file(&self) -> Result<TempFile, Error> {
+        Ok(self.temp_files.create("receive a spine")?)
     }
 
     /// Creates a reservation in the memory that all queries share.
@@ -161,19 +165,19 @@ fn spill_directory(settings: &Settings) -> Option<SpillDirectory> {
     SpillDirectory::create(&parent).inspect_err(warn).ok()
 }
 
-/// The limits of memory and temporary files.
-fn environment(
-    settings: &Settings,
-    spill: Option<&SpillDirectory>,
-    reserved: IntGauge,
-) -> Result<Arc<RuntimeEnv>, Error> {
+fn temp_files(settings: &Settings, spill: Option<&SpillDirectory>) -> Result<TempFiles, Error> {
     let spill = match spill {
         Some(directory) => DiskManagerMode::Directories(vec![directory.path.clone()]),
         None => DiskManagerMode::OsTmpDirectory,
     };
+    let disk = DiskManagerBuilder::default().with_mode(spill).with_max_temp_directory_size(settings.spill_bytes_max);
+    Ok(TempFiles { disk: Arc::new(disk.build()?), encrypts: settings.encrypts_spills })
+}
+
+/// The limits of memory and temporary files.
+fn environment(settings: &Settings, temp_files: TempFiles, reserved: IntGauge) -> Result<Arc<RuntimeEnv>, Error> {
     let disk = DiskManagerBuilder::default()
-        .with_mode(spill)
-        .with_max_temp_directory_size(settings.spill_bytes_max)
+        .with_temp_file_factory(Arc::new(temp_files))
         .with_max_spill_merge_fan_in(SPILL_MERGE_FAN_IN);
     let memory = TrackConsumersPool::new(FairSpillPool::new(settings.memory_bytes_max), CONSUMERS_LISTED);
     let caches = CacheManagerConfig::default().with_file_metadata_cache(Some(Arc::new(FooterCache::new())));

@@ -14,7 +14,6 @@ use datafusion::catalog::{
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::dataframe::DataFrame;
 use datafusion::error::DataFusionError;
-use datafusion::execution::SpillFile;
 use datafusion::execution::context::QueryPlanner;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion::execution::session_state::SessionState;
@@ -34,6 +33,7 @@ use super::rewrite::{self, nan_texts, time_travel, with_names};
 use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
 use super::{CATALOG, SCHEMA, statements, workarounds};
+use crate::temp_files::{TempFile, TempFiles};
 use crate::{Error, GroupAccess};
 
 /// The catalog, the schema and the table that have the rows of [`Session::select`].
@@ -46,6 +46,7 @@ pub(crate) struct Session {
     context: SessionContext,
     tables: Arc<QueryTables>,
     extension: Arc<dyn SqlExtension>,
+    temp_files: TempFiles,
 }
 
 /// A part of the SQL dialect that has an operator of its own.
@@ -64,8 +65,13 @@ pub(crate) trait SqlExtension: Debug + Send + Sync {
 }
 
 impl Session {
-    pub(super) fn new(context: SessionContext, tables: Arc<QueryTables>, extension: Arc<dyn SqlExtension>) -> Self {
-        Self { context, tables, extension }
+    pub(super) fn new(
+        context: SessionContext,
+        tables: Arc<QueryTables>,
+        extension: Arc<dyn SqlExtension>,
+        temp_files: TempFiles,
+    ) -> Self {
+        Self { context, tables, extension, temp_files }
     }
 
     pub(crate) fn access(&self) -> &GroupAccess {
@@ -190,8 +196,8 @@ impl Session {
     }
 
     /// Creates a temporary file in the space that all queries share. It is removed when it is dropped.
-    pub(crate) fn temporary_file(&self) -> Result<Arc<dyn SpillFile>, Error> {
-        Ok(self.context.runtime_env().disk_manager.create_tmp_file("spill a join")?)
+    pub(crate) fn temporary_file(&self) -> Result<TempFile, Error> {
+        Ok(self.temp_files.create("spill a join")?)
     }
 
     /// Reserves `bytes` of the memory that all queries share, or down to a sixteenth of that while other queries have
