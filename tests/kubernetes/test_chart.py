@@ -75,6 +75,17 @@ def config_of(workload):
     return json.loads(subprocess.check_output([granary_binary(), "config", "--output=json"], env=environment))
 
 
+def test_only_the_pods_that_store_records_get_the_wrapping_key():
+    objects = render(TOOLS, {**RESTORE, "encryption.existingSecret": "wrapping", "encryption.kmsKeyId": "alias/a"})
+    having = set()
+    for workload in [it for it in objects.values() if "template" in it.get("spec", {})]:
+        pod = json.dumps(pod_of(workload))
+        assert ('"wrapping"' in pod) == ("ENCRYPTION__KEY_FILE" in pod) == ("alias/a" in pod)
+        having |= {pod_of(workload)["containers"][0]["args"][0]} if "alias/a" in pod else set()
+    assert having == {"node", "compactor", "query", "restore"}
+    assert "ENCRYPTION" not in json.dumps(render(TOOLS, {}))
+
+
 def test_lint():
     helm(TOOLS, "lint", "--strict", CHART)
 

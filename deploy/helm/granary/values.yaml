@@ -114,6 +114,15 @@ backup:
   # storage class it is on the machine's disk, and a pod that needs more is evicted.
   temp: {sizeGi: 20, className: ""}
 
+# Encrypts the volumes, the backup and temporary files. Read docs/operations/encryption.md first. The chart never creates a key.
+encryption:
+  # A secret whose entry `keys` is the key file. Another name restarts the pods, which rotates the key.
+  existingSecret: ""
+  # The ARN of a KMS key. The service accounts of nodes, compactors and query services need kms:Encrypt and kms:Decrypt.
+  kmsKeyId: ""
+  # Lets nodes run on volumes from before the encryption, until these volumes are replaced.
+  allowUnencrypted: false
+
 # Read "Restore" in docs/operations/kubernetes.md first. The chart never deletes a volume.
 restore:
   # A new name, such as r1, replaces the nodes by empty ones to restore into. KEEP IT afterwards: it names their volumes.

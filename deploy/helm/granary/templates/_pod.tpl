@@ -47,6 +47,12 @@ cluster:
 {{- if ne $value $default }}{{ $_ := set $backup (snakecase $key) $value }}{{ end }}
 {{- end }}
 backup: {{ toJson $backup }}
+{{- with and (has $role (list "node" "compactor" "query")) .Values.encryption }}
+encryption:
+  key_file: {{ if .existingSecret }}/etc/granary/encryption/keys{{ end }}
+  kms_key_id: {{ with .kmsKeyId }}{{ quote . }}{{ end }}
+  allow_unencrypted: {{ if and .allowUnencrypted (eq $role "node") }}true{{ end }}
+{{- end }}
 auth:
   access_keys: file:/etc/granary/keys/keys
   administrators: {{ toJson .Values.auth.administrators }}
@@ -168,6 +174,7 @@ tolerations: {{ $values.tolerations | default list | toJson }}
 {{- $labels := ternary (include "granary.nodeLabels" .) (include "granary.componentLabels" (list . $role)) (eq $role "node") -}}
 {{- $spill := ternary .Values.backup.temp $values.spill (eq $role "compactor") -}}
 {{- $issuers := include "granary.issuers" . -}}
+{{- $keyFile := and (has $role (list "node" "compactor" "query")) (.Values.encryption).existingSecret -}}
 {{- $hasZone := and (eq $role "node") .Values.nodes.zones.enabled -}}
 {{- $probePort := ternary 7460 7463 (eq $role "router") -}}
 metadata:
@@ -239,6 +246,9 @@ spec:
         timeoutSeconds: 3
       volumeMounts:
         - {name: keys, mountPath: /etc/granary/keys}
+        {{- if $keyFile }}
+        - {name: encryption, mountPath: /etc/granary/encryption}
+        {{- end }}
         {{- if .Values.tls.enabled }}
         - {name: tls, mountPath: /etc/granary/tls}
         {{- end }}
@@ -260,6 +270,9 @@ spec:
     - {name: keys, secret: {secretName: {{ include "granary.keysSecret" . }}, items: [{key: keys, path: keys}]}}
     {{- if .Values.tls.enabled }}
     - {name: tls, secret: {secretName: {{ include "granary.tlsSecret" . }}}}
+    {{- end }}
+    {{- with $keyFile }}
+    - {name: encryption, secret: {secretName: {{ quote . }}, items: [{key: keys, path: keys}]}}
     {{- end }}
     {{- if $issuers }}
     - name: issuers
