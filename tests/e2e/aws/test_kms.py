@@ -1,12 +1,52 @@
-"""A group's KmsKeyId reaches S3 with every object of its table. Where it has no effect, the log says so."""
+"""KMS keys: those of groups, which reach S3 with every object of their tables, and the cluster's wrapping key."""
 
+import http.client
+import http.server
 import io
+import json
+import threading
 
+import boto3
 import pytest
+from botocore.exceptions import ClientError
 
+import secured
 from object_stores import BUCKET, KEYS, Moto, put
+from restores import CACHE, PEOPLE, Ledger, Sites, kill, start
 from servers import Server, wait_until
-from users import create_users
+from users import create_users, record
+
+ONLINE_KEY = {"EnableOnlineStore": True, "SecurityConfig": {"KmsKeyId": "alias/online"}}
+
+
+class RefusingHandler(http.server.BaseHTTPRequestHandler):
+    """Passes requests to moto, which accepts any key, unless they name the key that the server refuses."""
+
+    def respond(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        status, headers, content = 400, [], b'{"__type": "KMS.DisabledException"}'
+        if self.server.refused not in (body.decode() if "X-Amz-Target" in self.headers else str(self.headers)):
+            moto = http.client.HTTPConnection("127.0.0.1", self.server.moto_port)
+            moto.request(self.command, self.path, body, dict(self.headers))
+            response = moto.getresponse()
+            status, headers, content = response.status, response.getheaders(), response.read()
+        self.send_response_only(status)
+        for header in headers:
+            self.send_header(*header)
+        self.end_headers()
+        self.wfile.write(content)
+
+    do_GET = do_PUT = do_POST = do_HEAD = do_DELETE = respond
+
+
+@pytest.fixture
+def proxy(store):
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), RefusingHandler) as server:
+        server.socket.listen(128)
+        server.moto_port, server.refused, server.url = store.port, "nothing", f"http://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.shutdown()
 
 
 @pytest.fixture(scope="module")
@@ -76,7 +116,126 @@ def test_uploads_into_a_table_get_the_key(store, lake):
     assert [key for path, key in staged.items() if not path.endswith(".json")] == ["alias/uploads"]
 
 
-def test_keys_without_an_effect_are_logged(server, name):
-    online = {"EnableOnlineStore": True, "SecurityConfig": {"KmsKeyId": "alias/online"}}
-    create(server, name, "alias/offline", OnlineStoreConfig=online)
-    wait_until(lambda: warnings(server, "online", name) and warnings(server, "offline", name), 60, "both warnings")
+def test_an_offline_key_without_an_effect_is_logged_and_an_online_key_is_refused(server, name):
+    with pytest.raises(ClientError, match="Validation.*does not encrypt"):
+        create(server, name, None, OnlineStoreConfig=ONLINE_KEY)
+    create(server, name, "alias/offline")
+    wait_until(lambda: warnings(server, "offline", name), 60, "the warning")
+
+
+def test_a_refused_key_stops_only_its_own_group_and_loses_no_event(store, proxy, tmp_path):
+    def is_accepted(group, user):
+        values = record(user_id=str(user), last_trip_time="x" * 10_000, event_time="2026-01-01T00:00:00Z")
+        try:
+            return runtime.put_record(FeatureGroupName=group, Record=values)
+        except ClientError as error:
+            assert group == "refused" and "KMS key" in str(error)
+
+    users = lambda group: sorted(int(row["user_id"]) for row in server.rows("sql", f"SELECT user_id FROM {group}"))
+    proxy.refused = "alias/refused"
+    settings = store.settings() | {
+        "object_store.url": f"s3://{BUCKET}/refusals", "object_store.s3_endpoint": proxy.url, "backup.kms_key_id": "alias/backup",
+        "cluster.shards": 1, "node.change_log_budget_bytes": "512KiB", "node.snapshot_after_entries": 20}
+    with Server(tmp_path, settings, KEYS) as server:
+        runtime, accepted = server.client("sagemaker-featurestore-runtime", retries=0), []
+        for group in ("refused", "working"):
+            create(server, group, f"alias/{group}")
+        # The events of each group are more than the change log takes.
+        for user in range(60):
+            assert is_accepted("working", user)
+            accepted += [user] if is_accepted("refused", user) else []
+            if user % 10 == 9:
+                server.output("offline", "wait", "working")
+        assert 0 < len(accepted) <= 10
+        assert "KMS.DisabledException" in server.run("status").stdout
+        server.output("purge", "working", "--record=0")
+        server.kill()
+        server.start()
+        wait_until(lambda: "KMS.DisabledException" in server.run("status").stdout, 60, "another attempt")
+        proxy.refused = "nothing"
+        server.output("offline", "wait", "refused")
+        assert (users("refused"), users("working")) == (accepted, list(range(1, 60)))
+        assert is_accepted("refused", 60)
+
+
+@pytest.fixture
+def new_site(store, proxy, tmp_path, monkeypatch, name):
+    """Makes clusters of separate processes, whose warehouse is behind the proxy."""
+    def new(label, nodes, settings=None):
+        site = sites(label, nodes=nodes, shards=1, settings={"object_store.url": url} | (settings or {}))
+        site.lake_flag = f"--object-store={url}"
+        return site
+
+    url = f"s3://{BUCKET}/{name}"
+    shared = store.settings() | {"object_store.url": url, "object_store.s3_endpoint": proxy.url, "backup.kms_key_id": "alias/backup"}
+    for variable, value in (KEYS | {f"GRANARY__{key.replace('.', '__').upper()}": it for key, it in shared.items()}).items():
+        monkeypatch.setenv(variable, value)
+    with Sites(tmp_path) as sites:
+        yield new
+
+
+def with_groups(site):
+    site.start().connect()
+    site.call("CreateFeatureGroup", **secured.definition(PEOPLE) | {"offline": {"kms_key_id": "alias/people"}})
+    site.call("CreateFeatureGroup", **secured.definition(CACHE))
+    return site
+
+
+def test_held_events_arrive_once_despite_two_compactors_a_killed_node_and_a_restore(new_site, proxy):
+    def check_other_group(site):
+        written = {(key, number) for group, key, number in ledger.writes if group == CACHE}
+        assert sorted(site.events(CACHE)) == sorted(written)
+
+    site, ledger = with_groups(new_site("old", 3, {"node.snapshot_after_entries": 10})), Ledger(keys=6)
+    second = site.add("compactor").start()
+    for proxy.refused, victim in (("alias/people", site.nodes[0]), ("nothing", site.compactor), ("alias/people", site.nodes[1])):
+        kill(victim)
+        ledger.write_all(site)
+        check_other_group(site)
+        start(victim)
+        ledger.write_all(site)
+        if proxy.refused == "nothing":
+            ledger.check(site)
+    check_other_group(site)
+    kill(second, *site.processes)
+    proxy.refused, new = "nothing", new_site("new", 1)
+    new.await_restore().restore("--yes")
+    check_other_group(new.serve())
+    ledger.check(new)
+
+
+def test_an_ingest_gets_past_a_change_log_that_a_refused_group_has_filled(new_site, proxy, tmp_path):
+    proxy.refused, rows = "alias/people", tmp_path / "rows.csv"
+    site = with_groups(new_site("only", 1, {"node.change_log_budget_bytes": "1MiB"}))
+    kill(site.compactor)
+    for key in range(80):
+        site.call("PutRecord", **secured.person(PEOPLE, id=key, city="x" * 10_000))
+    start(site.compactor)
+    rows.write_text("id,at,trips\n" + "".join(f"{key},{secured.TIME},1\n" for key in range(1_000)))
+    site.online.granary("ingest", f"--group={CACHE}", rows)
+    assert len(site.events(CACHE)) == 1_000
+    site.call("DeleteFeatureGroup", name=PEOPLE)
+    site.offline.granary("offline", "drop", PEOPLE)
+    site.wait_until_healthy()
+
+
+def test_kms_wraps_the_data_keys_and_can_be_given_another_key(store, proxy, tmp_path):
+    credentials = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
+    kms = boto3.client("kms", "eu-west-1", endpoint_url=store.endpoint, **{k.lower(): v for k, v in credentials.items()})
+    old, new = (kms.create_key()["KeyMetadata"]["Arn"] for _ in range(2))
+    settings = {"encryption.kms_key_id": old, "encryption.kms_endpoint": proxy.url, "cluster.shards": 1}
+    server = Server(tmp_path, settings, credentials)
+    only_needs = lambda key: len(json.loads(server.run("status").stdout)["wrapping_keys"].get(key, [])) == 4
+    with server:
+        create(server, "online", None, OnlineStoreConfig=ONLINE_KEY)
+        put(server, "online", ["someone"])
+        server.output("offline", "wait", "online")
+        wait_until(lambda: only_needs(old), 60, "three nodes and the backup have the key")
+    server.settings["encryption.kms_key_id"] = new
+    for proxy.refused in (old, new):
+        assert server.spawn().process.wait(60) != 0 and f"KMS.DisabledException: key={proxy.refused}" in server.log.read_text()
+    for proxy.refused in ("nothing", old):
+        with server:
+            wait_until(lambda: only_needs(new), 60, "three nodes and the backup have the new key")
+            assert "someone" in server.output("get", "online", "someone")
+    assert server.granary("backup", "verify", f"--data-dir={server.data_dir}")["is_newest_state_proven"]

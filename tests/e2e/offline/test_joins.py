@@ -172,7 +172,9 @@ def test_a_join_that_is_killed_while_it_spills_leaves_nothing_after_a_restart(tm
     temporary.mkdir()
     spilled = lambda: list(temporary.glob("granary-spill-*/*/*"))
     arguments = ["training-set", f"--spine-file={spine}", "--cut-off=cut", "--with=g:x", f"--to={result}"]
-    with Server(tmp_path, {"query.memory_limit": "16MiB"}, {"TMPDIR": str(temporary)}) as server:
+    # The tests of the crate `query` spill without encryption.
+    (key := tmp_path / "wrapping-keys").write_text("A" * 43 + "=")
+    with Server(tmp_path, {"query.memory_limit": "16MiB", "encryption.key_file": key}, {"TMPDIR": str(temporary)}) as server:
         server.output("feature-group", "create", "g", "--record-identifier=id", "--event-time=at",
                       "--feature=id:String", "--feature=at:Fractional", "--feature=x:Fractional")
         server.output("load", "g", events)
