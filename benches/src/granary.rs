@@ -253,7 +253,7 @@ impl Granary {
     }
 
     async fn wait_for_offline(&self, timeout_ms: u32) -> anyhow::Result<v1::WaitForOfflineResponse> {
-        let request = v1::WaitForOfflineRequest { feature_group: String::new(), timeout_ms };
+        let request = v1::WaitForOfflineRequest { feature_group: String::new(), timeout_ms, reads: String::new() };
         Ok(QueryClient::new(self.query.clone()).wait_for_offline(request).await?.into_inner())
     }
 

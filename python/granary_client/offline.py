@@ -34,9 +34,9 @@ def read_batches(batches: Iterable[wire.ArrowBatch]) -> pyarrow.Table:
     return read_ipc([batch.ipc for batch in batches])
 
 
-def wait(feature_group: str, timeout: float) -> Call[None]:
+def wait(feature_group: str, timeout: float, reads: str = "") -> Call[None]:
     """Waits until the offline store has everything that was acknowledged before the call."""
-    request = wire.WaitForOfflineRequest(feature_group=feature_group, timeout_ms=int(timeout * 1_000))
+    request = wire.WaitForOfflineRequest(feature_group=feature_group, timeout_ms=int(timeout * 1_000), reads=reads)
     return Call(_WAIT, request, _check_caught_up, timeout + 5)
 
 

@@ -155,7 +155,8 @@ class QueryCalls:
         if as_of is not None:
             joins.set_versions(options.joins, as_of)
         if to is not None:
-            return self._write(self._join_call(labels, options, timeout), wait, to, rows_per_file)
+            call = self._join_call(labels, options, timeout)
+            return self._write(call, wait, _read_by_join(labels, options), to, rows_per_file)
         if isinstance(labels, str):
             return Table(self._join(labels, options, wait, timeout))
         spine = joins.prepare_labels(labels, cut_off, self._time_zone)
@@ -198,7 +199,7 @@ class QueryCalls:
         return TrainingMatrix(to_matrix(joined, features, dtype), names, version.version)
 
     def _join(self, labels: Any, options: TrainingSetOptions, wait: bool, timeout: float) -> pyarrow.Table:
-        rows = self._query(self._join_call(labels, options, timeout), wait)
+        rows = self._query(self._join_call(labels, options, timeout), wait, _read_by_join(labels, options))
         warn_of_nulls(self._connection, options, rows)
         return rows
 
@@ -211,14 +212,14 @@ class QueryCalls:
         spine = joins.prepare_labels(labels, options.cut_off_column, self._time_zone)
         return joins.join_to_tables(lambda: [spine], options, timeout)
 
-    def _query(self, call: Call[T], wait: bool) -> T:
+    def _query(self, call: Call[T], wait: bool, reads: str) -> T:
         if wait:
-            self.wait_for_offline(timeout=min(call.timeout or BULK_TIMEOUT, 60.0))
+            self._connection.run(offline.wait("", min(call.timeout or BULK_TIMEOUT, 60.0), reads))
         return self._connection.run(call)
 
-    def _write(self, call: Call[Any], wait: bool, to: Destination, rows_per_file: int | None) -> int:
+    def _write(self, call: Call[Any], wait: bool, reads: str, to: Destination, rows_per_file: int | None) -> int:
         with result_files.writer(to, rows_per_file) as write:
-            rows: int = self._query(replace(call, parse=write), wait)
+            rows: int = self._query(replace(call, parse=write), wait, reads)
         return rows
 
     def _given_names(self, features: ServiceVersion | Sequence[FeatureSelection]) -> tuple[str, ...]:
@@ -268,7 +269,7 @@ class QueryCalls:
         result_files.check_options(to, rows_per_file)
         call = saved_sets.rebuild(name, timeout)
         if to is not None:
-            return self._write(call, False, to, rows_per_file)
+            return self._write(call, False, "", to, rows_per_file)
         return Table(joins.restore_cut_off(self._connection.run(call)))
 
     def pin_training_set(self, name: str, *, timeout: float = BULK_TIMEOUT) -> SavedTrainingSet:
@@ -315,7 +316,9 @@ class QueryCalls:
         """
         result_files.check_options(to, rows_per_file)
         call = offline.sql(statement, timeout)
-        return self._query(call, wait) if to is None else self._write(call, wait, to, rows_per_file)
+        if to is None:
+            return self._query(call, wait, statement)
+        return self._write(call, wait, statement, to, rows_per_file)
 
     def lineage(self, name: str | None = None, *, kind: str | None = None) -> list[LineageNode]:
         """Returns the groups, views, services and saved training sets that you may describe, each after what it reads.
@@ -341,3 +344,9 @@ class QueryCalls:
             DeadlineExceeded: After `timeout` seconds.
         """
         self._connection.run(offline.wait(feature_group, timeout))
+
+
+def _read_by_join(labels: Any, options: TrainingSetOptions) -> str:
+    """A text that mentions all that a join reads."""
+    names = [options.feature_service, *(join.feature_group for join in options.joins)]
+    return " ".join([*names, labels] if isinstance(labels, str) else names)

@@ -109,7 +109,8 @@ impl Client {
     /// Every acknowledged write is in the offline table exactly once; of the unknown ones each at most once.
     pub(crate) async fn expect_each_once_offline(&self, group: &str, acknowledged: &Acknowledged) {
         let mut query = QueryClient::new(self.channel.clone());
-        let request = v1::WaitForOfflineRequest { feature_group: String::new(), timeout_ms: 60_000 };
+        let request =
+            v1::WaitForOfflineRequest { feature_group: String::new(), timeout_ms: 60_000, reads: String::new() };
         assert!(query.wait_for_offline(request).await.expect("waits").into_inner().caught_up, "offline is behind");
         let sql = format!("SELECT \"user\", number, count(*) AS n FROM \"{group}\" GROUP BY \"user\", number");
         let mut answers = query.sql(v1::SqlRequest { sql }).await.expect("a query").into_inner();

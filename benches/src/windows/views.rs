@@ -90,7 +90,8 @@ impl Views {
     }
 
     async fn wait_until_idle(&self) -> anyhow::Result<()> {
-        let wait = v1::WaitForOfflineRequest { feature_group: String::new(), timeout_ms: 120_000 };
+        let wait =
+            v1::WaitForOfflineRequest { feature_group: String::new(), timeout_ms: 120_000, reads: String::new() };
         let waited = QueryClient::new(self.channels.first()).wait_for_offline(wait).await?;
         ensure!(waited.get_ref().caught_up, "the offline store is behind");
         for (name, ..) in VIEWS {

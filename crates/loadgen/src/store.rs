@@ -194,7 +194,7 @@ impl Store {
     async fn wait_until_offline(&self, role: Role, operation: Operation) -> Result<(), Failure> {
         let (feature_group, _, _) = self.put_event(role, operation).await?;
         let timeout_ms = u32::try_from(self.settings.offline_deadline.as_millis()).unwrap_or(u32::MAX);
-        let request = WaitForOfflineRequest { feature_group, timeout_ms };
+        let request = WaitForOfflineRequest { feature_group, timeout_ms, reads: String::new() };
         let answer = QueryClient::new(self.channel()).wait_for_offline(request).await;
         let answer = answer.map_err(|status| failure(&status))?.into_inner();
         if answer.caught_up { Ok(()) } else { Err(Failure("not_offline")) }

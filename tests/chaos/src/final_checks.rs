@@ -98,7 +98,7 @@ pub(crate) async fn read_offline(channel: GrpcChannel, group: &str, recorder: &R
 async fn read_table(channel: GrpcChannel, group: &str) -> anyhow::Result<Vec<RecordBatch>> {
     let mut query = QueryClient::new(channel);
     let timeout_ms = u32::try_from(TIMEOUT.as_millis())?;
-    let request = WaitForOfflineRequest { feature_group: group.to_owned(), timeout_ms };
+    let request = WaitForOfflineRequest { feature_group: group.to_owned(), timeout_ms, reads: String::new() };
     let waited = query.wait_for_offline(request).await.context("wait for the offline store")?.into_inner();
     ensure!(waited.caught_up, "the offline store is behind by {} events", waited.pending_events);
     let columns = "id, value, CAST(at AS BIGINT), granary_write_id, granary_stream, granary_sequence, kept";

@@ -131,7 +131,7 @@ def test_a_refused_key_stops_only_its_own_group_and_loses_no_event(store, proxy,
         except ClientError as error:
             assert group == "refused" and "KMS key" in str(error)
 
-    users = lambda group: sorted(int(row["user_id"]) for row in server.rows("sql", f"SELECT user_id FROM {group}"))
+    users = lambda group: sorted(int(row["user_id"]) for row in server.rows("sql", "--wait", f"SELECT user_id FROM {group}"))
     proxy.refused = "alias/refused"
     settings = store.settings() | {
         "object_store.url": f"s3://{BUCKET}/refusals", "object_store.s3_endpoint": proxy.url, "backup.kms_key_id": "alias/backup",
@@ -145,15 +145,15 @@ def test_a_refused_key_stops_only_its_own_group_and_loses_no_event(store, proxy,
             assert is_accepted("working", user)
             accepted += [user] if is_accepted("refused", user) else []
             if user % 10 == 9:
-                server.output("offline", "wait", "working")
+                assert users("working") == list(range(user + 1))
         assert 0 < len(accepted) <= 10
         assert "KMS.DisabledException" in server.run("status").stdout
+        assert server.run("sql", "--wait", "SELECT * FROM Refused, working", seconds=2).returncode != 0
         server.output("purge", "working", "--record=0")
         server.kill()
         server.start()
         wait_until(lambda: "KMS.DisabledException" in server.run("status").stdout, 60, "another attempt")
         proxy.refused = "nothing"
-        server.output("offline", "wait", "refused")
         assert (users("refused"), users("working")) == (accepted, list(range(1, 60)))
         assert is_accepted("refused", 60)
 
@@ -229,7 +229,7 @@ def test_kms_wraps_the_data_keys_and_can_be_given_another_key(store, proxy, tmp_
     with server:
         create(server, "online", None, OnlineStoreConfig=ONLINE_KEY)
         put(server, "online", ["someone"])
-        server.output("offline", "wait", "online")
+        server.output("sql", "--wait", "SELECT 1")
         wait_until(lambda: only_needs(old), 60, "three nodes and the backup have the key")
     server.settings["encryption.kms_key_id"] = new
     for proxy.refused in (old, new):

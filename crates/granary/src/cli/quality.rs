@@ -109,7 +109,7 @@ pub(super) async fn check(
         training_set: args.training_set.unwrap_or_default(),
         written_since_us: args.written_since.map(|time| time.micros(runtime)),
     };
-    sql::wait_for_offline(context, timeout).await?;
+    sql::wait_for_offline(context, &request.feature_group, timeout).await?;
     let profile = context.client.query.clone().profile(request).await;
     let profile = profile.map_err(|status| context.client.error(&status))?.into_inner();
     context.output.write_result(|| to_text(&profile), || to_json(&profile))?;

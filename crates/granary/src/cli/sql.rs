@@ -79,7 +79,7 @@ impl Runner<'_> {
         let Self { context, args, config, global } = self;
         let start = async || {
             if args.wait {
-                wait_for_offline(context, global.timeout).await?;
+                wait_for_offline(context, sql, global.timeout).await?;
             }
             Ok((context.client.query.clone().sql(SqlRequest { sql: sql.to_owned() }).await, None))
         };
@@ -89,14 +89,14 @@ impl Runner<'_> {
 }
 
 /// Waits until the offline store has all writes that were acknowledged before. Leaves a part of `timeout` for the
-/// response.
+/// response. `reads` mentions all that will be read.
 ///
 /// # Errors
 /// `Unavailable` if this takes too long, with the number of pending events.
-pub(super) async fn wait_for_offline(context: &Context, timeout: Duration) -> anyhow::Result<()> {
+pub(super) async fn wait_for_offline(context: &Context, reads: &str, timeout: Duration) -> anyhow::Result<()> {
     let time = timeout.saturating_sub((timeout / 5).min(ANSWER_MARGIN));
     let timeout_ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX).max(1);
-    let request = WaitForOfflineRequest { feature_group: String::new(), timeout_ms };
+    let request = WaitForOfflineRequest { feature_group: String::new(), timeout_ms, reads: reads.to_owned() };
     let response = context.client.query.clone().wait_for_offline(request).await;
     let waited = response.map_err(|status| context.client.error(&status))?.into_inner();
     if waited.caught_up {

@@ -66,11 +66,17 @@ async fn build(
         feature_service_version: args.service.as_ref().map_or(0, |service| service.version),
         save: args.name.clone().map(|name| SaveOptions { name, pin: args.pin, labels }),
     };
+    let spine = match &args.spine {
+        Some(spine) => Some(statement::read(spine).await?),
+        None => None,
+    };
     if !args.no_wait {
-        sql::wait_for_offline(context, wait_timeout).await?;
+        let names = options.joins.iter().map(|join| &join.feature_group).chain([&options.feature_service]);
+        let reads = names.chain(&spine).cloned().collect::<Vec<_>>().join(" ");
+        sql::wait_for_offline(context, &reads, wait_timeout).await?;
     }
-    match (&args.spine, &args.spine_file) {
-        (Some(spine), _) => Ok((join_to_query(context, options, statement::read(spine).await?).await, None)),
+    match (spine, &args.spine_file) {
+        (Some(spine), _) => Ok((join_to_query(context, options, spine).await, None)),
         (None, Some(path)) => {
             let files = find_files(std::slice::from_ref(path), &bucket_opener(config)).await?;
             let keys =

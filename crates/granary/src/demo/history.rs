@@ -28,7 +28,11 @@ pub(super) type Before = HashMap<&'static str, Rows>;
 /// # Errors
 /// When this takes too long.
 pub(super) async fn wait_until_caught_up(demo: &Demo, group: &str) -> anyhow::Result<()> {
-    let request = WaitForOfflineRequest { feature_group: group.to_owned(), timeout_ms: CATCH_UP_TIMEOUT_MS };
+    let request = WaitForOfflineRequest {
+        feature_group: group.to_owned(),
+        timeout_ms: CATCH_UP_TIMEOUT_MS,
+        reads: String::new(),
+    };
     let response = demo.client.query.clone().wait_for_offline(request).await;
     let response = response.map_err(|status| demo.client.error(&status))?.into_inner();
     if !response.caught_up {

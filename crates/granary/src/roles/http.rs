@@ -45,7 +45,8 @@ async fn wait_for_offline(
     extensions: Extensions,
     Query(wait): Query<Wait>,
 ) -> Response {
-    let request = WaitForOfflineRequest { feature_group: wait.feature_group, timeout_ms: wait.timeout_ms };
+    let request =
+        WaitForOfflineRequest { feature_group: wait.feature_group, timeout_ms: wait.timeout_ms, reads: String::new() };
     match query.wait_for_offline(Request::from_parts(MetadataMap::new(), extensions, request)).await {
         Ok(response) => {
             let response = response.into_inner();

@@ -9,6 +9,7 @@
 //! A change log has the events of all feature groups, so waiting for one group means waiting for all, except for
 //! those whose tables refuse their events.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ use crate::{GroupAccess, Settings};
 
 /// The response is sent this long before the caller's deadline, so that it arrives in time.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
+/// A longer text is not searched for names, and stands for all groups.
+const READS_LEN_MAX: usize = 64 << 10;
 
 /// Waits for the offline store by polling the shards' replicas.
 #[derive(Debug)]
@@ -51,8 +54,6 @@ struct Progress {
     /// The last event that was acknowledged before the call. `None` until a replica has reported it.
     target: Option<u64>,
     trimmed: u64,
-    /// The feature group for which `trimmed` holds; `None` for all groups.
-    group: Option<u32>,
 }
 
 impl Progress {
@@ -126,31 +127,28 @@ impl OfflineWaiter {
         if !group.is_empty() {
             GroupAccess::new(caller, Arc::clone(&catalog))?.group(Action::DescribeFeatureGroup, group)?;
         }
-        let id = catalog.group(group).map(|group| group.view.as_ref().map_or(group.id, |view| view.source));
-        self.wait_until(id, until).await
+        self.wait_until(&mentioned_groups(&catalog, if group.is_empty() { &request.reads } else { group }), until).await
     }
 
-    /// Waits for the default time at most. Nobody is authorized.
+    /// Waits for a group, or for the source of a window view, for the default time at most. Nobody is authorized.
     pub(crate) async fn wait_for(&self, group: FeatureGroupId) -> Result<WaitForOfflineResponse, Error> {
-        self.wait_until(Some(group), self.runtime.instant() + self.wait_default).await
+        let source = self.catalog.borrow().group_by_id(group).and_then(|it| Some(it.view.as_ref()?.source));
+        self.wait_until(&[source.unwrap_or(group).0], self.runtime.instant() + self.wait_default).await
     }
 
-    /// `None` stands for all groups.
-    async fn wait_until(&self, group: Option<FeatureGroupId>, until: Instant) -> Result<WaitForOfflineResponse, Error> {
+    /// No groups stands for all groups.
+    async fn wait_until(&self, groups: &[u32], until: Instant) -> Result<WaitForOfflineResponse, Error> {
         let catalog = Arc::clone(&self.catalog.borrow());
         // The change logs of new shards are empty, while the tables may lack the last events of the lost shards.
         if catalog.recovery().phase() == RestorePhase::Filling {
             return Err(Error::new(ErrorKind::Unavailable, "a restore has not brought the tables up to date yet"));
         }
-        let mut shards: Vec<(ShardId, Progress)> = catalog
-            .shards()
-            .iter()
-            .map(|shard| (shard.id, Progress { group: group.map(|id| id.0), ..Progress::default() }))
-            .collect();
+        let mut shards: Vec<(ShardId, Progress)> =
+            catalog.shards().iter().map(|shard| (shard.id, Progress::default())).collect();
         loop {
             let remaining = until.saturating_duration_since(self.runtime.instant());
             tokio::select! {
-                () = self.poll_shards(&mut shards) => {}
+                () = self.poll_shards(groups, &mut shards) => {}
                 // If a node hangs, the response still has what the others have reported.
                 () = self.runtime.sleep(remaining) => {}
             }
@@ -172,14 +170,14 @@ impl OfflineWaiter {
     }
 
     /// Polls each shard that is not done once.
-    async fn poll_shards(&self, shards: &mut [(ShardId, Progress)]) {
+    async fn poll_shards(&self, groups: &[u32], shards: &mut [(ShardId, Progress)]) {
         let pending = shards.iter_mut().filter(|(_, progress)| !progress.is_done());
-        join_all(pending.map(|(shard, progress)| self.poll_shard(*shard, progress))).await;
+        join_all(pending.map(|(shard, progress)| self.poll_shard(groups, *shard, progress))).await;
     }
 
     /// Reads the last and the trimmed sequence number of a shard's change log. The first time, the leader returns them
     /// after a linearizable read, so that they include all writes that were acknowledged before. Then any replica may.
-    async fn poll_shard(&self, shard: ShardId, progress: &mut Progress) {
+    async fn poll_shard(&self, groups: &[u32], shard: ShardId, progress: &mut Progress) {
         let linearizable = progress.target.is_none();
         let policy = if linearizable { ReplicaPolicy::Leader } else { ReplicaPolicy::Any };
         // Leaves time for a second and a third replica if the first one hangs.
@@ -192,12 +190,31 @@ impl OfflineWaiter {
         });
         match response.await {
             Ok(response) => {
-                progress.trimmed = progress.trimmed.max(response.response.trimmed_for(progress.group.as_slice()));
+                progress.trimmed = progress.trimmed.max(response.response.trimmed_for(groups));
                 progress.target = progress.target.or(Some(response.response.last_sequence));
             }
             Err(failed) => tracing::debug!(%shard, error = ?failed.error, "cannot read the change log of the shard"),
         }
     }
+}
+
+/// The ids of at least those groups that a text names, directly or through a service or a view.
+fn mentioned_groups(catalog: &CatalogView, text: &str) -> Vec<u32> {
+    fn words(text: &str) -> impl Iterator<Item = String> {
+        text.split(|it: char| !it.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).map(str::to_lowercase)
+    }
+    if text.is_empty() || text.len() > READS_LEN_MAX {
+        return Vec::new();
+    }
+    let known: HashSet<String> = words(text).collect();
+    let is_named = |name: &str| words(name).all(|word| known.contains(&word));
+    let versions = catalog.services().filter(|service| is_named(&service.name)).flat_map(|service| &service.versions);
+    let selected: HashSet<_> = versions.flat_map(|version| &version.selections).map(|it| it.group).collect();
+    let mentioned = catalog.groups_with_deleted().filter(|group| {
+        let table = group.offline.as_ref().and_then(|offline| offline.data_catalog.as_ref());
+        selected.contains(&group.id) || is_named(&group.name) || table.is_some_and(|it| is_named(&it.table))
+    });
+    mentioned.map(|group| group.view.as_ref().map_or(group.id, |view| view.source).0).collect()
 }
 
 /// Sends a linearizable read without keys, after which the replica has applied all writes that were acknowledged

@@ -179,7 +179,7 @@ fn follower(last: u64) -> Node {
 }
 
 fn within(timeout_ms: u32) -> WaitForOfflineRequest {
-    WaitForOfflineRequest { feature_group: String::new(), timeout_ms }
+    WaitForOfflineRequest { feature_group: String::new(), timeout_ms, reads: String::new() }
 }
 
 #[tokio::test]
@@ -219,7 +219,8 @@ async fn last_event_of_a_follower_must_not_be_trusted() {
 #[tokio::test]
 async fn unknown_feature_group_must_be_refused() {
     let mut fixture = fixture(vec![leader(1, 1, 0)]).await;
-    let of = |name: &str| WaitForOfflineRequest { feature_group: name.to_owned(), timeout_ms: 1_000 };
+    let of =
+        |name: &str| WaitForOfflineRequest { feature_group: name.to_owned(), timeout_ms: 1_000, reads: String::new() };
     assert!(fixture.client.wait_for_offline(of("customers")).await.expect("an answer").into_inner().caught_up);
     assert_eq!(fixture.client.wait_for_offline(of("nobody")).await.expect_err("none").code(), Code::NotFound);
 }
