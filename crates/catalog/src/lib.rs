@@ -17,6 +17,7 @@ mod membership;
 pub mod offline;
 mod policies;
 mod recovery;
+mod reports;
 pub mod search;
 mod services;
 mod state;
@@ -35,6 +36,7 @@ pub use membership::{
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};
 pub use recovery::bypasses_kms_key;
+pub use reports::{fetch_reports, newest_reports};
 pub use services::{FeatureService, ServiceSelection, ServiceVersion};
 pub use state::{
     CATALOG_BYTES_MAX, CatalogState, FOUNDING_NODE_MAX, NODE_COUNT_MAX, SERVICE_FEATURE_COUNT_MAX,

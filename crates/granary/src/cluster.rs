@@ -10,11 +10,11 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use granary_backup::ClusterClient;
-use granary_catalog::{BACKUP_VERSION, watch};
+use granary_catalog::{BACKUP_VERSION, newest_reports, watch};
 use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal::{
-    BackupReport, Catalog, ClusterMembership, Fence, HelloRequest, Node, ReplicaStatus, StatusRequest, WarehouseReport,
-    WatchCatalogRequest,
+    BackupReport, Catalog, ClusterMembership, Fence, HelloRequest, Node, ProcessReport, ReplicaStatus, StatusRequest,
+    WarehouseReport, WatchCatalogRequest,
 };
 use granary_runtime::Runtime;
 use granary_types::{ClusterId, Error, ErrorKind};
@@ -30,6 +30,8 @@ const SEED_PATIENCE: Duration = Duration::from_millis(500);
 pub(crate) struct ClusterState {
     pub(crate) catalog: Catalog,
     pub(crate) nodes: Vec<NodeStatus>,
+    /// The newest report of each process, sorted by role and name.
+    pub(crate) processes: Vec<ProcessReport>,
     /// The nodes with a replica of the meta group while the cluster is being created. Later the catalog lists them.
     meta_members: Vec<u64>,
 }
@@ -47,6 +49,8 @@ pub(crate) struct NodeStatus {
     /// What compactors and query services have recently reported to it.
     warehouses: Vec<WarehouseReport>,
     backup: Option<BackupReport>,
+    /// Empty after the reports were moved to the [`ClusterState`].
+    processes: Vec<ProcessReport>,
 }
 
 /// The result of asking the node's address for its status.
@@ -92,7 +96,8 @@ impl ClusterState {
         let unlisted = catalog.nodes.iter().filter(|_| catalog.membership.is_none());
         let members = join_all(unlisted.map(|node| meta_members(&node.address, options))).await;
         let meta_members = members.into_iter().flatten().find(|members| !members.is_empty()).unwrap_or_default();
-        Ok(Self { catalog, nodes, meta_members })
+        let processes = newest_reports(nodes.iter_mut().flat_map(|node| std::mem::take(&mut node.processes)).collect());
+        Ok(Self { catalog, nodes, processes, meta_members })
     }
 
     pub(crate) fn membership(&self) -> ClusterMembership {
@@ -202,6 +207,7 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
     let calling_clusters = calling_clusters.filter_map(|cluster| cluster_from_wire(cluster).ok()).collect();
     let warehouses = own.map(|status| status.warehouses.clone()).unwrap_or_default();
     let backup = own.and_then(|status| status.backup.clone());
+    let processes = own.map(|status| status.processes.clone()).unwrap_or_default();
     let report = match response {
         Ok(status) if status.cluster != catalog.cluster => {
             NodeReport::OtherCluster(cluster_from_wire(&status.cluster).unwrap_or_default())
@@ -210,7 +216,16 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
         Ok(status) => NodeReport::Replicas(status.replicas),
         Err(error) => NodeReport::Failed(error),
     };
-    NodeStatus { id, address: address.to_owned(), report, memory_bytes, calling_clusters, warehouses, backup }
+    NodeStatus {
+        id,
+        address: address.to_owned(),
+        report,
+        memory_bytes,
+        calling_clusters,
+        warehouses,
+        backup,
+        processes,
+    }
 }
 
 /// The members of the meta group, which each of them knows.

@@ -19,6 +19,7 @@ mod kms;
 mod offline;
 pub(crate) mod owner_monitor;
 mod ports;
+mod reporter;
 mod security;
 pub(crate) mod service_settings;
 pub(crate) mod shutdown;
@@ -68,8 +69,9 @@ impl Process {
     }
 }
 
-/// Watches the catalog, from which the process takes its cluster and its policies.
+/// Watches the catalog, from which the process takes its cluster and its policies, and reports to its nodes.
 fn follow_catalog(
+    role: &str,
     runtime: &Runtime,
     seeds: &[String],
     security: &Security,
@@ -77,6 +79,7 @@ fn follow_catalog(
 ) -> anyhow::Result<watch::Receiver<Arc<CatalogView>>> {
     let catalog = granary_catalog::watch::follow(runtime, seeds.to_vec());
     security.access.follow(catalog.clone());
+    security.reporter.start(role, runtime, catalog.clone());
     let watched = catalog.clone();
     register_cluster_mismatch(registry, move || watched.borrow().replaced_by.is_some())?;
     Ok(catalog)
@@ -117,6 +120,7 @@ pub(crate) async fn node(config: Config, runtime: Runtime) -> anyhow::Result<()>
         stopped = wait_for_stop(&runtime) => return stopped,
     };
     security.access.follow(node.catalog());
+    security.reporter.start("node", &runtime, node.catalog());
     let node = started.get_or_init(|| node);
     let stopped = wait_for_stop(&runtime).await;
     node.transfer_leadership().await;
@@ -132,7 +136,7 @@ pub(crate) async fn router(config: Config, runtime: Runtime) -> anyhow::Result<(
     let listener = security.bind(&config.router.listen).await?;
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
-    let catalog = follow_catalog(&runtime, &config.cluster.seeds, &security, &registry)?;
+    let catalog = follow_catalog("router", &runtime, &config.cluster.seeds, &security, &registry)?;
     let router = granary_router::Router::new(runtime.clone(), catalog, parts.router(), &registry);
     let (ready, access) = (router.clone(), security.access.clone());
     let readiness = signals.readiness(move || ready.ready().and(access.ready()).map_err(|error| error.to_string()));
@@ -161,7 +165,7 @@ pub(crate) async fn compactor(config: Config, runtime: Runtime) -> anyhow::Resul
     let probes = security.bind(&config.metrics.listen).await?;
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
-    let catalog = follow_catalog(&runtime, &config.cluster.seeds, &security, &registry)?;
+    let catalog = follow_catalog("compactor", &runtime, &config.cluster.seeds, &security, &registry)?;
     let store = OfflineStore::default();
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let server = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());
@@ -191,7 +195,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let probes = security.bind(&config.metrics.listen).await?;
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
-    let catalog = follow_catalog(&runtime, &config.cluster.seeds, &security, &registry)?;
+    let catalog = follow_catalog("query", &runtime, &config.cluster.seeds, &security, &registry)?;
     let store = OfflineStore::default();
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let probes = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());
@@ -203,6 +207,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let listener = security.bind(&config.query.listen).await?;
     let tokio_runtime = service_settings::query_runtime()?;
     let settings = parts.query(Some(tokio_runtime.handle().clone()));
+    security.reporter.add_memory(settings.memory.clone());
     let service = QueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
     let aws_compat = parts.aws_compat(&warehouse, false);
     let aws_compat = AwsServices::new(runtime.clone(), service.clone(), Arc::clone(&warehouse), aws_compat)?;
@@ -252,7 +257,7 @@ pub(crate) async fn controller(config: Config, stateful_set: String, runtime: Ru
     let nodes = Box::new(controller::NodeClient::new(seeds.clone(), security.credentials.clone()));
     let controller = Arc::new(Controller::new(runtime.clone(), stateful_set, nodes, &registry)?);
     let (probes, ready) = (security.bind(&config.metrics.listen).await?, Arc::clone(&controller));
-    let catalog = follow_catalog(&runtime, &seeds, &security, &registry)?;
+    let catalog = follow_catalog("controller", &runtime, &seeds, &security, &registry)?;
     let readiness = signals
         .readiness(move || catalog.borrow().check_cluster().map_err(|error| error.message).and(ready.readiness()));
     let server = serve(&runtime, probes, Probes::new(registry, readiness).into_service());

@@ -184,6 +184,7 @@ impl Node {
                 context: Arc::default(),
                 cluster_check: ClusterCheck::new(&runtime, own_cluster),
                 warehouses: Arc::default(),
+                processes: Arc::default(),
                 replicas,
                 peers: Arc::clone(&peers),
             };

@@ -7,6 +7,7 @@ pub mod change_log;
 pub(crate) mod erasure;
 pub mod meta;
 mod node_health;
+mod process_reports;
 pub mod replica;
 pub mod shard;
 pub(crate) mod views;

@@ -116,7 +116,7 @@ GRPC = {
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
         List ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
-        ReadServedSample ForgetServedSample ReportWarehouse Views/Call Shard/Load
+        ReadServedSample ForgetServedSample ReportWarehouse ReportProcess Views/Call Shard/Load
         Backup/Poll ReadLog ReadBase CallLeader""".split(), (PEER, {})),
 }
 

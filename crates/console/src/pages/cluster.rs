@@ -18,7 +18,7 @@ const PROBLEMS_MAX: usize = 20;
 #[derive(Debug)]
 pub struct ClusterReport {
     /// What is wrong and what to do about it, the worst first.
-    pub problems: Vec<(String, &'static str)>,
+    pub problems: Vec<(String, String)>,
     /// All nodes of the catalog.
     pub nodes: Vec<NodeSummary>,
     /// Draining nodes, and moves of replicas.

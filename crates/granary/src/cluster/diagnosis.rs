@@ -1,6 +1,6 @@
 //! Finds out what is wrong with a cluster, what to do about it, and whether a node may be stopped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use granary_proto::internal::{ReplicaStatus, RestorePhase};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
@@ -23,12 +23,12 @@ const BACKUP_AGE_MS_MAX: u64 = 30_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Problem {
     pub(crate) what: String,
-    pub(crate) action: &'static str,
+    pub(crate) action: String,
 }
 
 impl Problem {
-    fn new(what: String, action: &'static str) -> Self {
-        Self { what, action }
+    fn new(what: String, action: &str) -> Self {
+        Self { what, action: action.to_owned() }
     }
 }
 
@@ -66,12 +66,30 @@ impl ClusterState {
         for group in &groups {
             problems.extend(group.members.iter().filter_map(|node| self.replica_problem(group, *node)));
         }
+        problems.extend(self.process_problems());
         problems.extend(self.backup_problems());
         let action = "the compactor tries again; see docs/operations/offline-store.md if the table lost history";
         problems.extend(
             self.failing_tables().into_iter().map(|table| Problem::new(format!("offline table: {table}"), action)),
         );
         problems
+    }
+
+    /// The problems that processes have reported, each with the processes that have it.
+    fn process_problems(&self) -> Vec<Problem> {
+        let mut processes = BTreeMap::<_, BTreeSet<_>>::new();
+        for report in &self.processes {
+            for problem in &report.problems {
+                processes
+                    .entry((&problem.what, &problem.action))
+                    .or_default()
+                    .insert(format!("{} {}", report.role, report.name));
+            }
+        }
+        let named = processes.into_iter().map(|((what, action), names)| {
+            Problem::new(format!("{}: {what}", Vec::from_iter(names).join(", ")), action)
+        });
+        named.collect()
     }
 
     /// The signs that there was another cluster before this one, or next to it (ID-1).
@@ -296,6 +314,7 @@ mod tests {
         };
         let node = |id| NodeStatus {
             backup: None,
+            processes: Vec::new(),
             id,
             address: format!("node-{id}:7461"),
             report: NodeReport::Replicas(vec![replica(META, id), replica(1, id)]),
@@ -306,7 +325,7 @@ mod tests {
         let replicas = (1..=3).map(|node| ReplicaInfo { replica: node, node }).collect();
         let shards = vec![ShardInfo { id: 1, replicas, ..ShardInfo::default() }];
         let catalog = Catalog { shards, ..Catalog::default() };
-        ClusterState { catalog, nodes: (1..=3).map(node).collect(), meta_members: vec![1, 2, 3] }
+        ClusterState { catalog, nodes: (1..=3).map(node).collect(), processes: Vec::new(), meta_members: vec![1, 2, 3] }
     }
 
     fn fail(state: &mut ClusterState, node: usize) {

@@ -189,7 +189,7 @@ impl Cluster {
             futures::future::join_all(nodes.iter().map(|node| node.stop())).await;
             return Err(error.into());
         }
-        let catalog = follow_catalog(&runtime, &addresses, &security, &registry)?;
+        let catalog = follow_catalog("dev", &runtime, &addresses, &security, &registry)?;
         let monitor = OwnerMonitor::new(&runtime, &catalog, &warehouse, &registry)?;
         monitor.in_data_directory(config.object_store.url.is_none()).start().await;
         let background = runtime.background();

@@ -13,6 +13,7 @@ use prometheus::Registry;
 use tokio::net::{TcpListener, lookup_host};
 
 use super::advertise::hostname;
+use super::reporter::Reporter;
 use crate::config::{Config, SecretRef};
 use crate::key_file;
 
@@ -20,6 +21,8 @@ use crate::key_file;
 pub(crate) struct Security {
     pub(crate) access: AccessControl,
     pub(crate) credentials: Credentials,
+    /// Tells the nodes about the problems of the process.
+    pub(crate) reporter: Reporter,
     is_insecure: bool,
 }
 
@@ -52,11 +55,17 @@ impl Security {
         tls.as_ref().map_or(Ok(()), |tls| tls.register_metrics(registry))?;
         let access = AccessControl::start(runtime, access_settings(config, process_key)?).await.context("auth")?;
         access.register_metrics(registry)?;
+        let reporter = Reporter::default();
         let keys = access.clone();
         let cluster_key = move || keys.keys().cluster_key().map(|key| (key.id.clone(), key.secret.clone()));
         let authorization =
             (access.is_enabled() && !config.tls.is_required()).then(|| Authorization::rotating_key(cluster_key));
-        Ok(Self { access, credentials: Credentials { tls, authorization }, is_insecure: config.auth.insecure })
+        Ok(Self {
+            access,
+            credentials: Credentials { tls, authorization },
+            reporter,
+            is_insecure: config.auth.insecure,
+        })
     }
 
     /// Checks that nodes with this configuration would admit each other.

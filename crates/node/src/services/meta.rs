@@ -24,6 +24,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::authorization::is_from_user;
+use super::process_reports::ProcessReports;
 use super::warehouse_reports::WarehouseReports;
 use crate::Settings;
 use crate::local_catalog::LocalCatalog;
@@ -91,6 +92,7 @@ pub struct MetaService {
     pub(crate) context: Arc<OnceLock<ClusterContext>>,
     pub(crate) cluster_check: ClusterCheck,
     pub(crate) warehouses: Arc<WarehouseReports>,
+    pub(crate) processes: Arc<ProcessReports>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) peers: Arc<PeerPool>,
 }
@@ -318,6 +320,7 @@ impl Meta for MetaService {
             cluster: cluster_to_wire(context.cluster),
             calling_clusters: self.cluster_check.calling_clusters().into_iter().map(cluster_to_wire).collect(),
             warehouses: self.warehouses.recent(self.runtime.instant()),
+            processes: self.processes.recent(self.runtime.instant()),
             backup: self.warehouses.backup(self.runtime.instant()),
         }))
     }

@@ -1,5 +1,5 @@
 //! The service that answers the heartbeats of the meta group's leader with the state of this node's replicas, and
-//! takes the reports on warehouses.
+//! takes the reports of other processes.
 
 use std::sync::Arc;
 
@@ -7,8 +7,8 @@ use granary_catalog::CLUSTER_VERSION;
 use granary_consensus::{Group, Role};
 use granary_proto::convert::cluster_to_wire;
 use granary_proto::internal::{
-    HeartbeatRequest, HeartbeatResponse, ReplicaReport, ReportWarehouseResponse, WarehouseReport,
-    node_health_server::NodeHealth,
+    HeartbeatRequest, HeartbeatResponse, ProcessReport, ReplicaReport, ReportProcessResponse, ReportWarehouseResponse,
+    WarehouseReport, node_health_server::NodeHealth,
 };
 use granary_types::NodeId;
 use granary_types::mutants::{Mutant, is_planted};
@@ -49,6 +49,14 @@ impl NodeHealth for MetaService {
             replicas,
             is_disk_clean,
         }))
+    }
+
+    async fn report_process(&self, request: Request<ProcessReport>) -> Result<Response<ReportProcessResponse>, Status> {
+        if !self.processes.record(request.into_inner(), self.runtime.instant()) {
+            tracing::warn!("no room for the report of a process, so `granary status` lacks its problems");
+            return Err(Status::resource_exhausted("the node has no room for the report"));
+        }
+        Ok(Response::new(ReportProcessResponse {}))
     }
 
     async fn report_warehouse(

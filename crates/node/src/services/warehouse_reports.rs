@@ -2,14 +2,13 @@
 //! backup, for `granary status`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use granary_proto::internal::{BackupReport, WarehouseReport};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A process reports every five seconds.
-const REMEMBERED_FOR: Duration = Duration::from_secs(30);
+use super::process_reports::REMEMBERED_FOR;
+
 /// A cluster has one warehouse, but its processes may be configured with others by mistake.
 const WAREHOUSES_MAX: usize = 16;
 

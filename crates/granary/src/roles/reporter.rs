@@ -1,0 +1,72 @@
+//! The reporter, which tells all nodes at intervals how this process is doing, for `granary status`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use granary_catalog::CatalogView;
+use granary_catalog::watch::own_cluster;
+use granary_proto::internal::node_health_client::NodeHealthClient;
+use granary_proto::internal::{ProcessProblem, ProcessReport};
+use granary_runtime::{MemoryPressure, MemoryUse, Runtime};
+use granary_transport::{Channel, ChannelPool};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::advertise::hostname;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+type Source = Box<dyn FnMut(&mut ProcessReport) + Send>;
+
+/// The sources of the reports of a process. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Reporter(Arc<Mutex<Vec<Source>>>);
+
+impl Reporter {
+    /// Adds a function that fills its part of each report. The function must not block.
+    pub(crate) fn add(&self, source: impl FnMut(&mut ProcessReport) + Send + 'static) {
+        self.0.lock().push(Box::new(source));
+    }
+
+    /// Reports a problem while the process refuses work for lack of memory.
+    pub(super) fn add_memory(&self, memory: MemoryUse) {
+        self.add(move |report| {
+            report.problems.extend((memory.pressure() == MemoryPressure::Critical).then(|| ProcessProblem {
+                what: format!("short of memory, so requests are refused: limit_mib={}", memory.limit_bytes() >> 20),
+                action: "raise the memory limit, or add processes of this role".to_owned(),
+            }));
+        });
+    }
+
+    /// Reports to the nodes of `catalog` until the process stops.
+    pub(super) fn start(&self, role: &str, runtime: &Runtime, catalog: watch::Receiver<Arc<CatalogView>>) {
+        let empty = ProcessReport {
+            id: runtime.random_id() as u64,
+            role: role.to_owned(),
+            name: hostname(),
+            ..Default::default()
+        };
+        runtime.spawn_until_shutdown("reporter", self.clone().run(empty, runtime.clone(), catalog));
+    }
+
+    async fn run(self, empty: ProcessReport, runtime: Runtime, mut catalog: watch::Receiver<Arc<CatalogView>>) {
+        let channels = ChannelPool::new(&runtime, granary_transport::Settings::default(), own_cluster(&catalog));
+        while catalog.wait_for(|view| !view.nodes().is_empty()).await.is_ok() {
+            let (view, mut report) = (Arc::clone(&catalog.borrow()), empty.clone());
+            self.0.lock().iter_mut().for_each(|source| source(&mut report));
+            let mut calls = Vec::new();
+            for node in view.nodes() {
+                calls.extend(channels.get(&node.address).ok().map(|channel| send(channel, report.clone())));
+            }
+            tokio::join!(join_all(calls), runtime.sleep(INTERVAL));
+        }
+    }
+}
+
+async fn send(node: Channel, report: ProcessReport) {
+    // The next report replaces a report that is lost.
+    let _ = timeout(TIMEOUT, NodeHealthClient::new(node).report_process(report)).await;
+}
