@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use granary_proto::internal::{LeaderVote, ReplicaLoad};
-use granary_runtime::Runtime;
+use granary_runtime::{MemoryPressure, Runtime};
 use granary_types::{NodeId, ReplicaId, ShardId};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
@@ -544,6 +544,27 @@ impl Group {
     /// Sets how much of its memory limit this process uses. The leader learns it with the next response.
     pub fn set_memory_percent(&self, percent: u64) {
         self.inner.capacities.memory_percent.store(percent, Ordering::Relaxed);
+    }
+
+    /// The node of this replica; `None` while the replica is no member.
+    pub fn node(&self) -> Option<NodeId> {
+        let metrics = self.inner.metrics.borrow_watched();
+        metrics.membership_config.membership().get_node(&self.spec().replica.0).map(|peer| NodeId(peer.node))
+    }
+
+    /// The node of a follower that counts for [`Self::smallest_capacity`], and has reported that it is out of memory.
+    pub fn follower_short_of_memory(&self) -> Option<NodeId> {
+        let metrics = self.inner.metrics.borrow_watched();
+        let contacts = self.inner.contacts.lock();
+        for (member, peer) in metrics.membership_config.nodes().filter(|_| metrics.state == ServerState::Leader) {
+            let percent = self.inner.capacities.load_of(*member).map_or(0, |load| load.memory_percent);
+            if MemoryPressure::of(percent) == MemoryPressure::Critical
+                && contacts.has_responded(&metrics, *member, self.lease())
+            {
+                return Some(NodeId(peer.node));
+            }
+        }
+        None
     }
 
     /// The last reports of the voters that respond to this leader.

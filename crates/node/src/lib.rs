@@ -34,6 +34,7 @@ mod node;
 mod orchestrator;
 mod raft_log;
 mod reclaim;
+mod refusals;
 pub mod replica;
 mod scrubber;
 mod served_sample;

@@ -18,6 +18,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{CounterVec, Histogram, HistogramOpts, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 use self::views::ViewMetrics;
+use crate::refusals::Refusals;
 
 /// Counters and gauges of one node.
 #[derive(Debug)]
@@ -40,7 +41,7 @@ pub struct Metrics {
     pub(crate) leader: IntGaugeVec,
     pub(crate) change_log_budget_bytes: IntGaugeVec,
     pub(crate) change_log_pressure: IntGaugeVec,
-    pub(crate) writes_refused: IntCounterVec,
+    pub(crate) refusals: Refusals,
     pub(crate) throttled_entries: IntCounterVec,
     pub(crate) bulk_wait_seconds: CounterVec,
     pub(crate) expired: IntCounterVec,
@@ -158,11 +159,11 @@ impl Metrics {
                 "granary_node_change_log_pressure_level",
                 "0 normal, 1 from 50 % of the budget (alert), 2 from 75 % (throttled), 3 from 95 % (writes refused)",
             )?,
-            writes_refused: counter(
+            refusals: Refusals::new(counter(
                 "granary_node_refused_writes_total",
-                "Writes that the leader refused, because the change log is full",
+                "Writes that the leader refused, for the reason memory, change_log_full or queue_full",
                 &["shard", "reason"],
-            )?,
+            )?),
             throttled_entries: counter(
                 "granary_node_throttled_entries_total",
                 "Raft entries that the leader delayed",

@@ -438,7 +438,10 @@ impl Start {
         let wait_until = runtime.instant() + CATALOG_WAIT_MAX;
         let minimum_version = MinimumVersion { registered_at: registered_at.subscribe(), wait_until };
         let (orchestrator, engine) = (Arc::clone(&supervisor.orchestrator), settings.engine.name());
-        context.set(ClusterContext { node, cluster, orchestrator, engine, minimum_version }).expect("set once, here");
+        let metrics = Arc::clone(&self.metrics);
+        context
+            .set(ClusterContext { node, cluster, orchestrator, engine, metrics, minimum_version })
+            .expect("set once, here");
         supervisor.consensus.start_heartbeats(cluster, Arc::clone(&peers), &settings.consensus, &runtime);
         let wrapping_key = identity.lock().wrapping_key();
         let registration = Registration {

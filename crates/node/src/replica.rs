@@ -34,7 +34,7 @@ use tokio::time::Instant;
 
 use crate::replica::error::{ReplicaError, propose_error, read_error, store_error};
 use crate::replica::staleness::BoundedStaleness;
-use crate::replica::write_queue::{AppliedWrites, WriteQueue};
+use crate::replica::write_queue::{AppliedWrites, MemoryShortage, WriteQueue};
 use crate::{Metrics, Settings};
 
 /// How long a compactor's report is shown. A compactor that still fails reports again within its longest backoff.
@@ -228,12 +228,17 @@ impl Replica {
     ///
     /// Followers cannot refuse what a majority has committed, so the leader keeps the change log within the smallest
     /// budget among the members. A replica whose process runs out of memory reports that it has no room for more.
-    pub(crate) fn set_memory(&self, share: granary_online_store::Settings, process: MemoryPressure) {
+    pub(crate) fn set_memory(&self, share: granary_online_store::Settings, used_percent: u64) {
         let mut own = if share.change_log_budget_bytes == 0 { NO_BOUND } else { share.change_log_budget_bytes };
-        if process == MemoryPressure::Critical {
+        let is_short = MemoryPressure::of(used_percent) == MemoryPressure::Critical;
+        if is_short {
             own = own.min(self.store.change_log().bytes);
         }
+        self.group.set_memory_percent(used_percent);
         self.group.set_capacity(own);
+        let node = if is_short { self.group.node() } else { self.group.follower_short_of_memory() };
+        self.queue
+            .set_shortage(node.map(|node| MemoryShortage { node, usual_budget_bytes: share.change_log_budget_bytes }));
         let change_log_budget_bytes = self.group.smallest_capacity().filter(|bytes| *bytes != NO_BOUND).unwrap_or(0);
         self.store.set_settings(granary_online_store::Settings { change_log_budget_bytes, ..share });
     }

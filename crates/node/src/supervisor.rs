@@ -177,9 +177,10 @@ impl Supervisor {
         while !self.runtime.sleep_or_shutdown(HEALTH_INTERVAL).await {
             let (view, replicas) = (self.catalog.view(), self.replicas.all());
             memory.adjust_caches();
+            self.metrics.refusals.end_periods(self.runtime.instant());
             let share = memory.share(self.assigned(&view).count());
             for replica in &replicas {
-                replica.set_memory(share, self.settings.memory.pressure());
+                replica.set_memory(share, self.settings.memory.percent());
                 replica.queue().bulk.update(replicas.len());
                 replica.group().keep_log_for_backup(view.has_backup());
             }

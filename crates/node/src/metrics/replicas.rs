@@ -43,7 +43,8 @@ impl Metrics {
             set(&self.leader, u64::from(replica.leads()));
             set(&self.applied_index, status.applied_index);
             set(&self.change_log_budget_bytes, log.budget_bytes);
-            set(&self.change_log_pressure, log.pressure as u64);
+            set(&self.change_log_pressure, replica.queue().change_log_pressure() as u64);
+            self.refusals.export(&shard);
         }
     }
 }

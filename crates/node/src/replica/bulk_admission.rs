@@ -76,10 +76,9 @@ impl BulkAdmission {
         Self { group, store, memory, metrics, turn: Semaphore::new(1), state: Arc::default() }
     }
 
-    /// Sets how many replicas share the node, and reports the node's memory to the leader. Called at regular intervals.
+    /// Sets how many replicas share the node. Called at regular intervals.
     pub(crate) fn update(&self, node_replicas: usize) {
         self.state.lock().node_replicas = node_replicas as u64;
-        self.group.set_memory_percent(self.memory.percent());
     }
 
     /// Sets whether the write ids that cannot be forgotten yet exceed their budget.

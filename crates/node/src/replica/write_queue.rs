@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::Either;
-use granary_consensus::Group;
+use granary_consensus::{Group, ProposeError};
 use granary_online_store::{Pressure, ShardStore, check_piece};
-use granary_proto::internal::{self, shard_command::Command, write_outcome::Status};
+use granary_proto::internal::{self, refused_writes::Cause, shard_command::Command, write_outcome::Status};
 use granary_runtime::{BatchLimits, Batcher, MemoryPressure, MemoryUse, QueueFull, Runtime};
-use granary_types::{Error, ErrorKind, ShardId};
+use granary_types::{Error, ErrorKind, NodeId, ShardId};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore, oneshot};
 
@@ -38,6 +39,14 @@ pub struct AppliedWrites {
     pub index: u64,
     /// One outcome for each write, in order.
     pub outcomes: Vec<internal::WriteOutcome>,
+}
+
+/// A member's lack of memory, for which the change log may not grow.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MemoryShortage {
+    pub(crate) node: NodeId,
+    /// The budget that the change log would otherwise have on this node.
+    pub(crate) usual_budget_bytes: u64,
 }
 
 type Permit = Either<OwnedSemaphorePermit, BulkPermit>;
@@ -96,6 +105,7 @@ impl WriteQueue {
             metrics: Arc::clone(&metrics),
             entry_bytes_max,
             in_flight: RwLock::default(),
+            shortage: Mutex::default(),
         };
         let committer = Arc::new(committer);
         let [batcher, bulk_batcher] = [Arc::clone(&committer), Arc::clone(&committer)].map(|committer| {
@@ -114,6 +124,17 @@ impl WriteQueue {
             metrics,
             shard,
         }
+    }
+
+    /// Sets why the budget of the change log is lower than usual, so that refusals name their cause.
+    pub(crate) fn set_shortage(&self, shortage: Option<MemoryShortage>) {
+        *self.committer.shortage.lock() = shortage;
+    }
+
+    /// How full the change log is, regardless of a lack of memory.
+    pub(crate) fn change_log_pressure(&self) -> Pressure {
+        let (store, shortage) = (&self.committer.store, *self.committer.shortage.lock());
+        shortage.map_or_else(|| store.pressure(), |it| Pressure::of(store.change_log_bytes(), it.usual_budget_bytes))
     }
 
     /// Proposes the writes in one entry, and returns after they were applied.
@@ -189,12 +210,17 @@ impl WriteQueue {
 
     async fn enqueue(&self, writes: Vec<internal::Write>, unmerged: bool) -> Result<AppliedWrites, ReplicaError> {
         if self.memory.pressure() == MemoryPressure::Critical {
-            let refused = self.metrics.writes_refused.with_label_values(&[&self.shard.to_string(), "memory"]);
-            refused.inc_by(writes.len() as u64);
-            return Err(overloaded("the shard's leader is short of memory"));
+            let node = self.committer.group.node();
+            self.committer.count_refused(Cause::Memory, node, writes.len());
+            return Err(overloaded(&format!(
+                "a node of the shard is short of memory: node={}",
+                node.map_or(0, |it| it.0)
+            )));
         }
         let bytes = encoded_len(&writes);
-        self.send(writes, bytes, unmerged, Either::Left(self.reserve(bytes)?)).await
+        let permit =
+            self.reserve(bytes).inspect_err(|_| self.committer.count_refused(Cause::QueueFull, None, writes.len()))?;
+        self.send(writes, bytes, unmerged, Either::Left(permit)).await
     }
 
     async fn send(
@@ -208,7 +234,10 @@ impl WriteQueue {
         let count = writes.len();
         let (responder, response) = oneshot::channel();
         let request = WriteRequest { writes, unmerged, responder, _permit: permit };
-        batcher.submit(request, count, bytes).map_err(|QueueFull| queue_full())?;
+        batcher.submit(request, count, bytes).map_err(|QueueFull| {
+            self.committer.count_refused(Cause::QueueFull, None, count);
+            queue_full()
+        })?;
         let lost =
             || ReplicaError::Failed(Error::new(ErrorKind::Unknown, "the replica stopped with the write in flight"));
         response.await.map_err(|_| lost())?
@@ -238,6 +267,7 @@ struct Committer {
     entry_bytes_max: usize,
     /// Read-locked by each entry in flight, write-locked by one that merges updates.
     in_flight: RwLock<()>,
+    shortage: Mutex<Option<MemoryShortage>>,
 }
 
 impl Committer {
@@ -260,12 +290,34 @@ impl Committer {
     /// it can be drained, or when the process uses most of its memory.
     async fn throttle(&self) {
         let reason = match () {
-            () if self.store.pressure() >= Pressure::Slow => "change_log_pressure",
+            () if self.store.pressure() >= Pressure::Slow => {
+                self.short_node().map_or("change_log_pressure", |_| "memory")
+            }
             () if self.memory.pressure() >= MemoryPressure::High => "memory",
             () => return,
         };
         self.metrics.throttled_entries.with_label_values(&[&self.shard(), reason]).inc();
         self.runtime.sleep(THROTTLE_DELAY).await;
+    }
+
+    fn short_node(&self) -> Option<NodeId> {
+        self.shortage.lock().map(|shortage| shortage.node)
+    }
+
+    fn count_refused(&self, cause: Cause, node: Option<NodeId>, writes: usize) {
+        self.metrics.refusals.record(self.group.spec().group, cause, node, writes, self.runtime.instant());
+    }
+
+    /// Counts the writes that the change log had no room for, and names the node whose memory is the cause.
+    fn explain_refused(&self, outcomes: &mut [internal::WriteOutcome], short_node: Option<NodeId>) {
+        let mut writes = 0;
+        for outcome in outcomes.iter_mut().filter(|outcome| outcome.status() == Status::ChangeLogFull) {
+            outcome.short_of_memory_node = short_node.map_or(0, |node| node.0);
+            writes += 1;
+        }
+        if writes > 0 {
+            self.count_refused(short_node.map_or(Cause::ChangeLogFull, |_| Cause::Memory), short_node, writes);
+        }
     }
 
     fn shard(&self) -> String {
@@ -305,16 +357,18 @@ impl Committer {
             return;
         }
         self.metrics.writes_per_entry.observe(writes.len() as f64);
-        let change_log_budget = self.store.change_log_budget();
+        let (count, change_log_budget, short_node) = (writes.len(), self.store.change_log_budget(), self.short_node());
         let command =
             Command::Write(internal::WriteBatch { stamp: self.runtime.now_nanos(), writes, change_log_budget });
         let command = Bytes::from(internal::ShardCommand { command: Some(command) }.encode_to_vec());
-        let result = self.group.propose(command).await.map_err(propose_error);
+        let result = self.group.propose(command).await;
+        if matches!(result, Err(ProposeError::Overloaded)) {
+            self.count_refused(Cause::QueueFull, None, count);
+        }
+        let result = result.map_err(propose_error);
         match result.and_then(|proposed| Ok((proposed.index, decode_reply(&proposed.reply)?.outcomes))) {
-            Ok((index, outcomes)) => {
-                let full = outcomes.iter().filter(|outcome| outcome.status() == Status::ChangeLogFull).count();
-                let refused = self.metrics.writes_refused.with_label_values(&[&self.shard(), "change_log_full"]);
-                refused.inc_by(full as u64);
+            Ok((index, mut outcomes)) => {
+                self.explain_refused(&mut outcomes, short_node);
                 let mut outcomes = outcomes.into_iter();
                 responses.into_iter().for_each(|response| response.send(index, &mut outcomes));
             }

@@ -26,13 +26,13 @@ use tonic::{Request, Response, Status};
 use super::authorization::is_from_user;
 use super::process_reports::ProcessReports;
 use super::warehouse_reports::WarehouseReports;
-use crate::Settings;
 use crate::local_catalog::LocalCatalog;
 use crate::membership::bootstrap::{member_from_wire, member_to_wire};
 use crate::membership::identity::{Identity, MetaMembership};
 use crate::orchestrator::Orchestrator;
 use crate::replica::Replica;
 use crate::replica::registry::Replicas;
+use crate::{Metrics, Settings};
 
 /// Counts how many times a request was forwarded, so that two nodes with outdated views do not forward it back and
 /// forth.
@@ -49,6 +49,7 @@ pub(crate) struct ClusterContext {
     pub(crate) cluster: ClusterId,
     pub(crate) orchestrator: Arc<Orchestrator>,
     pub(crate) engine: &'static str,
+    pub(crate) metrics: Arc<Metrics>,
     pub(crate) minimum_version: MinimumVersion,
 }
 
@@ -321,6 +322,7 @@ impl Meta for MetaService {
             calling_clusters: self.cluster_check.calling_clusters().into_iter().map(cluster_to_wire).collect(),
             warehouses: self.warehouses.recent(self.runtime.instant()),
             processes: self.processes.recent(self.runtime.instant()),
+            refused_writes: context.metrics.refusals.current(self.runtime.instant()),
             backup: self.warehouses.backup(self.runtime.instant()),
         }))
     }

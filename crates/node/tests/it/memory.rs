@@ -2,7 +2,7 @@
 
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::write_outcome::Status;
-use granary_proto::internal::{ShardWriteRequest, Write, row_result};
+use granary_proto::internal::{ShardWriteRequest, Write, row_result, shard_write_response};
 use tonic::Code;
 
 use crate::cluster::{Cluster, SHARD, eventually, put, steady};
@@ -48,6 +48,13 @@ async fn the_change_log_grows_only_as_far_as_every_replica_has_memory() {
     .await;
     let outcomes = clients.write(&[put(2, "a", 2), Write { offline: false, ..put(3, "b", 3) }]).await;
     assert_eq!(outcomes.iter().map(|outcome| outcome.0).collect::<Vec<_>>(), [Status::ChangeLogFull, Status::Applied]);
+    let request = ShardWriteRequest { shard: SHARD.0, is_bulk: false, writes: vec![put(2, "a", 2)] };
+    let response = ShardClient::new(cluster.client(leader).channel).write(request).await.expect("it has outcomes");
+    let Some(shard_write_response::Result::Written(written)) = response.into_inner().result else { panic!("it leads") };
+    assert_eq!(
+        cluster.replica(follower).group().node().map(|node| node.0),
+        Some(written.outcomes[0].short_of_memory_node)
+    );
     cluster.memory(follower).record(100);
     eventually("the change log may grow again", async || {
         clients.write(&[put(4, "a", 4)]).await[0].0 == Status::Applied

@@ -90,6 +90,10 @@ fn write_result(
             return Err(AttemptError::retryable(WRONG_SHARD, error));
         }
         Status::ReadOnly => return Err(AttemptError::permanent("read_only", read_only_error())),
+        Status::ChangeLogFull if outcome.short_of_memory_node != 0 => {
+            let message = format!("a node of the shard is short of memory: node={}", outcome.short_of_memory_node);
+            return Err(AttemptError::permanent("memory", Error::new(ErrorKind::Overloaded, message)));
+        }
         Status::ChangeLogFull => {
             let message = "the change log is full: the offline store does not keep up";
             return Err(AttemptError::permanent("change_log_full", Error::new(ErrorKind::Overloaded, message)));
