@@ -13,8 +13,8 @@ use granary_backup::ClusterClient;
 use granary_catalog::{BACKUP_VERSION, newest_reports, watch};
 use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal::{
-    BackupReport, Catalog, ClusterMembership, Fence, HelloRequest, Node, ProcessReport, ReplicaStatus, StatusRequest,
-    WarehouseReport, WatchCatalogRequest,
+    BackupReport, Catalog, ClusterMembership, Fence, HelloRequest, Node, ProcessReport, RefusedWrites, ReplicaStatus,
+    StatusRequest, WarehouseReport, WatchCatalogRequest,
 };
 use granary_runtime::Runtime;
 use granary_types::{ClusterId, Error, ErrorKind};
@@ -49,6 +49,7 @@ pub(crate) struct NodeStatus {
     /// What compactors and query services have recently reported to it.
     warehouses: Vec<WarehouseReport>,
     backup: Option<BackupReport>,
+    refused_writes: Vec<RefusedWrites>,
     /// Empty after the reports were moved to the [`ClusterState`].
     processes: Vec<ProcessReport>,
 }
@@ -208,6 +209,7 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
     let warehouses = own.map(|status| status.warehouses.clone()).unwrap_or_default();
     let backup = own.and_then(|status| status.backup.clone());
     let processes = own.map(|status| status.processes.clone()).unwrap_or_default();
+    let refused_writes = own.map(|status| status.refused_writes.clone()).unwrap_or_default();
     let report = match response {
         Ok(status) if status.cluster != catalog.cluster => {
             NodeReport::OtherCluster(cluster_from_wire(&status.cluster).unwrap_or_default())

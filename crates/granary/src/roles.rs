@@ -138,6 +138,7 @@ pub(crate) async fn router(config: Config, runtime: Runtime) -> anyhow::Result<(
     parts.measure_memory(&registry)?;
     let catalog = follow_catalog("router", &runtime, &config.cluster.seeds, &security, &registry)?;
     let router = granary_router::Router::new(runtime.clone(), catalog, parts.router(), &registry);
+    security.reporter.add_router(&router);
     let (ready, access) = (router.clone(), security.access.clone());
     let readiness = signals.readiness(move || ready.ready().and(access.ready()).map_err(|error| error.to_string()));
     let api = granary_api::Api::new(router, parts.api(), registry, readiness).with_policies(security.access);
@@ -211,8 +212,9 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let service = QueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
     let aws_compat = parts.aws_compat(&warehouse, false);
     let aws_compat = AwsServices::new(runtime.clone(), service.clone(), Arc::clone(&warehouse), aws_compat)?;
-    let router =
-        GuardedRouter::new(granary_router::Router::new(runtime.clone(), catalog.clone(), parts.router(), &registry));
+    let router = granary_router::Router::new(runtime.clone(), catalog.clone(), parts.router(), &registry);
+    security.reporter.add_router(&router);
+    let router = GuardedRouter::new(router);
     let (query, documents) = (service.handle(), aws_compat.document_eraser());
     let jobs = granary_jobs::Context {
         wrapping_keys: parts.wrapping_keys(),

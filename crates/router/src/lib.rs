@@ -17,6 +17,7 @@ mod attempts;
 mod batching;
 mod catalog;
 mod destination;
+mod failures;
 mod leader_check;
 mod metrics;
 mod read;
@@ -147,6 +148,11 @@ impl Router {
             return Err(Error::new(ErrorKind::Unavailable, "the catalog has not been received or has no shards yet"));
         }
         Ok(())
+    }
+
+    /// The requests of each operation since the start, with the prevailing cause of the failures since the last call.
+    pub fn request_counts(&self) -> Vec<granary_proto::internal::RequestCounts> {
+        self.context.metrics.request_counts()
     }
 
     /// The runtime that this router uses for time, random numbers and tasks.

@@ -2,10 +2,13 @@
 //! reasons, never names of users.
 
 use granary_proto::convert::kind_code;
+use granary_proto::internal::RequestCounts;
 use granary_shard_client::Metrics as ReplicaMetrics;
 use granary_types::Error;
 use prometheus::core::Collector;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+
+use crate::failures::{FailureCauses, is_failure};
 
 /// From 0.2 ms to 10 s, the default deadline.
 const SECONDS: [f64; 15] = [0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0];
@@ -16,6 +19,7 @@ const COUNTS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 5
 pub(crate) struct Metrics {
     /// Requests, by operation and outcome: `ok` or the code of the error kind.
     requests: IntCounterVec,
+    causes: FailureCauses,
     /// Latency of requests, by operation.
     seconds: HistogramVec,
     /// Calls to replicas.
@@ -82,6 +86,7 @@ impl Metrics {
         Self {
             requests: vec("granary_router_requests_total", "Completed requests", &["operation", "outcome"]),
             seconds: register(registry, seconds.expect("the name and labels are valid")),
+            causes: FailureCauses::default(),
             replicas,
             retries: vec(
                 "granary_router_retries_total",
@@ -108,6 +113,29 @@ impl Metrics {
         let outcome = result.as_ref().map_or_else(|error| kind_code(error.kind), |_| "ok");
         self.requests.with_label_values(&[operation, outcome]).inc();
         self.seconds.with_label_values(&[operation]).observe(seconds);
+        if let Err(error) = result
+            && is_failure(outcome)
+        {
+            self.causes.record(operation, &error.message);
+        }
+    }
+
+    /// Like [`Self::observe_request`], for a read whose keys have `errors`. The read has failed if a key has.
+    pub(crate) fn observe_keys<'a, T>(
+        &self,
+        operation: &str,
+        seconds: f64,
+        result: &Result<T, Error>,
+        mut errors: impl Iterator<Item = &'a Error>,
+    ) {
+        match errors.find(|error| is_failure(kind_code(error.kind))) {
+            Some(error) => self.observe_request::<()>(operation, seconds, &Err(error.clone())),
+            None => self.observe_request(operation, seconds, result),
+        }
+    }
+
+    pub(crate) fn request_counts(&self) -> Vec<RequestCounts> {
+        self.causes.count(&self.requests)
     }
 }
 

@@ -134,7 +134,8 @@ impl Router {
     pub async fn batch_get(&self, command: BatchGetCommand) -> Result<BatchGetResponse, Error> {
         let began = self.context.runtime.instant();
         let result = self.read(Action::BatchGetRecord, command).await;
-        self.context.metrics.observe_request("batch_get_record", began.elapsed().as_secs_f64(), &result);
+        let errors = result.iter().flat_map(|response| &response.failures).map(|failure| &failure.error);
+        self.context.metrics.observe_keys("batch_get_record", began.elapsed().as_secs_f64(), &result, errors);
         result
     }
 

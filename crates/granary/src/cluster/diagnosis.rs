@@ -1,5 +1,7 @@
 //! Finds out what is wrong with a cluster, what to do about it, and whether a node may be stopped.
 
+mod requests;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use granary_proto::internal::{ReplicaStatus, RestorePhase};
@@ -59,6 +61,9 @@ impl ClusterState {
         let needed =
             self.nodes.iter().filter(|node| has_replicas(node) || !membership.draining_nodes.contains(&node.id));
         problems.extend(needed.filter_map(node_problem));
+        problems.extend(self.memory_problems());
+        problems.extend(self.refusal_problems());
+        problems.extend(self.request_problems());
         if membership.paused {
             let what = "automatic moves are paused, so lost replicas are not replaced".to_owned();
             problems.push(Problem::new(what, "run `granary cluster resume` after the maintenance"));
@@ -314,6 +319,7 @@ mod tests {
         };
         let node = |id| NodeStatus {
             backup: None,
+            refused_writes: Vec::new(),
             processes: Vec::new(),
             id,
             address: format!("node-{id}:7461"),

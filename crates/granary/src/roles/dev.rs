@@ -212,6 +212,7 @@ impl Cluster {
         // The nodes in this process refuse writes when it runs short of memory, but it should still answer reads.
         let settings = granary_router::Settings { memory: MemoryUse::default(), ..parts.router() };
         let router = granary_router::Router::new(runtime.clone(), catalog.clone(), settings, &registry);
+        security.reporter.add_router(&router);
         let guarded = GuardedRouter::new(router.clone());
         let jobs = granary_jobs::Context {
             wrapping_keys: parts.wrapping_keys(),

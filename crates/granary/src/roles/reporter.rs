@@ -1,5 +1,6 @@
 //! The reporter, which tells all nodes at intervals how this process is doing, for `granary status`.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use futures::future::join_all;
 use granary_catalog::CatalogView;
 use granary_catalog::watch::own_cluster;
 use granary_proto::internal::node_health_client::NodeHealthClient;
-use granary_proto::internal::{ProcessProblem, ProcessReport};
+use granary_proto::internal::{ProcessProblem, ProcessReport, RequestCounts};
 use granary_runtime::{MemoryPressure, MemoryUse, Runtime};
 use granary_transport::{Channel, ChannelPool};
 use parking_lot::Mutex;
@@ -18,6 +19,8 @@ use super::advertise::hostname;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// A report has the requests of so many intervals.
+const COUNTED_INTERVALS: usize = 3;
 
 type Source = Box<dyn FnMut(&mut ProcessReport) + Send>;
 
@@ -29,6 +32,23 @@ impl Reporter {
     /// Adds a function that fills its part of each report. The function must not block.
     pub(crate) fn add(&self, source: impl FnMut(&mut ProcessReport) + Send + 'static) {
         self.0.lock().push(Box::new(source));
+    }
+
+    /// Reports the recent requests of a router.
+    pub(super) fn add_router(&self, router: &granary_router::Router) {
+        let (router, mut history) =
+            (router.clone(), VecDeque::<Vec<RequestCounts>>::from(vec![Vec::new(); COUNTED_INTERVALS]));
+        self.add(move |report| {
+            report.requests = router.request_counts();
+            history.push_back(report.requests.clone());
+            for earlier in history.pop_front().unwrap_or_default() {
+                if let Some(counts) = report.requests.iter_mut().find(|it| it.operation == earlier.operation) {
+                    counts.total -= earlier.total;
+                    counts.failed -= earlier.failed;
+                }
+            }
+            report.requests.retain(|counts| counts.total > 0);
+        });
     }
 
     /// Reports a problem while the process refuses work for lack of memory.

@@ -94,6 +94,10 @@ pub struct Features {
     pub tensor: Option<Tensor>,
 }
 
+fn entity_errors(read: &Result<Features, Error>) -> impl Iterator<Item = &Error> {
+    read.iter().flat_map(|it| &it.selections).flat_map(|selection| &selection.failures).map(|(_, error)| error)
+}
+
 /// The features of one selection. All lists are in the order of the entities.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FeatureColumns {
@@ -130,7 +134,12 @@ impl Router {
     pub async fn get_features(&self, command: FeaturesCommand) -> Result<Features, Error> {
         let began = self.context.runtime.instant();
         let result = self.read_features(command).await;
-        self.context.metrics.observe_request("get_features", began.elapsed().as_secs_f64(), &result);
+        self.context.metrics.observe_keys(
+            "get_features",
+            began.elapsed().as_secs_f64(),
+            &result,
+            entity_errors(&result),
+        );
         result
     }
 
@@ -179,7 +188,12 @@ impl Router {
             Ok(_permit) => self.read_and_compute(keys, selected, ReadOptions::default(), computed).await,
             Err(refused) => Err(refused),
         };
-        self.context.metrics.observe_request("get_features", began.elapsed().as_secs_f64(), &result);
+        self.context.metrics.observe_keys(
+            "get_features",
+            began.elapsed().as_secs_f64(),
+            &result,
+            entity_errors(&result),
+        );
         result
     }
 
