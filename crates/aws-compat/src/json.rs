@@ -29,7 +29,7 @@ impl AwsError {
     /// An error of the object store or of this program, with the service's own code for it.
     pub(crate) fn internal(code: &'static str, error: &dyn std::error::Error) -> Self {
         tracing::warn!(error = %error, "aws service failed");
-        Self { status: StatusCode::INTERNAL_SERVER_ERROR, ..Self::new(code, error.to_string()) }
+        Self { status: StatusCode::INTERNAL_SERVER_ERROR, ..Self::new(code, granary_types::with_causes(error)) }
     }
 
     #[must_use]

@@ -178,5 +178,8 @@ fn groups_by_directory(catalog: &CatalogView, paths: &ObjectPaths) -> HashMap<St
 }
 
 fn store_failed(error: &object_store::Error) -> Error {
-    Error::new(ErrorKind::Unavailable, format!("check the permissions on objects: {error}"))
+    Error::new(
+        ErrorKind::Unavailable,
+        format!("check the permissions on objects: {}", granary_types::with_causes(error)),
+    )
 }

@@ -137,7 +137,7 @@ impl From<object_store::Error> for S3Error {
             ),
             error => {
                 tracing::warn!(error = %error, "object store failed for an s3 request");
-                Self::new(500, "InternalError", error.to_string())
+                Self::new(500, "InternalError", granary_types::with_causes(&error))
             }
         }
     }

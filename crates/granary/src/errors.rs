@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use granary_proto::convert::{kind_code, kind_of_status};
-use granary_types::{Error, ErrorKind};
+use granary_types::{Error, ErrorKind, outage, with_causes};
 use tonic::{Code, Status, TimeoutExpired};
 
 use crate::config::Mistakes;
@@ -144,12 +144,13 @@ pub(crate) fn kind_of(error: &anyhow::Error) -> ErrorKind {
             return kind_of_status(status);
         }
     }
-    ErrorKind::Internal
+    if outage::shorten(&format!("{error:#}")).is_some() { ErrorKind::Unavailable } else { ErrorKind::Internal }
 }
 
 /// Formats an error as one line of text, or as one JSON object.
 pub(crate) fn render(error: &anyhow::Error, json: bool) -> String {
     let message = format!("{error:#}");
+    let message = if outage::shorten(&message).is_some() { with_causes(&**error) } else { message };
     if json {
         let code = if error.is::<CheckFailed>() { "check_failed" } else { kind_code(kind_of(error)) };
         serde_json::json!({ "error": { "kind": code, "message": message } }).to_string()

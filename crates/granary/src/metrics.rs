@@ -1,4 +1,4 @@
-//! The gauges that say whether a process has met another cluster (ID-1).
+//! The gauges that say whether a process has met another cluster (ID-1), or cannot use its warehouse.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ pub(crate) fn register_warehouse_refused(registry: &Registry, warehouse: Arc<War
     register_flag(registry, "granary_warehouse_refused", help, move || warehouse.owner().is_err())
 }
 
-fn register_flag(
+/// Adds a gauge that is 1 while `is_set`. Fails only if its name is taken.
+pub(crate) fn register_flag(
     registry: &Registry,
     name: &str,
     help: &str,

@@ -23,6 +23,7 @@ mod reporter;
 mod security;
 pub(crate) mod service_settings;
 pub(crate) mod shutdown;
+mod store_health;
 
 use std::sync::{Arc, OnceLock};
 
@@ -51,6 +52,7 @@ use ports::{Probes, serve, wait_for_stop};
 use security::Security;
 use service_settings::ServiceSettings;
 use shutdown::{ClosesConnections, StopSignals};
+use store_health::StoreHealth;
 
 /// What every role begins with.
 struct Process {
@@ -167,7 +169,7 @@ pub(crate) async fn compactor(config: Config, runtime: Runtime) -> anyhow::Resul
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
     let catalog = follow_catalog("compactor", &runtime, &config.cluster.seeds, &security, &registry)?;
-    let store = OfflineStore::default();
+    let store = OfflineStore::new(StoreHealth::register(&security.reporter, &registry)?);
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let server = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());
     let warehouse = tokio::select! {
@@ -197,7 +199,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
     let catalog = follow_catalog("query", &runtime, &config.cluster.seeds, &security, &registry)?;
-    let store = OfflineStore::default();
+    let store = OfflineStore::new(StoreHealth::register(&security.reporter, &registry)?);
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let probes = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());
     let warehouse = tokio::select! {

@@ -1,7 +1,7 @@
 //! The errors of the offline store.
 
 use chrono::{DateTime, SecondsFormat};
-use granary_types::{ErrorKind, FeatureGroupId};
+use granary_types::{ErrorKind, FeatureGroupId, outage, with_causes};
 use thiserror::Error as ThisError;
 
 /// The table property with which users accept the updates of other programs up to a time, in milliseconds since the Unix epoch.
@@ -394,6 +394,7 @@ impl Error {
             | Self::RowsUnordered
             | Self::RowsTied { .. } => ErrorKind::Corrupt,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,
+            Self::Arrow(_) | Self::Parquet(_) if outage::find(&with_causes(self)).is_some() => ErrorKind::Unavailable,
             Self::TableMismatch { .. } | Self::Arrow(_) | Self::Parquet(_) | Self::TaskDied => ErrorKind::Internal,
         }
     }

@@ -2,7 +2,7 @@
 
 use arrow::error::ArrowError;
 use datafusion::error::DataFusionError;
-use granary_types::{ErrorKind, with_causes};
+use granary_types::{ErrorKind, outage, with_causes};
 use thiserror::Error as ThisError;
 
 use crate::joins;
@@ -100,6 +100,10 @@ pub(crate) fn of_datafusion(error: &DataFusionError) -> granary_types::Error {
         && let Some(ours) = source.downcast_ref::<granary_types::Error>()
     {
         return ours.clone();
+    }
+    // The reader of Parquet files would call the file damaged.
+    if let Some(sentence) = outage::find(&with_causes(error)) {
+        return granary_types::Error::new(ErrorKind::Unavailable, sentence);
     }
     let kind = match root {
         DataFusionError::SQL(..)

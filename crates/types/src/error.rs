@@ -100,7 +100,8 @@ impl Error {
 }
 
 /// The messages of an error and its causes in one line, for logs and for responses without a source chain. Some
-/// libraries repeat the cause in the error's own message, so causes that are already in the line are left out.
+/// libraries repeat the cause in the error's own message, so causes that are already in the line are left out. An
+/// [outage](crate::outage) of the object store is one sentence.
 pub fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     for cause in std::iter::successors(error.source(), |cause| cause.source()) {
@@ -110,7 +111,7 @@ pub fn with_causes(error: &dyn std::error::Error) -> String {
             text.push_str(&message);
         }
     }
-    text
+    crate::outage::shorten(&text).unwrap_or(text)
 }
 
 #[cfg(test)]

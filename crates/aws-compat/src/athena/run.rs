@@ -50,7 +50,10 @@ impl ExecutionError {
 
     fn system(what: &str, error: &dyn std::error::Error) -> Self {
         tracing::warn!(%error, what, "query execution failed");
-        Self { reason: format!("GENERIC_INTERNAL_ERROR: {what}: {error}"), users_fault: false }
+        Self {
+            reason: format!("GENERIC_INTERNAL_ERROR: {what}: {}", granary_types::with_causes(error)),
+            users_fault: false,
+        }
     }
 }
 

@@ -5,7 +5,7 @@ mod requests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use granary_proto::internal::{ReplicaStatus, RestorePhase};
-use granary_types::{Error, ErrorKind, NodeId, ShardId};
+use granary_types::{Error, ErrorKind, NodeId, ShardId, outage};
 
 use super::{ClusterState, NodeReport, NodeStatus};
 
@@ -18,6 +18,9 @@ const LOST_META_GROUP: &str = "start the missing nodes with their data directori
                                `granary backup salvage`, and `granary restore` into empty nodes: see docs/operations/lost-cluster.md";
 const LOST_SHARDS: &str = "start the missing nodes with their data directories; if these are gone, run \
                            `granary restore --lost-shards`: see docs/operations/lost-cluster.md";
+const STORE_UNAVAILABLE: &str = "repair the object store or the network; until then queries fail, the backup and the tables \
+                                 fall behind, and the change logs grow";
+const BACKUP_IS_OLD: &str = "it may lack the writes of the last";
 /// The backup is usually 5 s old.
 const BACKUP_AGE_MS_MAX: u64 = 30_000;
 
@@ -72,11 +75,25 @@ impl ClusterState {
             problems.extend(group.members.iter().filter_map(|node| self.replica_problem(group, *node)));
         }
         problems.extend(self.process_problems());
-        problems.extend(self.backup_problems());
+        problems.extend(self.offline_problems());
+        problems
+    }
+
+    /// The problems of the object store, the backup and the tables. An outage is one problem, whatever fails because of it.
+    fn offline_problems(&self) -> Vec<Problem> {
+        let unreadable = self.processes.iter().find(|process| !process.object_store_failure.is_empty()).map(|it| {
+            let what = format!("{} {} cannot read the warehouse: {}", it.role, it.name, it.object_store_failure);
+            Problem::new(what, "check the object store, and the credentials for it")
+        });
+        let mut problems: Vec<_> = unreadable.into_iter().chain(self.backup_problems()).collect();
         let action = "the compactor tries again; see docs/operations/offline-store.md if the table lost history";
         problems.extend(
             self.failing_tables().into_iter().map(|table| Problem::new(format!("offline table: {table}"), action)),
         );
+        if let Some(what) = problems.iter().find_map(|problem| outage::find(&problem.what)).map(str::to_owned) {
+            problems.retain(|problem| outage::find(&problem.what).is_none() && !problem.what.contains(BACKUP_IS_OLD));
+            problems.insert(0, Problem::new(what, STORE_UNAVAILABLE));
+        }
         problems
     }
 
@@ -143,7 +160,7 @@ impl ClusterState {
         let is_enabled =
             self.catalog.recovery.iter().flat_map(|recovery| &recovery.backup).any(|backup| backup.is_enabled);
         let is_old = report.age_ms > BACKUP_AGE_MS_MAX;
-        let age = is_old.then(|| format!("it may lack the writes of the last {} s", report.age_ms / 1_000));
+        let age = is_old.then(|| format!("{BACKUP_IS_OLD} {} s", report.age_ms / 1_000));
         let problems = report.problems.iter().cloned().chain(age).filter(|_| is_enabled || !is_old);
         let action = "check the compactor and the bucket, because the offline store waits for the backup: see docs/operations/backup.md";
         problems.map(|problem| Problem::new(format!("backup: {problem}"), action)).collect()

@@ -36,6 +36,7 @@ use super::ports::{serve, wait_for_stop};
 use super::security::{Port, Security};
 use super::service_settings::{ServiceSettings, query_runtime};
 use super::shutdown::StopSignals;
+use super::store_health::StoreHealth;
 use super::{console, follow_catalog, http};
 use crate::config::Config;
 use crate::telemetry;
@@ -190,7 +191,8 @@ impl Cluster {
             return Err(error.into());
         }
         let catalog = follow_catalog("dev", &runtime, &addresses, &security, &registry)?;
-        let monitor = OwnerMonitor::new(&runtime, &catalog, &warehouse, &registry)?;
+        let health = StoreHealth::register(&security.reporter, &registry)?;
+        let monitor = OwnerMonitor::new(&runtime, &catalog, &warehouse, health, &registry)?;
         monitor.in_data_directory(config.object_store.url.is_none()).start().await;
         let background = runtime.background();
         let settings = parts.with_part_of_memory(COMPACTOR_MEMORY_PERCENT).compactor();

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::owner_monitor::OwnerMonitor;
 use super::service_settings::ServiceSettings;
+use super::store_health::StoreHealth;
 
 /// The pauses between attempts. An attempt itself may take seconds, because each request is retried.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -26,9 +27,14 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct OfflineStore {
     warehouse: Arc<OnceLock<Arc<Warehouse>>>,
     failures: Arc<AtomicU32>,
+    health: StoreHealth,
 }
 
 impl OfflineStore {
+    pub(super) fn new(health: StoreHealth) -> Self {
+        Self { health, ..Self::default() }
+    }
+
     /// Opens the store for the cluster of `catalog`, and tries again until the object store and the nodes respond. The
     /// cluster may not be the owner, which is checked again and again from then on.
     ///
@@ -53,7 +59,7 @@ impl OfflineStore {
             };
             let error = match opened.await {
                 Ok(warehouse) => {
-                    OwnerMonitor::new(runtime, catalog, &warehouse, registry)?.start().await;
+                    OwnerMonitor::new(runtime, catalog, &warehouse, self.health.clone(), registry)?.start().await;
                     return Ok(Arc::clone(self.warehouse.get_or_init(|| warehouse)));
                 }
                 Err(error) => error,
@@ -61,6 +67,7 @@ impl OfflineStore {
             if !error.downcast_ref::<Error>().is_some_and(Error::is_outage) {
                 return Err(error);
             }
+            self.health.record_failure(&with_causes(&*error));
             let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
             if runtime.instant() >= next_log {
                 tracing::warn!(failures, error = with_causes(&*error), "waiting for the object store");

@@ -17,12 +17,13 @@ use granary_proto::internal::node_health_client::NodeHealthClient;
 use granary_proto::internal::{Fence, SetWarehouse, WarehouseReport};
 use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
-use granary_types::{FeatureGroupId, TableWitness, with_causes};
+use granary_types::{FeatureGroupId, TableWitness, outage, with_causes};
 use prometheus::Registry;
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
 
+use super::store_health::StoreHealth;
 use crate::metrics::register_warehouse_refused;
 
 /// How often the owner of the warehouse is read, and reported to the nodes.
@@ -31,6 +32,8 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A check that takes longer is reported, because the requests to a store that hangs fail much later.
+const SLOW_CHECK: Duration = Duration::from_secs(10);
 /// For so long after the end of a restore the old cluster still serves reads, so that its clients can be moved.
 const READ_GRACE_MS: i64 = 15 * 60 * 1_000;
 
@@ -40,6 +43,7 @@ pub(super) struct OwnerMonitor {
     catalog: watch::Receiver<Arc<CatalogView>>,
     warehouse: Arc<Warehouse>,
     channels: ChannelPool,
+    health: StoreHealth,
     /// Whether the warehouse is in the directory of `granary dev`, and the catalog may still have the URL from before a move of
     /// that directory.
     may_have_moved: bool,
@@ -58,6 +62,7 @@ impl OwnerMonitor {
         runtime: &Runtime,
         catalog: &watch::Receiver<Arc<CatalogView>>,
         warehouse: &Arc<Warehouse>,
+        health: StoreHealth,
         registry: &Registry,
     ) -> prometheus::Result<Self> {
         register_warehouse_refused(registry, Arc::clone(warehouse))?;
@@ -69,6 +74,7 @@ impl OwnerMonitor {
             catalog,
             warehouse,
             channels,
+            health,
             may_have_moved: false,
             is_fenced: false,
             is_restoring: false,
@@ -148,13 +154,29 @@ impl OwnerMonitor {
 
     async fn check(&mut self) {
         let catalog = Arc::clone(&self.catalog.borrow());
-        match self.why_refused(&catalog).await {
+        let (health, silence) = (self.health.clone(), outage::sentence("no response", self.warehouse.location()));
+        let checked = {
+            let mut check = Box::pin(self.why_refused(&catalog));
+            match timeout(SLOW_CHECK, &mut check).await {
+                Ok(checked) => checked,
+                // The check that records the warehouse also waits for the nodes.
+                Err(_) if catalog.warehouse.is_none() => check.await,
+                Err(_) => {
+                    health.record_failure(&silence);
+                    check.await
+                }
+            }
+        };
+        match checked {
             Ok(None) => {}
             Ok(Some(reason)) => self.warehouse.suspend(reason),
             Err(error) => {
-                return tracing::warn!(error = with_causes(&error), "read the owner of the warehouse, retrying");
+                let error = with_causes(&error);
+                health.record_failure(&error);
+                return tracing::warn!(error, "read the owner of the warehouse, retrying");
             }
         }
+        health.record_success();
         self.is_restoring = catalog.is_restoring_all() && catalog.check_cluster().is_ok();
     }
 

@@ -117,7 +117,7 @@ impl BucketPath {
             _ if is_forbidden(error) => ErrorKind::Forbidden,
             _ => ErrorKind::Unavailable,
         };
-        Error::new(kind, format!("{}: {error}", self.name.display()))
+        Error::new(kind, format!("{}: {}", self.name.display(), granary_types::with_causes(error)))
     }
 }
 
