@@ -49,6 +49,8 @@ pub(crate) struct NodeStatus {
     /// What compactors and query services have recently reported to it.
     warehouses: Vec<WarehouseReport>,
     backup: Option<BackupReport>,
+    /// Empty if it is not known.
+    machine: String,
     refused_writes: Vec<RefusedWrites>,
     /// Empty after the reports were moved to the [`ClusterState`].
     processes: Vec<ProcessReport>,
@@ -210,6 +212,7 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
     let backup = own.and_then(|status| status.backup.clone());
     let processes = own.map(|status| status.processes.clone()).unwrap_or_default();
     let refused_writes = own.map(|status| status.refused_writes.clone()).unwrap_or_default();
+    let machine = own.map(|status| status.machine.clone()).unwrap_or_default();
     let report = match response {
         Ok(status) if status.cluster != catalog.cluster => {
             NodeReport::OtherCluster(cluster_from_wire(&status.cluster).unwrap_or_default())
@@ -226,6 +229,8 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
         calling_clusters,
         warehouses,
         backup,
+        machine,
+        refused_writes,
         processes,
     }
 }

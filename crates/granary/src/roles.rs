@@ -114,7 +114,9 @@ pub(crate) async fn node(config: Config, runtime: Runtime) -> anyhow::Result<()>
     };
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
-    let settings = parts.node(config.node.data_dir.clone(), advertise.clone(), config.cluster.seeds.clone());
+    let mut settings = parts.node(config.node.data_dir.clone(), advertise.clone(), config.cluster.seeds.clone());
+    settings.machine = config.node.machine.clone().unwrap_or_default();
+    telemetry::register_machine(&registry, &settings.machine)?;
     tracing::info!(advertise, data_dir = %config.node.data_dir.display(), "starting the node");
     // The start waits until enough seeds respond, but a request to stop must end it at once.
     let node = tokio::select! {

@@ -86,6 +86,14 @@ pub(crate) fn registry(runtime: &Runtime) -> anyhow::Result<Registry> {
     Ok(registry)
 }
 
+/// Adds the name of a node's machine. Fails only if the gauge's name is taken.
+pub(crate) fn register_machine(registry: &Registry, machine: &str) -> anyhow::Result<()> {
+    let options = Opts::new("granary_node_machine_info", "The value of node.machine, as a label; always 1");
+    let info = IntGauge::with_opts(options.const_label("machine", machine))?;
+    info.set(1);
+    Ok(registry.register(Box::new(info))?)
+}
+
 /// Adds the size and the free space of the disk that `directory` is on.
 ///
 /// # Errors

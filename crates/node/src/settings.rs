@@ -62,6 +62,8 @@ pub struct Settings {
     pub awaits_restore: bool,
     /// The failure domain of this node, or empty. The replicas of a group are spread over as many as possible.
     pub zone: String,
+    /// The machine that this node runs on, or empty. Nodes that share a machine are reported.
+    pub machine: String,
     /// How long a node may be down before its replicas are replaced.
     pub node_lost_after: Duration,
     /// The most moves of replicas in progress in the whole cluster. Repairs do not wait for other moves.
@@ -132,6 +134,7 @@ impl Settings {
             replicas,
             awaits_restore: false,
             zone: String::new(),
+            machine: String::new(),
             node_lost_after: Duration::from_secs(300),
             moves_max: 4,
             engine: EngineKind::default(),

@@ -76,6 +76,7 @@ impl ClusterState {
         }
         problems.extend(self.process_problems());
         problems.extend(self.offline_problems());
+        problems.extend(self.machine_problems());
         problems
     }
 
@@ -95,6 +96,29 @@ impl ClusterState {
             problems.insert(0, Problem::new(what, STORE_UNAVAILABLE));
         }
         problems
+    }
+
+    /// The machines with several nodes, and what their failure would do.
+    fn machine_problems(&self) -> Vec<Problem> {
+        let (groups, mut machines) = (self.groups(), BTreeMap::<&str, Vec<u64>>::new());
+        for node in self.nodes.iter().filter(|node| !node.machine.is_empty()) {
+            machines.entry(&node.machine).or_default().push(node.id);
+        }
+        let problems = machines.into_iter().filter(|(_, nodes)| nodes.len() > 1).map(|(machine, nodes)| {
+            let would_stop =
+                |group: &Group| group.members.iter().filter(|node| !nodes.contains(node)).count() < group.majority();
+            let effect = if groups.iter().any(would_stop) {
+                ", whose failure would leave shards without a majority"
+            } else {
+                ""
+            };
+            let names = nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(" and ");
+            Problem::new(
+                format!("nodes {names} share the machine {machine}{effect}"),
+                "move a node to another machine: see docs/operations/runbooks/GranaryNodesShareMachine.md",
+            )
+        });
+        problems.collect()
     }
 
     /// The problems that processes have reported, each with the processes that have it.
@@ -336,6 +360,7 @@ mod tests {
         };
         let node = |id| NodeStatus {
             backup: None,
+            machine: String::new(),
             refused_writes: Vec::new(),
             processes: Vec::new(),
             id,

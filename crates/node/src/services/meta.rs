@@ -323,6 +323,7 @@ impl Meta for MetaService {
             warehouses: self.warehouses.recent(self.runtime.instant()),
             processes: self.processes.recent(self.runtime.instant()),
             refused_writes: context.metrics.refusals.current(self.runtime.instant()),
+            machine: self.settings.machine.clone(),
             backup: self.warehouses.backup(self.runtime.instant()),
         }))
     }

@@ -72,7 +72,11 @@ router: {listen: "0.0.0.0:7460"}
 metrics: {listen: "0.0.0.0:7463"}
 {{- end }}
 {{- if eq $role "node" }}
-node: {data_dir: /data, listen: "0.0.0.0:7461", advertise: "$(POD_NAME).{{ include "granary.nodeDomain" . }}:7461"}
+node:
+  data_dir: /data
+  listen: "0.0.0.0:7461"
+  advertise: "$(POD_NAME).{{ include "granary.nodeDomain" . }}:7461"
+  machine: "$(MACHINE)"
 {{- else if eq $role "query" }}
 query:
   listen: "0.0.0.0:7462"
@@ -104,6 +108,7 @@ that a mistake cannot reach a pod before the rolling change does.
 {{- $root := first . }}{{ $role := index . 1 }}{{ $values := last . -}}
 {{- $config := include "granary.config" (list $root $role) | fromYaml -}}
 - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+- {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
 - {name: GRANARY_ENDPOINT, value: {{ include "granary.endpoint" (list $root $role) | quote }}}
 {{- range $section, $keys := mergeOverwrite $config (deepCopy $root.Values.config) ($values.config | default dict) }}
 {{- range $key, $value := $keys }}
