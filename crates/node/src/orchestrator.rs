@@ -100,7 +100,9 @@ impl Orchestrator {
             self.wait_for_first_heartbeats().await;
             let view = self.catalog.view();
             let health = self.health(&view);
-            self.metrics.cluster.set_unreachable_nodes(view.nodes().iter().filter(|it| !health.is_up(it.id)).count());
+            let unreachable =
+                view.nodes().iter().filter(|it| !health.is_up(it.id) && !health.is_drained(it.id)).count();
+            self.metrics.cluster.set_unreachable_nodes(unreachable);
             let Some(command) = self.next_command(&health, meta) else {
                 self.monitor.pause(&view).await;
                 continue;

@@ -19,7 +19,7 @@ const PROBLEMS_MAX: usize = 20;
 pub struct ClusterReport {
     /// What is wrong and what to do about it, the worst first.
     pub problems: Vec<(String, String)>,
-    /// All nodes of the catalog.
+    /// All nodes of the catalog, except those that were drained and stopped.
     pub nodes: Vec<NodeSummary>,
     /// Draining nodes, and moves of replicas.
     pub membership: ClusterMembership,

@@ -77,6 +77,8 @@ fn text(state: &ClusterState) -> String {
         .iter()
         .map(|node| {
             let state = match &node.report {
+                NodeReport::Replicas(_) if state.is_drained(node.id) => "up, drained".to_owned(),
+                _ if state.is_drained(node.id) => "stopped, drained".to_owned(),
                 NodeReport::Replicas(replicas) => {
                     let draining = if membership.draining_nodes.contains(&node.id) { ", draining" } else { "" };
                     format!("up{draining}, {} replicas", replicas.len())
@@ -158,8 +160,10 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
         NodeReport::Replicas(replicas) => json!({
             "node": node.id,
             "address": node.address,
+            "drained": state.is_drained(node.id),
             "replicas": replicas.iter().map(replica).collect::<Vec<_>>(),
         }),
+        _ if state.is_drained(node.id) => json!({ "node": node.id, "address": node.address, "drained": true }),
         NodeReport::ReplacedBy(other) => {
             json!({ "node": node.id, "address": node.address, "lost": true, "address_taken_by_node": other })
         }

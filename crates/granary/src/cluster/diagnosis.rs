@@ -59,15 +59,11 @@ impl ClusterState {
         let groups = self.groups();
         let mut problems = self.restore_problem().map_or_else(|| self.identity_problems(), |problem| vec![problem]);
         problems.extend(groups.iter().filter_map(|group| self.group_problem(group)));
-        let has_replicas = |node: &&NodeStatus| groups.iter().any(|group| group.members.contains(&node.id));
-        let membership = self.membership();
-        let needed =
-            self.nodes.iter().filter(|node| has_replicas(node) || !membership.draining_nodes.contains(&node.id));
-        problems.extend(needed.filter_map(node_problem));
+        problems.extend(self.nodes.iter().filter(|node| !self.is_drained(node.id)).filter_map(node_problem));
         problems.extend(self.memory_problems());
         problems.extend(self.refusal_problems());
         problems.extend(self.request_problems());
-        if membership.paused {
+        if self.membership().paused {
             let what = "automatic moves are paused, so lost replicas are not replaced".to_owned();
             problems.push(Problem::new(what, "run `granary cluster resume` after the maintenance"));
         }
@@ -245,6 +241,11 @@ impl ClusterState {
     /// Whether the catalog lists a replica on `node`.
     pub(crate) fn has_replicas(&self, node: u64) -> bool {
         self.groups().iter().any(|group| group.members.contains(&node))
+    }
+
+    /// Whether a drain has taken all replicas from `node`, so that nothing is missing without it.
+    pub(crate) fn is_drained(&self, node: u64) -> bool {
+        self.membership().draining_nodes.contains(&node) && !self.has_replicas(node)
     }
 
     /// The voters of each group. One that is switching its voters needs a majority of the old and of the new ones, and

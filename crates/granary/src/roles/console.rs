@@ -49,7 +49,12 @@ fn report(state: ClusterState) -> ClusterReport {
     };
     ClusterReport {
         problems: state.problems().into_iter().map(|problem| (problem.what, problem.action)).collect(),
-        nodes: state.nodes.iter().map(node).collect(),
+        nodes: state
+            .nodes
+            .iter()
+            .map(node)
+            .filter(|node| node.failure.is_none() || !state.is_drained(node.id))
+            .collect(),
         membership: state.membership(),
     }
 }

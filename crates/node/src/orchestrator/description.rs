@@ -27,6 +27,7 @@ fn node(health: &ClusterHealth<'_>, entry: &NodeEntry, shards: &[ShardDescriptio
     let (id, count) = (entry.id, |count: usize| u32::try_from(count).unwrap_or(u32::MAX));
     let state = match (health.is_up(id), health.is_lost(id)) {
         (true, _) => "up",
+        _ if health.is_drained(id) => "stopped",
         (false, false) => "down",
         (false, true) => "lost",
     };

@@ -77,6 +77,11 @@ impl<'a> ClusterHealth<'a> {
         self.view.membership().draining.contains(&node)
     }
 
+    /// Whether a drain has taken all replicas from the node, so that nothing is missing without it.
+    pub(super) fn is_drained(&self, node: NodeId) -> bool {
+        self.is_draining(node) && self.view.replicas_on(node).next().is_none()
+    }
+
     /// Whether another node responds at this one's address, as after the loss of its disk.
     pub(super) fn has_successor(&self, node: &NodeEntry) -> bool {
         self.is_down_for(node.id, UNEXPECTED_LOST_AFTER)
