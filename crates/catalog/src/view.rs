@@ -25,6 +25,8 @@ pub struct CatalogView {
     /// Set while another cluster answers in the place of this one. The view is then the last one of a cluster that may
     /// be gone for good.
     pub replaced_by: Option<ClusterId>,
+    /// Why the nodes refuse to send this process its first catalog.
+    pub refusal: Option<String>,
     /// `None` until a compactor or query service has used a warehouse.
     pub warehouse: Option<WarehouseEntry>,
     /// Sorted by id.
@@ -98,6 +100,7 @@ impl CatalogView {
             version,
             cluster,
             replaced_by: None,
+            refusal: None,
             warehouse: None,
             recovery: Recovery::default(),
             nodes,

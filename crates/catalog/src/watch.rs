@@ -25,7 +25,7 @@ use granary_transport::{ChannelPool, OwnCluster, other_cluster_of};
 use granary_types::{ClusterId, Error, ErrorKind};
 use tokio::sync::watch;
 use tokio::time::{timeout, timeout_at};
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use crate::CatalogView;
 
@@ -98,6 +98,12 @@ fn set_replaced_by(view: &watch::Sender<Arc<CatalogView>>, other: Option<Cluster
     }
 }
 
+/// Logs that no node admits the process, and sets [`CatalogView::refusal`] of a view without a catalog.
+fn set_refusal(view: &watch::Sender<Arc<CatalogView>>, reason: String) {
+    tracing::warn!(reason, "the nodes refuse to send the catalog");
+    view.send_if_modified(|view| view.version == 0 && Arc::make_mut(view).refusal.replace(reason).is_none());
+}
+
 /// Watches the catalog with the default settings; see [`CatalogClient::spawn`].
 pub fn follow(runtime: &Runtime, seeds: Vec<String>) -> watch::Receiver<Arc<CatalogView>> {
     CatalogClient::spawn(runtime, seeds)
@@ -106,15 +112,16 @@ pub fn follow(runtime: &Runtime, seeds: Vec<String>) -> watch::Receiver<Arc<Cata
 /// Waits until the view satisfies `predicate` and returns it.
 ///
 /// # Errors
-/// `Unavailable` when `limit` passes first or the client has stopped.
+/// `Unavailable` when `limit` passes first or the client has stopped; `Forbidden` if the nodes refuse the credentials.
 pub async fn wait_for(
     view: &mut watch::Receiver<Arc<CatalogView>>,
     mut predicate: impl FnMut(&CatalogView) -> bool,
     limit: Duration,
 ) -> Result<Arc<CatalogView>, Error> {
     let ended = || Error::new(ErrorKind::Unavailable, "the catalog client has stopped");
-    if let Ok(found) = timeout(limit, view.wait_for(|view| predicate(view))).await {
-        return found.map(|view| Arc::clone(&view)).map_err(|_| ended());
+    if let Ok(found) = timeout(limit, view.wait_for(|view| view.refusal.is_some() || predicate(view))).await {
+        let found = found.map(|view| Arc::clone(&view)).map_err(|_| ended())?;
+        return found.refusal.clone().map_or(Ok(found), |reason| Err(Error::new(ErrorKind::Forbidden, reason)));
     }
     let (version, waited_ms) = (view.borrow().version, limit.as_millis());
     let message =
@@ -179,6 +186,11 @@ impl CatalogClient {
                         (not_opened, other) = (0, other_cluster_of(&status));
                     }
                     not_opened = not_opened.saturating_add(1);
+                    if not_opened >= nodes.len()
+                        && matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
+                    {
+                        set_refusal(&self.view, status.message().to_owned());
+                    }
                     match other {
                         // One such node may only have got the address of a node that has left. Ask the others at once.
                         Some(_) if not_opened < nodes.len() => continue,

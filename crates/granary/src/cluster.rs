@@ -13,8 +13,8 @@ use granary_backup::ClusterClient;
 use granary_catalog::{BACKUP_VERSION, newest_reports, watch};
 use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal::{
-    BackupReport, Catalog, ClusterMembership, Fence, HelloRequest, Node, ProcessReport, RefusedWrites, ReplicaStatus,
-    StatusRequest, WarehouseReport, WatchCatalogRequest,
+    BackupReport, Catalog, ClusterMembership, Fence, HelloRequest, Node, ProcessReport, ReadCatalogVersionRequest,
+    RefusedWrites, ReplicaStatus, StatusRequest, WarehouseReport, WatchCatalogRequest,
 };
 use granary_runtime::Runtime;
 use granary_types::{ClusterId, Error, ErrorKind};
@@ -24,6 +24,8 @@ use crate::errors;
 
 /// After this time without a response, the next seed is asked too. A machine that is off refuses no connection.
 const SEED_PATIENCE: Duration = Duration::from_millis(500);
+/// A node refuses a caller at once.
+const PEER_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The catalog, and the reports of its nodes.
 #[derive(Debug)]
@@ -162,11 +164,31 @@ pub(crate) async fn connect(
             found => break found?.nodes,
         }
     };
+    check_is_peer(&nodes, options).await?;
     let runtime = options.credentials.attach_to(runtime.clone());
     let mut catalog = watch::follow(&runtime, nodes.into_iter().map(|node| node.address).collect());
     let formed = watch::wait_for(&mut catalog, |view| view.membership().cluster_version >= BACKUP_VERSION, limit).await;
     formed.context("wait until the nodes have formed a cluster that knows backups")?;
     Ok(ClusterClient::new(&runtime, catalog))
+}
+
+/// Fails if the nodes do not admit the caller as one of Granary's processes, whose calls would be retried until they time out.
+async fn check_is_peer(nodes: &[Node], options: &Options) -> anyhow::Result<()> {
+    let (options, mut calls) = (options.with_timeout(PEER_CHECK_TIMEOUT), FuturesUnordered::new());
+    for Node { address, .. } in nodes {
+        let mut meta = client::meta(address, &options)?;
+        calls.push(async move {
+            meta.read_catalog_version(ReadCatalogVersionRequest {})
+                .await
+                .map_err(|status| errors::of_node_status(address, &status))
+        });
+    }
+    while let Some(Err(error)) = calls.next().await {
+        if error.kind == ErrorKind::Forbidden {
+            return Err(error).context("the command needs the key of the principal `cluster`, or a node's certificate");
+        }
+    }
+    Ok(())
 }
 
 /// Gets the catalog from the first seed that has one. With `at_once` it may lack the latest changes.
@@ -179,6 +201,8 @@ pub(crate) async fn first_catalog(seeds: &[String], options: &Options, at_once: 
         let Some(response) = response else { break };
         match response {
             Ok(catalog) => return Ok(catalog),
+            // A seed that is down must not hide that another seed has refused the caller.
+            Err(_) if last.kind == ErrorKind::Forbidden => {}
             Err(error) => last = error.downcast().unwrap_or_else(|error| Error::invalid(error.to_string())),
         }
     }

@@ -144,6 +144,9 @@ impl Router {
     /// `Unavailable`, with a message that says what is missing.
     pub fn ready(&self) -> Result<(), Error> {
         catalog::check_serving(&self.context.view())?;
+        if let Some(reason) = &self.context.view().refusal {
+            return Err(Error::new(ErrorKind::Unavailable, format!("the nodes refuse this router: {reason}")));
+        }
         if self.context.view().shards().is_empty() {
             return Err(Error::new(ErrorKind::Unavailable, "the catalog has not been received or has no shards yet"));
         }

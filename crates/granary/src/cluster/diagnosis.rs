@@ -336,6 +336,10 @@ fn node_problem(node: &NodeStatus) -> Option<Problem> {
             ),
             LOST_CLUSTER,
         )),
+        NodeReport::Failed(error) if error.kind == ErrorKind::Forbidden => Some(Problem::new(
+            format!("node {id} refuses the request for its status: {error}"),
+            "give all nodes the same keys and authorities",
+        )),
         NodeReport::Failed(_) => Some(Problem::new(
             format!("node {id} does not respond at {address}"),
             "start the node, or check the network; after cluster.node_lost_after its replicas move to nodes without one",
