@@ -37,10 +37,10 @@ class Cluster:
             self.script("up")
             self.run("taint", "node", machine, f"{OUT_OF_SERVICE}-")
 
-    def kubectl(self, *arguments, **options):
-        """The output of a command, which must succeed."""
+    def kubectl(self, *arguments, codes=(0,), **options):
+        """The output of a command, which must end with one of the codes."""
         done = self.run(*arguments, **options)
-        assert done.returncode == 0, f"kubectl {' '.join(arguments)}: {done.stderr}"
+        assert done.returncode in codes, f"kubectl {' '.join(arguments)}: {done.stderr}"
         return done.stdout
 
     def run(self, *arguments, stdin=None, timeout=300):

@@ -204,13 +204,13 @@ class Granary:
         lines = [line.rsplit(" ", 1) for line in text.splitlines() if not line.startswith("#")]
         return {name: float(value) for name, value in lines}
 
-    def execute(self, role, *arguments, stdin="", seconds=60):
+    def execute(self, role, *arguments, stdin="", seconds=60, codes=(0,)):
         """The output of a client command in a pod, as JSON."""
         ready = {"type": "Ready", "status": "True"}.items()
         pod = next(pod["metadata"]["name"] for pod in self.pods(role) if "deletionTimestamp" not in pod["metadata"]
                    and any(ready <= condition.items() for condition in pod["status"]["conditions"]))
         return self.kubectl("exec", "-i", pod, "--", "granary", *arguments, "--output=json", f"--timeout={seconds}s",
-                            stdin=stdin, timeout=seconds + 30)
+                            stdin=stdin, timeout=seconds + 30, codes=codes)
 
     def nodes(self):
         """The nodes that have replicas."""

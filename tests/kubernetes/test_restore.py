@@ -138,7 +138,7 @@ def test_restores_by_values(granary):
 
 def pods_with_the_majority_of_some_shards(granary):
     """Two nodes whose loss the meta group survives."""
-    status = json.loads(granary.execute("router", "status"))
+    status = json.loads(granary.execute("router", "status", codes=(0, 11)))
     for pair in itertools.combinations(status["nodes"], 2):
         shared = set.intersection(*({replica["shard"] for replica in node["replicas"]} for node in pair))
         if shared and 0 not in shared:

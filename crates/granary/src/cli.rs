@@ -110,7 +110,7 @@ pub(crate) fn main() -> ExitCode {
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            if !error.is::<errors::StoreDiffers>() {
+            if !error.is::<errors::Finding>() {
                 print_error(&errors::render(&error, json));
             }
             errors::exit(&error)

@@ -27,20 +27,25 @@ impl std::fmt::Display for CheckFailed {
 
 impl std::error::Error for CheckFailed {}
 
-/// The exit code of [`StoreDiffers`].
-const STORE_DIFFERS: u8 = 10;
+/// What a command has found and has already printed, with its exit code. No error is printed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Finding {
+    /// The store is not as the files of a plan describe it.
+    StoreDiffers = 10,
+    /// The status has problems.
+    Problems = 11,
+}
 
-/// A plan has found that the store is not as the files describe it. The plan says so, and no error is printed.
-#[derive(Debug)]
-pub(crate) struct StoreDiffers;
-
-impl std::fmt::Display for StoreDiffers {
+impl std::fmt::Display for Finding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("the store differs from the files")
+        f.write_str(match self {
+            Self::StoreDiffers => "the store differs from the files",
+            Self::Problems => "the cluster has problems",
+        })
     }
 }
 
-impl std::error::Error for StoreDiffers {}
+impl std::error::Error for Finding {}
 
 /// The exit code of an error kind. Users rely on these codes, which `granary --help` lists.
 pub(crate) fn exit_code(kind: ErrorKind) -> u8 {
@@ -161,8 +166,8 @@ pub(crate) fn render(error: &anyhow::Error, json: bool) -> String {
 
 /// The exit code of the process for an error.
 pub(crate) fn exit(error: &anyhow::Error) -> ExitCode {
-    if error.is::<StoreDiffers>() {
-        return ExitCode::from(STORE_DIFFERS);
+    if let Some(finding) = error.downcast_ref::<Finding>() {
+        return ExitCode::from(*finding as u8);
     }
     ExitCode::from(if error.is::<CheckFailed>() { CHECK_FAILED } else { exit_code(kind_of(error)) })
 }

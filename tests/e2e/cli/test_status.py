@@ -12,7 +12,7 @@ def test_lost_disks_are_reported(tmp_path):
         runtime = server.client("sagemaker-featurestore-runtime")
         values = record(user_id="a", trips="1", event_time="2026-01-01T00:00:00Z")
         runtime.put_record(FeatureGroupName="users", Record=values)
-        before = {node["address"]: node["node"] for node in server.granary("status")["nodes"]}
+        before = {node["address"]: node["node"] for node in server.status()["nodes"]}
         assert len(before) == 3
         assert server.stop() == 0
 
@@ -22,7 +22,7 @@ def test_lost_disks_are_reported(tmp_path):
         server.start()
 
         def settled():
-            nodes = server.granary("status")["nodes"]
+            nodes = server.status()["nodes"]
             return nodes if len(nodes) == 4 and not any("error" in node for node in nodes) else None
 
         nodes = wait_until(settled, 60, "the successor in the catalog")
@@ -33,7 +33,7 @@ def test_lost_disks_are_reported(tmp_path):
 
 
         def reasons():
-            return {replica["rebuilt_because"] for node in server.granary("status")["nodes"]
+            return {replica["rebuilt_because"] for node in server.status()["nodes"]
                     for replica in node.get("replicas", [])
                     if replica["shard"] != 0 and node["node"] not in (gone["node"], successor["node"])}
 

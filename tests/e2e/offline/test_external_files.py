@@ -298,7 +298,7 @@ def test_files_that_pyarrow_cannot_read_are_refused_and_reported(server, name):
     next(directory.rglob("part-*.parquet")).unlink()
     wait_until(lambda: len(status()["removed"]) == 1, 30, "its file is gone")
     assert status()["imported_files"] == 0
-    problems = lambda: [it["problem"] for it in server.granary("status")["problems"] if name in it["problem"]]
+    problems = lambda: [it["problem"] for it in server.status()["problems"] if name in it["problem"]]
     wait_until(lambda: any("files=2" in it for it in problems()), 30, "the cluster's status has the refused files")
     (directory / "finer.parquet").unlink(), (directory / "instants.parquet").unlink()
     wait_until(lambda: not problems(), 30, "the problem is gone with the files")

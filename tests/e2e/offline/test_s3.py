@@ -51,11 +51,11 @@ def create(lake, name):
 
 
 def failing(lake):
-    return lake.granary("status")["failing_offline_tables"]
+    return lake.status()["failing_offline_tables"]
 
 
 def backup_problems(lake):
-    return [it["problem"] for it in lake.granary("status")["problems"] if it["problem"].startswith("backup: ")]
+    return [it["problem"] for it in lake.status()["problems"] if it["problem"].startswith("backup: ")]
 
 
 def test_the_server_refuses_a_second_conditional_put(store):

@@ -199,6 +199,14 @@ class Server(Process):
         """A client command; its output as JSON."""
         return json.loads(self.output(*arguments))
 
+    def status(self):
+        """The JSON of `granary status`, whose exit code must say whether there are problems."""
+        done = self.run("status")
+        assert done.stdout, done.stderr
+        status = json.loads(done.stdout)
+        assert done.returncode == (11 if status["problems"] else 0), done
+        return status
+
     def rows(self, *arguments):
         """A client command that writes rows; a dictionary each, without what is null."""
         return [json.loads(line) for line in self.output(*arguments).splitlines()]

@@ -48,6 +48,7 @@ Exit codes:
   8  the stored version is newer than the request, or the plan of `apply` is out of date
   9  `feature-group check`: an expectation has failed, or a feature has drifted
  10  `plan`: the store differs from the files
+ 11  `status`: the cluster has problems
 
 Credentials:
   GRANARY_ACCESS_KEY_ID and GRANARY_SECRET_ACCESS_KEY, or GRANARY_TOKEN, or GRANARY_TOKEN_FILE

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::global::Global;
 use super::{Context, feature_view, print_error, question};
-use crate::errors::StoreDiffers;
+use crate::errors::Finding;
 use crate::output::{Output, counted, shell_word};
 
 /// The paths and the texts of the files that `init` writes.
@@ -97,7 +97,7 @@ pub(super) async fn plan(context: &Context, args: PlanArgs) -> anyhow::Result<()
         );
     }
     context.output.write_result(|| text, || json!(plan))?;
-    if plan.differs { Err(StoreDiffers.into()) } else { Ok(()) }
+    if plan.differs { Err(Finding::StoreDiffers.into()) } else { Ok(()) }
 }
 
 async fn request_plan(context: &Context, request: DefinitionsRequest) -> anyhow::Result<DefinitionPlan> {

@@ -9,10 +9,13 @@ use super::global::{self, Global};
 use super::hex;
 use crate::cluster::{ClusterState, NodeReport, NodeStatus};
 use crate::config::Config;
+use crate::errors::Finding;
 use crate::output::{self, Output};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
+The exit code is 11 if the cluster has problems.
+
 Example, before a node is restarted:
   granary status --seeds 127.0.0.1:7461 --can-stop 2")]
 pub(crate) struct StatusArgs {
@@ -31,10 +34,11 @@ pub(super) async fn run(args: &StatusArgs, config: &Config, global: &Global) -> 
     let seeds = global::seeds(&args.seeds, config, global);
     let state = ClusterState::fetch(seeds, &global.nodes).await?;
     let output = Output::new(global.output);
-    match args.can_stop {
-        Some(node) => can_stop(node, &state, output),
-        None => output.write_result(|| text(&state), || to_json(&state)),
+    if let Some(node) = args.can_stop {
+        return can_stop(node, &state, output);
     }
+    output.write_result(|| text(&state), || to_json(&state))?;
+    if state.problems().is_empty() { Ok(()) } else { Err(Finding::Problems.into()) }
 }
 
 /// Succeeds if the node may be stopped now.

@@ -48,7 +48,8 @@ impl Cluster {
 
     fn run(&self, command: &str) -> Value {
         let output = self.try_run(command);
-        assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+        let has_problems = command == "status" && output.status.code() == Some(11);
+        assert!(output.status.success() || has_problems, "{command}: {}", String::from_utf8_lossy(&output.stderr));
         serde_json::from_slice(&output.stdout).expect("JSON")
     }
 
