@@ -73,7 +73,12 @@ fn log_panics() {
 /// When a name is registered twice, which does not happen.
 pub(crate) fn registry(runtime: &Runtime) -> anyhow::Result<Registry> {
     let registry = Registry::new();
-    let started = IntGauge::new("granary_process_start_time_seconds", "Unix time at which the process started")?;
+    let mut options = Opts::new("granary_process_start_time_seconds", "Unix time at which the process started");
+    // A pod that replaces another pod of the same name gets a series of its own, so that only crashes count as restarts.
+    if let Ok(uid) = std::env::var("POD_UID") {
+        options = options.const_label("pod_uid", uid);
+    }
+    let started = IntGauge::with_opts(options)?;
     started.set(runtime.now_micros() / 1_000_000);
     registry.register(Box::new(started))?;
     let build = IntGaugeVec::new(

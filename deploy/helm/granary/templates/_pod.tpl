@@ -108,6 +108,7 @@ that a mistake cannot reach a pod before the rolling change does.
 {{- $root := first . }}{{ $role := index . 1 }}{{ $values := last . -}}
 {{- $config := include "granary.config" (list $root $role) | fromYaml -}}
 - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+- {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
 - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
 - {name: GRANARY_ENDPOINT, value: {{ include "granary.endpoint" (list $root $role) | quote }}}
 {{- range $section, $keys := mergeOverwrite $config (deepCopy $root.Values.config) ($values.config | default dict) }}
