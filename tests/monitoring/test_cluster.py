@@ -34,7 +34,7 @@ def test_rules_are_evaluated_and_their_metrics_exist(view, prometheus):
     used = {name for name in used if not name.startswith("granary_controller_")}
 
     def all_exist():
-        assert used - set(prometheus.get("label/__name__/values")) <= {"granary_node_stopped_replicas_total"}
+        assert used - set(prometheus.get("label/__name__/values")) <= {"ALERTS", "granary_node_stopped_replicas_total"}
         assert {rule["health"] for group in prometheus.get("rules")["groups"] for rule in group["rules"]} == {"ok"}
         assert prometheus.value('count(granary_jobs_view_repairs_total{outcome="failed"})') == 1
         assert prometheus.value('sum(granary_node_view_unready_shards{feature_group="visits"})') == 0

@@ -20,13 +20,13 @@ ALERTS = alerts_of(yaml.safe_load((CHART / "alerts/rules.yaml").read_text()))
 
 
 def test_rules_with_their_real_windows():
-    run("promtool", "test", "rules", HERE / "rules_test.yaml")
+    run("promtool", "test", "rules", *HERE.glob("*_test.yaml"))
 
 
 def test_each_alert_has_a_runbook_and_a_test():
     runbooks = ROOT / "docs/operations/runbooks"
     assert {file.stem for file in runbooks.glob("Granary*.md")} == set(ALERTS)
-    tests = (HERE / "faults.py").read_text() + (HERE / "rules_test.yaml").read_text()
+    tests = "".join(file.read_text() for file in [HERE / "faults.py", *HERE.glob("*_test.yaml")])
     for name, rule in ALERTS.items():
         assert ROOT / rule["annotations"]["runbook_url"] == runbooks / f"{name}.md"
         row = f"({name}.md) | {rule['labels']['severity']} | {rule.get('for', 'at once')} |"

@@ -1,5 +1,8 @@
 # Prometheus rules for one cluster: see docs/operations/monitoring.md. The file works as it is. The chart replaces the
 # job, the bucket and the target of the freshness objective, and the directory of the runbooks, so keep their spelling.
+#
+# `for` begins again whenever its condition pauses, so a level that flaps is read with max_over_time. A rate outlasts its
+# cause by its window, so windows are short against `for`. Scrape at least once a minute.
 groups:
   - name: granary-processes
     rules:
@@ -21,13 +24,16 @@ groups:
           summary: "No {{ $labels.component }} reports metrics."
           runbook_url: docs/operations/runbooks/GranaryComponentAbsent.md
       - alert: GranaryProcessRestarting
+        # A new pod has another label pod_uid, so a planned replacement is no change.
         expr: changes(granary_process_start_time_seconds{job="granary"}[30m]) >= 3
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.component }} {{ $labels.instance }} keeps restarting."
           runbook_url: docs/operations/runbooks/GranaryProcessRestarting.md
       - alert: GranaryMemoryHigh
-        expr: granary_process_memory_bytes{job="granary"} / granary_process_memory_limit_bytes{job="granary"} > 0.8
+        expr: |
+          max_over_time(granary_process_memory_bytes{job="granary"}[2m])
+          / granary_process_memory_limit_bytes{job="granary"} > 0.8
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -60,20 +66,35 @@ groups:
   - name: granary-online
     rules:
       - alert: GranaryRequestsFailing
+        # It begins only if requests failed both a minute ago and between the last two scrapes.
         expr: |
-          sum by (job) (rate(granary_router_requests_total{
+          sum by (job, operation) (rate(granary_router_requests_total{
             job="granary", outcome=~"unavailable|unknown|overloaded|internal|corrupt"
-          }[5m]))
-          / sum by (job) (rate(granary_router_requests_total{job="granary"}[5m])) > 0.01
-        for: 5m
+          }[2m]))
+          / sum by (job, operation) (rate(granary_router_requests_total{job="granary"}[2m])) > 0.01
+          and on (job, operation) (
+            irate(granary_router_requests_total{
+              job="granary", outcome=~"unavailable|unknown|overloaded|internal|corrupt"
+            }[2m]) > 0
+            and on (job, operation) rate(granary_router_requests_total{
+              job="granary", outcome=~"unavailable|unknown|overloaded|internal|corrupt"
+            }[2m] offset 1m) > 0
+            or ALERTS{job="granary", alertname="GranaryRequestsFailing"}
+          )
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests fail."
+          summary: "{{ $value | humanizePercentage }} of the {{ $labels.operation }} requests fail."
           runbook_url: docs/operations/runbooks/GranaryRequestsFailing.md
+      - alert: GranaryNodeShortOfMemory
+        expr: sum by (job) (rate(granary_node_refused_writes_total{job="granary", reason="memory"}[2m])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A node is short of memory, and writes are refused."
+          runbook_url: docs/operations/runbooks/GranaryNodeShortOfMemory.md
       - alert: GranaryRequestsSlow
         expr: |
           histogram_quantile(0.99, sum by (job, operation, le) (
-            rate(granary_router_request_duration_seconds_bucket{job="granary"}[5m])
+            rate(granary_router_request_duration_seconds_bucket{job="granary"}[2m])
           )) > 1
         for: 10m
         labels: {severity: warning}
@@ -123,12 +144,19 @@ groups:
           summary: "Replicas of shard {{ $labels.shard }} differ from their leader."
           runbook_url: docs/operations/runbooks/GranaryReplicasDiverged.md
       - alert: GranarySnapshotsFailing
-        expr: sum by (job, instance) (increase(granary_node_snapshot_failures_total{job="granary"}[15m])) > 0
+        expr: sum by (job, instance) (increase(granary_node_snapshot_failures_total{job="granary"}[2m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot write snapshots."
           runbook_url: docs/operations/runbooks/GranarySnapshotsFailing.md
+      - alert: GranaryNodesShareMachine
+        expr: count by (job, machine) (granary_node_machine_info{job="granary", machine!=""}) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} nodes run on the machine {{ $labels.machine }}."
+          runbook_url: docs/operations/runbooks/GranaryNodesShareMachine.md
       - alert: GranaryMovesPaused
         expr: max by (job) (granary_node_moves_paused{job="granary"}) == 1
         for: 1h
@@ -146,6 +174,13 @@ groups:
 
   - name: granary-offline
     rules:
+      - alert: GranaryObjectStoreFailing
+        expr: max by (job) (granary_object_store_failing{job="granary"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The object store is unavailable, or refuses requests."
+          runbook_url: docs/operations/runbooks/GranaryObjectStoreFailing.md
       - alert: GranaryOfflineStalled
         # Only metrics of nodes, because a compactor that is dead or stuck reports no delay.
         expr: |
@@ -159,21 +194,20 @@ groups:
           summary: "{{ $value }} shards have events that have waited for the offline store for over five minutes."
           runbook_url: docs/operations/runbooks/GranaryOfflineStalled.md
       - alert: GranaryChangeLogFilling
-        expr: max by (job) (granary_node_change_log_pressure_level{job="granary"}) >= 1
+        expr: max by (job) (max_over_time(granary_node_change_log_pressure_level{job="granary"}[2m])) >= 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "A change log uses over half of its budget."
           runbook_url: docs/operations/runbooks/GranaryChangeLogFilling.md
       - alert: GranaryChangeLogFull
-        expr: max by (job) (granary_node_change_log_pressure_level{job="granary"}) >= 3
-        for: 1m
+        expr: sum by (job) (rate(granary_node_refused_writes_total{job="granary", reason="change_log_full"}[2m])) > 0
         labels: {severity: critical}
         annotations:
           summary: "A change log is full, and writes are refused."
           runbook_url: docs/operations/runbooks/GranaryChangeLogFull.md
       - alert: GranaryTableFailing
-        expr: max by (job) (granary_compactor_failing_tables{job="granary"}) > 0
+        expr: max by (job) (max_over_time(granary_compactor_failing_tables{job="granary"}[2m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -306,7 +340,7 @@ groups:
   - name: granary-kubernetes
     rules:
       - alert: GranaryControllerFailing
-        expr: increase(granary_controller_failures_total{job="granary"}[5m]) > 0
+        expr: increase(granary_controller_failures_total{job="granary"}[2m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -323,7 +357,7 @@ groups:
   - name: granary-views
     rules:
       - alert: GranaryViewLagging
-        expr: max by (job, feature_group) (granary_node_view_lag_seconds{job="granary"}) > 10
+        expr: max by (job, feature_group) (max_over_time(granary_node_view_lag_seconds{job="granary"}[1m])) > 10
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -386,7 +420,7 @@ groups:
           summary: "{{ $labels.instance }} refuses its new file of access keys."
           runbook_url: docs/operations/runbooks/GranaryKeysReloadFailed.md
       - alert: GranaryRequestsRefused
-        expr: sum by (job, reason) (rate(granary_auth_refusals_total{job="granary"}[5m])) > 1
+        expr: sum by (job, reason) (rate(granary_auth_refusals_total{job="granary"}[2m])) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
