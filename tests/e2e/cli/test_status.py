@@ -1,8 +1,13 @@
-"""`granary status` after disks were lost: which node has gone for good, and why a replica was rebuilt."""
+"""`granary status`, errors and logs name the real cause of a fault."""
 
+import itertools
+import os
+import re
 import shutil
 
-from servers import Server, wait_until
+import secured
+from botocore.exceptions import ClientError
+from servers import Cluster, Server, wait_until
 from users import create_users, record
 
 
@@ -41,3 +46,88 @@ def test_lost_disks_are_reported(tmp_path):
         got = runtime.get_record(FeatureGroupName="users", RecordIdentifierValueAsString="a")
         assert got["Record"] == values
         assert server.stop() == 0
+
+
+def wait_for_problem(cluster, pattern, meanwhile=lambda: None):
+    """All problems with their actions, when they match the pattern."""
+
+    def matching():
+        meanwhile()
+        text = "\n".join(f"{it['problem']}; {it['action']}" for it in cluster.router.status()["problems"])
+        return re.search(pattern, text) and text
+
+    return wait_until(matching, 60, pattern)
+
+
+def writer(cluster, value_bytes):
+    """A function that puts a new record, and returns the message of its error."""
+    cluster.router.granary("feature-group", "create", "g", "--record-identifier=id", "--event-time=at", "--feature=v:String")
+    runtime, keys = cluster.router.client("sagemaker-featurestore-runtime", retries=0), itertools.count()
+
+    def put(**options):
+        values = record(id=str(next(keys)), at="2026-01-01T00:00:00Z", v=os.urandom(value_bytes // 2).hex())
+        try:
+            runtime.put_record(FeatureGroupName="g", Record=values, **options)
+        except ClientError as error:
+            return str(error)
+        return ""
+
+    return put
+
+
+def test_a_follower_without_memory_is_named(tmp_path):
+    with Cluster(tmp_path, ["node", "node", "node", "router"]) as cluster:
+        put = writer(cluster.start({"cluster.shards": 1}), 300_000)
+        nodes = {node["replicas"][-1]["role"]: node for node in cluster.router.status()["nodes"]}
+        cluster.router.granary("cluster", "pause")
+        (follower,) = [node for node in cluster.nodes if node.address == nodes["follower"]["address"]]
+        number = nodes["follower"]["node"]
+        follower.stop()
+        follower.start("--set=memory.limit=128MiB", "--set=node.storage_engine=memory")
+        assert not put()
+        wait_until(lambda: put(TargetStores=["OnlineStore"]) or follower.memory_mib() > 150, 180, "full memory", pause=0)
+
+        assert f"short of memory: node={number}" in wait_until(put, 60, "a refusal")
+        problems = wait_for_problem(cluster, "put_record requests failed.*short of memory", put)
+        assert re.search(rf"node {number} is short of memory, so \d+ writes were refused", problems)
+        assert "change log" not in problems
+        assert any(re.search("began to refuse writes.*memory", node.log.read_text()) for node in cluster.nodes)
+
+
+def test_a_full_change_log_is_reported_until_the_refusals_end(tmp_path):
+    with Cluster(tmp_path, ["node", "router"]) as cluster:
+        put = writer(cluster.start({"cluster.shards": 1, "cluster.replicas": 1, "node.change_log_budget_bytes": "1MiB"}), 100_000)
+        assert "change log is full" in wait_until(put, 60, "a refusal")
+        problems = wait_for_problem(cluster, "put_record requests failed.*change log is full", put)
+        assert re.search("change logs are full.*start a compactor", problems) and "memory" not in problems
+
+        cluster.add("compactor").start()
+        wait_until(lambda: not cluster.router.status()["problems"], 90, "no problems", pause=1)
+        assert re.findall("(began to refuse|stopped refusing) writes", cluster.nodes[0].log.read_text()) == [
+            "began to refuse", "stopped refusing"]
+
+
+def test_a_shared_machine_is_a_problem_and_a_drained_node_is_not(tmp_path):
+    with Cluster(tmp_path, ["node", "router"]) as cluster:
+        cluster.start({"cluster.shards": 1, "cluster.replicas": 1, "node.machine": "m1"})
+        router, second = cluster.router, cluster.add("node").start()
+        number = re.search(r"nodes 1 and (\d+)", wait_for_problem(cluster, "share the machine m1, whose failure"))[1]
+        router.granary("cluster", "drain", number)
+        second.stop()
+        states = lambda: [node["state"] for node in router.granary("cluster", "nodes")["nodes"]]
+        wait_until(lambda: states() == ["up", "stopped"], 60, "the drained node is stopped")
+        status = router.status()
+        assert not status["problems"]
+        assert status["nodes"][1] == {"node": int(number), "address": second.address, "drained": True}
+
+
+def test_a_refused_key_is_forbidden_and_no_timeout(tmp_path):
+    with secured.Cluster(tmp_path, ["node", "router"]) as cluster:
+        cluster.start(cluster.authentication | {"cluster.replicas": 1})
+        seeds = f"--seeds={cluster.nodes[0].address},127.0.0.1:1"
+        for identity in (cluster.admin, cluster.add_key("guest"), secured.Identity(key=("GKUNKNOWN", "0" * 40))):
+            for command in (["restore", f"--object-store={tmp_path.as_uri()}/lake", "--yes"], ["cluster", "freeze", "--yes"]):
+                cluster.router.client(identity).granary(*command, seeds, code=6)
+        stranger = Server(tmp_path / "stranger", role="router").spawn(seeds)
+        cluster.callback(stranger.kill)
+        wait_until(lambda: "the nodes refuse to send the catalog" in stranger.log.read_text(), 60, "the cause in the log")

@@ -55,7 +55,7 @@ def failing(lake):
 
 
 def backup_problems(lake):
-    return [it["problem"] for it in lake.status()["problems"] if it["problem"].startswith("backup: ")]
+    return [it["problem"] for it in lake.status()["problems"] if it["problem"].startswith(("backup: ", "the object store"))]
 
 
 def test_the_server_refuses_a_second_conditional_put(store):
@@ -124,7 +124,15 @@ def test_an_outage_is_reported_and_loses_nothing(store, lake):
         # A flush waits for the backup, so it does not get as far as the table.
         is_told = lambda: any(store.endpoint in it and store.outage_says in it for it in backup_problems(lake))
         wait_until(is_told, 60, "the cause in the status")
-        assert lake.metric("granary_backup_failures_total") >= 1
+        for metric in ("granary_backup_failures_total", "granary_object_store_failing"):
+            wait_until(lambda: lake.metric(metric) >= 1, 60, metric)
+        if isinstance(store, SeaweedFs):
+            sentence = f"{store.outage_says}[^:]+: address={store.endpoint}"
+            (problem,) = lake.status()["problems"]
+            assert re.fullmatch(sentence, problem["problem"])
+            for command in (["sql", 'SELECT * FROM "s3-outage"'], ["offline", "optimize", "s3-outage"], ["backup", "status"]):
+                failed = lake.run(*command)
+                assert failed.returncode == 4 and re.search(f'"{sentence}"', failed.stderr), failed.stderr
         wait_until(lambda: lake.metric("granary_compactor_lag_events") > 0, 30, "a lag in the metrics")
         for query in (["sql", "SELECT 1"], ["training-set", "--spine=SELECT 1 AS user_id, now() AS at", "--cut-off=at", "--with=s3-outage"]):
             command = [str(binary()), *query, "--wait", "--timeout=5s", "--endpoint", lake.endpoint]

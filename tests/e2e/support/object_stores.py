@@ -100,7 +100,7 @@ class Moto(ObjectStore):
 
 
 class SeaweedFs(ObjectStore):
-    outage_says = "error sending request"
+    outage_says = "the object store is unavailable: "
     no_bucket_says = "AccessDenied"
 
     def command(self):
