@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use granary_auth::{AccessControl, Action, Caller, Resource};
 use granary_proto::convert::{authentication_status, status_of};
+use granary_runtime::trace::{self, Origin, TraceParent};
 use granary_tls::ConnectionInfo;
 use granary_types::{Error, ErrorKind};
 use http::header::{
@@ -34,6 +35,7 @@ use crate::sagemaker::is_record_operation;
 pub const CONSOLE_PATH: &str = "/-/console";
 
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
 
 type ErrorResponse = Box<Response<Body>>;
 
@@ -81,10 +83,13 @@ where
     S: tower::Service<Request<Body>, Response = Response<Body>, Error = Infallible> + Send + 'static,
     S::Future: Send,
 {
-    /// Authenticates a request, and passes it on.
+    /// Begins the trace of a request, authenticates the request, and passes it on.
     pub fn handle(self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
         let Self { access, connection, service } = self;
-        Box::pin(async move {
+        let parent = request.headers().get(TRACE_PARENT).and_then(|header| TraceParent::parse(header.as_bytes()));
+        let trace = access.runtime().trace(Origin::new(parent));
+        Box::pin(trace.context().scope(async move {
+            let _trace = trace;
             let (mut parts, mut body) = request.into_parts();
             let is_grpc = is_grpc(&parts.headers);
             let mut response = match authenticate(&access, &connection, &mut parts, &mut body).await {
@@ -98,7 +103,7 @@ where
                 sandbox(response.headers_mut());
             }
             Ok(response)
-        })
+        }))
     }
 }
 
@@ -129,6 +134,9 @@ async fn authenticate(
     } else {
         access.authenticate(&parts.headers, connection).await.map_err(|error| unauthenticated(parts, &error))?
     };
+    if let Some(principal) = caller.principal() {
+        trace::set_principal(principal.name());
+    }
     parts.extensions.insert(caller);
     Ok(())
 }

@@ -21,6 +21,7 @@ use axum::response::IntoResponse;
 use bytes::Bytes;
 use granary_auth::Caller;
 use granary_router::{FeatureColumns, GuardedRouter, Router, ServiceRead};
+use granary_runtime::trace;
 use granary_types::{Error, ErrorKind};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
@@ -129,6 +130,7 @@ impl FeastApi {
 
     pub(crate) async fn handle(&self, operation: Operation, request: Request<Body>) -> Response<Body> {
         let began = self.reader.router.runtime().instant();
+        trace::begin_operation("feast", operation.name(), began);
         let result = self.run(operation, request).await;
         let code = result.as_ref().map_or_else(FeastError::code, |_| "ok");
         self.metrics.record_request("feast", operation.name(), code, began.elapsed().as_secs_f64());

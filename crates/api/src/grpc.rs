@@ -22,6 +22,7 @@ use granary_proto::convert::{feature_group_to_wire, kind_code, status_of};
 use granary_proto::v1::feature_store_server::FeatureStore;
 use granary_proto::{EncodedMessage, RawMessage, v1};
 use granary_router::{GetCommand, GuardedRouter, ListCommand, Router};
+use granary_runtime::trace::{self, Origin};
 use granary_types::{Error, Feature, SchemaVersion};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
@@ -53,10 +54,11 @@ impl FeatureStoreService {
     /// Runs an operation, counts it, and converts its result to a response or a status.
     async fn run<T>(
         &self,
-        operation: &str,
+        operation: &'static str,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<Response<T>, Status> {
         let began = self.router.runtime().instant();
+        trace::begin_operation("grpc", operation, began);
         let result = work.await;
         let code = result.as_ref().map_or_else(|error| kind_code(error.kind), |_| "ok");
         self.metrics.record_request("grpc", operation, code, began.elapsed().as_secs_f64());
@@ -464,7 +466,7 @@ impl FeatureStore for FeatureStoreService {
     ) -> Result<Response<Self::ScanRecordsStream>, Status> {
         let router = router_for(&self.router, &request).await?;
         let first = messages::parse_scan(request.into_inner()).map_err(|error| status_of(&error))?;
-        let scan = Scan { router, metrics: Arc::clone(&self.metrics), next: Some(first) };
+        let scan = Scan { router, metrics: Arc::clone(&self.metrics), next: Some(first), origin: Origin::current() };
         Ok(Response::new(Box::pin(stream::try_unfold(scan, Scan::page))))
     }
 }
@@ -475,15 +477,19 @@ struct Scan {
     metrics: Arc<Metrics>,
     /// The next page; `None` after the last one.
     next: Option<ListCommand>,
+    /// Each page has a trace of its own.
+    origin: Origin,
 }
 
 impl Scan {
     async fn page(mut self) -> Result<Option<(EncodedMessage<v1::ScanRecordsResponse>, Self)>, Status> {
         let Some(mut command) = self.next.take() else { return Ok(None) };
         let began = self.router.runtime().instant();
-        let result = self.router.list_records(command.clone()).await;
+        let trace = self.router.runtime().trace(self.origin.clone()).named("grpc", "ScanRecords");
+        let result = trace.context().scope(self.router.list_records(command.clone())).await;
         let code = result.as_ref().map_or_else(|error| kind_code(error.kind), |_| "ok");
         self.metrics.record_request("grpc", "ScanRecords", code, began.elapsed().as_secs_f64());
+        trace.end(code);
         let page = result.map_err(|error| status_of(&error))?;
         if page.next.is_some() {
             command.after.clone_from(&page.next);

@@ -1,6 +1,7 @@
 //! Prometheus metrics of the public API, `granary_api_*`. Labels name operations of this code and never contain text of
 //! the request.
 
+use granary_runtime::trace;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, Opts, Registry};
 
 /// Buckets from 0.2 ms to 10 s, the router's default deadline.
@@ -43,8 +44,9 @@ impl Metrics {
         metrics
     }
 
-    /// Counts a finished request.
-    pub(crate) fn record_request(&self, protocol: &str, operation: &str, code: &str, seconds: f64) {
+    /// Counts a finished request, and gives its trace the outcome.
+    pub(crate) fn record_request(&self, protocol: &str, operation: &str, code: &'static str, seconds: f64) {
+        trace::set_outcome(code);
         self.requests.with_label_values(&[protocol, operation, code]).inc();
         self.seconds.with_label_values(&[protocol, operation]).observe(seconds);
     }

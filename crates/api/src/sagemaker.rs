@@ -36,6 +36,7 @@ use axum::body::Body;
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use granary_router::Router;
+use granary_runtime::trace;
 use granary_types::WriteId;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Method, Response};
@@ -118,6 +119,7 @@ impl<'a> SageMakerApi<'a> {
             self.metrics.record_request("sagemaker", "unknown", "UnknownOperationException", 0.0);
             return AwsError::unknown_operation(&call).into_response();
         };
+        trace::begin_operation("sagemaker", operation.name(), began);
         let result = self.run(operation, &call).await;
         let code = result.as_ref().map_or_else(|error| error.code, |_| "ok");
         self.metrics.record_request("sagemaker", operation.name(), code, began.elapsed().as_secs_f64());

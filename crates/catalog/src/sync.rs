@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use granary_proto::internal::ReadCatalogVersionRequest;
 use granary_proto::internal::meta_client::MetaClient;
-use granary_runtime::{Backoff, Runtime};
+use granary_runtime::{Backoff, Runtime, trace};
 use granary_transport::ChannelPool;
 use granary_types::{Error, ErrorKind};
 use tokio::sync::{Mutex, watch};
@@ -54,6 +54,7 @@ impl CatalogSync {
         if self.view.borrow().nodes().is_empty() {
             return Err(Error::new(ErrorKind::Unavailable, "the catalog has no node that could bring it up to date"));
         }
+        let _span = trace::span("catalog.sync");
         let called_at = self.runtime.instant();
         let synced = timeout(limit, async {
             let mut last_began = self.last_began.lock().await;

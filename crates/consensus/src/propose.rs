@@ -28,6 +28,8 @@ pub struct AppliedProposal {
     pub index: u64,
     /// The reply of the state machine.
     pub reply: Bytes,
+    /// How long this replica took to apply the command, including the wait for capacity.
+    pub apply_time: Duration,
 }
 
 /// A command that was passed to Raft. Dropping this gives up the reply, but the command may still be applied.
@@ -63,7 +65,11 @@ impl PendingProposal {
         let outcome = match self.outcome.await {
             Ok(Ok(written)) => {
                 self.acknowledged.advance(written.log_id.index);
-                return Ok(AppliedProposal { index: written.log_id.index, reply: written.data.0 });
+                return Ok(AppliedProposal {
+                    index: written.log_id.index,
+                    reply: written.data.bytes,
+                    apply_time: written.data.apply_time,
+                });
             }
             Ok(Err(error)) => propose_error(error, self.replica),
             // Raft stopped before it reported an outcome.

@@ -4,6 +4,7 @@
 //! and one network. No type here derives serde: [`crate::codec`] has the encodings for the disk and the network.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::OptionalSend;
@@ -29,11 +30,16 @@ impl fmt::Debug for Command {
 
 /// The reply of the state machine to a command. Empty for entries without a command.
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Reply(pub Bytes);
+pub struct Reply {
+    /// The reply.
+    pub bytes: Bytes,
+    /// How long this replica took to apply the command.
+    pub apply_time: Duration,
+}
 
 impl fmt::Display for Reply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "reply of {} bytes", self.0.len())
+        write!(f, "reply of {} bytes", self.bytes.len())
     }
 }
 

@@ -66,6 +66,7 @@ struct Process {
 impl Process {
     async fn start(config: &Config, runtime: Runtime) -> anyhow::Result<Self> {
         let (signals, registry) = (StopSignals::listen(&runtime)?, telemetry::registry(&runtime)?);
+        let runtime = telemetry::traces::attach(config, runtime, &registry)?;
         let security = Security::start(config, &runtime, &registry, None).await?;
         Ok(Self { runtime: security.credentials.attach_to(runtime), signals, registry, security })
     }

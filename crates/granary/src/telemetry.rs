@@ -1,9 +1,10 @@
-//! Logging, the logging of panics, and the metrics of the process.
+//! Logging, the logging of panics, traces, and the metrics of the process.
 //!
 //! Logs go to standard error, because standard output is for the results of commands. Each role adds its own metrics to
 //! the registry that [`registry`] creates.
 
 mod repeated_warnings;
+pub(crate) mod traces;
 
 use std::io::IsTerminal;
 use std::panic;

@@ -170,6 +170,7 @@ impl Node {
             let consensus = ConsensusService::new();
             let catalog = Arc::new(LocalCatalog::new(&runtime, &peers, settings.seeds.clone()));
             let shards = ShardService {
+                runtime: runtime.clone(),
                 replicas: Arc::clone(&replicas),
                 peers: Arc::clone(&peers),
                 catalog: catalog.watch(),

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use granary_auth::Caller;
 use granary_catalog::CatalogSync;
-use granary_runtime::Runtime;
+use granary_runtime::{Runtime, trace};
 use granary_shard_client::{Deadline, ReplicaClient};
 use granary_types::{Epoch, Error, ErrorKind, ShardId, Slot};
 use parking_lot::Mutex;
@@ -227,6 +227,7 @@ impl Context {
         must_pay: bool,
         deadline: Deadline,
     ) {
+        let _span = trace::span("router.backoff");
         let began = self.runtime.instant();
         // The attempt that failed may have begun before the leader was found.
         let attempt_time = self.settings.replicas.connect_timeout;

@@ -12,6 +12,7 @@ mod deferred_wakes;
 mod memory;
 mod rounds;
 mod spill_directory;
+pub mod trace;
 
 use std::any::Any;
 use std::fmt;
@@ -36,6 +37,7 @@ pub use deferred_wakes::{wake_deferred, with_deferred_wakes};
 pub use memory::{MemoryPressure, MemoryUse};
 pub use rounds::Rounds;
 pub use spill_directory::SpillDirectory;
+use trace::{Origin, Trace, TraceSink};
 
 /// Wall-clock time.
 pub trait Clock: Send + Sync + fmt::Debug {
@@ -102,6 +104,7 @@ pub struct Runtime {
     shutdown: CancellationToken,
     stop_requested: CancellationToken,
     failure: Arc<Failure>,
+    trace_sink: Option<Arc<dyn TraceSink>>,
 }
 
 /// The reason why the process has to stop, if there is one.
@@ -129,6 +132,7 @@ impl Runtime {
             shutdown,
             stop_requested,
             failure: Arc::default(),
+            trace_sink: None,
         }
     }
 
@@ -143,6 +147,17 @@ impl Runtime {
     ) -> Self {
         let network = Some(Arc::new(network) as _);
         Self { threads: Threads::Simulated(real_runtime), network, ..Self::new(clock, rng) }
+    }
+
+    /// Returns the same runtime with a sink for its traces.
+    #[must_use]
+    pub fn with_trace_sink(self, sink: Arc<dyn TraceSink>) -> Self {
+        Self { trace_sink: Some(sink), ..self }
+    }
+
+    /// Begins a trace, which records nothing if this runtime has no sink.
+    pub fn trace(&self, origin: Origin) -> Trace {
+        self.trace_sink.clone().map(|sink| Trace::begin(sink, origin)).unwrap_or_default()
     }
 
     /// Whether this is a simulated host.
@@ -268,14 +283,14 @@ impl Runtime {
     }
 
     /// Runs a future on this runtime's threads. The future is dropped when the caller is, and its panic continues in
-    /// the caller.
+    /// the caller. The future records into the caller's trace.
     pub async fn run<F>(&self, future: F) -> F::Output
     where
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
         let Threads::Dedicated { tasks, .. } = &self.threads else { return future.await };
-        match AbortOnDropHandle::new(tasks.spawn(future)).await {
+        match AbortOnDropHandle::new(tasks.spawn(trace::current().scope(future))).await {
             Ok(output) => output,
             Err(ended) => match ended.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),

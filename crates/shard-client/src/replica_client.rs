@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use granary_catalog::CatalogView;
 use granary_proto::internal::ReadShardsRequest;
-use granary_runtime::Runtime;
+use granary_runtime::{Runtime, trace};
 use granary_transport::{Channel, ChannelPool, methods};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use tokio::sync::watch;
@@ -18,6 +18,9 @@ use crate::hedging::{LatencyEstimator, hedged};
 use crate::node_health::NodeHealth;
 use crate::replica_selector::ReplicaSelector;
 use crate::{Deadline, LeaderCache, Metrics, ReplicaCallError, ReplicaPolicy, RetryBudget, Settings};
+
+/// The span of one attempt.
+const CALL_SPAN: &str = "node.call";
 
 /// The response of a shard.
 #[derive(Debug, Clone)]
@@ -138,7 +141,8 @@ impl ReplicaClient {
             if !is_paid && !self.retry_budget.withdraw(self.runtime.instant()) {
                 break;
             }
-            let mut first = pin!(with_timeout(time, call(channel)));
+            let span = trace::span(CALL_SPAN).calling(node.0, Some(shard.0));
+            let mut first = pin!(span.context().scope(with_timeout(time, call(channel))));
             let result = if policy == ReplicaPolicy::Any {
                 let second = || self.second_call(&mut replicas, &view, deadline, &call);
                 self.hedge(node, first.as_mut(), second).await
@@ -152,6 +156,7 @@ impl ReplicaClient {
                 }
                 Err(error) => error,
             };
+            span.fail(error.reason());
             tracing::debug!(%shard, %node, ?error, "attempt failed");
             may_have_run |= error.may_have_run();
             self.note_failure([shard], policy, node, &error, time);
@@ -212,13 +217,15 @@ impl ReplicaClient {
         let channel = self.catalog.borrow().node_address(node).and_then(|address| self.channel(address).ok());
         let time = deadline.remaining(&self.runtime, self.settings.attempt_timeout);
         let Some((channel, time)) = channel.zip(time) else { return Ok(None) };
-        let error = match with_timeout(time, call(channel)).await {
+        let span = trace::span(CALL_SPAN).calling(node.0, None);
+        let error = match span.context().scope(with_timeout(time, call(channel))).await {
             Ok(response) => {
                 self.retry_budget.deposit();
                 return Ok(Some(response));
             }
             Err(error) => error,
         };
+        span.fail(error.reason());
         tracing::debug!(%node, ?error, "attempt failed");
         self.note_failure(shards, policy, node, &error, time);
         let is_free = matches!(error, ReplicaCallError::Unreachable(_) | ReplicaCallError::TooLarge);

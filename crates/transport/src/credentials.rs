@@ -176,6 +176,13 @@ pub struct GrpcChannel {
     authorization: Option<Authorization>,
 }
 
+impl GrpcChannel {
+    /// The same connection without the key or token, for libraries that take tonic's type.
+    pub fn without_authorization(self) -> transport::Channel {
+        self.channel
+    }
+}
+
 impl Service<Request<Body>> for GrpcChannel {
     type Response = Response<Body>;
     type Error = transport::Error;

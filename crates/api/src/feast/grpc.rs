@@ -18,6 +18,7 @@ use granary_proto::feast::types::{
     BoolList, BytesList, DoubleList, FloatList, Int32List, Int64List, RepeatedValue, StringList, Value as WireValue,
 };
 use granary_router::{Column, FeatureColumns, Router, Values};
+use granary_runtime::trace;
 use granary_types::{Error, EventTime};
 use tonic::{Request, Response, Status};
 
@@ -65,8 +66,10 @@ impl serving_service_server::ServingService for ServingService {
         &self,
         request: Request<GetOnlineFeaturesRequest>,
     ) -> Result<Response<GetOnlineFeaturesResponse>, Status> {
-        let began = self.reader.router.runtime().instant();
-        let result = self.read(&router_for(&self.reader.router, &request).await?, request.get_ref()).await;
+        let router = router_for(&self.reader.router, &request).await?;
+        let began = router.runtime().instant();
+        trace::begin_operation("feast-grpc", "GetOnlineFeatures", began);
+        let result = self.read(&router, request.get_ref()).await;
         let code = result.as_ref().map_or_else(FeastError::code, |_| "ok");
         self.metrics.record_request("feast-grpc", "GetOnlineFeatures", code, began.elapsed().as_secs_f64());
         result.map(Response::new).map_err(|error| status_of(&error.error))

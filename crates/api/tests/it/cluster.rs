@@ -343,7 +343,8 @@ impl Node {
 
     fn written(&self, outcomes: Vec<internal::WriteOutcome>) -> internal::ShardWriteResponse {
         let raft_index = self.shared.store.lock().expect("no panic").index;
-        let result = shard_write_response::Result::Written(internal::ShardWritten { raft_index, outcomes });
+        let result =
+            shard_write_response::Result::Written(internal::ShardWritten { raft_index, outcomes, times: None });
         internal::ShardWriteResponse { result: Some(result) }
     }
 
@@ -457,7 +458,7 @@ impl Shard for Node {
             let is_slow = !is_alone && matches!(fault, Some(ReadFault::HangShard(shard)) if shard == part.shard);
             parts.push(if is_slow { Default::default() } else { self.read_shard(part).await? });
         }
-        Ok(Response::new(internal::ReadShardsResponse { parts, votes: Vec::new() }))
+        Ok(Response::new(internal::ReadShardsResponse { parts, votes: Vec::new(), times: None }))
     }
 
     async fn list(

@@ -109,9 +109,10 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
             let reply = match entry.payload {
                 EntryPayload::Blank => Reply::default(),
                 EntryPayload::Normal(command) => {
+                    let began = self.runtime.instant();
                     self.wait_for_port_capacity().await?;
                     self.stats.commands_applied.add(1);
-                    Reply(self.port.apply(log_id.index, &command.0)?)
+                    Reply { bytes: self.port.apply(log_id.index, &command.0)?, apply_time: began.elapsed() }
                 }
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(log_id), membership);

@@ -370,6 +370,24 @@ keys! {
         filter: String = "info".to_owned() =>
             "What is logged to standard error: a level, or directives such as info,granary_node=debug.",
         format: LogFormat = LogFormat::Text => "Format of log lines.",
+        slow_request: Duration = Duration::from_millis(500) =>
+            "A request to a router that takes this long is logged, with where its time went. 0s logs no request.",
+        slow_query: Duration = Duration::from_secs(30) =>
+            "A query or a job that takes this long is logged, with where its time went. 0s logs no query and no job.",
+    }
+
+    /// OpenTelemetry traces, which routers and query services export.
+    traces: Traces {
+        endpoint: Option<String> = None =>
+            "URL of a collector that takes OTLP over gRPC, such as `http://collector:4317`. Without it, no trace is \
+             exported.",
+        ca: Option<PathBuf> = None =>
+            "PEM file with the roots that a collector with https is verified by. Defaults to the roots of the system.",
+        sample_one_in: u32 = 100 =>
+            "One in this many requests, queries and jobs without a `traceparent` is exported. 0 samples none.",
+        max_requested_per_second: u32 = 100 =>
+            "How many traces a process exports per second for one principal whose `traceparent` is sampled. All \
+             principals together get ten times as many.",
     }
 
     /// Metrics and probes of the roles that have no public API.

@@ -111,6 +111,13 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
     let files = [&config.tls.certificate, &config.tls.key, &config.tls.ca].map(Option::is_some);
     rule(files == [files[0]; 3], "tls.certificate: must be set together with tls.key and tls.ca".to_owned());
     rule(files[0] || !config.auth.client_certificates, "auth.client_certificates: needs tls.certificate".to_owned());
+    if let Some(endpoint) = &config.traces.endpoint {
+        let is_origin = |url: url::Url| matches!(url.scheme(), "http" | "https") && url.path() == "/";
+        rule(
+            !endpoint.contains('@') && url::Url::parse(endpoint).is_ok_and(is_origin),
+            "traces.endpoint: must be http://host:port or https://host:port, for OTLP over gRPC".to_owned(),
+        );
+    }
     for host in &config.auth.allowed_hosts {
         let message = format!("auth.allowed_hosts: {host:?} is not a name without scheme and port, *.domain or *");
         rule(granary_auth::AllowedHosts::is_pattern(host), message);

@@ -152,6 +152,7 @@ impl Cluster {
         let data_dir = config.node.data_dir.clone();
         fs::create_dir_all(&data_dir).with_context(|| format!("create data directory {}", data_dir.display()))?;
         let registry = telemetry::registry(&runtime)?;
+        let runtime = telemetry::traces::attach(config, runtime, &registry)?;
         let security = Security::start(config, &runtime, &registry, Some(AccessKey::generate(CLUSTER, &[])?)).await?;
         let runtime = security.credentials.attach_to(runtime);
         let api = security.bind(&config.router.listen).await?;

@@ -10,7 +10,7 @@ use granary_types::ErrorKind;
 use crate::replica::Replica;
 use crate::replica::error::{ReplicaError, read_error};
 use crate::replica::merge_updates::{MergedBatch, raced};
-use crate::replica::write_queue::AppliedWrites;
+use crate::replica::write_queue::{AppliedWrites, EntryTimes};
 
 /// How many times an update that lost a race is merged again before the router gets `RACED`. Each attempt applies at
 /// least one update of every record in the call.
@@ -21,6 +21,8 @@ struct PendingWrites {
     writes: Vec<Write>,
     outcomes: Vec<Option<WriteOutcome>>,
     index: u64,
+    /// The sums over all attempts.
+    times: EntryTimes,
 }
 
 impl PendingWrites {
@@ -32,6 +34,8 @@ impl PendingWrites {
     /// Records the outcomes of the writes at `positions`. Updates that lost a race stay open.
     fn record(&mut self, positions: &[usize], applied: AppliedWrites) {
         self.index = self.index.max(applied.index);
+        self.times.commit += applied.times.commit;
+        self.times.apply += applied.times.apply;
         for (position, outcome) in positions.iter().zip(applied.outcomes) {
             if outcome.status() != Status::Raced {
                 self.outcomes[*position] = Some(outcome);
@@ -41,7 +45,7 @@ impl PendingWrites {
 
     fn finish(self) -> AppliedWrites {
         let outcomes = self.outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(raced)).collect();
-        AppliedWrites { index: self.index, outcomes }
+        AppliedWrites { index: self.index, outcomes, times: self.times }
     }
 }
 
@@ -49,7 +53,7 @@ impl Replica {
     /// Applies the writes of a call that contains updates, as routers sent them.
     pub(crate) async fn write_with_updates(&self, writes: Vec<Write>) -> Result<AppliedWrites, ReplicaError> {
         let outcomes = vec![None; writes.len()];
-        let mut pending = PendingWrites { writes, outcomes, index: 0 };
+        let mut pending = PendingWrites { writes, outcomes, index: 0, times: EntryTimes::default() };
         self.first_attempt(&mut pending).await?;
         for _ in 0..RETRIES_MAX {
             let positions = pending.open();

@@ -39,6 +39,17 @@ pub struct AppliedWrites {
     pub index: u64,
     /// One outcome for each write, in order.
     pub outcomes: Vec<internal::WriteOutcome>,
+    /// How long the entry took.
+    pub times: EntryTimes,
+}
+
+/// How long a Raft entry took.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct EntryTimes {
+    /// From the proposal to the start of apply.
+    pub commit: Duration,
+    /// In apply.
+    pub apply: Duration,
 }
 
 /// A member's lack of memory, for which the change log may not grow.
@@ -353,7 +364,9 @@ impl Committer {
         let Some((writes, responses)) = self.merge(batch).await else { return };
         if writes.is_empty() {
             let index = self.group.applied_index();
-            responses.into_iter().for_each(|response| response.send(index, &mut std::iter::empty()));
+            responses
+                .into_iter()
+                .for_each(|response| response.send(index, EntryTimes::default(), &mut std::iter::empty()));
             return;
         }
         self.metrics.writes_per_entry.observe(writes.len() as f64);
@@ -361,16 +374,19 @@ impl Committer {
         let command =
             Command::Write(internal::WriteBatch { stamp: self.runtime.now_nanos(), writes, change_log_budget });
         let command = Bytes::from(internal::ShardCommand { command: Some(command) }.encode_to_vec());
+        let proposed_at = self.runtime.instant();
         let result = self.group.propose(command).await;
         if matches!(result, Err(ProposeError::Overloaded)) {
             self.count_refused(Cause::QueueFull, None, count);
         }
         let result = result.map_err(propose_error);
+        let apply = result.as_ref().map_or(Duration::ZERO, |proposed| proposed.apply_time);
+        let times = EntryTimes { commit: proposed_at.elapsed().saturating_sub(apply), apply };
         match result.and_then(|proposed| Ok((proposed.index, decode_reply(&proposed.reply)?.outcomes))) {
             Ok((index, mut outcomes)) => {
                 self.explain_refused(&mut outcomes, short_node);
                 let mut outcomes = outcomes.into_iter();
-                responses.into_iter().for_each(|response| response.send(index, &mut outcomes));
+                responses.into_iter().for_each(|response| response.send(index, times, &mut outcomes));
             }
             Err(error) => responses.into_iter().for_each(|response| response.fail(error.clone())),
         }
@@ -387,10 +403,10 @@ struct PendingResponse {
 
 impl PendingResponse {
     /// Sends the response. Takes the outcomes of this request's writes from those of the entry.
-    fn send(self, index: u64, outcomes: &mut impl Iterator<Item = internal::WriteOutcome>) {
+    fn send(self, index: u64, times: EntryTimes, outcomes: &mut impl Iterator<Item = internal::WriteOutcome>) {
         let mine = self.settled.into_iter().map_while(|settled| settled.or_else(|| outcomes.next())).collect();
         // The caller may no longer be waiting; the write stands.
-        drop(self.responder.send(Ok(AppliedWrites { index, outcomes: mine })));
+        drop(self.responder.send(Ok(AppliedWrites { index, outcomes: mine, times })));
     }
 
     fn fail(self, error: ReplicaError) {

@@ -14,9 +14,11 @@ use granary_proto::internal::shard_server::{Shard, ShardServer};
 use granary_proto::internal::{
     self, read_index_response, shard_list_response, shard_load_response, shard_read_response, shard_write_response,
 };
+use granary_runtime::Runtime;
 use granary_transport::{ClusterCheck, Services, methods};
 use granary_types::{Error, NodeId, ShardId};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::{no_replica, not_leader, read_index_at};
@@ -24,6 +26,7 @@ use crate::Metrics;
 use crate::replica::error::ReplicaError;
 use crate::replica::merge_updates::{check_from_router, is_update};
 use crate::replica::registry::Replicas;
+use crate::replica::write_queue::EntryTimes;
 use crate::replica::{Replica, TREE_READS_INLINE_MAX};
 use crate::served_sample::ServedRecords;
 
@@ -41,6 +44,7 @@ const LISTED_MAX: u32 = 10_000;
 /// The service.
 #[derive(Debug, Clone)]
 pub struct ShardService {
+    pub(crate) runtime: Runtime,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) catalog: watch::Receiver<Arc<granary_catalog::CatalogView>>,
@@ -115,6 +119,7 @@ impl ShardService {
             check_from_router(write).map_err(|error| status_of(&error))?;
         }
         let replica = self.replica(request.shard)?;
+        let began = self.runtime.instant();
         let written = if request.writes.iter().any(is_update) {
             // A merge reads rows, so it gets a task.
             Box::pin(replica.runtime().clone().run(async move { replica.write(request.writes).await })).await
@@ -127,6 +132,7 @@ impl ShardService {
             Ok(applied) => shard_write_response::Result::Written(internal::ShardWritten {
                 raft_index: applied.index,
                 outcomes: applied.outcomes,
+                times: Some(write_times(began, applied.times)),
             }),
             Err(ReplicaError::NotLeader(leader)) => shard_write_response::Result::NotLeader(not_leader(leader)),
             Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),
@@ -209,6 +215,19 @@ impl ShardService {
     }
 }
 
+fn write_times(began: Instant, EntryTimes { commit, apply }: EntryTimes) -> internal::WriteTimes {
+    let queue = began.elapsed().saturating_sub(commit + apply);
+    internal::WriteTimes { queue_us: micros(queue), commit_us: micros(commit), apply_us: micros(apply) }
+}
+
+fn read_times(began: Instant, wait: Duration) -> internal::ReadTimes {
+    internal::ReadTimes { wait_us: micros(wait), read_us: micros(began.elapsed().saturating_sub(wait)) }
+}
+
+fn micros(time: Duration) -> u64 {
+    time.as_micros() as u64
+}
+
 fn check_keys(count: usize) -> Result<(), Status> {
     if count > KEYS_MAX {
         Err(Status::invalid_argument(format!("a call takes at most {KEYS_MAX} keys")))
@@ -257,9 +276,14 @@ impl Shard for ShardService {
     ) -> Result<Response<internal::ShardReadResponse>, Status> {
         let request = request.into_inner();
         check_keys(request.keys.len())?;
+        let began = self.runtime.instant();
         let prepared = self.prepare_read(&request).await;
-        let result =
+        let wait = began.elapsed();
+        let mut result =
             self.read_rows(request, prepared, TREE_READS_INLINE_MAX).await.map_err(|error| status_of(&error))?;
+        if let shard_read_response::Result::Rows(rows) = &mut result {
+            rows.times = Some(read_times(began, wait));
+        }
         Ok(Response::new(internal::ShardReadResponse { result: Some(result) }))
     }
 
@@ -269,7 +293,9 @@ impl Shard for ShardService {
     ) -> Result<Response<internal::ReadShardsResponse>, Status> {
         let internal::ReadShardsRequest { parts, leader_check_shards } = request.into_inner();
         check_keys(parts.iter().map(|part| part.keys.len().max(1)).sum())?;
+        let began = self.runtime.instant();
         let prepared = self.prepare_parts(&parts).await;
+        let wait = began.elapsed();
         let tree_reads_max = TREE_READS_INLINE_MAX.div_ceil(parts.len().max(1));
         let read = async |(part, prepared): (_, Option<_>)| internal::ShardReadResponse {
             result: match prepared {
@@ -278,7 +304,8 @@ impl Shard for ShardService {
             },
         };
         let parts = join_all(parts.into_iter().zip(prepared).map(read)).await;
-        Ok(Response::new(internal::ReadShardsResponse { parts, votes: self.votes(&leader_check_shards) }))
+        let times = Some(read_times(began, wait));
+        Ok(Response::new(internal::ReadShardsResponse { parts, votes: self.votes(&leader_check_shards), times }))
     }
 
     async fn list(

@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use granary_proto::internal::shard_read_response::Result as Response;
 use granary_proto::internal::{
-    LeaderVote, ReadLevel, ReadShardsRequest, ReadShardsResponse, ShardReadRequest, ShardRows,
+    LeaderVote, ReadLevel, ReadShardsRequest, ReadShardsResponse, ReadTimes, ShardReadRequest, ShardRows,
 };
-use granary_runtime::{BatchLimits, Batcher, QueueFull};
+use granary_runtime::{BatchLimits, Batcher, QueueFull, trace};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, ShardCallError, not_leader};
 use granary_transport::{Channel, methods};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
@@ -39,6 +39,7 @@ pub(crate) struct PendingRead {
     read: KeysToRead,
     deadline: Deadline,
     result: oneshot::Sender<ReadResult>,
+    queued: trace::Span,
 }
 
 /// A [`Batcher`] for the reads with the same destination and consistency level. Cheap to clone.
@@ -57,8 +58,9 @@ impl ReadBatcher {
             yields_before_send: YIELDS_BEFORE_SEND,
         };
         let sender = Arc::new(Sender { context: Arc::clone(context), destination, consistency });
-        Self(Batcher::new(context.runtime.clone(), "router-read", limits, move |batch| {
-            Box::pin(Arc::clone(&sender).send_batch(batch))
+        Self(Batcher::new(context.runtime.clone(), "router-read", limits, move |mut batch: Vec<PendingRead>| {
+            let traces = trace::batch(batch.iter_mut().map(|read| &mut read.queued));
+            Box::pin(traces.scope(Arc::clone(&sender).send_batch(batch)))
         }))
     }
 }
@@ -81,7 +83,7 @@ impl Router {
             return Box::pin(sender.send(&[read], deadline)).await;
         }
         let (sender, result) = oneshot::channel();
-        let pending = PendingRead { read, deadline, result: sender };
+        let pending = PendingRead { read, deadline, result: sender, queued: trace::span("router.queue") };
         self.read_batcher(destination, consistency).0.submit(pending, 1, keys).map_err(|QueueFull| {
             self.context.leader_check.cancel_reads(destination);
             let full = Error::new(ErrorKind::Overloaded, "too many reads are queued for the shard");
@@ -169,10 +171,12 @@ impl Sender {
         began: &[Option<LogicalTime>],
     ) -> Vec<usize> {
         let (deadline, mut unconfirmed) = (self.context.runtime.instant() + VOTES_TIMEOUT, Vec::new());
+        let mut span = None;
         for (index, (response, began)) in responses.iter_mut().zip(began).enumerate() {
             let Some((vote, began)) = response.as_ref().and_then(|rows| rows.read_under.as_ref()).zip(*began) else {
                 continue;
             };
+            _ = span.get_or_insert_with(|| trace::span("router.leader_check"));
             let status = self.context.leader_check.check(vote, began, deadline).await;
             self.context.metrics.leader_checks.with_label_values(&[status.label()]).inc();
             unconfirmed.extend(response.take_if(|_| status != LeaderStatus::Confirmed).map(|_| index));
@@ -191,7 +195,7 @@ impl Sender {
         let shards = request.parts.iter().map(|part| ShardId(part.shard));
         let response =
             replicas.call_node(node, shards, policy, deadline, |channel| read_parts(channel, request)).await?;
-        let Some(ReadShardsResponse { parts, votes }) = response else {
+        let Some(ReadShardsResponse { parts, votes, .. }) = response else {
             return Ok((vec![None; request.parts.len()], Vec::new()));
         };
         let rows = request.parts.iter().zip(parts).map(|(part, response)| {
@@ -207,6 +211,7 @@ impl Sender {
 
 async fn read_parts(channel: Channel, request: &ReadShardsRequest) -> Result<ReadShardsResponse, ReplicaCallError> {
     let response = channel.call_method(&methods::READ_SHARDS, request).await?;
+    record_times(response.times);
     if response.parts.len() == request.parts.len() { Ok(response) } else { Err(mismatch()) }
 }
 
@@ -219,6 +224,7 @@ pub(crate) async fn read_shard(
     let policy = if request.level() == ReadLevel::Linearizable { ReplicaPolicy::Leader } else { ReplicaPolicy::Any };
     let response = context.replicas.call(ShardId(request.shard), policy, deadline, |channel| async move {
         rows_of(request, channel.call_method(&methods::READ, request).await?.result.ok_or_else(mismatch)?)
+            .inspect(|rows| record_times(rows.times))
     });
     response.await.map(|response| response.response)
 }
@@ -228,6 +234,12 @@ fn rows_of(request: &ShardReadRequest, response: Response) -> Result<ShardRows, 
         Response::Rows(rows) if rows.rows.len() == request.keys.len() => Ok(rows),
         Response::Rows(_) => Err(mismatch()),
         Response::NotLeader(response) => Err(not_leader(response.leader_node)),
+    }
+}
+
+fn record_times(times: Option<ReadTimes>) {
+    if let Some(ReadTimes { wait_us, read_us }) = times {
+        trace::remote_spans(&[("shard.read_index", wait_us), ("shard.read", read_us)]);
     }
 }
 

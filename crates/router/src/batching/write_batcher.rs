@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use granary_proto::internal::shard_write_response::Result as Response;
-use granary_proto::internal::{ShardWriteRequest, ShardWritten, Write, WriteOutcome};
-use granary_runtime::{BatchLimits, Batcher, QueueFull, Rounds};
+use granary_proto::internal::{ShardWriteRequest, ShardWritten, Write, WriteOutcome, WriteTimes};
+use granary_runtime::{BatchLimits, Batcher, QueueFull, Rounds, trace};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, ShardCallError, ShardResponse, not_leader};
 use granary_transport::methods;
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
@@ -43,6 +43,7 @@ struct PendingWrites {
     writes: Vec<Write>,
     deadline: Deadline,
     responder: Responder,
+    queued: trace::Span,
 }
 
 /// The caller that waits for the outcomes of its writes.
@@ -98,9 +99,11 @@ impl WriteBatcher {
         let (sender, finder) = (Arc::clone(context), Arc::clone(context));
         let rounds = move || rounds_of_leader(&finder, shard, class);
         let runtime = context.runtime.background();
-        let batcher = Batcher::in_rounds(runtime, "router-write", limits, rounds, move |batch| {
-            Box::pin(send_writes(Arc::clone(&sender), shard, class, batch))
-        });
+        let batcher =
+            Batcher::in_rounds(runtime, "router-write", limits, rounds, move |mut batch: Vec<PendingWrites>| {
+                let traces = trace::batch(batch.iter_mut().map(|pending| &mut pending.queued));
+                Box::pin(traces.scope(send_writes(Arc::clone(&sender), shard, class, batch)))
+            });
         Self { context: Arc::clone(context), batcher, bytes, bytes_max }
     }
 
@@ -120,8 +123,8 @@ impl WriteBatcher {
         self.context.metrics.queued_bytes.add(i64::from(bytes));
         let permit = QueuePermit { context: Arc::clone(&self.context), bytes, _permit: permit };
         let (sender, result) = oneshot::channel();
-        let pending =
-            PendingWrites { writes, deadline, responder: Responder { count, result: sender, _permit: permit } };
+        let responder = Responder { count, result: sender, _permit: permit };
+        let pending = PendingWrites { writes, deadline, responder, queued: trace::span("router.queue") };
         // Counted before the writes can be sent.
         self.context.metrics.queued_writes.add(gauge_value(count));
         self.batcher.submit(pending, count, weight).map_err(|QueueFull| {
@@ -182,7 +185,10 @@ async fn write_to_shard(
         let invalid = |message| Err(ReplicaCallError::Lost(Error::new(ErrorKind::Internal, message)));
         async move {
             match channel.call_method(&methods::WRITE, request).await?.result {
-                Some(Response::Written(written)) if written.outcomes.len() == sent => Ok(written),
+                Some(Response::Written(written)) if written.outcomes.len() == sent => {
+                    record_times(written.times);
+                    Ok(written)
+                }
                 Some(Response::Written(_)) => invalid("the node's response does not match the writes"),
                 Some(Response::NotLeader(response)) => Err(not_leader(response.leader_node)),
                 None => invalid("the node's response is empty"),
@@ -190,6 +196,12 @@ async fn write_to_shard(
         }
     });
     response.await
+}
+
+fn record_times(times: Option<WriteTimes>) {
+    if let Some(WriteTimes { queue_us, commit_us, apply_us }) = times {
+        trace::remote_spans(&[("shard.queue", queue_us), ("shard.commit", commit_us), ("shard.apply", apply_us)]);
+    }
 }
 
 fn gauge_value(writes: usize) -> i64 {

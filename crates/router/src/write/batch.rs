@@ -9,6 +9,7 @@ use futures::future::join_all;
 use granary_auth::Action;
 use granary_proto::convert::write_to_wire;
 use granary_proto::internal;
+use granary_runtime::trace;
 use granary_shard_client::Deadline;
 use granary_types::{Error, ShardId, Slot, Write};
 use tokio::sync::OwnedSemaphorePermit;
@@ -152,6 +153,7 @@ impl Router {
             if !is_held_back || self.context.runtime.instant() + BULK_ATTEMPT_TIME > deadline.0 {
                 break results;
             }
+            let _span = trace::span("router.backoff");
             self.context.runtime.sleep(BULK_RETRY_PAUSE).await;
         };
         let (mut ended, mut retries) = (Vec::with_capacity(puts.len()), Vec::new());
