@@ -20,6 +20,7 @@ from google.protobuf.message import Message
 
 from . import errors
 from .credentials import Credentials, LoadedCredentials, TlsFiles, from_environment
+from .tracing import trace_headers
 
 T = TypeVar("T")
 
@@ -244,7 +245,8 @@ class Connection(_ConnectionBase):
         send = self._channel().callable(call.method)
         takes_stream, returns_stream = call.method.streams
         request = call.request() if takes_stream else call.request
-        response = send(request, timeout=timeout, metadata=(self.credentials.metadata or ()) + call.headers)
+        metadata = (self.credentials.metadata or ()) + call.headers + trace_headers()
+        response = send(request, timeout=timeout, metadata=metadata)
         try:
             return call.parse(response)
         finally:
@@ -300,7 +302,8 @@ class AsyncConnection(_ConnectionBase):
         send = self._channel().callable(call.method)
         takes_stream, returns_stream = call.method.streams
         request = call.request() if takes_stream else call.request
-        response = send(request, timeout=timeout, metadata=(self.credentials.metadata or ()) + call.headers)
+        metadata = (self.credentials.metadata or ()) + call.headers + trace_headers()
+        response = send(request, timeout=timeout, metadata=metadata)
         return [message async for message in response] if returns_stream else await response
 
     def _channel(self) -> _Channel:

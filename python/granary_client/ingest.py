@@ -6,6 +6,7 @@ A batch is repeated with the same write ids until all its rows have an outcome, 
 from __future__ import annotations
 
 import concurrent.futures
+import contextvars
 import os
 import random
 import sys
@@ -226,7 +227,8 @@ class _Sender:
                     with self._lock:
                         self._open.add(batch.rows[0])
                         self._next_row = batch.rows[-1] + 1
-                    sent.append(threads.submit(self._send, batch))
+                    # The context has the caller's active span.
+                    sent.append(threads.submit(contextvars.copy_context().run, self._send, batch))
                 concurrent.futures.wait(sent)
             except BaseException:
                 # Such as Ctrl-C: batches in flight are not repeated.

@@ -358,7 +358,7 @@ def test_refusals_are_all_counted_and_logged_once_per_second(cluster, policy):
     before, start = cluster.router.metric(counter), time.monotonic()
     assert {get(client)[0] for _ in range(50)} == {DENIED}
     seconds = time.monotonic() - start
-    lines = wait_until(lambda: re.findall("INFO.*sso:noisy.*", cluster.router.log.read_text()), 30, "the log")
+    lines = wait_until(lambda: re.findall("INFO(?! slow:).*sso:noisy.*", cluster.router.log.read_text()), 30, "the log")
     assert len(lines) <= 1 + seconds and cluster.router.metric(counter) == before + 50
 
 

@@ -15,9 +15,9 @@ SILENCE_SECONDS_MAX = 240
 class Terminal:
     """`with` kills the program if the program has not ended."""
 
-    def __init__(self, command, environment):
+    def __init__(self, command, environment, width=WIDTH):
         self.device, child = os.openpty()
-        fcntl.ioctl(child, termios.TIOCSWINSZ, struct.pack("4H", HEIGHT, WIDTH, 0, 0))
+        fcntl.ioctl(child, termios.TIOCSWINSZ, struct.pack("4H", HEIGHT, width, 0, 0))
         # Only a controlling terminal turns Ctrl-C into a signal.
         self.process = subprocess.Popen(
             command, stdin=child, stdout=child, stderr=child, env={**environment, "TERM": "xterm"},
