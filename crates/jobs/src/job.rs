@@ -7,7 +7,7 @@ use std::time::Duration;
 use granary_auth::{Action, Caller, Resource};
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::v1::{Job, JobProgress, LoadResponse};
-use granary_runtime::Runtime;
+use granary_runtime::{Runtime, trace};
 use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use tokio::sync::watch;
 
@@ -42,8 +42,10 @@ impl RunningJob {
         self.counted_step(step, 0, "");
     }
 
-    /// Reports the beginning of a step that counts up to `total`, which is 0 if it is not known.
+    /// Reports the beginning of a step that counts up to `total`, which is 0 if it is not known. The name of the step
+    /// goes into the trace, so the name must not quote a record.
     pub(crate) fn counted_step(&self, step: &str, total: usize, unit: &str) {
+        trace::current().step(step);
         let progress = JobProgress { step: step.to_owned(), done: 0, total: total as u64, unit: unit.to_owned() };
         self.state.send_modify(|job| job.progress = Some(progress));
     }

@@ -8,11 +8,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use granary_auth::{AuditEntry, Caller, Resource};
+use granary_proto::convert::kind_code;
 use granary_proto::internal::JobInput;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{Job, JobKind, JobState};
+use granary_runtime::trace::{self, Origin, Trace};
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::computed::without_version;
 use granary_types::{Error, ErrorKind};
@@ -127,9 +129,9 @@ impl Runner {
         });
         self.own_jobs.lock().insert(job.id.clone(), Arc::clone(&job));
         self.metrics.running.inc();
-        let own = Arc::clone(&job);
+        let (own, trace) = (Arc::clone(&job), self.begin_trace(&job));
         self.context.runtime.spawn_until_shutdown("job supervisor", async move {
-            if let Some(result) = runner.supervise(&own, work, leased_at).await
+            if let Some(result) = runner.supervise(&own, work, leased_at, trace.context()).await
                 && runner.may_end(&own, result.is_ok()).await
             {
                 let (state, decision) = (own.state.borrow().clone(), own.decision.borrow().clone());
@@ -138,6 +140,7 @@ impl Runner {
                     runner.history_changed.notify_one();
                 }
                 finish_audit(audit, &job);
+                trace.end(job.error.clone().map_or("ok", |error| kind_code(Error::from(error).kind)));
                 if let Some(job) = runner.end(&own.store, job).await {
                     own.state.send_replace(job);
                 }
@@ -149,12 +152,25 @@ impl Runner {
         job
     }
 
+    fn begin_trace(&self, job: &RunningJob) -> Trace {
+        let kind = job.state.borrow().kind().word();
+        let trace = self.context.runtime.trace(Origin::current()).named(trace::Operation::JOB, kind);
+        trace.context().set_job(&job.id);
+        trace
+    }
+
     /// Runs the work on the threads for long computations, so that it cannot delay the heartbeats. `None` if another process
     /// has taken the job over. The work is dropped with this future.
-    async fn supervise(&self, job: &Arc<RunningJob>, work: Work, leased_at: Instant) -> Option<Result<Outcome, Error>> {
+    async fn supervise(
+        &self,
+        job: &Arc<RunningJob>,
+        work: Work,
+        leased_at: Instant,
+        trace: trace::Context,
+    ) -> Option<Result<Outcome, Error>> {
         let (work, (mut sender, result)) = (work(Arc::clone(job)), oneshot::channel());
         let (lease, lease_end) = watch::channel(leased_at + WORK_LEASE);
-        let work = while_leased(self.context.runtime.clone(), lease_end, work);
+        let work = trace.scope(while_leased(self.context.runtime.clone(), lease_end, work));
         self.context.query.runtime().spawn(TaskKind::Request, "job", async move {
             tokio::select! {
                 result = work => drop(sender.send(result.map_err(Error::from))),

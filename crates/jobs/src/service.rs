@@ -16,7 +16,7 @@ use granary_proto::v1::{
     RepairFeatureViewRequest, RepairFeatureViewResponse, RevertRequest, SetRetentionRequest, SetRetentionResponse,
     VacuumRequest, VerifyFeatureViewRequest, VerifyFeatureViewResponse,
 };
-use granary_runtime::TaskKind;
+use granary_runtime::{TaskKind, trace};
 use granary_types::{Error, ErrorKind};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::{Request, Response, Status, Streaming};
@@ -87,6 +87,7 @@ impl JobService {
             let permit = Arc::clone(&self.calls).try_acquire_owned().map_err(too_many)?;
             let (sender, result) = oneshot::channel();
             let call = Box::pin(call(Arc::clone(&self.runner), caller, request.into_inner()));
+            let call = trace::current().scope(call);
             context.query.runtime().spawn(TaskKind::Request, "call about jobs", async move {
                 drop((sender.send(call.await), permit));
             });

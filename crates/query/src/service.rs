@@ -23,6 +23,7 @@ use granary_proto::v1::{
     OfflineStatusRequest, OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest,
     SavedTrainingSet, SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest, WaitForOfflineResponse,
 };
+use granary_runtime::trace::{self, Operation, Origin};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
 use granary_statistics::{Profiler, StatisticsStore};
 use granary_types::{ErrorKind, FeatureGroup};
@@ -221,7 +222,7 @@ impl QueryService {
 
     /// Starts a task on the threads of queries, for work that belongs to a query.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.inner.query_runtime().spawn(TaskKind::Request, name, task);
+        self.inner.query_runtime().spawn(TaskKind::Request, name, trace::current().scope(task));
     }
 
     /// The handle for jobs.
@@ -374,7 +375,8 @@ impl Inner {
             // The receiver is gone if the query was cancelled.
             let _ = result_sender.send(query.await);
         };
-        let query = self.query_runtime().spawn(TaskKind::Request, "query", query);
+        let trace = self.runtime.trace(Origin::current()).named(Operation::QUERY, method);
+        let query = self.query_runtime().spawn(TaskKind::Request, "query", trace.context().scope(query));
         let inner = Arc::clone(self);
         let watch = async move {
             let began = inner.runtime.instant();
@@ -389,6 +391,7 @@ impl Inner {
             query.abort();
             inner.metrics.seconds.with_label_values(&[method]).observe(began.elapsed().as_secs_f64());
             inner.metrics.calls.with_label_values(&[method, outcome_label(&result)]).inc();
+            trace.end(outcome_label(&result));
             if let Err(error) = result {
                 tracing::debug!(method, %error, "query failed");
                 let error = match error {
@@ -411,6 +414,7 @@ impl Inner {
         rows: mpsc::Sender<Result<RecordBatch, Error>>,
     ) -> QueryFuture {
         Box::pin(async move {
+            trace::current().step("plan");
             let forbidden = query.tables.forbidden().await?;
             let run = async |cancellation, forbidden| {
                 let catalog = Arc::clone(&self.catalog.borrow());
@@ -424,13 +428,15 @@ impl Inner {
                 Err(_) if self.update_catalog(version).await => run(cancellation, forbidden).await?,
                 result => result?,
             };
+            trace::current().step("execute");
             let count = self.metrics.rows.with_label_values(&["trino"]);
             // If the caller is gone, sending the first batch fails.
             let _ = schema_sender.send(schema);
             while let Some(batch) = batches.next().await {
                 let batch = batch?;
                 count.inc_by(batch.num_rows() as u64);
-                if rows.send(Ok(batch)).await.is_err() {
+                trace::count("rows", batch.num_rows() as u64);
+                if trace::count_micros("reader_wait_us", rows.send(Ok(batch))).await.is_err() {
                     return Ok(Outcome::Disconnected);
                 }
             }
@@ -458,12 +464,14 @@ impl Inner {
         mut response: ResponseSender,
     ) -> QueryFuture {
         Box::pin(async move {
+            trace::current().step("plan");
             let session = self.session(&caller, cancellation.clone())?;
             let version = session.access().visible().version;
             let mut rows = match session.run(&sql).await {
                 Err(_) if self.update_catalog(version).await => self.session(&caller, cancellation)?.run(&sql).await?,
                 rows => rows?,
             };
+            trace::current().step("execute");
             while let Some(batch) = rows.next().await {
                 if response.send(&batch?).await?.is_err() {
                     return Ok(Outcome::Disconnected);

@@ -6,6 +6,7 @@ use arrow::ipc::writer::StreamWriter;
 use bytes::Bytes;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::v1::ArrowBatch;
+use granary_runtime::trace;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -51,7 +52,8 @@ impl ResponseSender {
             }
             self.rows += piece.num_rows() as u64;
             self.bytes += ipc.len() as u64;
-            if self.messages.send(Ok(ArrowBatch { ipc })).await.is_err() {
+            trace::count("rows", piece.num_rows() as u64);
+            if trace::count_micros("reader_wait_us", self.messages.send(Ok(ArrowBatch { ipc }))).await.is_err() {
                 return Ok(Err(Disconnected));
             }
         }

@@ -13,6 +13,7 @@ use granary_proto::v1::training_set_request::Part;
 use granary_proto::v1::{
     PointInTimeJoinRequest, SaveOptions, ServiceStatement, TrainingSetOptions, TrainingSetRequest,
 };
+use granary_runtime::trace;
 use granary_types::ApiError;
 use tonic::Streaming;
 
@@ -73,6 +74,7 @@ impl Inner {
             if join.options.save.is_none() {
                 return self.join(join, spine, None, response).await;
             }
+            trace::current().step("read the labels");
             // The rows are kept, because the query might return others, or another order, the next time.
             let mut rows = join.session.execute(spine)?;
             let mut file = Spool::create(self.engine.temporary_file()?, rows.schema())?;
@@ -96,6 +98,7 @@ impl Inner {
                 return Err(ApiError::invalid("the first message of a training set must have its options").into());
             };
             let join = self.prepare_join("training_set", &caller, options, cancellation).await?;
+            trace::current().step("read the labels");
             let labels = self.receive_spine(&mut messages, &join).await?;
             self.join_received(join, &labels, response).await
         })
@@ -108,6 +111,7 @@ impl Inner {
         mut options: TrainingSetOptions,
         cancellation: Cancellation,
     ) -> Result<PreparedJoin, Error> {
+        trace::current().step("plan");
         let version = self.catalog.borrow().version;
         let is_known = |catalog: &CatalogView| {
             let joins = joins_of(caller, catalog, &options);
@@ -149,6 +153,7 @@ impl Inner {
         mut response: ResponseSender,
     ) -> BoxFuture<'a, Result<Outcome, Error>> {
         Box::pin(async move {
+            trace::current().step("open the tables");
             let (environment, cut_off_column) = (Arc::clone(&self.joins), options.cut_off_column.clone());
             let label_tables = session.opened_versions().await;
             let mut plan = JoinPlan::open(environment, session.clone(), method, groups, cut_off_column).await?;
@@ -158,6 +163,7 @@ impl Inner {
             let result = ResultColumns::of(&plan, &spine.schema())?;
             let new_set = self.new_set(session.access().caller(), &options, &plan, label_tables)?;
             let mut baselines = new_set.as_ref().map(|_| Baselines::new(plan, &spine.schema())).transpose()?;
+            trace::current().step("execute");
             let mut rows = session.execute(join)?;
             while let Some(batch) = rows.try_next().await? {
                 // Without the defaults, because baselines are compared with the values that are written.
@@ -167,6 +173,7 @@ impl Inner {
                 }
             }
             if let Some(((set, labels), baselines)) = new_set.zip(received).zip(baselines) {
+                trace::current().step("save");
                 let set = self.save_set(set, labels, response.rows).await?;
                 self.save_baselines(&set, baselines.finish()).await?;
                 self.discard_if_lost(&set).await?;
