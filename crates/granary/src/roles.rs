@@ -214,6 +214,9 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let tokio_runtime = service_settings::query_runtime()?;
     let settings = parts.query(Some(tokio_runtime.handle().clone()));
     security.reporter.add_memory(settings.memory.clone());
+    if !settings.encrypts_spills {
+        security.reporter.add_missing_key(catalog.clone());
+    }
     let service = QueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
     let aws_compat = parts.aws_compat(&warehouse, false);
     let aws_compat = AwsServices::new(runtime.clone(), service.clone(), Arc::clone(&warehouse), aws_compat)?;

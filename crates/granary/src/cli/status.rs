@@ -119,8 +119,10 @@ fn text(state: &ClusterState) -> String {
         count => format!(", {count} replicas being moved (see `granary cluster moves`)"),
     };
     let live = catalog.feature_groups.iter().filter(|group| group.status() == CREATED).count();
+    let keys = state.wrapping_keys().into_iter();
+    let keys: String = keys.map(|(key, users)| format!("wrapping key {key}: {}\n", users.join(", "))).collect();
     format!(
-        "{}cluster {}, {live} feature groups{moving}\n\n{}\n{}",
+        "{}cluster {}, {live} feature groups{moving}\n{keys}\n{}\n{}",
         problems_text(state),
         hex::encode(&catalog.cluster),
         output::table(&["node", "address", "state"], &node_rows),
@@ -195,6 +197,7 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
         "warehouses": state.warehouses().into_iter().map(|(location, problem)| {
             json!({ "location": location, "is_owned": problem.is_empty() })
         }).collect::<Vec<_>>(),
+        "wrapping_keys": state.wrapping_keys(),
         "failing_offline_tables": state.failing_tables(),
         "backup_age_ms": state.backup().map(|report| report.age_ms),
     })

@@ -1,5 +1,6 @@
 //! Finds out what is wrong with a cluster, what to do about it, and whether a node may be stopped.
 
+mod encryption;
 mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +74,7 @@ impl ClusterState {
         problems.extend(self.process_problems());
         problems.extend(self.offline_problems());
         problems.extend(self.machine_problems());
+        problems.extend(self.encryption_problem());
         problems
     }
 

@@ -61,6 +61,16 @@ impl Reporter {
         });
     }
 
+    /// Reports a problem while the nodes encrypt, for a query service that has no wrapping key.
+    pub(super) fn add_missing_key(&self, catalog: watch::Receiver<Arc<CatalogView>>) {
+        self.add(move |report| {
+            report.problems.extend(catalog.borrow().is_encrypted().then(|| ProcessProblem {
+                what: "has no wrapping key, and so does not encrypt its temporary files".to_owned(),
+                action: "set encryption.key_file or encryption.kms_key_id as for the nodes".to_owned(),
+            }));
+        });
+    }
+
     /// Reports to the nodes of `catalog` until the process stops.
     pub(super) fn start(&self, role: &str, runtime: &Runtime, catalog: watch::Receiver<Arc<CatalogView>>) {
         let empty = ProcessReport {
