@@ -56,6 +56,7 @@ actions! {
     ListRecords = "sagemaker:ListRecords" on FeatureGroup in Read,
     ReadHistory = "granary:ReadHistory" on FeatureGroup in Read,
     ReadFeature = "granary:ReadFeature" on Feature in Read,
+    RunQuery = "granary:RunQuery" on Cluster in Read,
     PutRecord = "sagemaker:PutRecord" on FeatureGroup in Write,
     BatchWriteRecord = "sagemaker:BatchWriteRecord" on FeatureGroup in Write,
     UpdateRecord = "sagemaker:UpdateRecord" on FeatureGroup in Write,

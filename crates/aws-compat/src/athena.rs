@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use granary_api::aws::Call;
-use granary_query::QueryService;
+use granary_query::{Permits, QueryService};
 use granary_runtime::{Runtime, TaskKind};
 use http::Response;
 
@@ -45,6 +45,8 @@ pub(crate) struct Athena {
     documents: Documents,
     pub(crate) executions: Executions,
     query: QueryService,
+    /// Each execution that is queued or running holds one of these permits.
+    unfinished: Permits,
     paths: Arc<ObjectPaths>,
     settings: Settings,
 }
@@ -62,7 +64,9 @@ impl Athena {
         settings: Settings,
     ) -> Self {
         let executions = Executions::new(runtime.clone(), documents.clone(), settings.clone());
-        let athena = Self { runtime, documents, executions, query, paths, settings };
+        let unfinished =
+            Permits::new("too many queries are running or queued", settings.queries_waiting_max + query.queries_max());
+        let athena = Self { runtime, documents, executions, query, unfinished, paths, settings };
         let maintained = athena.clone();
         athena.runtime.spawn(TaskKind::Service, "athena", async move { maintained.maintain().await });
         athena

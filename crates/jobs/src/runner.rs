@@ -14,12 +14,13 @@ use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{Job, JobKind, JobState};
+use granary_query::{Permit, Permits};
 use granary_runtime::trace::{self, Origin, Trace};
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::computed::without_version;
 use granary_types::{Error, ErrorKind};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::job::RunningJob;
@@ -43,20 +44,18 @@ pub(crate) struct Runner {
     /// Notified when a load or a revert has ended or a retention was set, which views must follow.
     pub(crate) history_changed: Arc<Notify>,
     pub(crate) runs: Arc<Runs>,
-    settings: Settings,
-    permits: Arc<Semaphore>,
+    permits: Permits,
     own_jobs: Mutex<HashMap<String, Arc<RunningJob>>>,
 }
 
 impl Runner {
     pub(crate) fn new(context: Context, settings: Settings, metrics: Metrics) -> Self {
-        let permits = Arc::new(Semaphore::new(settings.jobs_max));
+        let permits = Permits::new("too many jobs are running", settings.jobs_max);
         let context = Arc::new(context);
         Self {
             runs: Arc::new(Runs::new(Arc::clone(&context))),
             context,
             metrics,
-            settings,
             permits,
             own_jobs: Mutex::default(),
             history_changed: Arc::default(),
@@ -74,16 +73,13 @@ impl Runner {
     }
 
     /// The permission to run one more job.
-    pub(crate) fn permit(&self) -> Result<OwnedSemaphorePermit, Error> {
-        Arc::clone(&self.permits).try_acquire_owned().map_err(|_| {
-            self.metrics.refused.inc();
-            Error::new(ErrorKind::Overloaded, format!("too many jobs are running: limit={}", self.settings.jobs_max))
-        })
+    pub(crate) fn permit(&self, caller: &Caller) -> Result<Permit, Error> {
+        self.permits.try_acquire(caller).inspect_err(|_| self.metrics.refused.inc())
     }
 
     /// Stores a new job, and starts it.
     pub(crate) async fn start(self: Arc<Self>, caller: Caller, operation: Operation) -> Result<Arc<RunningJob>, Error> {
-        let (permit, store, runtime) = (self.permit()?, self.store()?, &self.context.runtime);
+        let (permit, store, runtime) = (self.permit(&caller)?, self.store()?, &self.context.runtime);
         let (now_ms, (kind, feature_group)) = (runtime.now_millis(), kind_and_group(&operation.request));
         let job = Job {
             id: format!("{now_ms:012x}{:08x}", runtime.random_id() as u32),
@@ -285,7 +281,7 @@ pub(crate) struct Attempt {
     pub(crate) caller: Caller,
     pub(crate) store: JobStore,
     pub(crate) audit: Vec<AuditEntry>,
-    pub(crate) permit: OwnedSemaphorePermit,
+    pub(crate) permit: Permit,
     /// A time before the attempt was stored, from which its first lease counts.
     pub(crate) leased_at: Instant,
 }

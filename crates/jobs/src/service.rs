@@ -16,9 +16,10 @@ use granary_proto::v1::{
     RepairFeatureViewRequest, RepairFeatureViewResponse, RevertRequest, SetRetentionRequest, SetRetentionResponse,
     VacuumRequest, VerifyFeatureViewRequest, VerifyFeatureViewResponse,
 };
+use granary_query::Permits;
 use granary_runtime::{TaskKind, trace};
 use granary_types::{Error, ErrorKind};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::metrics::Metrics;
@@ -42,7 +43,7 @@ const READS_IN_FLIGHT: usize = 16;
 #[derive(Debug, Clone)]
 pub struct JobService {
     runner: Arc<Runner>,
-    calls: Arc<Semaphore>,
+    calls: Permits,
 }
 
 impl JobService {
@@ -62,7 +63,7 @@ impl JobService {
             .query
             .runtime()
             .spawn_until_shutdown("declared retentions", Arc::clone(&runner.context).maintain_retentions());
-        Ok(Self { runner, calls: Arc::new(Semaphore::new(CALLS_MAX)) })
+        Ok(Self { runner, calls: Permits::new("too many calls about jobs", CALLS_MAX) })
     }
 
     /// The gRPC server. It accepts requests of up to [`MESSAGE_LEN_MAX`] bytes.
@@ -82,9 +83,7 @@ impl JobService {
         let run = async {
             let (caller, context) = (Caller::of(request.extensions())?.for_job()?, &self.runner.context);
             context.query.check_cluster()?;
-            let too_many =
-                |_| Error::new(ErrorKind::Overloaded, format!("too many calls about jobs: limit={CALLS_MAX}"));
-            let permit = Arc::clone(&self.calls).try_acquire_owned().map_err(too_many)?;
+            let permit = self.calls.try_acquire(&caller)?;
             let (sender, result) = oneshot::channel();
             let call = Box::pin(call(Arc::clone(&self.runner), caller, request.into_inner()));
             let call = trace::current().scope(call);

@@ -64,7 +64,8 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
     // No attempt is used up while the cluster is away.
     runner.context.query.sync_catalog().await?;
     runner.context.catalog.borrow().check_no_restore()?;
-    let (permit, attempts, leased_at) = (runner.permit()?, objects.attempts() + 1, runtime.instant());
+    // The job was admitted once, and may have begun a change that it must complete. So it gets any free permit.
+    let (permit, attempts, leased_at) = (runner.permit(&Caller::trusted())?, objects.attempts() + 1, runtime.instant());
     if !store.claim(id, attempts, runtime.random_id() as u64).await? {
         return Ok(());
     }

@@ -1,5 +1,7 @@
 //! The errors of the query service, and their conversion to the error kinds that callers get.
 
+use std::time::Duration;
+
 use arrow::error::ArrowError;
 use datafusion::error::DataFusionError;
 use granary_types::{ErrorKind, outage, with_causes};
@@ -32,6 +34,12 @@ pub enum Error {
     /// The deadline passed.
     #[error("the query took longer than its deadline allows")]
     DeadlinePassed,
+    /// The client has stopped reading the response.
+    #[error("the query was ended because the client stopped reading its result: query.stall_timeout={timeout:?}")]
+    ReaderStalled {
+        /// How long the client has read nothing.
+        timeout: Duration,
+    },
     /// The query's task panicked.
     #[error("the query ended early, which is a bug")]
     Panicked,
@@ -87,7 +95,7 @@ impl From<Error> for granary_types::Error {
             Error::Encode(_) | Error::Metrics(_) | Error::Panicked => {
                 Self::new(ErrorKind::Internal, with_causes(&error))
             }
-            Error::DeadlinePassed => Self::new(ErrorKind::Unknown, error.to_string()),
+            Error::DeadlinePassed | Error::ReaderStalled { .. } => Self::new(ErrorKind::Unknown, error.to_string()),
             Error::ShuttingDown => Self::new(ErrorKind::Unavailable, error.to_string()),
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! * `service` has the gRPC service ([`QueryService`]) with its limits, deadlines and metrics. All queries run through
 //!   it, also those of Arrow Flight SQL.
+//! * [`Permits`] shares the concurrent queries and jobs between principals.
 //! * `sql` creates a DataFusion session for each query. Its tables are the feature groups at their newest versions. It
 //!   also corrects functions, statements and plans where DataFusion's results are wrong or surprising.
 //! * [`trino`] runs queries in the SQL dialect of Trino, for clients of Amazon Athena.
@@ -24,6 +25,7 @@ mod error;
 mod expressions;
 pub mod joins;
 mod metrics;
+mod permits;
 mod repeats;
 mod service;
 mod settings;
@@ -38,7 +40,10 @@ pub use datafusion::execution::memory_pool::MemoryReservation;
 pub use definitions::{SqlEngine, duration_literal, identifier, string_literal};
 pub use delta_source::DeltaSource;
 pub use error::Error;
-pub use service::{Permit, QueryHandle, QueryService, SELECTED, TableHistory, describe_deleted, restrict_profile};
+pub use permits::{Permit, Permits};
+pub use service::{
+    QueryHandle, QueryService, ResponseStream, SELECTED, TableHistory, describe_deleted, restrict_profile,
+};
 pub use settings::{STACK_BYTES, Settings};
 pub use sql::functions::intervals::{interval_texts, is_interval};
 pub use sql::local_times::InputZone;

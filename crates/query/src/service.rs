@@ -1,8 +1,8 @@
 //! The gRPC service `granary.v1.Query`, with the limits, deadlines and metrics of all queries.
 //!
-//! Each call needs one of a limited number of permits, and is refused as overloaded if there is none. Queries run on
-//! their own threads. They are cancelled when their deadline passes, when the client disconnects, or when the process
-//! shuts down, even while they compute without waiting for anything.
+//! Each call needs one of a limited number of [`Permits`], and is refused as overloaded if it gets none. Queries run on
+//! their own threads. They are cancelled when their deadline passes, when the client disconnects or stops reading, or
+//! when the process shuts down, even while they compute without waiting for anything.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -29,21 +29,21 @@ use granary_statistics::{Profiler, StatisticsStore};
 use granary_types::{ErrorKind, FeatureGroup};
 use object_store::{ObjectStoreExt, PutMode};
 use prometheus::IntGauge;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::StreamExt;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::joins::{JoinEnvironment, JoinFunction};
 use crate::metrics::Metrics;
+use crate::permits::{Holder, Permit, Permits};
 use crate::sql::{Cancellation, Engine, Session};
 use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{TrinoQuery, TrinoRows};
 use crate::{Error, GroupAccess, Settings, trino};
 use offline_status::offline_status;
 use offline_wait::OfflineWaiter;
-use response_sender::{Disconnected, ResponseItem, ResponseSender};
+use response_sender::{Disconnected, ResponseSender};
 
 mod flight;
 mod handle;
@@ -52,6 +52,7 @@ mod missing_file;
 mod offline_status;
 mod offline_wait;
 mod profile;
+mod response_queue;
 mod response_sender;
 mod table_history;
 mod training_sets;
@@ -60,6 +61,7 @@ mod worker;
 pub use handle::QueryHandle;
 pub use offline_status::describe_deleted;
 pub use profile::restrict_profile;
+pub use response_queue::ResponseStream;
 pub use table_history::{SELECTED, TableHistory};
 
 /// Runs queries over the offline store. Implements `granary.v1.Query`. Cheap to clone.
@@ -79,7 +81,9 @@ struct Inner {
     catalog_sync: Arc<CatalogSync>,
     joins: Arc<JoinEnvironment>,
     profiler: Profiler,
-    permits: Arc<Semaphore>,
+    query_permits: Permits,
+    metadata_permits: Permits,
+    response_permits: Permits,
     metrics: Metrics,
     settings: Settings,
 }
@@ -88,11 +92,11 @@ struct Inner {
 #[derive(Debug)]
 struct ActiveCall {
     gauge: IntGauge,
-    _permit: OwnedSemaphorePermit,
+    _permit: Permit,
 }
 
 impl ActiveCall {
-    fn new(gauge: &IntGauge, permit: OwnedSemaphorePermit) -> Self {
+    fn new(gauge: &IntGauge, permit: Permit) -> Self {
         gauge.inc();
         Self { gauge: gauge.clone(), _permit: permit }
     }
@@ -104,18 +108,33 @@ impl Drop for ActiveCall {
     }
 }
 
-/// Permission to run one query. Dropping it releases the permission.
-#[derive(Debug)]
-pub struct Permit(OwnedSemaphorePermit);
+/// The kind of a call, with its name in metrics and traces.
+#[derive(Debug, Clone, Copy)]
+enum Method {
+    /// A call that plans a statement or reads rows. It needs the permission `RunQuery`.
+    Query(&'static str),
+    /// Any other call. Every authenticated caller can make such calls, so they take no permits from queries.
+    Metadata(&'static str),
+}
+
+impl Method {
+    fn name(self) -> &'static str {
+        let (Self::Query(name) | Self::Metadata(name)) = self;
+        name
+    }
+}
 
 /// The context of a query that has a permit.
 struct QueryContext<M> {
     method: &'static str,
-    permit: OwnedSemaphorePermit,
+    permit: Permit,
     timeout: Duration,
     cancellation: Cancellation,
     sender: mpsc::Sender<M>,
 }
+
+/// The limit of open response streams, as a multiple of the limit of queries.
+const RESPONSES_PER_QUERY: usize = 4;
 
 /// How long a failed query waits for a newer catalog.
 const CATALOG_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -166,7 +185,12 @@ impl QueryService {
             watermarks,
             catalog_sync,
             joins,
-            permits: Arc::new(Semaphore::new(settings.queries_max)),
+            query_permits: Permits::new("too many concurrent queries", settings.queries_max),
+            metadata_permits: Permits::new("too many concurrent calls to the query service", settings.queries_max),
+            response_permits: Permits::new(
+                "too many results are neither read nor closed",
+                settings.queries_max.saturating_mul(RESPONSES_PER_QUERY),
+            ),
             metrics,
             runtime,
             catalog,
@@ -188,14 +212,13 @@ impl QueryService {
         self.inner.check_cluster()
     }
 
-    /// Waits for permission to run a query. The caller must limit how many callers wait.
+    /// Waits for a permit to run a query. The calling code must check the permission, and limit the number of waiters.
     ///
     /// # Errors
     /// `Unavailable` when the process is shutting down.
-    pub async fn acquire_permit(&self) -> Result<Permit, granary_types::Error> {
-        let permits = Arc::clone(&self.inner.permits);
+    pub async fn acquire_permit(&self, caller: &Caller) -> Result<Permit, granary_types::Error> {
         tokio::select! {
-            permit = permits.acquire_owned() => permit.map(Permit).map_err(|_| Error::ShuttingDown.into()),
+            permit = self.inner.query_permits.acquire(Holder::of(caller)) => Ok(permit),
             () = self.inner.runtime.shutdown_begun() => Err(Error::ShuttingDown.into()),
         }
     }
@@ -211,7 +234,7 @@ impl QueryService {
         let cancellation = Cancellation::default();
         let query = Arc::clone(&self.inner).trino(query, cancellation.clone(), schema_sender, sender.clone());
         let timeout = self.inner.settings.query_time_max;
-        let context = QueryContext { method: "trino", permit: permit.0, timeout, cancellation, sender };
+        let context = QueryContext { method: "trino", permit, timeout, cancellation, sender };
         self.inner.spawn_query(context, query, Err);
         match schema.await {
             Ok(schema) => Ok(TrinoRows { batches, schema }),
@@ -295,17 +318,27 @@ impl Inner {
         self.warehouse.owner().map(drop).map_err(|error| granary_types::Error::new(error.kind(), error.to_string()))
     }
 
-    fn try_acquire_permit(&self, method: &'static str) -> Result<OwnedSemaphorePermit, Status> {
+    /// Checks that the caller may make a call now, and takes a permit for the call.
+    fn admit(&self, method: Method, caller: &Caller) -> Result<Permit, Status> {
         self.check_cluster().map_err(|error| status_of(&error))?;
-        let overloaded = |message: String| {
-            self.metrics.calls.with_label_values(&[method, "overloaded"]).inc();
-            status_of(&granary_types::Error::new(ErrorKind::Overloaded, message))
+        let permits = match method {
+            Method::Query(_) => {
+                caller.authorize(Action::RunQuery, Resource::Cluster).map_err(|error| status_of(&error))?;
+                &self.query_permits
+            }
+            Method::Metadata(_) => &self.metadata_permits,
         };
-        if self.settings.memory.pressure() == MemoryPressure::Critical {
-            return Err(overloaded("the query service is short of memory".to_owned()));
-        }
-        let too_many = |_| overloaded(format!("too many concurrent queries: limit={}", self.settings.queries_max));
-        Arc::clone(&self.permits).try_acquire_owned().map_err(too_many)
+        self.take_permit(method.name(), permits, Holder::of(caller)).map_err(|error| status_of(&error))
+    }
+
+    /// Takes a permit unless the process is short of memory, and counts a refusal.
+    fn take_permit(&self, method: &str, permits: &Permits, holder: Holder) -> Result<Permit, granary_types::Error> {
+        let permit = if self.settings.memory.pressure() == MemoryPressure::Critical {
+            Err(granary_types::Error::new(ErrorKind::Overloaded, "the query service is short of memory"))
+        } else {
+            permits.try_acquire_for(holder)
+        };
+        permit.inspect_err(|_| self.metrics.calls.with_label_values(&[method, "overloaded"]).inc())
     }
 
     /// Starts a query and returns the stream of its response.
@@ -314,33 +347,39 @@ impl Inner {
     /// or produces a batch ([`Cancellation`]), and keeps its permit until then.
     fn start(
         self: &Arc<Self>,
-        method: &'static str,
+        method: Method,
         metadata: &MetadataMap,
-        query: impl FnOnce(Arc<Self>, Cancellation, ResponseSender) -> QueryFuture,
+        caller: Caller,
+        query: impl FnOnce(Arc<Self>, Caller, Cancellation, ResponseSender) -> QueryFuture,
     ) -> Result<ResponseStream, Status> {
-        let permit = self.try_acquire_permit(method)?;
+        let (permit, method) = (self.admit(method, &caller)?, method.name());
         let timeout = self.settings.query_time_max.min(call_timeout(metadata).unwrap_or(Duration::MAX));
-        let (sender, receiver) = mpsc::channel(self.settings.messages_waiting_max.max(1));
+        let of_response =
+            self.take_permit(method, &self.response_permits, Holder::of(&caller)).map_err(|error| status_of(&error))?;
+        let (sender, detector, stream) = response_queue::open(self.settings.messages_waiting_max.max(1), of_response);
         let cancellation = Cancellation::default();
         let response = ResponseSender::new(sender.clone(), self.settings.message_bytes_max);
-        let query = query(Arc::clone(self), cancellation.clone(), response);
+        let query = query(Arc::clone(self), caller, cancellation.clone(), response);
+        let query = Box::pin(detector.watch(self.runtime.clone(), self.settings.stall_timeout, query));
         let to_item = |error| Err(status_of(&granary_types::Error::from(error)));
         self.spawn_query(QueryContext { method, permit, timeout, cancellation, sender }, query, to_item);
-        Ok(ReceiverStream::new(receiver))
+        Ok(stream)
     }
 
     /// Runs a call with one response under the limits of a query.
     async fn call<T: Send + 'static>(
         self: &Arc<Self>,
-        method: &'static str,
+        method: Method,
         metadata: &MetadataMap,
-        call: BoxFuture<'static, Result<T, Error>>,
+        caller: Caller,
+        call: impl FnOnce(Arc<Self>, Caller) -> BoxFuture<'static, Result<T, Error>>,
     ) -> Result<Response<T>, Status> {
-        let permit = self.try_acquire_permit(method)?;
+        let (permit, method) = (self.admit(method, &caller)?, method.name());
         let timeout = self.settings.query_time_max.min(call_timeout(metadata).unwrap_or(Duration::MAX));
         let (sender, mut receiver) = mpsc::channel(1);
         let context =
             QueryContext { method, permit, timeout, cancellation: Cancellation::default(), sender: sender.clone() };
+        let call = call(Arc::clone(self), caller);
         let call = Box::pin(async move {
             // It fails if the client has disconnected.
             let _ = sender.send(Ok(call.await?)).await;
@@ -348,6 +387,8 @@ impl Inner {
         });
         self.spawn_query(context, call, Err);
         let result = receiver.recv().await.unwrap_or(Err(Error::Panicked));
+        // The channel closes when the call has ended, so that the permit is free for the client's next call.
+        receiver.recv().await;
         result.map(Response::new).map_err(|error| status_of(&error.into()))
     }
 
@@ -371,9 +412,10 @@ impl Inner {
         let (result_sender, result) = oneshot::channel();
         let call = ActiveCall::new(&self.metrics.running, permit);
         let query = async move {
-            let _call = call;
+            let result = query.await;
+            drop(call);
             // The receiver is gone if the query was cancelled.
-            let _ = result_sender.send(query.await);
+            let _ = result_sender.send(result);
         };
         let trace = self.runtime.trace(Origin::current()).named(Operation::QUERY, method);
         let query = self.query_runtime().spawn(TaskKind::Request, "query", trace.context().scope(query));
@@ -498,8 +540,6 @@ impl Inner {
 /// caller again that DataFusion's plans are `Send`, which takes long.
 type QueryFuture = BoxFuture<'static, Result<Outcome, Error>>;
 
-type ResponseStream = ReceiverStream<ResponseItem>;
-
 #[tonic::async_trait]
 impl Query for QueryService {
     type SqlStream = ResponseStream;
@@ -509,9 +549,10 @@ impl Query for QueryService {
 
     async fn sql(&self, request: Request<SqlRequest>) -> Result<Response<ResponseStream>, Status> {
         let (metadata, caller, request) = parts(request)?;
-        let query =
-            move |inner: Arc<Inner>, cancellation, response| inner.sql(caller, request.sql, cancellation, response);
-        self.inner.start("sql", &metadata, query).map(Response::new)
+        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
+            inner.sql(caller, request.sql, cancellation, response)
+        };
+        self.inner.start(Method::Query("sql"), &metadata, caller, query).map(Response::new)
     }
 
     async fn point_in_time_join(
@@ -519,10 +560,10 @@ impl Query for QueryService {
         request: Request<PointInTimeJoinRequest>,
     ) -> Result<Response<ResponseStream>, Status> {
         let (metadata, caller, request) = parts(request)?;
-        let query = move |inner: Arc<Inner>, cancellation, response| {
+        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
             inner.point_in_time_join(caller, request, cancellation, response)
         };
-        self.inner.start("point_in_time_join", &metadata, query).map(Response::new)
+        self.inner.start(Method::Query("point_in_time_join"), &metadata, caller, query).map(Response::new)
     }
 
     async fn training_set(
@@ -530,10 +571,10 @@ impl Query for QueryService {
         request: Request<Streaming<TrainingSetRequest>>,
     ) -> Result<Response<ResponseStream>, Status> {
         let (metadata, caller, messages) = parts(request)?;
-        let query = move |inner: Arc<Inner>, cancellation, response| {
+        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
             inner.training_set(caller, messages, cancellation, response)
         };
-        self.inner.start("training_set", &metadata, query).map(Response::new)
+        self.inner.start(Method::Query("training_set"), &metadata, caller, query).map(Response::new)
     }
 
     async fn list_training_sets(
@@ -541,7 +582,8 @@ impl Query for QueryService {
         request: Request<ListTrainingSetsRequest>,
     ) -> Result<Response<ListTrainingSetsResponse>, Status> {
         let (metadata, caller, _) = parts(request)?;
-        self.inner.call("list_training_sets", &metadata, Arc::clone(&self.inner).list_training_sets(caller)).await
+        let call = move |inner: Arc<Inner>, caller| inner.list_training_sets(caller);
+        self.inner.call(Method::Metadata("list_training_sets"), &metadata, caller, call).await
     }
 
     async fn rebuild_training_set(
@@ -549,10 +591,10 @@ impl Query for QueryService {
         request: Request<TrainingSetName>,
     ) -> Result<Response<ResponseStream>, Status> {
         let (metadata, caller, request) = parts(request)?;
-        let query = move |inner: Arc<Inner>, cancellation, response| {
+        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
             inner.rebuild(caller, request.name, cancellation, response)
         };
-        self.inner.start("rebuild_training_set", &metadata, query).map(Response::new)
+        self.inner.start(Method::Query("rebuild_training_set"), &metadata, caller, query).map(Response::new)
     }
 
     async fn pin_training_set(
@@ -560,7 +602,8 @@ impl Query for QueryService {
         request: Request<PinTrainingSetRequest>,
     ) -> Result<Response<SavedTrainingSet>, Status> {
         let (metadata, caller, request) = parts(request)?;
-        self.inner.call("pin_training_set", &metadata, Arc::clone(&self.inner).pin_training_set(caller, request)).await
+        let call = move |inner: Arc<Inner>, caller| inner.pin_training_set(caller, request);
+        self.inner.call(Method::Metadata("pin_training_set"), &metadata, caller, call).await
     }
 
     async fn delete_training_set(
@@ -568,19 +611,20 @@ impl Query for QueryService {
         request: Request<TrainingSetName>,
     ) -> Result<Response<SavedTrainingSet>, Status> {
         let (metadata, caller, request) = parts(request)?;
-        self.inner
-            .call("delete_training_set", &metadata, Arc::clone(&self.inner).delete_training_set(caller, request.name))
-            .await
+        let call = move |inner: Arc<Inner>, caller| inner.delete_training_set(caller, request.name);
+        self.inner.call(Method::Metadata("delete_training_set"), &metadata, caller, call).await
     }
 
     async fn profile(&self, request: Request<ProfileRequest>) -> Result<Response<FeatureGroupProfile>, Status> {
         let (metadata, caller, request) = parts(request)?;
-        self.inner.call("profile", &metadata, Arc::clone(&self.inner).profile(caller, request)).await
+        let call = move |inner: Arc<Inner>, caller| inner.profile(caller, request);
+        self.inner.call(Method::Query("profile"), &metadata, caller, call).await
     }
 
     async fn get_lineage(&self, request: Request<GetLineageRequest>) -> Result<Response<Lineage>, Status> {
         let (metadata, caller, request) = parts(request)?;
-        self.inner.call("get_lineage", &metadata, Arc::clone(&self.inner).lineage(caller, request)).await
+        let call = move |inner: Arc<Inner>, caller| inner.lineage(caller, request);
+        self.inner.call(Method::Metadata("get_lineage"), &metadata, caller, call).await
     }
 
     async fn wait_for_offline(
@@ -589,7 +633,7 @@ impl Query for QueryService {
     ) -> Result<Response<WaitForOfflineResponse>, Status> {
         const METHOD: &str = "wait_for_offline";
         let (metadata, caller, request) = parts(request)?;
-        let permit = self.inner.try_acquire_permit(METHOD)?;
+        let permit = self.inner.admit(Method::Metadata(METHOD), &caller)?;
         let _call = ActiveCall::new(&self.inner.metrics.running, permit);
         let began = self.inner.runtime.instant();
         let response = self.inner.offline_waiter.wait(&caller, &request, call_timeout(&metadata)).await;
@@ -609,7 +653,7 @@ impl Query for QueryService {
     ) -> Result<Response<OfflineStatusResponse>, Status> {
         const METHOD: &str = "offline_status";
         let (metadata, caller, request) = parts(request)?;
-        let permit = self.inner.try_acquire_permit(METHOD)?;
+        let permit = self.inner.admit(Method::Metadata(METHOD), &caller)?;
         let _call = ActiveCall::new(&self.inner.metrics.running, permit);
         let began = self.inner.runtime.instant();
         // A group may have been deleted a moment ago. Without the meta group, the status is that of the last catalog.
@@ -639,6 +683,7 @@ fn outcome_label(result: &Result<Outcome, Error>) -> &'static str {
         Ok(Outcome::Completed) => "ok",
         Ok(Outcome::Disconnected) => "cancelled",
         Err(Error::DeadlinePassed) => "timed_out",
+        Err(Error::ReaderStalled { .. }) => "stalled",
         Err(_) => "error",
     }
 }

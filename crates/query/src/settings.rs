@@ -30,12 +30,15 @@ pub struct Settings {
     pub spill_dir: Option<PathBuf>,
     /// Whether temporary files are encrypted.
     pub encrypts_spills: bool,
-    /// The most concurrent calls, including those to `WaitForOffline`. Further calls are refused as overloaded.
+    /// The most concurrent queries. As many other calls, such as `WaitForOffline`, may run. Further calls are refused
+    /// as overloaded.
     pub queries_max: usize,
     /// The parallelism of one query: DataFusion's target partitions.
     pub partitions: usize,
     /// The longest time that a query may take, even if the caller's deadline is later.
     pub query_time_max: Duration,
+    /// A query is ended if its client takes no message of the response for this long.
+    pub stall_timeout: Duration,
     /// The approximate size limit of a response message, in bytes. The default is half of the 4 MiB that gRPC clients
     /// accept by default.
     pub message_bytes_max: usize,
@@ -69,6 +72,7 @@ impl Default for Settings {
             queries_max: 16,
             partitions: std::thread::available_parallelism().map_or(2, usize::from),
             query_time_max: Duration::from_secs(30 * 60),
+            stall_timeout: Duration::from_secs(60),
             message_bytes_max: 2 << 20,
             messages_waiting_max: 2,
             tables_open_max: 256,

@@ -212,20 +212,16 @@ impl Athena {
             }
             id = claimed.id;
         }
-        let unfinished = self.executions.local_count();
-        if unfinished >= self.settings.queries_waiting_max + self.query.queries_max() {
-            let message = format!("{unfinished} queries are at work or wait already");
-            return Err(
-                AwsError::new("TooManyRequestsException", message).with("Reason", "CONCURRENT_QUERY_LIMIT_EXCEEDED")
-            );
-        }
+        let unfinished = self.unfinished.try_acquire(glue.caller()).map_err(|error| {
+            AwsError::new("TooManyRequestsException", error.message).with("Reason", "CONCURRENT_QUERY_LIMIT_EXCEEDED")
+        })?;
         let output = format!("{}{id}{}", submission.output, extension(&submission.query));
         let submission = Submission { output, ..submission };
         authorize_output(glue, Action::S3PutObject, &submission)?;
         // A repeated request finds the existing execution. If a process died between claiming the token and storing the
         // execution, it is stored now.
         if let Some(stop) = self.executions.submit(&id, &submission).await.map_err(|error| store_failed(&error))? {
-            self.spawn(glue.clone(), id.clone(), submission, stop);
+            self.spawn(glue.clone(), id.clone(), submission, stop, unfinished);
         }
         Ok(json!({ "QueryExecutionId": id }))
     }

@@ -184,9 +184,17 @@ impl Statement {
 
 impl Athena {
     /// Runs an execution of this process on the query threads.
-    pub(super) fn spawn(&self, glue: Glue, id: String, submission: Submission, stop: CancellationToken) {
+    pub(super) fn spawn(
+        &self,
+        glue: Glue,
+        id: String,
+        submission: Submission,
+        stop: CancellationToken,
+        unfinished: Permit,
+    ) {
         let athena = self.clone();
         self.query.spawn("athena query", async move {
+            let _unfinished = unfinished;
             let _guard = ExecutionGuard { athena: &athena, id: &id };
             let mut run =
                 QueryRun { glue, athena: &athena, id: &id, submission: &submission, progress: Progress::default() };
@@ -216,7 +224,7 @@ impl QueryRun<'_> {
         let permit = self
             .athena
             .query
-            .acquire_permit()
+            .acquire_permit(self.glue.caller())
             .await
             .map_err(|error| ExecutionError::system("wait for its turn", &error))?;
         let started_ms = self.athena.runtime.now_millis();

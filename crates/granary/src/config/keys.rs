@@ -221,7 +221,10 @@ keys! {
         spill_limit: ByteCount = ByteCount(granary_query::Settings::default().spill_bytes_max) =>
             "Size of the temporary files of all queries together.",
         max_in_flight: u32 = granary_query::Settings::default().queries_max as u32 =>
-            "Limit of concurrent queries. Further queries are refused as overloaded.",
+            "Limit of concurrent queries. Further queries are refused as overloaded. An eighth is reserved for \
+             administrators, and any other principal gets at most half of the rest.",
+        stall_timeout: Duration = granary_query::Settings::default().stall_timeout =>
+            "A query is ended if its client reads no message of the result for this long.",
         max_jobs: u32 = granary_jobs::Settings::default().jobs_max as u32 =>
             "Limit of the jobs, such as loads and purges, that run at a time. Further jobs are refused as overloaded.",
         workers: Vec<String> = Vec::new() =>

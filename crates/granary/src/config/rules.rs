@@ -92,6 +92,7 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
         ("compactor.flush_interval", config.compactor.flush_interval),
         ("compactor.poll_interval", config.compactor.poll_interval),
         ("compactor.iceberg_interval", config.compactor.iceberg_interval),
+        ("query.stall_timeout", config.query.stall_timeout),
         ("backup.retention", config.backup.retention),
         ("backup.base_interval", config.backup.base_interval),
         ("auth.reload_interval", config.auth.reload_interval),

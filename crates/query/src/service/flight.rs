@@ -28,7 +28,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::response_sender::ResponseSender;
-use super::{Inner, Outcome, QueryFuture, QueryService, ResponseStream, parts};
+use super::{Inner, Method, Outcome, QueryFuture, QueryService, ResponseStream, parts};
 use crate::sql::Cancellation;
 use command::{Command, PreparedStatement};
 use ipc::{Columns, StreamAssembler};
@@ -137,9 +137,12 @@ impl FlightService for QueryService {
     ) -> Result<Response<Self::DoExchangeStream>, Status> {
         let (metadata, caller, messages) = parts(request)?;
         let messages = exchange::training_set_requests(messages);
-        let rows = self.inner.start("training_set", &metadata, move |inner, cancellation, response| {
-            inner.training_set(caller, messages, cancellation, response)
-        })?;
+        let rows = self.inner.start(
+            Method::Query("training_set"),
+            &metadata,
+            caller,
+            move |inner, caller, cancellation, response| inner.training_set(caller, messages, cancellation, response),
+        )?;
         Ok(Response::new(ipc::flight_data(rows, Columns::Nullable)))
     }
 
@@ -172,24 +175,34 @@ impl Inner {
         command: Command,
     ) -> Result<ResponseStream, Status> {
         match command {
-            Command::Statement(statement) => self.start("sql", metadata, move |inner, cancellation, response| {
-                Box::pin(async move {
-                    let sql = parameters::bind(statement.sql, &statement.literals)?;
-                    inner.sql(caller, sql, cancellation, response).await
-                })
-            }),
-            Command::Join(request) => {
-                self.start("point_in_time_join", metadata, move |inner, cancellation, response| {
-                    inner.point_in_time_join(caller, request, cancellation, response)
+            Command::Statement(statement) => {
+                self.start(Method::Query("sql"), metadata, caller, move |inner, caller, cancellation, response| {
+                    Box::pin(async move {
+                        let sql = parameters::bind(statement.sql, &statement.literals)?;
+                        inner.sql(caller, sql, cancellation, response).await
+                    })
                 })
             }
-            Command::Listing(listing) => self.start("flight_listing", metadata, move |inner, _, mut response| {
-                Box::pin(async move {
-                    let catalog = Arc::clone(&inner.catalog.borrow());
-                    let sent = response.send(&listing.rows(&caller, catalog)?).await?;
-                    Ok(inner.count_response("flight_listing", &response, sent))
-                })
-            }),
+            Command::Join(request) => self.start(
+                Method::Query("point_in_time_join"),
+                metadata,
+                caller,
+                move |inner, caller, cancellation, response| {
+                    inner.point_in_time_join(caller, request, cancellation, response)
+                },
+            ),
+            Command::Listing(listing) => self.start(
+                Method::Metadata("flight_listing"),
+                metadata,
+                caller,
+                move |inner, caller, _, mut response| {
+                    Box::pin(async move {
+                        let catalog = Arc::clone(&inner.catalog.borrow());
+                        let sent = response.send(&listing.rows(&caller, catalog)?).await?;
+                        Ok(inner.count_response("flight_listing", &response, sent))
+                    })
+                },
+            ),
         }
     }
 
@@ -202,14 +215,17 @@ impl Inner {
     ) -> Result<Bytes, Status> {
         let columns = command.columns();
         let rows = match command {
-            Command::Statement(statement) => {
-                self.start("flight_plan", metadata, move |inner, cancellation, response| {
+            Command::Statement(statement) => self.start(
+                Method::Query("flight_plan"),
+                metadata,
+                caller,
+                move |inner, caller, cancellation, response| {
                     Box::pin(async move {
                         let sql = parameters::bind(statement.sql, &statement.literals)?;
                         inner.send_schema(caller, sql, cancellation, response).await
                     })
-                })?
-            }
+                },
+            )?,
             Command::Join(_) => return Err(Status::unimplemented("the columns of a join are only known when it runs")),
             listing @ Command::Listing(_) => self.flight_rows(metadata, caller, listing)?,
         };
@@ -226,15 +242,20 @@ impl Inner {
         let statement = PreparedStatement { sql, literals: Vec::new() };
         let prepared_statement_handle = statement.encode_to_vec().into();
         let (count_sender, count) = tokio::sync::oneshot::channel();
-        let rows = self.start("flight_plan", metadata, move |inner, cancellation, response| {
-            Box::pin(async move {
-                let count = parameters::count(&statement.sql)?;
-                // Fails if the client has disconnected.
-                let _ = count_sender.send(count);
-                let sql = parameters::bind(statement.sql, &vec!["NULL".to_owned(); count])?;
-                inner.send_schema(caller, sql, cancellation, response).await
-            })
-        })?;
+        let rows = self.start(
+            Method::Query("flight_plan"),
+            metadata,
+            caller,
+            move |inner, caller, cancellation, response| {
+                Box::pin(async move {
+                    let count = parameters::count(&statement.sql)?;
+                    // Fails if the client has disconnected.
+                    let _ = count_sender.send(count);
+                    let sql = parameters::bind(statement.sql, &vec!["NULL".to_owned(); count])?;
+                    inner.send_schema(caller, sql, cancellation, response).await
+                })
+            },
+        )?;
         let (schema, count) = (schema_of(rows, Columns::Nullable).await, count.await.unwrap_or(0));
         let dataset_schema = match schema {
             Err(error) if count > 0 && matches!(error.code(), Code::InvalidArgument | Code::Internal) => Bytes::new(),

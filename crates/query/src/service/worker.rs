@@ -10,7 +10,6 @@ use granary_catalog::watch::own_cluster;
 use granary_proto::convert::status_of;
 use granary_proto::internal::PartialJoin;
 use granary_transport::ClusterCheck;
-use granary_types::{ApiError, ErrorKind};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Request;
@@ -20,6 +19,7 @@ use tonic::service::interceptor::InterceptedService;
 use super::{Inner, Outcome, QueryContext, QueryService};
 use crate::Error;
 use crate::joins::{PartialJoinRunner, run_partial, worker};
+use crate::permits::Holder;
 use crate::sql::Cancellation;
 
 const METHOD: &str = "partial_join";
@@ -46,11 +46,10 @@ impl QueryService {
 
 impl PartialJoinRunner for QueryService {
     fn start(&self, join: PartialJoin, index: usize, count: usize) -> BoxStream<'static, Result<RecordBatch, Error>> {
-        let permit = match self.inner.try_acquire_permit(METHOD) {
+        let take = |()| self.inner.take_permit(METHOD, &self.inner.query_permits, Holder::DistributedJoins);
+        let permit = match self.inner.check_cluster().and_then(take) {
             Ok(permit) => permit,
-            Err(status) => {
-                return stream::iter([Err(ApiError::new(ErrorKind::Overloaded, status.message()).into())]).boxed();
-            }
+            Err(error) => return stream::iter([Err(error.into())]).boxed(),
         };
         let (inner, cancellation) = (Arc::clone(&self.inner), Cancellation::default());
         let (sender, batches) = mpsc::channel(1);

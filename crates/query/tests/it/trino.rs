@@ -34,7 +34,7 @@ impl UserTables for NoTables {
 
 /// The first row of a query's result.
 pub(crate) async fn first_row(fixture: &Fixture, sql: &str) -> Result<Vec<String>, Error> {
-    let permit = fixture.service.acquire_permit().await?;
+    let permit = fixture.service.acquire_permit(&Caller::trusted()).await?;
     let (sql, database) = (sql.to_owned(), "sagemaker_featurestore".to_owned());
     let query = TrinoQuery { caller: Caller::trusted(), sql, database, tables: Arc::new(NoTables) };
     let mut rows = fixture.service.trino(permit, query).await?;

@@ -15,7 +15,6 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::v1::ArrowBatch;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 /// The beginning of each message in a stream.
@@ -34,7 +33,7 @@ pub(super) enum Columns {
 
 /// Converts the response of a query. Dropping the result cancels the query.
 pub(super) fn flight_data(
-    response: ReceiverStream<Result<ArrowBatch, Status>>,
+    response: impl futures::Stream<Item = Result<ArrowBatch, Status>> + Send + 'static,
     columns: Columns,
 ) -> BoxStream<'static, Result<FlightData, Status>> {
     let mut sent: Option<Schema> = None;

@@ -1,0 +1,217 @@
+//! A semaphore that shares its permits fairly between principals, and reserves some for administrators.
+//!
+//! A principal gets a permit only while it holds fewer permits than are free. So one principal holds at most half of the
+//! shared permits, and the last free permit only goes to a principal that has none. Principals that keep asking end up
+//! with equal shares. Network switches share their buffers by this rule, as "dynamic thresholds" (Choudhury and Hahne, 1998).
+
+use std::any::Any;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use granary_auth::Caller;
+use granary_types::{ApiError, ErrorKind};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+/// One of this many permits is reserved for administrators.
+const RESERVED_ONE_IN: usize = 8;
+
+/// A limited number of permits. Clones share them.
+#[derive(Debug, Clone)]
+pub struct Permits {
+    refusal: &'static str,
+    state: Arc<Mutex<State>>,
+}
+
+/// One of the [`Permits`]. Dropping the permit releases it.
+#[derive(Debug)]
+pub struct Permit {
+    permits: Permits,
+    holder: Holder,
+    guards: Vec<Box<dyn Any + Send + Sync>>,
+}
+
+/// Whose share a permit counts for.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Holder {
+    /// Administrators, Granary's own work, and all callers of a cluster without authentication. They get any free permit.
+    Unrestricted,
+    Principal(Arc<str>),
+    /// The parts of distributed joins. Any principal can cause them, so they must not take the reserved permits.
+    DistributedJoins,
+}
+
+#[derive(Debug)]
+struct State {
+    limit: usize,
+    /// Has no entries with 0.
+    held: HashMap<Holder, usize>,
+    /// In the order of arrival. No waiter is entitled to a permit now.
+    waiters: Vec<(Holder, oneshot::Sender<Permit>)>,
+}
+
+impl Permits {
+    /// `refusal` begins the message for a caller that gets no permit.
+    pub fn new(refusal: &'static str, limit: usize) -> Self {
+        Self { refusal, state: Arc::new(Mutex::new(State { limit, held: HashMap::new(), waiters: Vec::new() })) }
+    }
+
+    /// Takes a permit without waiting.
+    ///
+    /// # Errors
+    /// `Overloaded` if no permit is free, or the caller has its share.
+    pub fn try_acquire(&self, caller: &Caller) -> Result<Permit, ApiError> {
+        self.try_acquire_for(Holder::of(caller))
+    }
+
+    pub(crate) fn try_acquire_for(&self, holder: Holder) -> Result<Permit, ApiError> {
+        let mut state = self.state.lock();
+        if state.is_entitled(&holder) {
+            return Ok(self.grant(&mut state, holder));
+        }
+        let (refusal, limit, free, held) = (self.refusal, state.limit, state.free(), state.held_by(&holder));
+        let message = match (free, held) {
+            (0, _) => format!("{refusal}: limit={limit}"),
+            (_, 0) => format!("{refusal}, and the rest is reserved for administrators: limit={limit} free={free}"),
+            _ => format!("{refusal}, and this principal has its fair share: limit={limit} free={free} own={held}"),
+        };
+        Err(ApiError::new(ErrorKind::Overloaded, message))
+    }
+
+    /// Waits for a permit. The holder with the fewest permits comes first. The caller must limit the number of waiters.
+    pub(crate) async fn acquire(&self, holder: Holder) -> Permit {
+        let (sender, permit) = oneshot::channel();
+        self.state.lock().waiters.push((holder, sender));
+        self.serve_waiters();
+        permit.await.expect("a waiter is only removed with a permit, or after it has left")
+    }
+
+    fn grant(&self, state: &mut State, holder: Holder) -> Permit {
+        *state.held.entry(holder.clone()).or_default() += 1;
+        Permit { permits: self.clone(), holder, guards: Vec::new() }
+    }
+
+    fn serve_waiters(&self) {
+        loop {
+            let mut state = self.state.lock();
+            let Some((holder, sender)) = state.next_waiter() else { return };
+            let permit = self.grant(&mut state, holder);
+            // If the waiter has just left, its permit is dropped here, which needs the lock.
+            drop(state);
+            drop(sender.send(permit));
+        }
+    }
+}
+
+impl Permit {
+    /// Keeps `guard` until the permit is released.
+    pub fn attach(&mut self, guard: impl Any + Send + Sync) {
+        self.guards.push(Box::new(guard));
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.guards.clear();
+        self.permits.state.lock().release(&self.holder);
+        self.permits.serve_waiters();
+    }
+}
+
+impl Holder {
+    pub(crate) fn of(caller: &Caller) -> Self {
+        let restricted = caller.principal().filter(|_| !caller.is_unrestricted());
+        restricted.map_or(Self::Unrestricted, |principal| Self::Principal(Arc::clone(principal.name())))
+    }
+}
+
+impl State {
+    fn held_by(&self, holder: &Holder) -> usize {
+        self.held.get(holder).copied().unwrap_or(0)
+    }
+
+    fn free(&self) -> usize {
+        self.limit - self.held.values().sum::<usize>()
+    }
+
+    fn is_entitled(&self, holder: &Holder) -> bool {
+        if *holder == Holder::Unrestricted {
+            return self.free() > 0;
+        }
+        // A single permit is not reserved, or only administrators could work.
+        let reserved = self.limit.div_ceil(RESERVED_ONE_IN).min(self.limit.saturating_sub(1));
+        let unused_reserve = reserved.saturating_sub(self.held_by(&Holder::Unrestricted));
+        self.held_by(holder) + unused_reserve < self.free()
+    }
+
+    fn release(&mut self, holder: &Holder) {
+        match self.held.get_mut(holder) {
+            Some(held) if *held > 1 => *held -= 1,
+            _ => {
+                self.held.remove(holder);
+            }
+        }
+    }
+
+    fn next_waiter(&mut self) -> Option<(Holder, oneshot::Sender<Permit>)> {
+        self.waiters.retain(|(_, sender)| !sender.is_closed());
+        let entitled = self.waiters.iter().enumerate().filter(|(_, (holder, _))| self.is_entitled(holder));
+        let (index, _) = entitled.min_by_key(|(_, (holder, _))| self.held_by(holder))?;
+        Some(self.waiters.remove(index))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    fn principal(name: &str) -> Holder {
+        Holder::Principal(name.into())
+    }
+
+    fn take_all(permits: &Permits, holder: &Holder) -> Vec<Permit> {
+        std::iter::from_fn(|| permits.try_acquire_for(holder.clone()).ok()).collect()
+    }
+
+    #[test]
+    fn greedy_principals_must_leave_permits_for_others_and_for_administrators() {
+        for (limit, expected) in [(16, [7, 4, 2, 1, 0, 2]), (2, [1, 0, 0, 0, 0, 1]), (1, [1, 0, 0, 0, 0, 0])] {
+            let permits = Permits::new("too many", limit);
+            let holders = ["a", "b", "c", "d", "e"].map(principal).into_iter().chain([Holder::Unrestricted]);
+            let held: Vec<_> = holders.map(|holder| take_all(&permits, &holder)).collect();
+            assert_eq!(held.iter().map(Vec::len).collect::<Vec<_>>(), expected);
+            drop(held);
+            assert_eq!(take_all(&permits, &Holder::Unrestricted).len(), limit);
+        }
+    }
+
+    #[test]
+    fn principals_that_keep_asking_must_get_equal_shares() {
+        let permits = Permits::new("too many", 16);
+        let mut shares = ["a", "b", "c"].map(|name| (principal(name), Vec::new()));
+        for _ in 0..10 {
+            for (holder, held) in &mut shares {
+                held.pop();
+                held.extend(take_all(&permits, holder));
+            }
+        }
+        assert!(shares.iter().all(|(_, held)| (3..=4).contains(&held.len())));
+    }
+
+    #[test]
+    fn waiter_with_the_fewest_permits_must_come_first() {
+        let permits = Permits::new("too many", 4);
+        let mut held = take_all(&permits, &Holder::Unrestricted);
+        let mut waiters =
+            [Holder::Unrestricted, principal("gone"), principal("a")].map(|it| permits.acquire(it).boxed());
+        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        let [mut first, gone, last] = waiters;
+        drop(gone);
+        held.pop();
+        assert!(first.as_mut().now_or_never().is_none());
+        drop(last.now_or_never().expect("this principal had no permit"));
+        assert!(first.now_or_never().is_some());
+    }
+}
