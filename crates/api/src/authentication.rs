@@ -179,7 +179,11 @@ async fn verify_signature(
         // The key may be added before it is looked up again, and then a signature over no body must not carry one.
         *body = Body::empty();
     }
-    let verified = access.authenticate_signed(connection, |keys| signature::verify(keys, service, &call, now));
+    let verified = access.authenticate_signed(
+        connection,
+        |keys| signature::verify(keys, service, &call, now),
+        SignatureError::EndedKey,
+    );
     verified.map_err(|error| match is_grpc(&parts.headers) {
         true => unauthenticated(parts, &Error::new(ErrorKind::Forbidden, error.message())),
         false => Box::new(error.into_response(service)),

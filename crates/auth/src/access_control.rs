@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use granary_catalog::{CatalogView, Policies};
@@ -59,6 +60,8 @@ pub struct Settings {
     pub access_keys: Option<KeySource>,
     /// A further key of the principal `cluster`, for a cluster in one process.
     pub process_key: Option<AccessKey>,
+    /// Whether keys may only monitor the cluster until [`AccessControl::follow`] has read their revocations.
+    pub awaits_catalog: bool,
     /// How often a file of keys is read.
     pub reload_interval: Duration,
     /// The issuers whose tokens are accepted.
@@ -84,6 +87,7 @@ impl Default for Settings {
         Self {
             access_keys: None,
             process_key: None,
+            awaits_catalog: false,
             reload_interval: Duration::from_secs(5),
             issuers: Vec::new(),
             client_certificates: false,
@@ -110,6 +114,7 @@ struct Inner {
     cluster: Arc<Credential>,
     anonymous_requests: IntCounter,
     reload_failed: IntGauge,
+    reload_error: RwLock<Option<String>>,
 }
 
 impl AccessControl {
@@ -143,6 +148,7 @@ impl AccessControl {
             arn_prefix: settings.arn_prefix.clone(),
             audit_log: settings.audit_log.clone(),
             refusals: Refusals::new(),
+            awaits_revocations: AtomicBool::new(settings.awaits_catalog && settings.access_keys.is_some()),
             catalog: std::sync::OnceLock::new(),
             policies: watch::Sender::new(None),
         };
@@ -151,6 +157,7 @@ impl AccessControl {
         Self(Arc::new(Inner {
             authorizer: Arc::new(authorizer),
             keys: RwLock::default(),
+            reload_error: RwLock::default(),
             tokens: TokenVerifier::start(runtime, settings.issuers.clone()),
             cluster: Credential::permanent(Principal::new(CLUSTER, []).expect("the name is valid")),
             anonymous_requests: anonymous.expect("the name is valid"),
@@ -226,15 +233,17 @@ impl AccessControl {
     /// Identifies a caller by a signature. `verify` returns the key that made it.
     ///
     /// # Errors
-    /// That of `verify`.
+    /// That of `verify`; that of `ended`, which gets the reason, for a key that was revoked or has expired.
     pub fn authenticate_signed<E: fmt::Display>(
         &self,
         connection: &ConnectionInfo,
         verify: impl FnOnce(&AccessKeys) -> Result<&AccessKey, E>,
+        ended: impl FnOnce(&'static str) -> E,
     ) -> Result<Caller, E> {
         let keys = self.keys();
-        let key = verify(&keys).inspect_err(|error| self.record_failure(connection, &error.to_string()))?;
-        Ok(Caller::new(&self.0.authorizer, Some(Arc::clone(&key.credential)), connection))
+        let accepted = verify(&keys).and_then(|key| self.accept(key).map_err(ended));
+        let credential = accepted.inspect_err(|error| self.record_failure(connection, &error.to_string()))?;
+        Ok(Caller::new(&self.0.authorizer, Some(credential), connection))
     }
 
     /// A caller for a principal that has proved nothing, to explain and test decisions.
@@ -258,7 +267,8 @@ impl AccessControl {
             (Some((name, _)), Some(id)) => {
                 let keys = self.keys();
                 let key = keys.get(&id).filter(|key| **key.principal().name() == name);
-                Some(Arc::clone(&key.ok_or_else(|| refused("had an access key that was revoked"))?.credential))
+                let credential = key.and_then(|key| self.accept(key).ok());
+                Some(credential.ok_or_else(|| refused("had an access key that was revoked or has expired"))?)
             }
         };
         Ok(Caller::new(&self.0.authorizer, credential, &ConnectionInfo { source_ip, is_tls, identity: None }))
@@ -300,9 +310,31 @@ impl AccessControl {
         Arc::clone(&self.0.keys.read())
     }
 
-    /// Keeps the policies up to date with the catalog.
+    /// Whether a key is that of [`Settings::process_key`], which is in no file.
+    pub fn is_process_key(&self, key: &AccessKey) -> bool {
+        self.0.settings.process_key.as_ref().is_some_and(|own| own.id == key.id)
+    }
+
+    /// Whether a principal may do everything, whatever the policies say.
+    pub fn is_administrator(&self, principal: &Principal) -> bool {
+        self.0.authorizer.is_administrator(principal)
+    }
+
+    /// Why the key file was refused when it was last read. The text has no secret.
+    pub fn reload_error(&self) -> Option<String> {
+        self.0.reload_error.read().clone()
+    }
+
+    /// Applies the revocations and expiries of the newest catalog now. [`Self::follow`] does so in the background.
+    pub fn apply_key_states(&self) {
+        // This lock excludes a second update, which could have an older catalog, but no request.
+        self.apply_key_states_to(&self.0.keys.upgradable_read());
+    }
+
+    /// Keeps the policies and the ends of the keys up to date with the catalog.
     pub fn follow(&self, catalog: watch::Receiver<Arc<CatalogView>>) {
         self.0.authorizer.catalog.get_or_init(|| catalog.clone());
+        self.runtime().spawn_until_shutdown("key-states", self.clone().follow_key_states(catalog.clone()));
         self.runtime().spawn_until_shutdown("policies", Arc::clone(&self.0.authorizer).follow(catalog));
     }
 
@@ -319,6 +351,9 @@ impl AccessControl {
     /// # Errors
     /// `Unavailable` before the policies are loaded.
     pub fn ready(&self) -> Result<(), Error> {
+        if self.0.authorizer.awaits_revocations.load(Ordering::Acquire) {
+            return Err(self.0.authorizer.catalog_missing());
+        }
         if self.is_enabled() { self.0.authorizer.current().map(drop) } else { Ok(()) }
     }
 
@@ -340,8 +375,31 @@ impl AccessControl {
         } else {
             return Err(Error::new(ErrorKind::Forbidden, "the authorization header is neither Basic nor Bearer"));
         };
-        let credential = self.0.keys.read().verify_basic(key).map(|key| Arc::clone(&key.credential));
-        credential.ok_or_else(|| Error::new(ErrorKind::Forbidden, "the access key is unknown, or its secret is wrong"))
+        let credential = self.0.keys.read().verify_basic(key).map(|key| self.accept(key));
+        let credential = credential.unwrap_or(Err("the access key is unknown, or its secret is wrong"));
+        credential.map_err(|why| Error::new(ErrorKind::Forbidden, why))
+    }
+
+    /// The credential of a key whose secret was proved, or why the key has ended.
+    fn accept(&self, key: &AccessKey) -> Result<Arc<Credential>, &'static str> {
+        key.status.accept(self.runtime().now_millis()).map(|()| Arc::clone(&key.credential))
+    }
+
+    fn apply_key_states_to(&self, keys: &AccessKeys) {
+        let states = self.0.authorizer.catalog.get().map(|catalog| Arc::clone(&catalog.borrow().key_states));
+        keys.apply(&states.unwrap_or_default());
+    }
+
+    async fn follow_key_states(self, mut catalog: watch::Receiver<Arc<CatalogView>>) {
+        let mut applied = 0;
+        loop {
+            let Ok(version) = catalog.wait_for(|view| view.version > applied).await.map(|view| view.version) else {
+                return;
+            };
+            self.apply_key_states();
+            self.0.authorizer.awaits_revocations.store(false, Ordering::Release);
+            applied = version;
+        }
     }
 
     fn verify_connection(&self, connection: &ConnectionInfo) -> Result<Option<Arc<Credential>>, Error> {
@@ -380,6 +438,7 @@ impl AccessControl {
         }
         let mut current = self.0.keys.write();
         keys.replace(&current);
+        self.apply_key_states_to(&keys);
         *current = Arc::new(keys);
         Ok(())
     }
@@ -396,6 +455,7 @@ impl AccessControl {
                 }
                 Ok(())
             });
+            *self.0.reload_error.write() = reloaded.as_ref().err().map(ToString::to_string);
             self.0.reload_failed.set(reloaded.is_err().into());
             if let Err(error) = reloaded {
                 tracing::warn!(%error, "cannot reload the access keys, the previous ones stay in use");

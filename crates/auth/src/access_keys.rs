@@ -3,15 +3,23 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
+use granary_catalog::KeyStates;
 use granary_types::Error;
 use granary_types::names::check_one_case;
 use ring::rand::{SystemRandom, generate};
 use subtle::ConstantTimeEq;
 
-use crate::principal::{CLUSTER, Credential, Principal};
+use crate::entities::time_text;
+use crate::principal::{CLUSTER, Credential, KeyStatus, Principal};
+
+/// The beginning of the optional last field of a line.
+const EXPIRES: &str = "expires=";
+/// The end of the year 9999, after which RFC 3339 has no times.
+const EXPIRY_MS_MAX: u64 = 253_402_300_799_999;
 
 /// An id and a secret that prove who a caller is.
 #[derive(Clone)]
@@ -21,6 +29,9 @@ pub struct AccessKey {
     /// The secret.
     pub secret: String,
     pub(crate) credential: Arc<Credential>,
+    pub(crate) status: Arc<KeyStatus>,
+    /// The expiry in the key file.
+    file_expiry_ms: Option<u64>,
 }
 
 impl AccessKey {
@@ -47,17 +58,87 @@ impl AccessKey {
                 "the names of a key's principal and roles consist of letters, digits and +=.@_-",
             ));
         }
+        if roles.iter().chain([&principal]).any(|name| name.starts_with(EXPIRES)) {
+            return Err(Error::invalid("expires= is the last field of a key, and no name can begin like that"));
+        }
         let principal = Principal::new(principal, roles.into_iter().map(str::to_owned))?;
-        Ok(Self { id: id.to_owned(), secret: secret.to_owned(), credential: Credential::of_key(principal, id) })
+        let status = KeyStatus::new(id);
+        let credential = Credential::of_key(principal, Arc::clone(&status));
+        Ok(Self { id: id.to_owned(), secret: secret.to_owned(), credential, status, file_expiry_ms: None })
     }
 
     fn parse(line: &str) -> Result<Self, Error> {
-        match line.split_whitespace().collect::<Vec<_>>()[..] {
+        let mut fields: Vec<_> = line.split_whitespace().collect();
+        let expiry = fields.iter().skip(2).copied().next_back().and_then(|last| last.strip_prefix(EXPIRES));
+        fields.truncate(fields.len() - usize::from(expiry.is_some()));
+        let key = match fields[..] {
             [id, secret] => Self::new(id, secret, id, Vec::new()),
             [id, secret, principal] => Self::new(id, secret, principal, Vec::new()),
             [id, secret, principal, roles] => Self::new(id, secret, principal, roles.split(',').collect()),
-            _ => Err(Error::invalid("expected ID SECRET [PRINCIPAL [ROLE,ROLE…]]")),
+            _ => Err(Error::invalid("expected ID SECRET [PRINCIPAL [ROLE,ROLE…]] [expires=TIME]")),
+        }?;
+        let Some(expiry) = expiry else { return Ok(key) };
+        let time = chrono::DateTime::parse_from_rfc3339(expiry)
+            .map_err(|_| Error::invalid("expected an expiry such as expires=2030-01-31T00:00:00Z"))?;
+        key.with_expiry(Some(time.timestamp_millis().max(1).cast_unsigned()))
+    }
+
+    /// The same key with an expiry in its line, in milliseconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// As [`Self::check_expiry`].
+    pub fn with_expiry(self, at_ms: Option<u64>) -> Result<Self, Error> {
+        if at_ms.is_some() {
+            self.check_expiry(at_ms)?;
         }
+        Ok(Self { file_expiry_ms: at_ms, ..self })
+    }
+
+    /// Checks that the key can be revoked, or can expire.
+    ///
+    /// # Errors
+    /// `Invalid` for a key of Granary's processes, which could not even read the catalog afterwards.
+    pub fn check_may_end(&self) -> Result<(), Error> {
+        if self.is_of_cluster() {
+            return Err(Error::invalid("a key of `cluster` cannot expire or be revoked: rotate it in the key file"));
+        }
+        Ok(())
+    }
+
+    /// Checks that an expiry would take effect, where `None` is never.
+    ///
+    /// # Errors
+    /// As [`Self::check_may_end`]; `Invalid` for a time after the expiry in the key file, or after the year 9999.
+    pub fn check_expiry(&self, at_ms: Option<u64>) -> Result<(), Error> {
+        self.check_may_end()?;
+        if at_ms > Some(EXPIRY_MS_MAX) {
+            return Err(Error::invalid("an expiry must be before the year 10000"));
+        }
+        match self.file_expiry_ms.filter(|end| *end < at_ms.unwrap_or(u64::MAX)) {
+            Some(end) => Err(Error::invalid(format!("the key file ends the key earlier: {EXPIRES}{}", time_text(end)))),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the key is of Granary's own processes.
+    pub fn is_of_cluster(&self) -> bool {
+        &**self.principal().name() == CLUSTER
+    }
+
+    /// When the key was revoked.
+    pub fn revoked_at_ms(&self, states: &KeyStates) -> Option<u64> {
+        states.revocations.get(&self.id).copied().filter(|_| !self.is_of_cluster())
+    }
+
+    /// The earlier of the expiries in the key file and in the catalog.
+    pub fn expires_at_ms(&self, states: &KeyStates) -> Option<u64> {
+        let in_catalog = states.expiries.get(&self.id).copied().filter(|_| !self.is_of_cluster());
+        in_catalog.into_iter().chain(self.file_expiry_ms).min()
+    }
+
+    /// When this process has last accepted the key, rounded down to a second; 0 for never.
+    pub fn last_used_at_ms(&self) -> u64 {
+        self.status.last_used_at_s.load(Ordering::Relaxed) * 1_000
     }
 
     /// The principal that has this key.
@@ -69,7 +150,8 @@ impl AccessKey {
     pub fn to_line(&self) -> String {
         let roles: Vec<_> = self.principal().roles().iter().map(String::as_str).collect();
         let line = format!("{} {} {} {}", self.id, self.secret, self.principal().name(), roles.join(","));
-        format!("{}\n", line.trim_end())
+        let expiry = self.file_expiry_ms.map(|end| format!(" {EXPIRES}{}", time_text(end))).unwrap_or_default();
+        format!("{}{expiry}\n", line.trim_end())
     }
 }
 
@@ -119,7 +201,7 @@ impl AccessKeys {
         if self.by_id.contains_key(&key.id) {
             return Err(Error::invalid("this access key id is listed twice"));
         }
-        if &**key.principal().name() == CLUSTER {
+        if key.is_of_cluster() {
             self.cluster_key.get_or_insert_with(|| key.id.clone());
         }
         self.by_id.insert(key.id.clone(), key);
@@ -127,7 +209,20 @@ impl AccessKeys {
     }
 
     pub(crate) fn remove_cluster_keys(&mut self) {
-        self.by_id.retain(|_, key| &**key.principal().name() != CLUSTER);
+        self.by_id.retain(|_, key| !key.is_of_cluster());
+    }
+
+    /// All keys, in no order, including those that have ended.
+    pub fn all(&self) -> impl Iterator<Item = &AccessKey> {
+        self.by_id.values()
+    }
+
+    /// Sets the end of each key.
+    pub(crate) fn apply(&self, states: &KeyStates) {
+        for key in self.all() {
+            let end = key.revoked_at_ms(states).map(|_| KeyStatus::REVOKED).or(key.expires_at_ms(states));
+            key.status.ends_at_ms.store(end.unwrap_or(u64::MAX), Ordering::Relaxed);
+        }
     }
 
     /// The key with this id.
@@ -140,9 +235,10 @@ impl AccessKeys {
         self.get(self.cluster_key.as_ref()?)
     }
 
-    /// The roles that the keys of a principal have.
-    pub fn roles_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = String> + 'a {
-        let principals = self.by_id.values().map(AccessKey::principal);
+    /// The roles that the keys of a principal have, without the keys that have ended.
+    pub fn roles_of<'a>(&'a self, name: &'a str, now_ms: u64) -> impl Iterator<Item = String> + 'a {
+        let active = self.all().filter(move |key| now_ms < key.status.ends_at_ms.load(Ordering::Relaxed));
+        let principals = active.map(AccessKey::principal);
         principals.filter(move |it| &**it.name() == name).flat_map(|it| it.roles().iter().cloned())
     }
 
@@ -158,7 +254,9 @@ impl AccessKeys {
     pub(crate) fn replace(&mut self, previous: &Self) {
         for old in previous.by_id.values() {
             match self.by_id.get_mut(&old.id) {
-                Some(new) if new.secret == old.secret && new.principal() == old.principal() => *new = old.clone(),
+                Some(new) if new.secret == old.secret && new.principal() == old.principal() => {
+                    *new = AccessKey { file_expiry_ms: new.file_expiry_ms, ..old.clone() };
+                }
                 _ => old.credential.revoke(),
             }
         }

@@ -84,6 +84,8 @@ actions! {
     ReadMetrics = "granary:ReadMetrics" on Cluster in Monitor,
     DescribeCluster = "granary:DescribeCluster" on Cluster in Monitor,
     ChangeCluster = "granary:ChangeCluster" on Cluster in Administer,
+    ListAccessKeys = "granary:ListAccessKeys" on Cluster in Administer,
+    ChangeAccessKeys = "granary:ChangeAccessKeys" on Cluster in Administer,
     ReadPolicies = "granary:ReadPolicies" on Cluster in Administer,
     ChangePolicies = "granary:ChangePolicies" on Cluster in Administer,
     AthenaStartQueryExecution = "athena:StartQueryExecution" on AwsResource in Athena,
@@ -161,7 +163,7 @@ impl Action {
 
     /// Whether only administrators have it while there are no policies.
     pub(crate) fn is_privileged(self) -> bool {
-        matches!(self, Self::ChangeCluster | Self::ChangePolicies)
+        matches!(self, Self::ChangeCluster | Self::ChangePolicies | Self::ListAccessKeys | Self::ChangeAccessKeys)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use crate::action::Action;
 use crate::audit::Change;
 use crate::decision::CompiledPolicies;
 use crate::entities::{self, Resource};
-use crate::principal::{CLUSTER, Principal};
+use crate::principal::{CLUSTER, Credential, Principal};
 use crate::refusals::Refusals;
 
 /// The pause before policies that could not be parsed are tried again.
@@ -30,6 +31,8 @@ pub(crate) struct Authorizer {
     pub(crate) arn_prefix: String,
     pub(crate) audit_log: Option<PathBuf>,
     pub(crate) refusals: Refusals,
+    /// Whether the process still waits for the catalog that says which keys are revoked.
+    pub(crate) awaits_revocations: AtomicBool,
     /// The catalog that the policies come from.
     pub(crate) catalog: OnceLock<watch::Receiver<Arc<CatalogView>>>,
     /// `None` while the policies are unknown or cannot be parsed. Then only administrators get in.
@@ -58,6 +61,25 @@ impl Authorizer {
             None => **entry == **principal.name(),
         };
         &**principal.name() == CLUSTER || self.administrators.iter().any(includes)
+    }
+
+    /// Without a catalog, even an administrator's key may only look at the state of the cluster, which an operator needs
+    /// most at that time.
+    pub(crate) fn check_revocations_known(&self, credential: &Credential, action: Action) -> Result<(), Error> {
+        if !self.awaits_revocations.load(Ordering::Acquire)
+            || credential.key.is_none()
+            || &**credential.principal.name() == CLUSTER
+            || matches!(action, Action::DescribeCluster | Action::ReadMetrics)
+        {
+            return Ok(());
+        }
+        Err(self.catalog_missing())
+    }
+
+    pub(crate) fn catalog_missing(&self) -> Error {
+        let cause = self.catalog.get().and_then(|catalog| catalog.borrow().refusal.clone());
+        let cause = cause.map(|reason| format!(": the nodes refuse this process: {reason}")).unwrap_or_default();
+        Error::new(ErrorKind::Unavailable, format!("the process has not received the catalog yet{cause}"))
     }
 
     pub(crate) fn current(&self) -> Result<Arc<CompiledPolicies>, Error> {

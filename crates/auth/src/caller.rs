@@ -143,7 +143,7 @@ impl Caller {
     pub fn to_stored(&self) -> String {
         let ConnectionInfo { source_ip, is_tls, .. } = self.connection().cloned().unwrap_or_default();
         let principal = self.principal().map(|it| (it.name().to_string(), it.roles().iter().cloned().collect()));
-        let key_id = self.0.as_ref().and_then(|caller| caller.credential.as_ref()?.key_id.clone());
+        let key_id = self.0.as_ref().and_then(|caller| Some(caller.credential.as_ref()?.key.as_ref()?.id.clone()));
         serde_json::to_string(&StoredCaller { principal, key_id, source_ip, is_tls }).expect("a caller is JSON")
     }
 
@@ -300,6 +300,7 @@ impl Caller {
         else {
             return plain(Decision::Unrestricted);
         };
+        authorizer.check_revocations_known(credential, action)?;
         if !credential.is_valid(&authorizer.runtime) {
             return plain(Decision::InvalidCredential);
         }

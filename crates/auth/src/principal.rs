@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use granary_runtime::Runtime;
 use granary_types::Error;
@@ -68,27 +68,27 @@ pub(crate) struct Credential {
     expires_at_ms: Option<u64>,
     /// Shared by all tokens of one signing key.
     revoked: Arc<AtomicBool>,
-    /// The id of the access key, if the credential is one.
-    pub(crate) key_id: Option<String>,
+    /// Set if the credential is an access key.
+    pub(crate) key: Option<Arc<KeyStatus>>,
 }
 
 impl Credential {
     pub(crate) fn permanent(principal: Principal) -> Arc<Self> {
-        Arc::new(Self { principal, expires_at_ms: None, revoked: Arc::default(), key_id: None })
+        Arc::new(Self { principal, expires_at_ms: None, revoked: Arc::default(), key: None })
     }
 
-    pub(crate) fn of_key(principal: Principal, key_id: &str) -> Arc<Self> {
-        Arc::new(Self { principal, expires_at_ms: None, revoked: Arc::default(), key_id: Some(key_id.to_owned()) })
+    pub(crate) fn of_key(principal: Principal, key: Arc<KeyStatus>) -> Arc<Self> {
+        Arc::new(Self { principal, expires_at_ms: None, revoked: Arc::default(), key: Some(key) })
     }
 
-    /// The same credential, which ends only if it is revoked.
+    /// The same credential, which ends only if it is revoked, or with its access key.
     pub(crate) fn without_expiry(&self) -> Arc<Self> {
-        let (principal, revoked, key_id) = (self.principal.clone(), Arc::clone(&self.revoked), self.key_id.clone());
-        Arc::new(Self { principal, expires_at_ms: None, revoked, key_id })
+        let (principal, revoked, key) = (self.principal.clone(), Arc::clone(&self.revoked), self.key.clone());
+        Arc::new(Self { principal, expires_at_ms: None, revoked, key })
     }
 
     pub(crate) fn expiring(principal: Principal, expires_at_ms: u64, revoked: Arc<AtomicBool>) -> Arc<Self> {
-        Arc::new(Self { principal, expires_at_ms: Some(expires_at_ms), revoked, key_id: None })
+        Arc::new(Self { principal, expires_at_ms: Some(expires_at_ms), revoked, key: None })
     }
 
     pub(crate) fn revoke(&self) {
@@ -96,6 +96,39 @@ impl Credential {
     }
 
     pub(crate) fn is_valid(&self, runtime: &Runtime) -> bool {
-        !self.revoked.load(Ordering::Relaxed) && self.expires_at_ms.is_none_or(|end| runtime.now_millis() < end)
+        !self.revoked.load(Ordering::Relaxed)
+            && self.expires_at_ms.is_none_or(|end| runtime.now_millis() < end)
+            && self.key.as_ref().is_none_or(|key| key.accept(runtime.now_millis()).is_ok())
+    }
+}
+
+/// The end and the last use of an access key in this process, which its open streams and running jobs share.
+#[derive(Debug)]
+pub(crate) struct KeyStatus {
+    pub(crate) id: String,
+    /// In milliseconds since the Unix epoch, or [`Self::REVOKED`].
+    pub(crate) ends_at_ms: AtomicU64,
+    /// In whole seconds, so that threads seldom write it; 0 for never.
+    pub(crate) last_used_at_s: AtomicU64,
+}
+
+impl KeyStatus {
+    pub(crate) const REVOKED: u64 = 0;
+
+    pub(crate) fn new(id: &str) -> Arc<Self> {
+        Arc::new(Self { id: id.to_owned(), ends_at_ms: AtomicU64::new(u64::MAX), last_used_at_s: AtomicU64::new(0) })
+    }
+
+    /// Records a use, or says why the key has ended.
+    pub(crate) fn accept(&self, now_ms: u64) -> Result<(), &'static str> {
+        match self.ends_at_ms.load(Ordering::Relaxed) {
+            Self::REVOKED => return Err("the access key was revoked"),
+            end if end <= now_ms => return Err("the access key has expired"),
+            _ => {}
+        }
+        if self.last_used_at_s.load(Ordering::Relaxed) < now_ms / 1_000 {
+            self.last_used_at_s.fetch_max(now_ms / 1_000, Ordering::Relaxed);
+        }
+        Ok(())
     }
 }

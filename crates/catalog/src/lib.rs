@@ -13,6 +13,7 @@
 //! stale view therefore costs a redirect but never a write, and reads and writes go on while the meta group is down.
 
 mod entries;
+mod key_states;
 mod membership;
 pub mod offline;
 mod policies;
@@ -29,6 +30,7 @@ pub mod watch;
 use granary_types::ErrorKind;
 
 pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
+pub use key_states::{KEY_STATES_VERSION, KeyStates};
 pub use membership::{
     BACKUP_VERSION, BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, ENCRYPTION_VERSION, Membership,
     RaftGroup, ReplicaMove,

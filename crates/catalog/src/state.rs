@@ -30,6 +30,7 @@ use granary_proto::internal::meta_reply::Result as Outcome;
 use granary_proto::internal::{MetaCommand, MetaError, MetaReply, Recovery};
 use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, ShardId, Subject};
 
+use crate::key_states::KeyStates;
 use crate::view::{DefinitionsVersion, NextIds};
 use crate::{CatalogView, FeatureService, Membership, NodeEntry, Policies, ShardEntry, WarehouseEntry};
 
@@ -71,6 +72,7 @@ pub struct CatalogState {
     policies: Arc<Policies>,
     warehouse: Option<WarehouseEntry>,
     recovery: Recovery,
+    key_states: Arc<KeyStates>,
     /// Greater than the ids of founding nodes, which are not assigned here.
     next_node: u64,
     next_replica: u64,
@@ -96,6 +98,7 @@ impl CatalogState {
             policies: Arc::default(),
             warehouse: None,
             recovery: Recovery::default(),
+            key_states: Arc::default(),
             next_node: FOUNDING_NODE_MAX + 1,
             next_replica: 1,
             next_feature_group: 1,
@@ -141,6 +144,12 @@ impl CatalogState {
             Command::Batch(batch) => self.apply_batch(index, batch)?.map(|()| Outcome::Done(true)),
             Command::MarkViewReady(id) => self.mark_view_ready(FeatureGroupId(*id)).map(|()| Outcome::Done(true)),
             Command::SetProperties(set) => self.set_properties(set).map(|group| group_of(&group)),
+            Command::RevokeKey(key) => Arc::make_mut(&mut self.key_states).revoke(key).map(|()| Outcome::Done(true)),
+            Command::ExpireKey(key) => Arc::make_mut(&mut self.key_states).expire(key).map(|()| Outcome::Done(true)),
+            Command::RecordKeyUses(keys) => {
+                Arc::make_mut(&mut self.key_states).record_uses(&keys.uses);
+                Ok(Outcome::Done(true))
+            }
             Command::PutPolicy(policy) => {
                 Arc::make_mut(&mut self.policies).put(index, policy).map(|()| Outcome::Done(true))
             }
@@ -191,6 +200,7 @@ impl CatalogState {
         .with_policies(Arc::clone(&self.policies))
         .with_warehouse(self.warehouse.clone())
         .with_recovery(self.recovery.clone())
+        .with_key_states(Arc::clone(&self.key_states))
         .with_definitions(self.definitions.clone())
     }
 }

@@ -11,6 +11,7 @@ use granary_types::{
     Slot, Subject, suggest,
 };
 
+use crate::key_states::KeyStates;
 use crate::services::unknown_service;
 use crate::{FeatureService, Membership, NodeEntry, Policies, RaftGroup, ShardEntry, WarehouseEntry};
 
@@ -29,6 +30,8 @@ pub struct CatalogView {
     pub refusal: Option<String>,
     /// `None` until a compactor or query service has used a warehouse.
     pub warehouse: Option<WarehouseEntry>,
+    /// The revocations, expiries and last uses of access keys.
+    pub key_states: Arc<KeyStates>,
     /// Sorted by id.
     nodes: Vec<NodeEntry>,
     /// Sorted by id.
@@ -102,6 +105,7 @@ impl CatalogView {
             replaced_by: None,
             refusal: None,
             warehouse: None,
+            key_states: Arc::default(),
             recovery: Recovery::default(),
             nodes,
             shards,
@@ -162,6 +166,10 @@ impl CatalogView {
 
     pub(crate) fn with_recovery(self, recovery: Recovery) -> Self {
         Self { recovery, ..self }
+    }
+
+    pub(crate) fn with_key_states(self, key_states: Arc<KeyStates>) -> Self {
+        Self { key_states, ..self }
     }
 
     pub(crate) fn with_warehouse(self, warehouse: Option<WarehouseEntry>) -> Self {

@@ -52,7 +52,8 @@ pub(crate) async fn authenticate(console: &Console, parts: &Parts) -> Result<Cal
             access.authenticate(&authorization(&format!("Bearer {token}"))?, connection).await
         }
         Some((_, session)) => {
-            access.authenticate_signed(connection, |keys| verify(keys, session, access.runtime().now_millis()))
+            let ended = |why| Error::new(ErrorKind::Forbidden, why);
+            access.authenticate_signed(connection, |keys| verify(keys, session, access.runtime().now_millis()), ended)
         }
         None => access.authenticate(&parts.headers, connection).await,
     }

@@ -246,13 +246,13 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Sql(args) => Box::pin(sql::run(args, &config, &global)).await,
         Command::ListRecords(args) => scan::list_records(&Context::new(&global)?, args).await,
         Command::Scan(args) => scan::run(&Context::new(&global)?, args, &global).await,
-        command => global.within_timeout(Box::pin(client_command(&Context::new(&global)?, command))).await,
+        command => global.within_timeout(Box::pin(client_command(&Context::new(&global)?, command, &runtime))).await,
     }
 }
 
-async fn client_command(context: &Context, command: Command) -> anyhow::Result<()> {
+async fn client_command(context: &Context, command: Command, runtime: &Runtime) -> anyhow::Result<()> {
     match command {
-        Command::Access(command) => access::run(context, command).await,
+        Command::Access(command) => access::run(context, command, runtime).await,
         Command::FeatureGroup(command) => feature_group::run(context, command).await,
         Command::FeatureService(command) => feature_service::run(context, command).await,
         Command::Plan(args) => definitions::plan(context, args).await,

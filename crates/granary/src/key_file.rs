@@ -8,7 +8,8 @@ use std::path::Path;
 use granary_auth::{AccessKey, AccessKeys, CLUSTER};
 use tempfile::NamedTempFile;
 
-const HEADER: &str = "# ID SECRET [PRINCIPAL [ROLE,ROLE…]]. Granary's processes call each other as `cluster`.\n";
+const HEADER: &str =
+    "# ID SECRET [PRINCIPAL [ROLE,ROLE…]] [expires=TIME]. Granary's processes call each other as `cluster`.\n";
 
 /// Creates the file with `key` and a key for Granary's processes, readable only by its owner. False if it exists.
 pub(crate) fn create(path: &Path, key: &AccessKey) -> anyhow::Result<bool> {

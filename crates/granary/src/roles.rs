@@ -15,6 +15,7 @@ mod controller;
 mod corked;
 pub(crate) mod dev;
 mod http;
+mod key_uses;
 mod kms;
 mod offline;
 pub(crate) mod owner_monitor;
@@ -82,6 +83,7 @@ fn follow_catalog(
 ) -> anyhow::Result<watch::Receiver<Arc<CatalogView>>> {
     let catalog = granary_catalog::watch::follow(runtime, seeds.to_vec());
     security.access.follow(catalog.clone());
+    key_uses::start(runtime, &security.access, &security.reporter, catalog.clone());
     security.reporter.start(role, runtime, catalog.clone());
     let watched = catalog.clone();
     register_cluster_mismatch(registry, move || watched.borrow().replaced_by.is_some())?;
@@ -125,6 +127,7 @@ pub(crate) async fn node(config: Config, runtime: Runtime) -> anyhow::Result<()>
         stopped = wait_for_stop(&runtime) => return stopped,
     };
     security.access.follow(node.catalog());
+    key_uses::start(&runtime, &security.access, &security.reporter, node.catalog());
     security.reporter.start("node", &runtime, node.catalog());
     let node = started.get_or_init(|| node);
     let stopped = wait_for_stop(&runtime).await;

@@ -1,6 +1,7 @@
 //! The control plane: feature groups and feature services are created, changed and deleted by the meta group, and
 //! described from the catalog as this router knows it.
 
+mod access_keys;
 pub(crate) mod catalog_changes;
 mod definition_access;
 mod definitions;

@@ -36,6 +36,7 @@ struct Inner {
     certificates: watch::Sender<Arc<Certificates>>,
     expiry_days: GaugeVec,
     reload_failed: IntGauge,
+    reload_error: watch::Sender<Option<String>>,
     connections: IntCounterVec,
 }
 
@@ -70,6 +71,7 @@ impl Tls {
             certificates,
             expiry_days: GaugeVec::new(expiry, &["file"]).expect("the name is valid"),
             reload_failed: reload_failed.expect("the name is valid"),
+            reload_error: watch::Sender::new(None),
             connections: IntCounterVec::new(connections, &["result"]).expect("the name is valid"),
         }));
         tls.check(&tls.0.certificates.borrow())?;
@@ -86,6 +88,11 @@ impl Tls {
         registry.register(Box::new(self.0.expiry_days.clone()))?;
         registry.register(Box::new(self.0.reload_failed.clone()))?;
         registry.register(Box::new(self.0.connections.clone()))
+    }
+
+    /// Why the files were refused when they were last read.
+    pub fn reload_error(&self) -> Option<String> {
+        self.0.reload_error.borrow().clone()
     }
 
     /// Opens a connection for HTTP/2. The caller sets the timeout.
@@ -159,6 +166,7 @@ impl Tls {
                 }
                 Ok(())
             });
+            self.0.reload_error.send_replace(reloaded.as_ref().err().map(ToString::to_string));
             self.0.reload_failed.set(reloaded.is_err().into());
             if let Err(error) = reloaded {
                 tracing::warn!(%error, "cannot reload the TLS certificates, the previous ones stay in use");

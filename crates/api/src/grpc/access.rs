@@ -36,6 +36,32 @@ impl Access for AccessService {
         }))
     }
 
+    async fn list_access_keys(&self, request: Request<v1::ListAccessKeysRequest>) -> Reply<v1::ListAccessKeysResponse> {
+        let router = router_for(&self.router, &request).await?;
+        let keys = router.list_access_keys(&self.access).await.map_err(|error| status_of(&error))?;
+        Ok(Response::new(v1::ListAccessKeysResponse { keys }))
+    }
+
+    async fn revoke_access_key(
+        &self,
+        request: Request<v1::RevokeAccessKeyRequest>,
+    ) -> Reply<v1::RevokeAccessKeyResponse> {
+        let router = router_for(&self.router, &request).await?;
+        router.revoke_access_key(&self.access, &request.get_ref().id).await.map_err(|error| status_of(&error))?;
+        Ok(Response::new(v1::RevokeAccessKeyResponse {}))
+    }
+
+    async fn expire_access_key(
+        &self,
+        request: Request<v1::ExpireAccessKeyRequest>,
+    ) -> Reply<v1::ExpireAccessKeyResponse> {
+        let router = router_for(&self.router, &request).await?;
+        let v1::ExpireAccessKeyRequest { id, expires_at_ms } = request.into_inner();
+        let at_ms = (expires_at_ms > 0).then_some(expires_at_ms);
+        router.expire_access_key(&self.access, &id, at_ms).await.map_err(|error| status_of(&error))?;
+        Ok(Response::new(v1::ExpireAccessKeyResponse {}))
+    }
+
     async fn put_policy(&self, request: Request<v1::PutPolicyRequest>) -> Reply<v1::PutPolicyResponse> {
         let router = router_for(&self.router, &request).await?;
         let warning = if self.access.allows_anonymous() {
@@ -121,7 +147,7 @@ fn impersonate(access: &AccessControl, router: &Router, request: &v1::ExplainReq
         connection.source_ip = request.source_ip.parse().map_err(invalid)?;
     }
     let keys = access.keys();
-    let roles = keys.roles_of(&request.principal).chain(request.roles.iter().cloned());
+    let roles = keys.roles_of(&request.principal, access.runtime().now_millis()).chain(request.roles.iter().cloned());
     Ok(access.impersonate(Principal::new(&request.principal, roles)?, &connection))
 }
 

@@ -95,6 +95,9 @@ pub(super) fn changes_definitions(command: &Command) -> bool {
         | Command::RecordErasures(_)
         | Command::BeginRestore(_)
         | Command::AdvanceRestore(_)
+        | Command::RevokeKey(_)
+        | Command::ExpireKey(_)
+        | Command::RecordKeyUses(_)
         | Command::MarkViewReady(_)
         | Command::Batch(_) => false,
     }

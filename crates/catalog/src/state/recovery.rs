@@ -95,6 +95,7 @@ impl CatalogState {
             next_node: self.next_node,
             next_replica: self.next_replica,
             table: Some(Arc::new(table)),
+            key_states: Arc::new(source.key_states.merged_with(&self.key_states)),
             definitions: DefinitionsVersion { index, ..source.definitions },
             // Version 0 means that there never was a policy.
             policies: match source.policies.version {

@@ -14,6 +14,7 @@ use granary_proto::internal::{Catalog, Node, ShardInfo};
 use granary_types::{NodeId, ShardId};
 
 use super::feature_groups::name_entry;
+use crate::key_states::KeyStates;
 use crate::view::DefinitionsVersion;
 use crate::warehouse::{witness_from_wire, witness_to_wire};
 use crate::{
@@ -61,6 +62,11 @@ impl CatalogState {
             }
             state.insert_group(group);
         }
+        state.key_states = Arc::new(KeyStates {
+            revocations: wire.key_revocations.clone(),
+            expiries: wire.key_expiries.clone(),
+            uses: wire.key_uses.clone(),
+        });
         state.load_services(&wire.feature_services)?;
         state.policies = Arc::new(Policies::new(wire.policies_version, wire.policies.iter().cloned()));
         state.warehouse = (!wire.warehouse.is_empty()).then(|| WarehouseEntry {
@@ -127,6 +133,9 @@ impl CatalogView {
             next_replica: self.next_ids.replica,
             next_feature_group: self.next_ids.feature_group,
             feature_services: self.services().map(|service| service.to_wire()).collect(),
+            key_revocations: self.key_states.revocations.clone(),
+            key_expiries: self.key_states.expiries.clone(),
+            key_uses: self.key_states.uses.clone(),
             membership: self.membership().to_wire(),
             recovery: Some(self.recovery.clone()).filter(|recovery| *recovery != Default::default()),
             policies: self.policies().by_name.values().cloned().collect(),

@@ -1,6 +1,7 @@
 //! `granary access`: access keys, policies, and why a request is allowed or denied.
 
 pub(super) mod args;
+mod keys;
 
 use std::path::Path;
 
@@ -9,6 +10,7 @@ use granary_auth::iam::{self, Grantee};
 use granary_auth::{AccessKey, schema_text};
 use granary_catalog::Policies;
 use granary_proto::v1;
+use granary_runtime::Runtime;
 use granary_types::Error;
 use serde_json::{Value, json};
 
@@ -16,15 +18,18 @@ use super::{Context, print_error, time_text};
 use crate::{key_file, output};
 use args::{AccessCommand, ExplainArgs, ImportArgs};
 
-pub(super) async fn run(context: &Context, command: AccessCommand) -> anyhow::Result<()> {
+pub(super) async fn run(context: &Context, command: AccessCommand, runtime: &Runtime) -> anyhow::Result<()> {
     let Context { client, output } = context;
     match command {
         AccessCommand::Whoami => who_am_i(context).await,
-        AccessCommand::CreateKey { principal, roles, file } => {
-            let key = AccessKey::generate(&principal, &roles)?;
+        AccessCommand::CreateKey { principal, roles, file, expires } => {
+            let key = AccessKey::generate(&principal, &roles)?.with_expiry(expires.at_ms(runtime))?;
             key_file::add(&file, &key).with_context(|| format!("add the key to {}", file.display()))?;
             output.write_result(|| key_file::exports(&key), || json!({ "id": key.id, "secret": key.secret }))
         }
+        AccessCommand::ListKeys => keys::list(context).await,
+        AccessCommand::RevokeKey { id } => keys::revoke(context, id).await,
+        AccessCommand::ExpireKey { id, expires } => keys::expire(context, id, expires.at_ms(runtime)).await,
         AccessCommand::Put { name, file, allow_unknown, dry_run } => {
             put(context, v1::PutPolicyRequest { name: name.clone(), text: read(&file)?, allow_unknown, dry_run })
                 .await?;

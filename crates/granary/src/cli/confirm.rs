@@ -53,6 +53,7 @@ fn deletion(command: &Command) -> Option<String> {
             let Some(SavedCommand::Delete { name }) = &args.saved else { return None };
             format!("delete the saved training set {name} with its labels")
         }
+        Command::Access(AccessCommand::RevokeKey { id }) => format!("revoke the access key {id} for ever"),
         Command::Access(AccessCommand::Delete { name }) => format!("delete the policy {name}"),
         Command::Offline(OfflineCommand::Drop { group, id, .. }) => match id {
             Some(id) => format!("erase the history of the deleted group {group} with the id {id} for ever"),
@@ -89,6 +90,7 @@ mod tests {
             "feature-view delete users",
             "feature-service delete users@2",
             "training-set delete users",
+            "access revoke-key users",
             "access delete users",
             "offline drop users",
             "offline vacuum users",

@@ -312,7 +312,7 @@ keys! {
     /// Authentication and authorization.
     auth: Auth {
         access_keys: Option<SecretRef> = None =>
-            "Reference to the access keys, env:NAME or file:/path, with `ID SECRET [PRINCIPAL [ROLE,…]]` on each \
+            "Reference to the access keys, env:NAME or file:/path, with `ID SECRET [PRINCIPAL [ROLE,…]] [expires=TIME]` on each \
              line. A file that does not exist is created, with a key for the administrator. See \
              docs/operations/security.md.",
         issuers: Option<PathBuf> = None => "TOML file with the issuers whose tokens (OIDC, Kubernetes) are accepted.",

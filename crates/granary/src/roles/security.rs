@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use anyhow::Context;
 use granary_auth::{ADMIN, AccessControl, AccessKey, AllowedHosts, Issuer, KeySource};
+use granary_proto::internal::ProcessProblem;
 use granary_runtime::Runtime;
 use granary_tls::{Listener, Tls};
 use granary_transport::{Authorization, Credentials};
@@ -56,6 +57,7 @@ impl Security {
         let access = AccessControl::start(runtime, access_settings(config, process_key)?).await.context("auth")?;
         access.register_metrics(registry)?;
         let reporter = Reporter::default();
+        report_refused_files(&reporter, access.clone(), tls.clone());
         let keys = access.clone();
         let cluster_key = move || keys.keys().cluster_key().map(|key| (key.id.clone(), key.secret.clone()));
         let authorization =
@@ -121,6 +123,19 @@ impl Security {
     }
 }
 
+/// Reports a problem while the process cannot reload its access keys or its certificates.
+fn report_refused_files(reporter: &Reporter, access: AccessControl, tls: Option<Tls>) {
+    reporter.add(move |report| {
+        let errors = [("key file", access.reload_error()), ("TLS files", tls.as_ref().and_then(Tls::reload_error))];
+        for (files, error) in errors {
+            report.problems.extend(error.map(|error| ProcessProblem {
+                what: format!("cannot load the {files}: {error}"),
+                action: format!("repair the {files} before any restart; until then the previous contents stay in use"),
+            }));
+        }
+    });
+}
+
 fn is_loopback(address: &SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
@@ -133,6 +148,7 @@ fn access_settings(config: &Config, process_key: Option<AccessKey>) -> anyhow::R
         issuers: auth.issuers.clone().map(read_issuers).transpose().context("auth.issuers")?.unwrap_or_default(),
         access_keys: auth.access_keys.as_ref().map(key_source).transpose().context("auth.access_keys")?,
         process_key,
+        awaits_catalog: true,
         reload_interval: auth.reload_interval,
         client_certificates: auth.client_certificates,
         allow_anonymous: auth.allow_anonymous || !is_enabled,

@@ -22,6 +22,8 @@ pub enum SignatureError {
     WrongScope(String),
     /// The access key is not known.
     UnknownKey,
+    /// The access key was revoked or has expired. Says which.
+    EndedKey(&'static str),
     /// The signature does not match the request.
     WrongSignature,
     /// The hash in `X-Amz-Content-Sha256` is not the hash of the body.
@@ -53,8 +55,8 @@ impl SignatureError {
             Self::Incomplete(_) => "IncompleteSignatureException",
             Self::WrongScope(_) if s3 => "AuthorizationHeaderMalformed",
             Self::UnsignedHeader(_) | Self::Expired if s3 => "AccessDenied",
-            Self::UnknownKey if s3 => "InvalidAccessKeyId",
-            Self::UnknownKey => "UnrecognizedClientException",
+            Self::UnknownKey | Self::EndedKey(_) if s3 => "InvalidAccessKeyId",
+            Self::UnknownKey | Self::EndedKey(_) => "UnrecognizedClientException",
             Self::WrongSignature if s3 => "SignatureDoesNotMatch",
             Self::WrongBodyHash if s3 => "XAmzContentSHA256Mismatch",
             Self::TooOld { .. } | Self::InFuture { .. } if s3 => "RequestTimeTooSkewed",
@@ -77,7 +79,7 @@ impl SignatureError {
     pub fn message(&self) -> String {
         match self {
             Self::NotSigned => "Missing Authentication Token".to_owned(),
-            Self::Incomplete(what) | Self::Unsupported(what) => (*what).to_owned(),
+            Self::Incomplete(what) | Self::Unsupported(what) | Self::EndedKey(what) => (*what).to_owned(),
             Self::UnsignedHeader(name) => {
                 format!("There were headers present in the request which were not signed: {name}")
             }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::keys::Expiry;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccessCommand {
     /// Show who the server takes you for
@@ -20,6 +22,25 @@ pub(crate) enum AccessCommand {
         /// The file of auth.access_keys, which is created if necessary
         #[arg(long)]
         file: PathBuf,
+        /// When the key ends: 90d for so long from now, or a time such as 2030-01-31T00:00:00Z
+        #[arg(long, value_name = "TIME", default_value = "never", value_parser = Expiry::parse)]
+        expires: Expiry,
+    },
+    /// List the access keys with their states, expiries and last uses, and without their secrets
+    ListKeys,
+    /// End an access key for ever, in all processes, with its open streams and running jobs
+    RevokeKey {
+        /// Id of the key
+        id: String,
+    },
+    /// Set or remove the time at which an access key ends
+    #[command(after_help = "Example:\n  granary access expire-key GK0123456789ABCDEF01 7d")]
+    ExpireKey {
+        /// Id of the key
+        id: String,
+        /// 7d for so long from now, a time such as 2030-01-31T00:00:00Z, `now` or `never`
+        #[arg(value_name = "TIME", value_parser = Expiry::parse)]
+        expires: Expiry,
     },
     /// Validate a Cedar policy, and create or replace it
     #[command(after_help = "Example:\n  \
