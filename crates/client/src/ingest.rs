@@ -9,7 +9,7 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_router::{DeleteCommand, IngestItem, IngestOutcome, IngestWrite, PutCommand, Router};
 use granary_runtime::{Backoff, Runtime};
-use granary_transport::{Channel, ChannelPool, Credentials, OwnCluster};
+use granary_transport::{Credentials, GrpcChannel};
 use granary_types::{Error, ErrorKind, WriteId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -24,6 +24,9 @@ const OPEN_WRITES_MAX: usize = 12_288;
 const OPEN_BYTES_MAX: usize = 32 << 20;
 /// The most items in one message to a router.
 const MESSAGE_ITEMS_MAX: usize = 512;
+/// How long the machine of a router may acknowledge nothing, and how long its process may not respond.
+const MACHINE_TIMEOUT: Duration = Duration::from_secs(1);
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 
@@ -61,7 +64,7 @@ enum Target {
     /// The nodes of the shards.
     Nodes(Router),
     /// A router, by gRPC.
-    Router(FeatureStoreClient<Channel>),
+    Router(FeatureStoreClient<GrpcChannel>),
 }
 
 impl Ingest {
@@ -80,8 +83,11 @@ impl Ingest {
     /// `Invalid` for an invalid endpoint.
     pub fn through_with(endpoint: &str, credentials: &Credentials) -> Result<Self, Error> {
         let runtime = credentials.attach_to(Runtime::system());
-        let channel =
-            ChannelPool::new(&runtime, granary_transport::Settings::default(), OwnCluster::none()).get(endpoint);
+        let channel = credentials.failover_channel(endpoint, MACHINE_TIMEOUT, |it| {
+            it.connect_timeout(PROCESS_TIMEOUT)
+                .http2_keep_alive_interval(PROCESS_TIMEOUT)
+                .keep_alive_timeout(PROCESS_TIMEOUT)
+        });
         let channel = channel.map_err(|error| Error::invalid(error.to_string()))?;
         let client = FeatureStoreClient::new(channel)
             .max_decoding_message_size(MESSAGE_LEN_MAX)

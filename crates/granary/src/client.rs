@@ -17,6 +17,11 @@ use tonic::Status;
 
 use crate::errors;
 
+/// How long the machine of a router may acknowledge nothing before its connection is given up.
+const ROUTER_DEAD_AFTER: Duration = Duration::from_secs(1);
+/// The same for queries, uploads and calls of nodes, which should outlast a short fault of the network.
+const DEAD_AFTER: Duration = Duration::from_secs(10);
+
 /// Clients of a router or a query service.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
@@ -38,10 +43,11 @@ impl Client {
     /// `Invalid` for an endpoint that is not a URL.
     pub(crate) fn new(endpoint: &str, options: &Options) -> anyhow::Result<Self> {
         let channel = channel(endpoint, options)?;
-        let store = FeatureStoreClient::new(channel.clone())
+        let router = router_channel(endpoint, options)?;
+        let store = FeatureStoreClient::new(router.clone())
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(MESSAGE_LEN_MAX);
-        let access = AccessClient::new(channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
+        let access = AccessClient::new(router).max_decoding_message_size(MESSAGE_LEN_MAX);
         let jobs = JobsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
         let query = QueryClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
         Ok(Self { endpoint: endpoint.to_owned(), store, access, query, jobs })
@@ -116,9 +122,19 @@ impl Options {
 /// # Errors
 /// `Invalid` for an endpoint that is not a URL.
 pub(crate) fn channel(endpoint: &str, options: &Options) -> anyhow::Result<GrpcChannel> {
+    failover_channel(endpoint, options, DEAD_AFTER)
+}
+
+/// As [`channel`], but gives up a silent machine soon, because another router can take the next call.
+pub(crate) fn router_channel(endpoint: &str, options: &Options) -> anyhow::Result<GrpcChannel> {
+    failover_channel(endpoint, options, ROUTER_DEAD_AFTER)
+}
+
+fn failover_channel(endpoint: &str, options: &Options, dead_after: Duration) -> anyhow::Result<GrpcChannel> {
     let connect_timeout = options.timeout.min(Duration::from_secs(5));
-    let channel =
-        options.credentials.channel(endpoint, |it| it.connect_timeout(connect_timeout).timeout(options.timeout));
+    let channel = options
+        .credentials
+        .failover_channel(endpoint, dead_after, |it| it.connect_timeout(connect_timeout).timeout(options.timeout));
     Ok(channel.map_err(|error| Error::invalid(format!("endpoint {endpoint:?} is not a URL: {}", error.reason)))?)
 }
 

@@ -101,7 +101,21 @@ impl Tls {
     /// When the server cannot be reached, or its certificate is refused.
     pub async fn connect(&self, host: &str, port: u16) -> io::Result<Stream> {
         let host = host.trim_matches(['[', ']']);
-        let open = async || TcpStream::connect((host, port)).await.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp));
+        let open = || async move {
+            TcpStream::connect((host, port)).await.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp))
+        };
+        self.connect_over(host, open).await
+    }
+
+    /// As [`Self::connect`], over a connection from `open`. `host` has no brackets.
+    ///
+    /// # Errors
+    /// That of `open`, and when the server's certificate is refused.
+    pub async fn connect_over<F: Future<Output = io::Result<TcpStream>>>(
+        &self,
+        host: &str,
+        open: impl Fn() -> F,
+    ) -> io::Result<Stream> {
         let peer_name = self.0.settings.peer_name.as_deref();
         let name = ServerName::try_from(peer_name.unwrap_or(host).to_owned()).map_err(io::Error::other)?;
         let mut certificates = self.0.certificates.subscribe();

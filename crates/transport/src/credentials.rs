@@ -19,6 +19,8 @@ use tonic::body::Body;
 use tonic::transport::{self, Endpoint};
 use tower::Service;
 
+use crate::failover;
+
 /// How long a token from a file is used before the file is read again.
 const TOKEN_REREAD_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -146,6 +148,45 @@ impl Credentials {
         address: &str,
         configure: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Result<GrpcChannel, InvalidAddress> {
+        let endpoint = configure(self.endpoint(address)?.tcp_nodelay(true));
+        let channel = match self.tls.clone() {
+            None => endpoint.connect_lazy(),
+            Some(tls) => endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
+                let (tls, host, port) = (tls.clone(), host_of(&uri), uri.port_u16().unwrap_or(443));
+                Box::pin(async move { tls.connect(&host, port).await.map(TokioIo::new) })
+            })),
+        };
+        Ok(GrpcChannel { channel, authorization: self.authorization.clone() })
+    }
+
+    /// As [`Self::channel`], for an address with several routers behind it. While an attempt to connect hangs, another
+    /// starts every 300 ms. A connection to a machine that is gone breaks after about `dead_after`.
+    ///
+    /// # Errors
+    /// As [`Self::channel`].
+    pub fn failover_channel(
+        &self,
+        address: &str,
+        dead_after: Duration,
+        configure: impl FnOnce(Endpoint) -> Endpoint,
+    ) -> Result<GrpcChannel, InvalidAddress> {
+        let endpoint = configure(self.endpoint(address)?);
+        let channel = match self.tls.clone() {
+            None => endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
+                Box::pin(async move {
+                    failover::connect(host_of(&uri), uri.port_u16().unwrap_or(80), dead_after).await.map(TokioIo::new)
+                })
+            })),
+            Some(tls) => endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
+                let (tls, host) = (tls.clone(), host_of(&uri));
+                let open = move || failover::connect(host_of(&uri), uri.port_u16().unwrap_or(443), dead_after);
+                Box::pin(async move { tls.connect_over(&host, open).await.map(TokioIo::new) })
+            })),
+        };
+        Ok(GrpcChannel { channel, authorization: self.authorization.clone() })
+    }
+
+    fn endpoint(&self, address: &str) -> Result<Endpoint, InvalidAddress> {
         let invalid = |reason: String| InvalidAddress { address: address.to_owned(), reason };
         let (scheme, rest) = address.split_once("://").unwrap_or(("http", address));
         if !(scheme == "http" || scheme == "https" && self.tls.is_some()) {
@@ -153,20 +194,15 @@ impl Credentials {
         }
         // tonic knows nothing of the TLS below it.
         let endpoint = Endpoint::from_shared(format!("http://{rest}")).map_err(|error| invalid(error.to_string()))?;
-        let endpoint = configure(endpoint.tcp_nodelay(true));
-        let channel = match self.tls.clone() {
-            None => endpoint.connect_lazy(),
-            Some(tls) => {
-                let origin = format!("https://{rest}").parse::<Uri>().map_err(|error| invalid(error.to_string()))?;
-                endpoint.origin(origin).connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
-                    let tls = tls.clone();
-                    let (host, port) = (uri.host().unwrap_or_default().to_owned(), uri.port_u16().unwrap_or(443));
-                    Box::pin(async move { tls.connect(&host, port).await.map(TokioIo::new) })
-                }))
-            }
-        };
-        Ok(GrpcChannel { channel, authorization: self.authorization.clone() })
+        if self.tls.is_none() {
+            return Ok(endpoint);
+        }
+        Ok(endpoint.origin(format!("https://{rest}").parse::<Uri>().map_err(|error| invalid(error.to_string()))?))
     }
+}
+
+fn host_of(uri: &Uri) -> String {
+    uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned()
 }
 
 /// One HTTP/2 connection that presents credentials. Cheap to clone; clones share the connection.

@@ -15,6 +15,7 @@
 mod cluster_check;
 mod coalesce;
 mod credentials;
+mod failover;
 mod method;
 pub mod methods;
 mod multiplexed_client;

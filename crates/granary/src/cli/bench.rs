@@ -127,7 +127,7 @@ async fn measure_as_child(
 fn store(args: &BenchArgs, setup: &Setup, endpoint: &str, global: &Global, runtime: &Runtime) -> anyhow::Result<Store> {
     // The load generator applies the deadlines. The timeout of the connections only has to be longer.
     let options = global.client.with_timeout(args.deadline.max(OFFLINE_DEADLINE) * 2);
-    let connections = (0..args.connections).map(|_| client::channel(endpoint, &options));
+    let connections = (0..args.connections).map(|_| client::router_channel(endpoint, &options));
     let connections = connections.collect::<anyhow::Result<_>>()?;
     let (workload, draws, settings) = (setup.workload.clone(), setup.draws.clone(), setup.settings.clone());
     Ok(Store::new(connections, workload, draws, settings, runtime.clone()))
