@@ -103,7 +103,9 @@ class Access:
         request.roles.extend([roles] if isinstance(roles, str) else roles)
         found = self._connection.run(Call(_EXPLAIN, request, lambda response: response))
         hidden = {feature.name: feature.statement_id for feature in found.hidden_features}
-        return Decision(found.allowed, found.reason, found.statement_id, found.statement, list(found.roles), hidden)
+        unwritable = {feature.name: feature.statement_id for feature in found.unwritable_features}
+        roles = list(found.roles)
+        return Decision(found.allowed, found.reason, found.statement_id, found.statement, roles, hidden, unwritable)
 
     def create_key(
         self, principal: str, file: str | os.PathLike[str], *, roles: str | Sequence[str] = ()
@@ -186,6 +188,7 @@ class Decision(Card):
         statement: The text of that statement.
         roles: The roles that the principal was judged with.
         hidden_features: For each feature that an allowed read would not return, the id of the statement that hides it.
+        unwritable_features: The same for each feature that an allowed write may not change.
     """
 
     allowed: bool
@@ -194,6 +197,7 @@ class Decision(Card):
     statement: str
     roles: list[str]
     hidden_features: dict[str, str]
+    unwritable_features: dict[str, str]
 
     def __bool__(self) -> bool:
         return self.allowed

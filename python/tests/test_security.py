@@ -303,6 +303,7 @@ def test_policies_are_put_explained_and_deleted(endpoint: str, files: Path) -> N
         admin.policy("hr")
     admin.put_policy("hr", text)
     assert admin.policy("hr").text == text and admin.explain("ann", "PutRecord", "staff", roles="hr")
+    assert list(admin.explain("ann", "PutRecord", "staff", roles="hr").unwritable_features) == ["salary"]
     admin.delete_policy("hr")
     assert not admin.explain("ann", "PutRecord", "staff", roles="hr")
 

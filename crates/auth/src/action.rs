@@ -62,6 +62,7 @@ actions! {
     UpdateRecord = "sagemaker:UpdateRecord" on FeatureGroup in Write,
     DeleteRecord = "sagemaker:DeleteRecord" on FeatureGroup in Write,
     WriteHistory = "granary:WriteHistory" on FeatureGroup in Write,
+    WriteFeature = "granary:WriteFeature" on Feature in Write,
     DescribeFeatureGroup = "sagemaker:DescribeFeatureGroup" on FeatureGroup in Describe,
     DescribeFeatureMetadata = "sagemaker:DescribeFeatureMetadata" on FeatureGroup in Describe,
     ListTags = "sagemaker:ListTags" on FeatureGroup in Describe,
@@ -159,6 +160,11 @@ impl Action {
     pub fn unknown(name: &str) -> Error {
         let existing = suggest::existing_names(name, Self::ALL.iter().map(|action| action.name()));
         Error::invalid(format!("there is no action {name:?}; {existing}"))
+    }
+
+    /// Whether its resources are features, which need no permit.
+    pub(crate) fn is_on_features(self) -> bool {
+        self.resource_type() == ResourceType::Feature
     }
 
     /// Whether only administrators have it while there are no policies.

@@ -1,5 +1,7 @@
 //! The caller of a request, who is asked for permission before each operation.
 
+mod protected_features;
+
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -14,6 +16,8 @@ use crate::authorizer::Authorizer;
 use crate::decision::{HiddenFeatures, Verdict};
 use crate::entities::{self, Resource};
 use crate::principal::{Credential, METRICS_SCRAPER, Principal};
+
+pub use protected_features::ProtectedFeatures;
 
 /// An authenticated caller. Each check uses the policies of that moment, so it can be kept for a stream. Cheap to clone.
 #[derive(Debug, Clone)]

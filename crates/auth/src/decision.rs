@@ -50,6 +50,10 @@ impl HiddenFeatures {
         self.0.as_ref()?.get(&feature)
     }
 
+    pub(crate) fn ordinals(&self) -> impl Iterator<Item = FeatureOrdinal> {
+        self.0.iter().flat_map(|features| features.keys().copied())
+    }
+
     /// Hides the features of a view that are computed from a hidden feature, given the decision about its source. Fails
     /// if the source is refused, or if a hidden feature decides to which entity an event belongs.
     pub(crate) fn inherit(&mut self, view: &WindowView, (verdict, hidden): (Verdict, Self)) -> Result<(), Verdict> {
@@ -100,6 +104,16 @@ struct GroupDecision {
     undecided: Vec<(Vec<FeatureOrdinal>, PartialDecision)>,
 }
 
+impl GroupDecision {
+    fn forbidden_features(&self, context: impl Fn() -> Context) -> HiddenFeatures {
+        let mut forbidden = self.hidden.clone();
+        for (features, partial) in &self.undecided {
+            forbidden.add(features, &partial.complete(&context));
+        }
+        forbidden
+    }
+}
+
 type CacheKey = (u128, Action, FeatureGroupId);
 /// With the copy of the group that the decision was last used for.
 type CacheEntry = (Weak<FeatureGroup>, Arc<GroupDecision>);
@@ -121,6 +135,8 @@ pub(crate) struct CompiledPolicies {
     pub(crate) source: Arc<Policies>,
     /// By the name of their policy.
     statements: BTreeMap<String, Vec<Arc<Statement>>>,
+    /// False if no feature is protected from anybody, so that puts need not look.
+    pub(crate) may_forbid_features: bool,
     arn_prefix: String,
     hasher: std::hash::RandomState,
     decisions: Cache<CacheKey, CacheEntry, EstimatedBytes, ahash::RandomState>,
@@ -138,7 +154,8 @@ impl CompiledPolicies {
             statements.insert(name.clone(), parsed);
         }
         let decisions = Cache::with(1_024, CACHE_BYTES_MAX, EstimatedBytes, Default::default(), Default::default());
-        Ok(Self { source, statements, arn_prefix, hasher: Default::default(), decisions })
+        let may_forbid_features = statements.values().flatten().any(|it| it.may_forbid_features());
+        Ok(Self { source, statements, may_forbid_features, arn_prefix, hasher: Default::default(), decisions })
     }
 
     /// Decides a request. For a read of a feature group it also finds the features that are hidden.
@@ -154,11 +171,18 @@ impl CompiledPolicies {
             return (decision.complete(context), HiddenFeatures::default());
         };
         let decision = self.remembered(principal, action, group);
-        let mut hidden = decision.hidden.clone();
-        for (features, partial) in &decision.undecided {
-            hidden.add(features, &partial.complete(&context));
-        }
-        (decision.group.complete(context), hidden)
+        (decision.group.complete(&context), decision.forbidden_features(&context))
+    }
+
+    /// The features of a group on which a statement forbids `action`, which is an action on features.
+    pub(crate) fn forbidden_features(
+        &self,
+        principal: &Principal,
+        action: Action,
+        group: &Arc<FeatureGroup>,
+        context: impl Fn() -> Context,
+    ) -> HiddenFeatures {
+        self.remembered(principal, action, group).forbidden_features(context)
     }
 
     /// The text of a statement.
@@ -194,10 +218,12 @@ impl CompiledPolicies {
             hidden: HiddenFeatures::default(),
             undecided: Vec::new(),
         };
-        if action.group() != Action::ReadFeature.group() {
-            return decision;
-        }
-        let mut forbids = self.candidates(principal, Action::ReadFeature);
+        let on_features = match action {
+            Action::WriteFeature => action,
+            _ if action.group() == Action::ReadFeature.group() => Action::ReadFeature,
+            _ => return decision,
+        };
+        let mut forbids = self.candidates(principal, on_features);
         forbids.retain(|it| it.policy.effect() == Effect::Forbid);
         let (for_each, for_all): (Vec<_>, Vec<_>) = forbids.into_iter().partition(|it| it.distinguishes_features);
         let can_be_hidden = |it: &&Feature| !group.is_key_or_event_time(it.ordinal);
@@ -208,7 +234,7 @@ impl CompiledPolicies {
             cases.filter(|(features, statements)| !features.is_empty() && !statements.is_empty())
         {
             let resource = Resource::Feature(group, features[0]);
-            let partial = self.decide_partially(statements, principal, Action::ReadFeature, resource);
+            let partial = self.decide_partially(statements, principal, on_features, resource);
             let ordinals: Vec<_> = features.iter().map(|feature| feature.ordinal).collect();
             decision.hidden.add(&ordinals, &partial.verdict);
             if partial.remaining.is_some() {

@@ -30,7 +30,7 @@ pub use access_keys::{AccessKey, AccessKeys};
 pub use action::{Action, ResourceType, schema_text};
 pub use audit::AuditEntry;
 pub use browsers::{AllowedHosts, may_be_foreign_link};
-pub use caller::{Caller, Explanation};
+pub use caller::{Caller, Explanation, ProtectedFeatures};
 pub use decision::HiddenFeatures;
 pub use entities::Resource;
 pub use issuer::Issuer;

@@ -91,6 +91,11 @@ impl Statement {
         }
     }
 
+    /// False only if the statement cannot forbid an action on any feature.
+    pub(crate) fn may_forbid_features(&self) -> bool {
+        self.policy.effect() == Effect::Forbid && self.actions.iter().any(|it| it.is_on_features())
+    }
+
     fn is_only_about_features(&self) -> bool {
         use ResourceConstraint::{Any, Eq, In, Is, IsIn};
         let kind = match &self.resource {
@@ -98,7 +103,7 @@ impl Statement {
             Is(kind) | IsIn(kind, _) => kind.basename(),
             Eq(uid) | In(uid) => parts(uid).0,
         };
-        kind == "Feature" || self.actions == [Action::ReadFeature]
+        kind == "Feature" || (!self.actions.is_empty() && self.actions.iter().all(|it| it.is_on_features()))
     }
 }
 
@@ -134,8 +139,10 @@ fn check_meaning(statement: &Statement, catalog: Option<&CatalogView>) -> Result
     if statement.policy.effect() == Effect::Permit && statement.mentions_features {
         return Err(Error::invalid("a permit cannot leave features out: hide them with a forbid"));
     }
-    if statement.is_only_about_features() && !statement.actions.contains(&Action::ReadFeature) {
-        return Err(Error::invalid("the only action on a feature is ReadFeature, which applies to every kind of read"));
+    if statement.is_only_about_features() && !statement.actions.iter().any(|it| it.is_on_features()) {
+        return Err(Error::invalid(
+            "the actions on a feature are ReadFeature and WriteFeature, which apply to every kind of read and write",
+        ));
     }
     for uid in statement.policy.entity_literals() {
         let (group, feature) = match parts(&uid) {
@@ -161,7 +168,7 @@ fn check_meaning(statement: &Statement, catalog: Option<&CatalogView>) -> Result
         let is_scope =
             matches!(&statement.resource, ResourceConstraint::Eq(it) | ResourceConstraint::In(it) if *it == uid);
         if is_scope && group.is_key_or_event_time(feature.ordinal) {
-            return Err(Error::invalid("the record identifier and the event time cannot be hidden"));
+            return Err(Error::invalid("the record identifier and the event time cannot be hidden or made read-only"));
         }
     }
     Ok(())

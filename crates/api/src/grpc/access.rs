@@ -1,5 +1,7 @@
 //! The gRPC service `granary.v1.Access`: manages policies, and explains their decisions.
 
+use std::sync::Arc;
+
 use std::time::Duration;
 
 use granary_auth::{AccessControl, Action, Caller, Principal, Resource, ResourceType};
@@ -7,7 +9,7 @@ use granary_proto::convert::status_of;
 use granary_proto::v1;
 use granary_proto::v1::access_server::Access;
 use granary_router::{GuardedRouter, Router};
-use granary_types::{Error, ErrorKind};
+use granary_types::{Error, ErrorKind, FeatureGroup};
 use tonic::{Request, Response, Status};
 
 use super::router_for;
@@ -122,7 +124,9 @@ pub fn explain_decision(
         ResourceType::FeatureService => Resource::Service(name),
         ResourceType::AwsResource => Resource::Aws(name),
         ResourceType::Feature => {
-            return Err(Error::invalid("explain GetRecord on the group: it lists hidden features"));
+            return Err(Error::invalid(
+                "explain GetRecord or PutRecord on the group, which list the forbidden features",
+            ));
         }
     };
     let explanation = caller.explain(action, resource)?;
@@ -132,12 +136,23 @@ pub fn explain_decision(
         Some(v1::HiddenFeature { name: feature.name.clone(), statement_id })
     });
     let hidden_features = hidden.collect();
+    let written = group.filter(|_| action.group() == Action::WriteFeature.group());
+    let unwritable_features = written.map(|group| unwritable(&caller, group)).transpose()?.unwrap_or_default();
     let (statement_id, statement) = explanation.statement.unwrap_or_default();
     let is_unknown = matches!(resource, Resource::NewGroup(..));
     let reason =
         explanation.reason + if is_unknown { " (no such group exists; it was judged without tags)" } else { "" };
     let (allowed, roles) = (explanation.is_allowed, roles(&caller));
-    Ok(v1::ExplainResponse { allowed, reason, statement_id, statement, roles, hidden_features })
+    Ok(v1::ExplainResponse { allowed, reason, statement_id, statement, roles, hidden_features, unwritable_features })
+}
+
+fn unwritable(caller: &Caller, group: &Arc<FeatureGroup>) -> Result<Vec<v1::HiddenFeature>, Error> {
+    let protected = caller.protected_features(group)?;
+    let features = group.schema.features().iter().filter_map(|feature| {
+        let statement_id = protected.write_forbidden_by(feature.ordinal)?.to_string();
+        Some(v1::HiddenFeature { name: feature.name.clone(), statement_id })
+    });
+    Ok(features.collect())
 }
 
 fn impersonate(access: &AccessControl, router: &Router, request: &v1::ExplainRequest) -> Result<Caller, Error> {

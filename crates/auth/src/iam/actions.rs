@@ -1,7 +1,8 @@
 //! Expands `Action` and `NotAction` into Granary's actions.
 //!
-//! `ReadFeature` is never among them. It needs no permit, and a document cannot name a feature, so a `Deny` that
-//! matched it by a wildcard or by `NotAction` would hide all features from the reads that it means to leave alone.
+//! `ReadFeature` and `WriteFeature` are never among them. They need no permit, and a document cannot name a feature, so
+//! a `Deny` that matched them by a wildcard or by `NotAction` would close all features to the operations that it means
+//! to leave alone.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,7 @@ impl Actions {
             let found: Vec<_> = Action::ALL.iter().copied().filter(|it| matches_action(pattern, *it)).collect();
             if !is_well_formed(pattern) {
                 report.refuse(format!("action {pattern:?} is neither \"*\" nor service:name"));
-            } else if found == [Action::ReadFeature] {
+            } else if !found.is_empty() && found.iter().all(|it| it.is_on_features()) {
                 report.refuse(format!("action {pattern:?} is not supported: features have no ARN, hide them in Cedar"));
             } else if found.is_empty() {
                 unknown.push(pattern.as_str());
@@ -36,8 +37,7 @@ impl Actions {
             names if skip_unknown => report.note_here(format!("skipped actions that Granary does not have: {names}")),
             names => report.refuse(format!("unknown actions, which --skip-unknown-actions leaves out: {names}")),
         }
-        let is_matched =
-            |action: &Action| *action != Action::ReadFeature && named.contains(action) != source.is_negated;
+        let is_matched = |action: &Action| !action.is_on_features() && named.contains(action) != source.is_negated;
         Self { matched: Action::ALL.iter().copied().filter(is_matched).collect(), source }
     }
 

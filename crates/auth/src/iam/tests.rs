@@ -161,6 +161,7 @@ fn a_deny_never_hides_features() {
         let statements = policy::parse("test", &translation.cedar).expect("the translation is valid");
         assert!(statements[0].may_apply(&alice(), Action::ReadHistory), "{pattern}");
         assert!(!statements[0].may_apply(&alice(), Action::ReadFeature), "{pattern}");
+        assert!(!statements[0].may_apply(&alice(), Action::WriteFeature), "{pattern}");
     }
 }
 

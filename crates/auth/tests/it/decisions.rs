@@ -158,7 +158,7 @@ fn remembered_decisions_equal_those_of_cedar() {
     let situation = (select(vec!["ann", "bob"]), select(vec!["hr", "ann"]), select(vec!["a", "b"]), any::<bool>());
     let cases = (prop::collection::vec(any_statement(), 1..8), prop::collection::vec(situation, 10));
     proptest!(ProptestConfig::with_cases(100), |((statements, situations) in cases)| {
-        let text = statements.concat() + r#"permit (principal, action == Action::"ReadFeature", resource);"#;
+        let text = statements.concat() + r#"permit (principal, action, resource is Feature);"#;
         let (access, set) = (with_policy(&text), text.parse().expect("valid statements"));
         for situation @ (name, role, team, tls) in situations {
             let (caller, group) = (caller(&access, name, role, tls), group(team));
@@ -169,6 +169,10 @@ fn remembered_decisions_equal_those_of_cedar() {
             let readable = [0, 1, 2, 3].map(|ordinal| !read.hidden.contains(FeatureOrdinal(ordinal)));
             let [salary, city] = ["salary", "city"].map(|feature| allows(Action::ReadFeature, Some(feature)));
             prop_assert_eq!(readable, [true, true, salary, city]);
+            let protected = caller.protected_features(&group)?;
+            let writable = [0, 1, 2, 3].map(|ordinal| protected.write_forbidden_by(FeatureOrdinal(ordinal)).is_none());
+            let [salary, city] = ["salary", "city"].map(|feature| allows(Action::WriteFeature, Some(feature)));
+            prop_assert_eq!(writable, [true, true, salary, city]);
         }
     });
 }

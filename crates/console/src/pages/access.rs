@@ -80,6 +80,7 @@ fn decision_row(action: Action, decision: &ExplainResponse) -> Markup {
             td {
                 @if decision.statement.is_empty() { (decision.reason) } @else { details { summary { (decision.reason) } pre { (decision.statement) } } }
                 @for hidden in &decision.hidden_features { div { (muted(format!("{} is hidden by statement {}", hidden.name, hidden.statement_id))) } }
+                @for it in &decision.unwritable_features { div { (muted(format!("statement {} forbids writing {}", it.statement_id, it.name))) } }
             }
         }
     }

@@ -109,24 +109,28 @@ async fn explain(Context { client, output }: &Context, args: ExplainArgs) -> any
     let (resource, source_ip) = (resource.unwrap_or_default(), source_ip.map(|ip| ip.to_string()).unwrap_or_default());
     let request = v1::ExplainRequest { principal: who.clone(), roles, action, resource, source_ip };
     let response = client.access.clone().explain(request).await.map_err(|status| client.error(&status))?;
-    let v1::ExplainResponse { allowed, reason, statement_id, statement, roles, hidden_features } =
+    let v1::ExplainResponse { allowed, reason, statement_id, statement, roles, hidden_features, unwritable_features } =
         response.into_inner();
     let text = || {
         let decision =
             format!("{} for {}: {reason}", if allowed { "allowed" } else { "denied" }, with_roles(&who, &roles));
-        let rows: Vec<_> = hidden_features.iter().map(|it| vec![it.name.clone(), it.statement_id.clone()]).collect();
-        let hidden =
-            if rows.is_empty() { String::new() } else { output::table(&["hidden feature", "statement"], &rows) };
+        let (title, features) = match unwritable_features.is_empty() {
+            true => ("hidden feature", &hidden_features),
+            false => ("unwritable feature", &unwritable_features),
+        };
+        let rows: Vec<_> = features.iter().map(|it| vec![it.name.clone(), it.statement_id.clone()]).collect();
+        let hidden = if rows.is_empty() { String::new() } else { output::table(&[title, "statement"], &rows) };
         format!("{decision}\n\n{statement}\n\n{hidden}")
     };
-    let hidden = hidden_features.iter().map(|it| json!({ "name": it.name, "statement_id": it.statement_id }));
+    let to_json = |it: &v1::HiddenFeature| json!({ "name": it.name, "statement_id": it.statement_id });
     let json = json!({
         "allowed": allowed,
         "reason": reason,
         "statement_id": statement_id,
         "statement": statement,
         "roles": roles,
-        "hidden_features": hidden.collect::<Vec<_>>(),
+        "hidden_features": hidden_features.iter().map(to_json).collect::<Vec<_>>(),
+        "unwritable_features": unwritable_features.iter().map(to_json).collect::<Vec<_>>(),
     });
     output.write_result(text, || json)
 }
