@@ -258,12 +258,15 @@ impl Replica {
             return self.queue.submit(writes).await;
         }
         // Boxed, because the future is large.
-        Box::pin(self.write_with_updates(writes)).await
+        Box::pin(self.write_with_updates(writes, false)).await
     }
 
     /// Like [`Self::write`], for puts and deletes that yield to other writes.
     pub(crate) async fn write_bulk(&self, writes: Vec<internal::Write>) -> Result<AppliedWrites, ReplicaError> {
         self.check_running()?;
+        if writes.iter().any(merge_updates::is_update) {
+            return Box::pin(self.write_with_updates(writes, true)).await;
+        }
         self.queue.submit_bulk(writes).await
     }
 

@@ -4,6 +4,7 @@
 pub(crate) mod batch;
 pub(crate) mod encoded_record;
 mod idempotency;
+mod kept_features;
 pub(crate) mod key_order;
 pub(crate) mod outcome;
 pub(crate) mod put_records;
@@ -99,7 +100,7 @@ impl Router {
         newer.map(|time| event_time_text(self.catalog().group(group), time)).unwrap_or_default()
     }
 
-    /// Replaces a whole record.
+    /// Replaces a whole record, except for the features that are protected from the caller.
     ///
     /// # Errors
     /// `NotFound` for an unknown group; `Invalid` for a record that does not fit it; `Overloaded` and `Unavailable`
@@ -111,7 +112,8 @@ impl Router {
             let deadline = self.context.deadline(command.timeout);
             self.learn_names(std::slice::from_ref(&command)).await?;
             let write = self.validate_put(Action::PutRecord, command)?;
-            self.write(WriteClass::Plain, write.slot, write_to_wire(&write), deadline).await
+            let class = if write.kept.is_some() { WriteClass::Updates } else { WriteClass::Plain };
+            self.write(class, write.slot, write_to_wire(&write), deadline).await
         };
         let result = put.await;
         self.context.metrics.observe_request("put_record", began.elapsed().as_secs_f64(), &result);
@@ -198,7 +200,7 @@ impl Router {
     pub(crate) fn route(&self, slot: Slot, message: &mut internal::Write) -> Option<ShardId> {
         let (shard, epoch) = self.context.view().shard_of(slot)?;
         message.epoch = epoch.0;
-        if message.kind() == internal::WriteKind::Update {
+        if message.kind() == internal::WriteKind::Update || !message.kept_features.is_empty() {
             message.now_nanos = self.context.runtime.now_nanos();
         }
         Some(shard)

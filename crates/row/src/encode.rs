@@ -72,6 +72,20 @@ pub fn merge(base: &[u8], update: &[u8]) -> Result<Bytes, Error> {
     Ok(encode_row(version, update.ttl_seconds().or(base.ttl_seconds()), &values))
 }
 
+/// Returns the row `put` with the time to live of `base`, and with the values that `base` has for the features `kept`,
+/// which must be sorted.
+///
+/// # Errors
+/// When one of the two is not a valid row.
+pub fn keep(base: &[u8], kept: &[FeatureOrdinal], put: &[u8]) -> Result<Bytes, Error> {
+    let (base, put) = (RowView::open(base)?, RowView::open(put)?);
+    let is_kept = |ordinal: FeatureOrdinal| kept.binary_search(&ordinal).is_ok();
+    let mut values: Vec<_> = put.values().filter(|(ordinal, _)| !is_kept(*ordinal)).collect();
+    values.extend(base.values().filter(|(ordinal, _)| is_kept(*ordinal)));
+    values.sort_by_key(|(ordinal, _)| *ordinal);
+    Ok(encode_row(base.schema_version().max(put.schema_version()), base.ttl_seconds(), &values))
+}
+
 /// Sets a Timestamp feature in a row.
 ///
 /// # Errors

@@ -21,7 +21,7 @@ mod view;
 
 pub use cells::Cells;
 pub use encode::{
-    decode, encode, encode_delete, encode_update, encode_values, merge, project, value_bytes, with_timestamp,
+    decode, encode, encode_delete, encode_update, encode_values, keep, merge, project, value_bytes, with_timestamp,
 };
 pub use view::{Layout, RowView, TypedIndex, ValueRef, Values};
 

@@ -56,7 +56,7 @@ pub use ttl::{Ttl, TtlUnit};
 pub use value::{FeatureValue, Value};
 pub use version::{Cell, Version, Versioned, WriteStamp, supersedes};
 pub use witness::TableWitness;
-pub use write::{Idempotency, Targets, Write, WriteKind};
+pub use write::{Idempotency, KeptFeatures, Targets, Write, WriteKind};
 
 /// The largest message between nodes and to clients, in bytes: a batch of 100 records of 350 KB each fits.
 pub const MESSAGE_LEN_MAX: usize = 64 << 20;

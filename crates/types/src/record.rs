@@ -9,6 +9,9 @@ use crate::{
 
 /// The longest record, in [counted bytes](Scalar::counted_len) of its values. The same as SageMaker's limit.
 pub const RECORD_LEN_MAX: usize = 350 * 1_024;
+/// The longest part of a record besides the features that a write keeps. Without this lower limit, a caller could
+/// measure a hidden value by filling the record up to [`RECORD_LEN_MAX`].
+pub const WRITABLE_PART_LEN_MAX: usize = RECORD_LEN_MAX / 2;
 
 /// A record that was checked against the schema of its group.
 #[derive(Debug, Clone, PartialEq)]

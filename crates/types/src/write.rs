@@ -67,6 +67,15 @@ impl Idempotency {
     }
 }
 
+/// The features that keep their values in a write, because they are protected from its caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeptFeatures {
+    /// Not empty, and in ascending order.
+    pub ordinals: Vec<FeatureOrdinal>,
+    /// Whether an expectation refuses a record that lacks them.
+    pub are_required: bool,
+}
+
 /// A write, as in a Raft entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
@@ -86,6 +95,8 @@ pub struct Write {
     pub event_time: EventTime,
     /// The event time feature, if the shard must replace the event time by the write's stamp.
     pub stamped_feature: Option<FeatureOrdinal>,
+    /// Only set until the leader has merged the write into its record.
+    pub kept: Option<Box<KeptFeatures>>,
     /// The kind of write.
     pub kind: WriteKind,
     /// The stores that it goes to.

@@ -9,7 +9,7 @@ use granary_auth::{Action, Resource};
 use granary_router::{CatalogView, PutColumn, PutCommand, Router, Values};
 use granary_types::composite_key::join_parts;
 use granary_types::record::RawValue;
-use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, Record, Targets};
+use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, FeatureType, Record, Targets};
 
 use super::error::FeastError;
 use super::plan;
@@ -28,7 +28,7 @@ pub(super) async fn to_online_store(router: &Router, request: WriteToOnlineStore
         router.look_up(|catalog| catalog.group(name).cloned().ok_or_else(|| FeastError::no_feature_view(name))).await?;
     router.caller().authorize(Action::PutRecord, Resource::Group(&group))?;
     let targets = Targets { online: true, offline: false };
-    put(router, records(&group, &request.df, targets)?).await?;
+    put(router, records(router, &group, &request.df, targets)?).await?;
     Ok(Bytes::from_static(b"null"))
 }
 
@@ -43,7 +43,7 @@ pub(super) async fn push(router: &Router, request: Push<'_>) -> Result<Bytes, Fe
     for group in router.look_up(|catalog| groups_of_push_source(catalog, name)).await? {
         // Before anything is written.
         router.caller().authorize(Action::PutRecord, Resource::Group(&group))?;
-        commands.extend(records(&group, &request.df, targets)?);
+        commands.extend(records(router, &group, &request.df, targets)?);
     }
     put(router, commands).await?;
     Ok(Bytes::new())
@@ -74,12 +74,17 @@ async fn put(router: &Router, mut commands: Vec<PutCommand>) -> Result<(), Error
 
 /// Converts the rows of a data frame to records of `group`, after checking all of them. Columns that are not features
 /// are ignored, as by Feast, whose clients also send `created`.
-fn records(group: &FeatureGroup, frame: &Columns<'_>, targets: Targets) -> Result<Vec<PutCommand>, Error> {
+fn records(
+    router: &Router,
+    group: &Arc<FeatureGroup>,
+    frame: &Columns<'_>,
+    targets: Targets,
+) -> Result<Vec<PutCommand>, Error> {
     let rows = frame.rows().ok_or_else(|| Error::invalid("all columns need equally many values"))?;
     if rows == 0 {
         return Ok(Vec::new());
     }
-    let frame = Frame::of(group, frame)?;
+    let frame = Frame::of(group, frame, &router.caller().protected_features(group)?.ordinals())?;
     let record = |row| {
         let values = frame.record(row)?;
         Record::parse(group, values.iter().cloned(), None)
@@ -101,7 +106,8 @@ struct Frame<'a> {
 
 impl<'a> Frame<'a> {
     /// Finds the columns. All must be there: a put replaces the whole record, so a missing column would lose its value.
-    fn of(group: &'a FeatureGroup, frame: &'a Columns<'a>) -> Result<Self, Error> {
+    /// Only the `protected` features may be missing, which keep their values.
+    fn of(group: &'a FeatureGroup, frame: &'a Columns<'a>, protected: &[FeatureOrdinal]) -> Result<Self, Error> {
         let by_name: HashMap<&str, &[Value<'_>]> = frame.0.iter().map(|(name, values)| (&**name, &**values)).collect();
         let column = |name: &str| {
             let found = by_name.get(name).copied();
@@ -115,6 +121,7 @@ impl<'a> Frame<'a> {
             .transpose()?;
         let features = group.schema.features().iter();
         let features = features.filter(|feature| !group.is_key_or_event_time(feature.ordinal));
+        let features = features.filter(|it| !protected.contains(&it.ordinal) || by_name.contains_key(it.name.as_str()));
         let features = features.map(|feature| Ok((feature, column(&feature.name)?))).collect::<Result<_, Error>>()?;
         Ok(Self { group, keys, event_times, features })
     }

@@ -221,6 +221,7 @@ fn expiry(replica: &Replica, view: &CatalogView, record: ExpiredRecord) -> Optio
         id,
         idempotency: Idempotency::of_unique(id),
         stamped_feature: None,
+        kept: None,
         slot: record.slot,
         epoch: replica.store().owner_epoch(record.slot)?,
         group: record.group,

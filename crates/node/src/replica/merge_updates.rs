@@ -13,9 +13,10 @@ use prost::Message;
 use crate::replica::TREE_READS_INLINE_MAX;
 use crate::replica::error::{ReplicaError, store_error};
 
-/// Whether the leader must read the record first: for an update, and for the online write of a revert.
+/// Whether the leader must read the record first: for an update, a put that keeps features, and the online write of a
+/// revert.
 pub(crate) fn is_update(write: &Write) -> bool {
-    write.kind() == WriteKind::Update || write.revert.is_some()
+    write.kind() == WriteKind::Update || write.revert.is_some() || !write.kept_features.is_empty()
 }
 
 /// Whether a write is valid only if its record was not written to since it was read.

@@ -51,10 +51,14 @@ impl PendingWrites {
 
 impl Replica {
     /// Applies the writes of a call that contains updates, as routers sent them.
-    pub(crate) async fn write_with_updates(&self, writes: Vec<Write>) -> Result<AppliedWrites, ReplicaError> {
+    pub(crate) async fn write_with_updates(
+        &self,
+        writes: Vec<Write>,
+        is_bulk: bool,
+    ) -> Result<AppliedWrites, ReplicaError> {
         let outcomes = vec![None; writes.len()];
         let mut pending = PendingWrites { writes, outcomes, index: 0, times: EntryTimes::default() };
-        self.first_attempt(&mut pending).await?;
+        self.first_attempt(&mut pending, is_bulk).await?;
         for _ in 0..RETRIES_MAX {
             let positions = pending.open();
             if positions.is_empty() {
@@ -75,7 +79,7 @@ impl Replica {
     }
 
     /// Merges each update once and proposes all writes in one entry, as many as fit.
-    async fn first_attempt(&self, pending: &mut PendingWrites) -> Result<(), ReplicaError> {
+    async fn first_attempt(&self, pending: &mut PendingWrites, is_bulk: bool) -> Result<(), ReplicaError> {
         let confirmed = self.confirm_in_term().await?;
         let mut batch = self.merge(pending).await?;
         if batch.depends_on_state() && !confirmed {
@@ -95,7 +99,10 @@ impl Replica {
             }
         }
         if !positions.is_empty() {
-            let applied = self.queue().submit(batch.entry).await?;
+            let applied = match is_bulk {
+                true => self.queue().submit_bulk(batch.entry).await?,
+                false => self.queue().submit(batch.entry).await?,
+            };
             pending.record(&positions, applied);
         }
         Ok(())

@@ -122,7 +122,14 @@ impl ShardService {
         let began = self.runtime.instant();
         let written = if request.writes.iter().any(is_update) {
             // A merge reads rows, so it gets a task.
-            Box::pin(replica.runtime().clone().run(async move { replica.write(request.writes).await })).await
+            let runtime = replica.runtime().clone();
+            let write = async move {
+                match request.is_bulk {
+                    true => replica.write_bulk(request.writes).await,
+                    false => replica.write(request.writes).await,
+                }
+            };
+            Box::pin(runtime.run(write)).await
         } else if request.is_bulk {
             Box::pin(replica.write_bulk(request.writes)).await
         } else {

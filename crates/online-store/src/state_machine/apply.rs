@@ -135,7 +135,7 @@ impl Apply<'_> {
         }
         let key = write.targets.online.then_some(key);
         let stored = key.as_ref().map(|key| self.rows.get(key)).transpose()?.flatten();
-        // A put or a delete is conditional if it is the online write of a revert.
+        // A put or a delete is conditional if it is the online write of a revert, or keeps features.
         let based_on = write.kind.based_on().or((message.based_on != 0).then_some(WriteStamp(message.based_on)));
         if let Some(based_on) = based_on.filter(|_| key.is_some())
             && stored.as_deref().map_or(self.control.last_removal, cell::changed_at) > based_on

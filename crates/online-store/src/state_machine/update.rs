@@ -3,6 +3,7 @@
 //! The result is a write of the whole merged row, with the last stamp before the record was read. Apply accepts it only
 //! if the record's cell has not changed after that stamp. The online write of a revert is checked against its record in
 //! the same way (`docs/internals/adr/0033-revert.md`).
+//! A put that keeps protected features is merged too (`docs/internals/adr/0055-protected-features.md`).
 
 use std::sync::atomic::Ordering;
 
@@ -12,9 +13,9 @@ use granary_proto::internal as wire;
 use granary_proto::internal::WriteOutcome;
 use granary_proto::internal::write_outcome::Status;
 use granary_row::RowView;
-use granary_types::record::RECORD_LEN_MAX;
+use granary_types::record::{RECORD_LEN_MAX, WRITABLE_PART_LEN_MAX};
 use granary_types::ttl::expires_at;
-use granary_types::{EventTime, Version, WriteKind, WriteStamp};
+use granary_types::{EventTime, KeptFeatures, Version, WriteKind, WriteStamp};
 
 use crate::inner::Inner;
 use crate::state_machine::dedup::KnownId;
@@ -77,6 +78,11 @@ impl Inner {
             }
             return Ok(MergeResult::Write(wire::Write { based_on: based_on.0, ..update.clone() }));
         }
+        if let (WriteKind::Put, Some(kept)) = (write.kind, &write.kept) {
+            // A shard that has had no write has the stamp 0, which would make the put unconditional.
+            let put = wire::Write { based_on: based_on.0.max(1), ..update.clone() };
+            return self.merge_put(put, write, kept, &key).inspect_err(|error| self.fail(error.clone()));
+        }
         // Read after the stamp, so the row is at least as new.
         let live = self.live(&key).inspect_err(|error| self.fail(error.clone()))?;
         let Some((version, row)) = live else { return Ok(settled(Status::NoRecord, 0, 0)) };
@@ -99,13 +105,42 @@ impl Inner {
             event_seconds: event_time.seconds(),
             event_nanos: event_time.subsec_nanos(),
             row: merged,
-            keeps_event_time: false,
-            null_features: Vec::new(),
-            now_nanos: 0,
             based_on: based_on.0,
             merged_stamp: Some(version.stamp.0),
-            ..update.clone()
+            ..without_merge_options(update.clone())
         }))
+    }
+
+    /// Completes a put with the values that the record has for the kept features.
+    fn merge_put(
+        &self,
+        put: wire::Write,
+        write: &granary_types::Write,
+        kept: &KeptFeatures,
+        key: &Bytes,
+    ) -> Result<MergeResult, Error> {
+        let stored =
+            self.rows.get(key)?.map(|stored| StoredCell::decode(key, &stored)).transpose()?.unwrap_or_default();
+        let (known_from, live) = present_state(&stored, RowView::ttl_seconds_of(&write.row), put.now_nanos);
+        let known_from = known_from.or_else(|| self.control.lock().groups.watermark(write.group));
+        if write.stamped_feature.is_none() && Some(write.event_time) < known_from {
+            let outcome = WriteOutcome { status: Status::KeptFeaturesUnknown.into(), ..WriteOutcome::default() };
+            return Ok(MergeResult::Settled(outcome.with_newer(known_from)));
+        }
+        let merged = match live {
+            Some((_, row)) => granary_row::keep(row, &kept.ordinals, &write.row),
+            None if kept.are_required => return Ok(settled(Status::KeptFeaturesMissing, 0, 0)),
+            None => Ok(write.row.clone()),
+        };
+        let merged_stamp = live.map(|(stamp, _)| stamp.0);
+        Ok(match merged.and_then(|row| check_len(row, Some(kept))) {
+            Ok(Ok(row)) => MergeResult::Write(wire::Write { row, merged_stamp, ..without_merge_options(put) }),
+            Ok(Err(refused)) => settled(refused, 0, 0),
+            Err(error) => {
+                tracing::error!(%error, group = write.group.0, "stored row or put cannot be merged");
+                settled(Status::RowUnreadable, 0, 0)
+            }
+        })
     }
 
     /// The version and row of a record that exists, whether or not it has expired. The version has the stamp of the
@@ -139,8 +174,54 @@ fn merge(
             all.into_iter().filter(|ordinal| !update.null_features.contains(&ordinal.0.into())).collect();
         merged = granary_row::project(&merged, &kept)?;
     }
-    let too_long = RowView::open(&merged)?.counted_len() > RECORD_LEN_MAX;
-    Ok(if too_long { Err(Status::RecordTooLong) } else { Ok(merged) })
+    check_len(merged, write.kept.as_deref())
+}
+
+/// Returns a merged row, or the status that says which limit the row exceeds.
+fn check_len(merged: Bytes, kept: Option<&KeptFeatures>) -> Result<Result<Bytes, Status>, granary_row::Error> {
+    let row = RowView::open(&merged)?;
+    if let Some(kept) = kept {
+        let writable = row.values().filter(|(ordinal, _)| kept.ordinals.binary_search(ordinal).is_err());
+        if writable.map(|(_, value)| value.counted_len()).sum::<usize>() > WRITABLE_PART_LEN_MAX {
+            return Ok(Err(Status::WritablePartTooLong));
+        }
+    }
+    Ok(if row.counted_len() > RECORD_LEN_MAX { Err(Status::RecordTooLong) } else { Ok(merged) })
+}
+
+/// The event time from which a record has been as it is now; and if it exists, the stamp of its event and its row.
+fn present_state(
+    stored: &StoredCell,
+    default_ttl_seconds: Option<u64>,
+    now_nanos: u64,
+) -> (Option<EventTime>, Option<(WriteStamp, &Bytes)>) {
+    let Some(latest) = &stored.cell.latest else { return (stored.newest_delete_time(), None) };
+    let Version { event_time, stamp } = latest.version;
+    let expiry = |ttl_seconds: Option<u64>| ttl_seconds.map(|seconds| expires_at(event_time, seconds));
+    match &latest.value {
+        Some(row) => match expiry(RowView::ttl_seconds_of(row)).filter(|expiry| has_passed(*expiry, now_nanos)) {
+            None => (Some(event_time), Some((stored.origin.unwrap_or(stamp), row))),
+            expiry => (expiry, None),
+        },
+        // The row is gone with its time to live, but it has expired before the stamp at which it was freed.
+        None if stored.is_expired => {
+            let freed_at = EventTime::from_nanos(stamp.0.into()).ok();
+            (expiry(default_ttl_seconds).into_iter().chain(freed_at).min(), None)
+        }
+        None => (Some(event_time), None),
+    }
+}
+
+/// Clears the fields that only the merge reads.
+fn without_merge_options(write: wire::Write) -> wire::Write {
+    wire::Write {
+        keeps_event_time: false,
+        null_features: Vec::new(),
+        now_nanos: 0,
+        kept_features: Vec::new(),
+        requires_kept_features: false,
+        ..write
+    }
 }
 
 /// Whether a record has expired at `now_nanos` since the Unix epoch.

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use granary_types::{
-    ClusterId, Epoch, Error, EventTime, FeatureGroupId, FeatureOrdinal, Idempotency, RecordIdentifier, ShardId, Slot,
-    StreamId, Targets, Write, WriteId, WriteKind, WriteStamp,
+    ClusterId, Epoch, Error, EventTime, FeatureGroupId, FeatureOrdinal, Idempotency, KeptFeatures, RecordIdentifier,
+    ShardId, Slot, StreamId, Targets, Write, WriteId, WriteKind, WriteStamp,
 };
 
 use crate::internal as wire;
@@ -93,6 +93,8 @@ pub fn write_to_wire(write: &Write) -> wire::Write {
         event_seconds: write.event_time.seconds(),
         event_nanos: write.event_time.subsec_nanos(),
         stamped_feature: write.stamped_feature.map(|ordinal| ordinal.0.into()),
+        kept_features: write.kept.iter().flat_map(|kept| &kept.ordinals).map(|ordinal| ordinal.0.into()).collect(),
+        requires_kept_features: write.kept.as_ref().is_some_and(|kept| kept.are_required),
         kind: kind.into(),
         online: write.targets.online,
         offline: write.targets.offline,
@@ -111,6 +113,19 @@ pub fn write_to_wire(write: &Write) -> wire::Write {
 pub fn idempotency_from_wire(write: &wire::Write) -> Result<Idempotency, Error> {
     let key = if write.idempotency_key.is_empty() { &write.id } else { &write.idempotency_key };
     Ok(Idempotency { key: u128_from_wire("write id", key)?, content_hash: write.content_hash })
+}
+
+fn kept_from_wire(write: &wire::Write) -> Result<Option<KeptFeatures>, Error> {
+    if write.kept_features.is_empty() {
+        return Ok(None);
+    }
+    let is_merged = matches!(write.kind(), wire::WriteKind::Put | wire::WriteKind::Update) && write.revert.is_none();
+    if !is_merged || !write.online || !write.kept_features.is_sorted() {
+        return Err(Error::invalid("kept features must be sorted, and of a put or an update for the online store"));
+    }
+    let ordinals: Result<_, _> = write.kept_features.iter().map(|it| u16::try_from(*it).map(FeatureOrdinal)).collect();
+    let ordinals = ordinals.map_err(|_| Error::invalid("kept feature is out of range"))?;
+    Ok(Some(KeptFeatures { ordinals, are_required: write.requires_kept_features }))
 }
 
 /// A write from a message.
@@ -135,6 +150,7 @@ pub fn write_from_wire(write: wire::Write) -> Result<Write, Error> {
     Ok(Write {
         id: WriteId(u128_from_wire("write id", &write.id)?),
         idempotency: idempotency_from_wire(&write)?,
+        kept: kept_from_wire(&write)?.map(Box::new),
         slot: Slot(u16::try_from(write.slot).map_err(|_| Error::invalid("slot is out of range"))?),
         epoch: Epoch(write.epoch),
         group: FeatureGroupId(write.feature_group),

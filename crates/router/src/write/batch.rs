@@ -105,10 +105,14 @@ impl Router {
         let began = self.context.runtime.instant();
         let (mut by_shard, mut results) = (BatchByShard::default(), vec![None; puts.len()]);
         let (has_many, mut row_bytes) = (puts.len() >= BULK_PUTS_MIN, 0);
+        let mut small_class = WriteClass::Plain;
         for (index, put) in puts.enumerate() {
             match self.context.admit_batched(has_many).and_then(|permit| Ok((permit, validate(put)?))) {
                 Ok((permit, write)) => {
                     row_bytes += write.row.len();
+                    if write.kept.is_some() {
+                        small_class = WriteClass::Updates;
+                    }
                     let mut message = write_to_wire(&write);
                     let shard = self.route(write.slot, &mut message);
                     let put = BatchedPut { index, slot: write.slot, message, permit };
@@ -122,7 +126,7 @@ impl Router {
             }
         }
         drop(validate);
-        let class = if has_many || row_bytes >= BULK_BYTES_MIN { WriteClass::Bulk } else { WriteClass::Plain };
+        let class = if has_many || row_bytes >= BULK_BYTES_MIN { WriteClass::Bulk } else { small_class };
         let sent = join_all(by_shard.into_batches().map(|batch| self.send_batch(batch, class, deadline))).await;
         for (index, result) in sent.into_iter().flatten() {
             results[index] = Some(result);
@@ -162,7 +166,8 @@ impl Router {
                 Ok(written) => ended.push((index, Ok(written))),
                 Err(failed) => retries.push(async move {
                     let _permit = permit;
-                    (index, self.retry(WriteClass::Plain, slot, message, deadline, failed).await)
+                    let class = if message.kept_features.is_empty() { WriteClass::Plain } else { WriteClass::Updates };
+                    (index, self.retry(class, slot, message, deadline, failed).await)
                 }),
             }
         }

@@ -31,7 +31,13 @@ impl SequencedWrite {
     /// Whether the write may be applied before those in flight for its record, of which `newest` is the newest event
     /// time.
     fn may_overtake(&self, newest: EventTime) -> bool {
-        self.uses_group_ttl && self.write.kind != WriteKind::HardDelete && self.write.event_time > newest
+        self.commutes() && self.write.event_time > newest
+    }
+
+    /// Whether the effect is the same before and after writes with other event times. A put that keeps features reads
+    /// the record.
+    fn commutes(&self) -> bool {
+        self.uses_group_ttl && self.write.kind != WriteKind::HardDelete && self.write.kept.is_none()
     }
 }
 
@@ -89,8 +95,7 @@ impl InFlightKey {
             return None;
         }
         self.writes += 1;
-        let may_be_overtaken = first.uses_group_ttl && first.write.kind != WriteKind::HardDelete;
-        self.newest = may_be_overtaken.then_some(first.write.event_time);
+        self.newest = first.commutes().then_some(first.write.event_time);
         self.waiting.pop_front()
     }
 }
@@ -108,6 +113,7 @@ mod tests {
             id: WriteId(number.into()),
             idempotency: granary_types::Idempotency::of_unique(WriteId(number.into())),
             stamped_feature: None,
+            kept: None,
             slot: Slot(0),
             epoch: Epoch(1),
             group: FeatureGroupId(1),

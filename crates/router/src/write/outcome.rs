@@ -3,7 +3,7 @@
 use granary_proto::internal;
 use granary_proto::internal::write_outcome::Status;
 use granary_shard_client::ShardCallError;
-use granary_types::record::RECORD_LEN_MAX;
+use granary_types::record::{RECORD_LEN_MAX, WRITABLE_PART_LEN_MAX};
 use granary_types::{ClusterId, Error, ErrorKind, ShardId};
 
 use crate::WriteAck;
@@ -142,12 +142,30 @@ fn write_result(
             let message = format!("with the update the record would have more than {RECORD_LEN_MAX} bytes");
             return Err(AttemptError::permanent("record_too_long", Error::invalid(message)));
         }
+        Status::KeptFeaturesUnknown | Status::KeptFeaturesMissing | Status::WritablePartTooLong => {
+            return Err(cannot_keep_features(outcome.status(), &named()));
+        }
         Status::RowUnreadable => {
             let message = "the record's stored row cannot be updated: it or the update cannot be read";
             return Err(AttemptError::permanent("row_unreadable", Error::new(ErrorKind::Internal, message)));
         }
     };
     Ok(WriteAck { cluster, shard, raft_index, became_online, newer_event_time })
+}
+
+fn cannot_keep_features(status: Status, newer_event_time: &str) -> AttemptError {
+    let reason = match status {
+        Status::KeptFeaturesUnknown => format!(
+            "the online store does not have their values from before the record's last change{newer_event_time}: use a \
+             later event time, or `granary load --merge`"
+        ),
+        Status::KeptFeaturesMissing => {
+            "the record does not exist, and an expectation refuses it without them".to_owned()
+        }
+        _ => format!("the other values may then have at most {WRITABLE_PART_LEN_MAX} bytes"),
+    };
+    let message = format!("the write must keep the features that its caller may not read or write, but {reason}");
+    AttemptError::permanent("kept_features", Error::invalid(message))
 }
 
 /// The error of a write that ends. If a response was lost, a later refusal does not mean that nothing was changed.

@@ -11,6 +11,7 @@ use granary_types::record;
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, Targets, Ttl, WriteId};
 
 use crate::write::encoded_record::{EncodedRecord, TypedValue};
+use crate::write::kept_features::FeatureRights;
 use crate::write::validate::{resolve_targets, resolve_ttl};
 use crate::{Router, WriteAck};
 
@@ -44,13 +45,17 @@ impl Router {
         let names = columns.iter().map(|column| column.feature.as_str()).collect();
         let group = self.group_to_put(&group, names).await?;
         let targets = resolve_targets(&group, targets)?;
+        let protected = self.caller.protected_features(&group)?;
+        let rights = FeatureRights { group: &group, protected, targets, has_own_ttl: ttl.is_some() };
         let ttl = resolve_ttl(&group, ttl)?;
         let records = columns.first().map_or(0, |column| column.values.len());
         self.check_batch(records)?;
         let table = Table::of(&group, columns)?;
         let validate = move |index: usize| {
             let id = write_id.map(|first| WriteId(first.0.wrapping_add(index as u128)));
-            self.complete(table.group, table.record(index, ttl)?, targets, id)
+            let record = table.record(index, ttl)?;
+            let kept = rights.kept(&record.row, &[])?;
+            self.complete(table.group, record, kept, targets, id)
         };
         Ok(self.execute_batch(0..records, validate, deadline).await)
     }

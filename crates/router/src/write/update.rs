@@ -11,6 +11,7 @@ use granary_types::{Error, EventTime, Targets, Ttl, WriteId, WriteKind, WriteSta
 
 use crate::write::encoded_record::EncodedRecord;
 use crate::write::idempotency;
+use crate::write::kept_features::FeatureRights;
 use crate::write::validate::resolve_targets;
 use crate::{Router, WriteAck, WriteClass};
 
@@ -67,11 +68,14 @@ impl Router {
         let update = RecordUpdate::parse(&group, &command.identifier, command.values, &command.nulls, command.ttl)?;
         group.expectations.enforce(|feature| update.nulls.contains(&feature).then_some(Observed::Null))?;
         let row = granary_row::encode_update(&update, group.schema.version);
+        let protected = self.caller.protected_features(&group)?;
+        let rights = FeatureRights { group: &group, protected, targets, has_own_ttl: command.ttl.is_some() };
+        let kept = rights.kept(&row, &update.nulls)?;
         let keeps_event_time = update.event_time.is_none();
         let kind = WriteKind::Update { based_on: WriteStamp(0) };
         let event_time = update.event_time.unwrap_or(EventTime::MIN);
         let record = EncodedRecord { kind, identifier: update.identifier, event_time, row };
-        let mut write = self.complete(&group, record, targets, command.write_id)?;
+        let mut write = self.complete(&group, record, kept, targets, command.write_id)?;
         if command.write_id.is_some() {
             write.idempotency = idempotency::with_nulls(write.idempotency, &update.nulls);
         }

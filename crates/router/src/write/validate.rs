@@ -1,16 +1,20 @@
 //! Validates writes against their feature group, and completes them with their id, slot and time.
 
+use std::sync::Arc;
+
 use granary_auth::{Action, Resource};
 use granary_placement::slot_of;
 use granary_row::RowView;
 use granary_types::expectation::Observed;
 use granary_types::{
-    Epoch, Error, EventTime, FeatureGroup, FeatureType, Idempotency, Targets, Ttl, Write, WriteId, WriteKind,
+    Epoch, Error, EventTime, FeatureGroup, FeatureType, Idempotency, KeptFeatures, Targets, Ttl, Write, WriteId,
+    WriteKind,
 };
 
 use crate::catalog::find_group;
 use crate::write::encoded_record::EncodedRecord;
 use crate::write::idempotency;
+use crate::write::kept_features::FeatureRights;
 use crate::{DeleteCommand, PutCommand, Router};
 
 impl Router {
@@ -27,14 +31,19 @@ impl Router {
         }
         let (targets, ttl) = (resolve_targets(&group, command.targets)?, resolve_ttl(&group, command.ttl)?);
         let record = EncodedRecord::from_named(&group, command.values, ttl)?;
-        self.complete(&group, record, targets, command.write_id)
+        let protected = self.caller.protected_features(&group)?;
+        let rights = FeatureRights { group: &group, protected, targets, has_own_ttl: command.ttl.is_some() };
+        let kept = rights.kept(&record.row, &[])?;
+        self.complete(&group, record, kept, targets, command.write_id)
     }
 
     /// Converts a delete into a write.
     ///
     /// # Errors
-    /// `Invalid` for values that do not fit the group.
-    pub(crate) fn validate_delete(&self, group: &FeatureGroup, command: DeleteCommand) -> Result<Write, Error> {
+    /// `Invalid` for values that do not fit the group; `Forbidden` unless the caller may write every feature.
+    pub(crate) fn validate_delete(&self, group: &Arc<FeatureGroup>, command: DeleteCommand) -> Result<Write, Error> {
+        let protected = self.caller.protected_features(group)?;
+        protected.check_writable(protected.ordinals(), "a delete removes every feature")?;
         let targets = resolve_targets(group, command.targets)?;
         let identifier = group.parse_identifier(command.identifier)?;
         let time_text = match command.event_time.is_empty() && group.uses_write_time {
@@ -48,7 +57,7 @@ impl Router {
         let row = granary_row::encode_delete(group, &identifier, &time_text)?;
         let kind = if command.hard { WriteKind::HardDelete } else { WriteKind::SoftDelete };
         let record = EncodedRecord { kind, identifier, event_time, row };
-        self.complete(group, record, targets, command.write_id)
+        self.complete(group, record, None, targets, command.write_id)
     }
 
     /// Checks what does not depend on the schema, and completes a write.
@@ -61,6 +70,7 @@ impl Router {
         &self,
         group: &FeatureGroup,
         record: EncodedRecord,
+        kept: Option<KeptFeatures>,
         targets: Targets,
         id: Option<WriteId>,
     ) -> Result<Write, Error> {
@@ -68,7 +78,8 @@ impl Router {
             return Err(group.needless_event_time());
         }
         let stamped_feature = group.uses_write_time.then_some(group.event_time);
-        let write = Write { stamped_feature, ..self.complete_unchecked(group, record, targets, id) };
+        let write =
+            Write { stamped_feature, kept: kept.map(Box::new), ..self.complete_unchecked(group, record, targets, id) };
         if write.kind != WriteKind::HardDelete {
             write.event_time.check_ahead(write.invoked_at_us, self.context.settings.event_time_ahead_max)?;
         }
@@ -78,7 +89,10 @@ impl Router {
         if !group.expectations.list.is_empty() && matches!(write.kind, WriteKind::Put | WriteKind::Update { .. }) {
             // An update leaves the features that it does not name as they are.
             let (row, absent) = (RowView::open(&write.row)?, (write.kind == WriteKind::Put).then_some(Observed::Null));
-            group.expectations.enforce(|feature| row.value(feature).map(|value| value.observed()).or(absent))?;
+            let is_replaced = |feature| write.kept.as_ref().is_none_or(|kept| !kept.ordinals.contains(&feature));
+            group.expectations.enforce(|feature| {
+                row.value(feature).map(|value| value.observed()).or(absent).filter(|_| is_replaced(feature))
+            })?;
         }
         Ok(write)
     }
@@ -96,6 +110,7 @@ impl Router {
             id,
             idempotency: Idempotency::of_unique(id),
             stamped_feature: None,
+            kept: None,
             slot: slot_of(record.identifier.as_bytes()),
             // Each attempt sets it from the catalog.
             epoch: Epoch(0),

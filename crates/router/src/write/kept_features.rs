@@ -1,0 +1,43 @@
+//! The rights on features in a put or an update: which features the write may name, and which it must keep
+//! (`docs/internals/adr/0055-protected-features.md`).
+
+use granary_auth::ProtectedFeatures;
+use granary_row::RowView;
+use granary_types::expectation::Observed;
+use granary_types::{Error, FeatureGroup, FeatureOrdinal, KeptFeatures, Targets};
+
+/// What the writes of one call have in common.
+pub(crate) struct FeatureRights<'a> {
+    pub(crate) group: &'a FeatureGroup,
+    pub(crate) protected: ProtectedFeatures<'a>,
+    pub(crate) targets: Targets,
+    pub(crate) has_own_ttl: bool,
+}
+
+impl FeatureRights<'_> {
+    /// The protected features that a write neither has in its `row` nor sets to null; `None` if there are none.
+    ///
+    /// # Errors
+    /// `Forbidden` if the write changes a feature that the caller may not write, or cannot keep a protected feature.
+    pub(crate) fn kept(&self, row: &[u8], nulls: &[FeatureOrdinal]) -> Result<Option<KeptFeatures>, Error> {
+        if self.protected.is_empty() {
+            return Ok(None);
+        }
+        let mut written: Vec<_> = RowView::open(row)?.present().chain(nulls.iter().copied()).collect();
+        self.protected.check_writable(written.iter().copied(), "leave the feature out, and it keeps its value")?;
+        written.sort_unstable();
+        let mut ordinals = self.protected.ordinals();
+        ordinals.retain(|it| written.binary_search(it).is_err());
+        if !self.targets.online {
+            let hint = "a put cannot keep its value without the online store, but `granary load --merge` can";
+            self.protected.check_unprotected(ordinals.iter().copied(), hint)?;
+        }
+        if self.has_own_ttl {
+            self.protected
+                .check_unprotected(ordinals.iter().copied(), "a time to live would apply to this feature too")?;
+        }
+        let without_them = |feature| ordinals.contains(&feature).then_some(Observed::Null);
+        let are_required = self.group.expectations.enforce(without_them).is_err();
+        Ok((!ordinals.is_empty()).then_some(KeptFeatures { ordinals, are_required }))
+    }
+}
