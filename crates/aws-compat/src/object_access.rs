@@ -76,7 +76,7 @@ impl ObjectAccess {
                 Action::S3GetObject | Action::S3GetObjectTagging | Action::S3ListBucket => {
                     authorize_files(&self.caller, group)?
                 }
-                _ => self.caller.authorize(Action::WriteHistory, Resource::Group(group))?,
+                _ => self.caller.authorize_whole_rows(group)?,
             }
         }
         if self.is_foreign_result(path) {

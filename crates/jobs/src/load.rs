@@ -162,13 +162,21 @@ impl Context {
         let (zone, mut table) = (LocalZone::parse(&options.time_zone)?, self.intact_table(&group).await?);
         let plan = plan(&table.load_history().await?, &group, &options, &files, is_preview)?;
         let ahead_max = self.warehouse.settings().event_time_ahead_max;
-        let checker = RowChecker { group, merged, now_us: self.runtime.now_micros(), ahead_max, zone };
+        let mut kept = caller.protected_features(&group)?.ordinals();
+        kept.retain(|feature| merged.as_ref().is_some_and(|merged| !merged.contains(feature)));
+        let checker = RowChecker { group, merged, kept, now_us: self.runtime.now_micros(), ahead_max, zone };
         Ok(Call { options, files, plan, checker, table, merged_at_us: None })
     }
 
     async fn group_to_load(&self, caller: &Caller, options: &LoadOptions) -> Result<Arc<FeatureGroup>, Error> {
         let group = self.query.current_group(caller, Action::WriteHistory, &options.feature_group).await?;
         group.check_not_view("loaded")?;
+        let protected = caller.protected_features(&group)?;
+        match merged_features(&group, &options.merged_features)? {
+            Some(merged) => protected.check_writable(merged, "leave the feature out of the merge")?,
+            None => protected
+                .check_unprotected(protected.ordinals(), "a load writes every feature, unless it is a merge")?,
+        }
         check_path_name("the id of a load", &options.load_id)?;
         if options.online {
             BulkWriter::authorize(caller, &group)?;

@@ -51,6 +51,7 @@ impl Context {
         let group = self.query.current_group(caller, action, &request.feature_group).await?;
         group.check_not_view("reverted")?;
         authorize_files(caller, &group)?;
+        caller.authorize_whole_rows(&group)?;
         for action in [Action::PutRecord, Action::DeleteRecord] {
             caller.authorize(action, Resource::Group(&group))?;
         }

@@ -19,7 +19,7 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_router::Column;
 use granary_statistics::observed;
 use granary_types::number::FLOAT64_INEXACT_FROM;
-use granary_types::record::{RECORD_LEN_MAX, RawValue, check_len};
+use granary_types::record::{RECORD_LEN_MAX, RawValue, WRITABLE_PART_LEN_MAX, check_len};
 use granary_types::{
     ApiError, EventTime, Feature, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, NumberText,
     RecordIdentifier, Scalar,
@@ -43,6 +43,8 @@ pub(crate) struct RowChecker {
     pub(crate) group: Arc<FeatureGroup>,
     /// In a merge, the features that the rows hold besides key and event time.
     pub(crate) merged: Option<BTreeSet<FeatureOrdinal>>,
+    /// The features that a merge copies and that are protected from its caller, in ascending order.
+    pub(crate) kept: Vec<FeatureOrdinal>,
     /// Also the event time of all rows, in a group that uses the write time.
     pub(crate) now_us: i64,
     pub(crate) ahead_max: Duration,
@@ -92,14 +94,14 @@ impl RowChecker {
     /// # Errors
     /// `Invalid`, with the first record that is too long, or whose nulls violate an expectation.
     pub(super) fn check_merged(&self, LoadRows { features, event_times, merged }: &LoadRows) -> Result<(), ApiError> {
-        let may_be_long = features.iter().map(|column| counted_len_max(column)).sum::<usize>() > RECORD_LEN_MAX;
+        let may_be_long = features.iter().map(|column| counted_len_max(column)).sum::<usize>() > WRITABLE_PART_LEN_MAX;
         let check = |row| {
             if merged.as_ref().is_some_and(|merged| merged.stamps.value(row) == NO_ROW_STOOD) {
                 self.group
                     .expectations
                     .enforce(|feature| Some(observed(&features[self.group.schema.index_of(feature)], row)))?;
             }
-            check_len(if may_be_long { features.iter().map(|column| counted_len_at(column, row)).sum() } else { 0 })
+            if may_be_long { self.check_merged_len(features, row) } else { Ok(()) }
         };
         for (row, time) in event_times.iter().enumerate() {
             check(row).map_err(|ApiError { message, .. }| {
@@ -107,6 +109,23 @@ impl RowChecker {
                 let record = scalar_at(identifiers, row).map(Scalar::text).unwrap_or_default();
                 ApiError::invalid(format!("after the merge, {message}: record={record:?} event_time={time}"))
             })?;
+        }
+        Ok(())
+    }
+
+    /// The error does not tell the length of the kept features.
+    fn check_merged_len(&self, features: &[ArrayRef], row: usize) -> Result<(), ApiError> {
+        let len: usize = features.iter().map(|column| counted_len_at(column, row)).sum();
+        if self.kept.is_empty() {
+            return check_len(len);
+        }
+        let kept: usize =
+            self.kept.iter().map(|it| counted_len_at(&features[self.group.schema.index_of(*it)], row)).sum();
+        if len > RECORD_LEN_MAX || len - kept > WRITABLE_PART_LEN_MAX {
+            return Err(ApiError::invalid(format!(
+                "a record has at most {RECORD_LEN_MAX} bytes, and at most {WRITABLE_PART_LEN_MAX} besides the features \
+                 that the caller may not read or write"
+            )));
         }
         Ok(())
     }

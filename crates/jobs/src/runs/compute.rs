@@ -120,7 +120,14 @@ async fn spool_result(
     run: &mut PastRun,
 ) -> Result<SpooledRows, Error> {
     let (now_us, ahead_max) = (context.runtime.now_micros(), context.warehouse.settings().event_time_ahead_max);
-    let checker = RowChecker { group: Arc::clone(view), merged: None, now_us, ahead_max, zone: LocalZone::default() };
+    let checker = RowChecker {
+        group: Arc::clone(view),
+        merged: None,
+        kept: Vec::new(),
+        now_us,
+        ahead_max,
+        zone: LocalZone::default(),
+    };
     let fields = view.schema.features().iter().map(|feature| Field::new(&feature.name, arrow_type(feature), true));
     let schema: SchemaRef = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
     let (mut spool, mut keys) = (context.query.spool(Arc::clone(&schema))?, KeySet::new(&context.query));

@@ -129,7 +129,7 @@ impl Router {
         let is_above = |directory: &str| uri.rsplit('/').skip(2).any(|part| part.eq_ignore_ascii_case(directory));
         for group in self.context.view().groups_with_deleted() {
             if group.offline.as_ref().and_then(|it| it.resolved_uri.rsplit('/').nth(1)).is_some_and(is_above) {
-                self.caller.authorize(Action::WriteHistory, Resource::Group(group))?;
+                self.caller.authorize_whole_rows(group)?;
             }
         }
         Ok(())
