@@ -151,6 +151,9 @@ pub fn metrics_response(extensions: &Extensions, registry: &Registry) -> Respons
     let (mut families, mut text) = (registry.gather(), Vec::new());
     if let Ok(caller) = Caller::of(extensions) {
         families.iter_mut().for_each(|family| family.mut_metric().retain(|series| may_see(&caller, series)));
+        for family in families.iter_mut().filter(|family| family.name() == "granary_data_quality_findings") {
+            family.mut_metric().retain(|series| !counts_hidden_features(&caller, series));
+        }
         families.retain(|family| !family.get_metric().is_empty());
     }
     match TextEncoder::new().encode(&families, &mut text) {
@@ -165,6 +168,11 @@ fn may_see(caller: &Caller, series: &Metric) -> bool {
     let Some(feature) = label("feature") else { return true };
     let may = |action| caller.may_read_named(action, label("feature_group").unwrap_or_default(), feature);
     may(Action::ReadHistory) && (label("source") != Some("served") || may(Action::GetRecord))
+}
+
+/// Whether a count over all features of a group includes features that are hidden from the caller.
+fn counts_hidden_features(caller: &Caller, series: &Metric) -> bool {
+    series.get_label().iter().any(|label| label.name() == "feature_group" && caller.has_hidden_features(label.value()))
 }
 
 fn plain(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {

@@ -222,7 +222,7 @@ impl Context {
                 self.catch_up(&view, false).await
             };
             match result {
-                Err(error) if caller.may_read(Action::ReadHistory, &view)?.is_none() => {
+                Err(error) if caller.may_read(Action::ReadHistory, &view)?.is_none_or(|hidden| !hidden.is_empty()) => {
                     Err(Error::new(error.kind, CONCEALED_REPAIR_ERROR))
                 }
                 Ok(()) if !view.is_current() && !self.is_ready(&view) => Err(Error::new(

@@ -8,4 +8,5 @@ mod definitions;
 pub(crate) mod feature_groups;
 pub(crate) mod feature_services;
 mod feature_views;
+mod indirect_access;
 pub(crate) mod policies;

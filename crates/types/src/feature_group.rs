@@ -26,6 +26,8 @@ pub const TAG_COUNT_MAX: usize = 50;
 pub const TAG_KEY_LEN_MAX: usize = 128;
 /// The longest value of a tag, in characters.
 pub const TAG_VALUE_LEN_MAX: usize = 256;
+/// The tag of the groups that a push source of Feast writes to. Its value is the source's name.
+pub const PUSH_SOURCE_TAG: &str = "feast_push_source";
 /// The most parameters of a feature.
 pub const PARAMETER_COUNT_MAX: usize = 25;
 /// The longest key or value of a parameter, and the longest description of a feature, in characters.

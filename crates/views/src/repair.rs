@@ -86,9 +86,9 @@ impl Dirty {
     }
 }
 
-/// What a caller without `ReadHistory` is told of a failed repair, whose error may name a record of the source.
+/// What a caller who may not read the whole view is told of a failed repair, whose error may quote the source.
 pub const CONCEALED_REPAIR_ERROR: &str =
-    "the repair has failed: a principal with ReadHistory on the view sees the reason";
+    "the repair has failed: a principal with ReadHistory on the view and all its features sees the reason";
 
 /// The generation and the cursors of each shard.
 type Cuts = BTreeMap<ShardId, ViewReply>;

@@ -426,7 +426,7 @@ def test_statistics_are_shown_only_to_those_who_may_read_the_feature(tmp_path):
             return set(re.findall(r'feature="(\w+)"|^(granary_data_quality_findings)', text, re.M))
 
         wait_until(lambda: ("Salary", "") in in_metrics(lake.hana), 60, "the expectations in the metrics")
-        assert [{feature for feature, _ in in_metrics(user)} for user in (lake.alice, lake.bob)] == [{"", "city"}, {""}]
+        assert [{feature for feature, _ in in_metrics(user)} for user in (lake.alice, lake.bob)] == [{"city"}, {""}]
         [whole], [restricted] = (user.grpc("Profile", name) for user in (lake.hana, lake.alice))
         assert SALARY in str(whole) and " served {" in str(whole) and "Oslo" in str(restricted)
         assert not re.search(f"{SALARY}|Salary| served", str(restricted))

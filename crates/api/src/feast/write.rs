@@ -8,6 +8,7 @@ use chrono::{DateTime, NaiveDateTime};
 use granary_auth::{Action, Resource};
 use granary_router::{CatalogView, PutColumn, PutCommand, Router, Values};
 use granary_types::composite_key::join_parts;
+use granary_types::feature_group::PUSH_SOURCE_TAG;
 use granary_types::record::RawValue;
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, FeatureType, Record, Targets};
 
@@ -15,8 +16,6 @@ use super::error::FeastError;
 use super::plan;
 use super::request::{Columns, Push, PushTo, Value, WriteToOnlineStore};
 
-/// The tag of the feature groups that a push source writes to. Its value is the source's name.
-const PUSH_SOURCE: &str = "feast_push_source";
 /// The column of event times, if no column has the name of the event time feature.
 const EVENT_TIMESTAMP: &str = "event_timestamp";
 /// The most records in one write to the router.
@@ -51,9 +50,9 @@ pub(super) async fn push(router: &Router, request: Push<'_>) -> Result<Bytes, Fe
 
 /// The groups that a push source writes to; at least one.
 fn groups_of_push_source(catalog: &CatalogView, source: &str) -> Result<Vec<Arc<FeatureGroup>>, FeastError> {
-    let is_fed = |group: &&Arc<FeatureGroup>| group.tags.get(PUSH_SOURCE).is_some_and(|named| named == source);
+    let is_fed = |group: &&Arc<FeatureGroup>| group.tags.get(PUSH_SOURCE_TAG).is_some_and(|named| named == source);
     let groups: Vec<_> = catalog.groups().filter(is_fed).cloned().collect();
-    if groups.is_empty() { Err(FeastError::no_push_source(PUSH_SOURCE, source)) } else { Ok(groups) }
+    if groups.is_empty() { Err(FeastError::no_push_source(PUSH_SOURCE_TAG, source)) } else { Ok(groups) }
 }
 
 /// Writes the records in batches.

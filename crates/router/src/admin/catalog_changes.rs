@@ -17,6 +17,7 @@ use serde_json::json;
 
 use crate::Router;
 use crate::admin::feature_groups::{meta_error, unexpected_reply};
+use crate::admin::indirect_access;
 
 impl Router {
     /// Adds or drops features of a group, or changes its online store, its throughput or its expectations. When this
@@ -163,6 +164,9 @@ impl Router {
         find_applied: impl Fn(&CatalogView) -> Option<T>,
     ) -> Result<T, Error> {
         let began = self.context.runtime.instant();
+        if let Err(refused) = indirect_access::authorize(&self.caller, &self.context.view(), &command) {
+            return audit.finish(Err(refused));
+        }
         // Boxed, because the future contains the command, and would make the futures of the callers large.
         let result = audit.finish(Box::pin(self.propose_change(command, decode, find_applied)).await);
         self.context.metrics.observe_request(operation, began.elapsed().as_secs_f64(), &result);

@@ -15,6 +15,7 @@ use granary_types::{Error, ErrorKind, FeatureGroup, FeatureOrdinal};
 use serde_json::{Value, json};
 
 use crate::Router;
+use crate::admin::indirect_access;
 
 type Tags = BTreeMap<String, String>;
 
@@ -102,6 +103,7 @@ impl<'a> BatchAccess<'a> {
     }
 
     fn add(&mut self, command: &'a Command) -> Result<(), Error> {
+        indirect_access::authorize(self.access.caller, self.access.catalog, command)?;
         match command {
             Command::CreateFeatureGroup(internal::CreateGroup { request: Some(it), resolved_uri, .. }) => {
                 self.router.authorize_location(resolved_uri)?;

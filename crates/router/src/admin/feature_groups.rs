@@ -18,6 +18,7 @@ use granary_types::{Error, ErrorKind, FeatureGroup, Subject};
 use serde_json::{Value, json};
 
 use crate::Router;
+use crate::admin::indirect_access;
 use crate::attempts::Attempts;
 use crate::catalog::catalog_missing;
 use crate::write::outcome::final_error;
@@ -61,6 +62,7 @@ impl Router {
         let _permit = self.context.admit(1)?;
         let runtime = &self.context.runtime;
         let deadline = self.context.deadline(None);
+        indirect_access::authorize_push_source(&self.caller, &self.context.view(), &request.name, &request.tags)?;
         for _ in 0..CREATE_ATTEMPTS_MAX {
             let now_ms = runtime.now_millis();
             if let Some(group) = self.create_at(now_ms, request.clone(), deadline).await? {

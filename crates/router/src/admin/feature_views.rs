@@ -51,7 +51,9 @@ impl Router {
         let view = group.as_view()?;
         let mut status =
             v1::FeatureViewStatus { versions, ..self.view_client(STATUS_TIMEOUT).status(group.id, view).await };
-        if !status.repair_error.is_empty() && self.caller.may_read(Action::ReadHistory, &group)?.is_none() {
+        if !status.repair_error.is_empty()
+            && self.caller.may_read(Action::ReadHistory, &group)?.is_none_or(|hidden| !hidden.is_empty())
+        {
             CONCEALED_REPAIR_ERROR.clone_into(&mut status.repair_error);
         }
         Ok(status)
