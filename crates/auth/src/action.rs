@@ -75,6 +75,8 @@ actions! {
     DeleteFeatureGroup = "sagemaker:DeleteFeatureGroup" on FeatureGroup in Manage,
     DropFeatureGroup = "granary:DropFeatureGroup" on FeatureGroup in Manage,
     PurgeRecord = "granary:PurgeRecord" on FeatureGroup in Manage,
+    PinHistory = "granary:PinHistory" on FeatureGroup in Manage,
+    SetBaseline = "granary:SetBaseline" on FeatureGroup in Manage,
     UpdateFeatureMetadata = "sagemaker:UpdateFeatureMetadata" on FeatureGroup in Manage,
     AddTags = "sagemaker:AddTags" on FeatureGroup in Manage,
     DeleteTags = "sagemaker:DeleteTags" on FeatureGroup in Manage,

@@ -285,11 +285,16 @@ impl Caller {
         details: Value,
     ) -> Result<AuditEntry, Error> {
         self.authorize(action, resource)?;
+        Ok(self.audit(action, resource, details))
+    }
+
+    /// Begins an entry in the audit log without a check, for a change that the caller may make as an owner.
+    pub fn audit(&self, action: Action, resource: Resource<'_>, details: Value) -> AuditEntry {
         let change = |caller: &Arc<Authenticated>| Change {
             principal: self.principal().map(|principal| principal.name().to_string()),
             ..caller.authorizer.change(caller.connection.source_ip, action, resource, details)
         };
-        Ok(AuditEntry(self.0.as_ref().map(change).map(Box::new)))
+        AuditEntry(self.0.as_ref().map(change).map(Box::new))
     }
 
     fn require(&self, action: Action, resource: Resource<'_>) -> Result<HiddenFeatures, Error> {

@@ -52,7 +52,9 @@ pub enum Error {
     #[error("statistics are damaged: {0}")]
     Damaged(String),
     /// The requested training set has no statistics of the group.
-    #[error("there is no training set {0:?} with statistics of this feature group")]
+    #[error(
+        "there is no training set {0:?} with statistics of this feature group, which need SetBaseline when it is saved"
+    )]
     NoBaseline(String),
     /// A computation panicked.
     #[error("the computation of statistics ended early, which is a bug")]

@@ -1,5 +1,6 @@
 //! Training sets: point-in-time joins with a spine from SQL, or with one that the client sends.
 
+mod audit;
 pub(super) mod saved;
 
 use std::sync::Arc;
@@ -7,16 +8,17 @@ use std::sync::Arc;
 use datafusion::physical_plan::ExecutionPlan;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use granary_auth::Caller;
+use granary_auth::{Action, Caller, Resource};
 use granary_catalog::CatalogView;
 use granary_proto::v1::training_set_request::Part;
 use granary_proto::v1::{
-    PointInTimeJoinRequest, SaveOptions, ServiceStatement, TrainingSetOptions, TrainingSetRequest,
+    PointInTimeJoinRequest, SaveOptions, SavedTrainingSet, ServiceStatement, TrainingSetOptions, TrainingSetRequest,
 };
 use granary_runtime::trace;
 use granary_types::ApiError;
 use tonic::Streaming;
 
+use self::audit::SetAudit;
 use super::{Inner, Outcome, QueryFuture, ResponseSender};
 use crate::Error;
 use crate::joins::{
@@ -29,6 +31,8 @@ use crate::sql::{Cancellation, Session};
 /// A join whose feature groups were found, and may be read.
 pub(super) struct PreparedJoin {
     pub(super) method: &'static str,
+    /// For saving the set, which may be after the caller's token has expired.
+    caller: Caller,
     pub(super) session: Session,
     /// With the version of the feature service that is used.
     pub(super) options: TrainingSetOptions,
@@ -129,10 +133,10 @@ impl Inner {
         let groups =
             joined_groups(session.access(), &options.joins, options.only_written_by_cut_off, self.settings.joins_max)?;
         if let Some(save) = &options.save {
-            self.check_new_set(save).await?;
+            self.check_new_set(caller, save).await?;
         }
         let statement = statement_of(session.access().visible(), &options);
-        Ok(PreparedJoin { method, session, options, groups, statement })
+        Ok(PreparedJoin { method, caller: caller.for_job()?, session, options, groups, statement })
     }
 
     pub(super) fn join_received<'a>(
@@ -147,7 +151,7 @@ impl Inner {
     /// Joins feature groups to a spine, and sends the rows. Saves the set at the end, with the `received` rows of the spine.
     fn join<'a>(
         &'a self,
-        PreparedJoin { method, session, options, groups, statement }: PreparedJoin,
+        PreparedJoin { method, caller, session, options, groups, statement }: PreparedJoin,
         spine: Arc<dyn ExecutionPlan>,
         received: Option<&'a SpooledRows>,
         mut response: ResponseSender,
@@ -161,7 +165,7 @@ impl Inner {
             let plan = Arc::new(plan.with_statement(statement)?);
             let join = Arc::new(PointInTimeJoinExec::of_joined_rows(Arc::clone(&spine), Arc::clone(&plan))?);
             let result = ResultColumns::of(&plan, &spine.schema())?;
-            let new_set = self.new_set(session.access().caller(), &options, &plan, label_tables)?;
+            let new_set = self.new_set(&caller, &options, &plan, label_tables)?;
             let mut baselines = new_set.as_ref().map(|_| Baselines::new(plan, &spine.schema())).transpose()?;
             trace::current().step("execute");
             let mut rows = session.execute(join)?;
@@ -174,13 +178,34 @@ impl Inner {
             }
             if let Some(((set, labels), baselines)) = new_set.zip(received).zip(baselines) {
                 trace::current().step("save");
-                let set = self.save_set(set, labels, response.rows).await?;
-                self.save_baselines(&set, baselines.finish()).await?;
-                self.discard_if_lost(&set).await?;
+                self.save_with_baselines(&caller, set, (labels, response.rows), baselines).await?;
             }
             let finished = response.finish(result.schema).await?;
             Ok(self.count_response(method, &response, finished))
         })
+    }
+
+    /// Everybody's drift is measured against the newest baselines, so a set only leaves those that its creator may set.
+    async fn save_with_baselines(
+        &self,
+        caller: &Caller,
+        set: SavedTrainingSet,
+        (labels, rows): (&SpooledRows, u64),
+        baselines: Baselines,
+    ) -> Result<(), Error> {
+        let (mut audit, mut samples) = (SetAudit::begin(caller, &set, "save", set.pinned), Vec::new());
+        for (group, sample) in baselines.finish() {
+            if caller.may(Action::SetBaseline, Resource::Group(&group))? {
+                audit.add(Action::SetBaseline, &group.name);
+                samples.push((group, sample));
+            }
+        }
+        let saved = async {
+            let set = self.save_set(set, labels, rows).await?;
+            self.save_baselines(&set, samples).await?;
+            self.discard_if_lost(&set).await
+        };
+        audit.finish(saved.await)
     }
 
     async fn receive_spine(

@@ -25,6 +25,7 @@ use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutMode};
 use prost::Message;
 
+use super::audit::SetAudit;
 use crate::Error;
 use crate::joins::JoinPlan;
 use crate::service::{Inner, QueryFuture, ResponseSender};
@@ -34,6 +35,8 @@ use crate::sql::{Cancellation, Session};
 const DIRECTORY: &str = "training-sets";
 /// The most saved sets.
 const SETS_MAX: usize = 1_000;
+/// The most saved sets of a principal other than an administrator, so that there is room for others.
+const OWN_SETS_MAX: usize = SETS_MAX / 2;
 /// The most bytes of one, so that a list of all fits into a message.
 const SET_BYTES_MAX: usize = 60 << 10;
 /// The longest description of labels that is kept, in bytes.
@@ -50,7 +53,7 @@ pub(in crate::service) fn reads_group(set: &SavedTrainingSet, group: &FeatureGro
 
 impl Inner {
     /// Refuses a set that cannot be saved, before it is computed.
-    pub(in crate::service) async fn check_new_set(&self, save: &SaveOptions) -> Result<(), Error> {
+    pub(in crate::service) async fn check_new_set(&self, caller: &Caller, save: &SaveOptions) -> Result<(), Error> {
         check_path_name("the name of a training set", &save.name)?;
         let paths = self.set_paths().await?;
         if let Some(existing) = self.read_document(&self.set_path(&save.name)?).await? {
@@ -60,7 +63,20 @@ impl Inner {
             let message = format!("there are {SETS_MAX} saved training sets: delete some");
             return Err(ApiError::new(ErrorKind::LimitExceeded, message).into());
         }
+        if paths.len() >= OWN_SETS_MAX && !caller.is_unrestricted() {
+            let sets = self.all_sets().await?;
+            if sets.iter().filter(|set| set.created_by == principal_of(caller)).count() >= OWN_SETS_MAX {
+                let message = format!("a principal has at most {OWN_SETS_MAX} saved training sets: delete some");
+                return Err(ApiError::new(ErrorKind::LimitExceeded, message).into());
+            }
+        }
         Ok(())
+    }
+
+    /// A pin keeps files from the vacuum and from the retention of their group.
+    fn authorize_pins(&self, caller: &Caller, set: &SavedTrainingSet) -> Result<(), ApiError> {
+        let groups = self.groups_of(set);
+        groups.iter().flatten().try_for_each(|group| caller.authorize(Action::PinHistory, Resource::Group(group)))
     }
 
     /// The set that a join is to be saved as, if it is. `label_tables` are the versions that the labels were read from.
@@ -98,6 +114,9 @@ impl Inner {
                 "the names in a saved training set have at most {SET_BYTES_MAX} bytes"
             ))
             .into());
+        }
+        if set.pinned {
+            self.authorize_pins(caller, &set)?;
         }
         Ok(Some(set))
     }
@@ -306,9 +325,11 @@ impl Inner {
         Box::pin(async move {
             let set = self.own_set(&caller, &request.name).await?;
             if request.pinned {
+                self.authorize_pins(&caller, &set)?;
                 self.check_not_lost(&set).await?;
             }
-            self.set_pinned(set, request.pinned).await
+            let audit = SetAudit::begin(&caller, &set, if request.pinned { "pin" } else { "release" }, true);
+            audit.finish(self.set_pinned(set, request.pinned).await)
         })
     }
 
@@ -317,7 +338,11 @@ impl Inner {
         caller: Caller,
         name: String,
     ) -> BoxFuture<'static, Result<SavedTrainingSet, Error>> {
-        Box::pin(async move { self.delete_set(self.own_set(&caller, &name).await?).await })
+        Box::pin(async move {
+            let set = self.own_set(&caller, &name).await?;
+            let audit = SetAudit::begin(&caller, &set, "delete", set.pinned);
+            audit.finish(self.delete_set(set).await)
+        })
     }
 
     async fn delete_set(&self, set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
