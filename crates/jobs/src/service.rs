@@ -19,6 +19,7 @@ use granary_proto::v1::{
 use granary_query::Permits;
 use granary_runtime::{TaskKind, trace};
 use granary_types::{Error, ErrorKind};
+use serde_json::json;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -27,7 +28,7 @@ use crate::operation::Operation;
 use crate::runner::Runner;
 use crate::scheduler::schedule_views;
 use crate::store::ENDED_MAX;
-use crate::takeover::watch_jobs;
+use crate::takeover::{action_of, watch_jobs};
 use crate::{Context, Settings};
 
 /// The most calls at a time.
@@ -294,16 +295,18 @@ async fn cancel_job(runner: Arc<Runner>, caller: Caller, request: CancelJobReque
         ended => return Err(too_late(&format!("it has {}", ended.word()))),
     }
     let name = caller.principal().map(|principal| principal.name().to_string()).unwrap_or_default();
-    let (store, cancellation) = (runner.store()?, Decision::CancelledBy(name.clone()));
+    let (store, cancellation) = (runner.store()?, Decision::CancelledBy(name));
+    let details = json!({ "cancelled_job": job.id, "job_kind": job.kind().word() });
+    let audit = caller.audit(action_of(&job), Resource::group_named(&job.feature_group), details);
     let decision = match store.decide(&job.id, cancellation.clone()).await? {
         Decision::Complete(_) if store.may_stop_late(&job.id).await? => {
             store.stop_late(&job.id, cancellation.clone()).await?;
             cancellation
         }
-        Decision::Complete(_) => return Err(too_late("it has begun a change that it must complete")),
+        Decision::Complete(_) => return audit.finish(Err(too_late("it has begun a change that it must complete"))),
         stop => stop,
     };
-    tracing::info!(target: "audit", principal = name, job = job.id, "a job was asked to stop");
+    audit.succeeded();
     runner.own_job(&job.id).into_iter().for_each(|own| own.learn(decision.clone()));
     Ok(Job { is_cancellable: false, ..job })
 }

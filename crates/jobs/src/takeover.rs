@@ -110,9 +110,9 @@ async fn remove_unfinished_files(context: &Context, input: &JobInput) -> Result<
     Ok(())
 }
 
-/// Earlier attempts may have changed something, and their processes have written no entry.
-fn audit_failure(runner: &Runner, job: &Job, input: &JobInput, error: &Error) {
-    let action = match job.kind() {
+/// The action under which a job is in the audit log.
+pub(crate) fn action_of(job: &Job) -> Action {
+    match job.kind() {
         JobKind::Purge | JobKind::Vacuum => Action::PurgeRecord,
         JobKind::Drop => Action::DropFeatureGroup,
         JobKind::Load
@@ -121,7 +121,12 @@ fn audit_failure(runner: &Runner, job: &Job, input: &JobInput, error: &Error) {
         | JobKind::Run
         | JobKind::Backfill
         | JobKind::Unspecified => Action::WriteHistory,
-    };
+    }
+}
+
+/// Earlier attempts may have changed something, and their processes have written no entry.
+fn audit_failure(runner: &Runner, job: &Job, input: &JobInput, error: &Error) {
+    let action = action_of(job);
     let details = json!({ "job": job.id, "job_kind": job.kind().word() });
     let group = Resource::group_named(&job.feature_group);
     runner.context.access.audit_of_stored_caller(&input.caller, action, group, details).failed(error);

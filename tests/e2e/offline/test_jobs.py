@@ -40,9 +40,9 @@ def count(cluster, group):
     return json.loads(output.splitlines()[0])["n"]
 
 
-def audited(cluster, job_id):
+def audited(cluster, job_id, key="job"):
     entries = [json.loads(line) for line in cluster.audit.read_text().splitlines()]
-    return [(it["principal"], it["action"], it["outcome"]) for it in entries if (it["details"] or {}).get("job") == job_id]
+    return [(it["principal"], it["action"], it["outcome"]) for it in entries if (it["details"] or {}).get(key) == job_id]
 
 
 def test_a_detached_job_is_listed_awaited_and_audited(cluster, name, tmp_path):
@@ -70,6 +70,7 @@ def test_a_load_that_is_cancelled_through_another_process_leaves_nothing(cluster
         cancelled = job(cluster.history, "job", "cancel", load["id"])
     assert (cancelled["state"], cancelled["error"]["message"]) == ("cancelled", "the job was cancelled by admin")
     assert count(cluster, name) == 0 and audited(cluster, load["id"]) == [("admin", "WriteHistory", "failed")]
+    assert audited(cluster, load["id"], "cancelled_job") == [("admin", "WriteHistory", "ok")]
     cluster.history.granary("job", "wait", load["id"], code=8)
 
 
