@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use crate::Error;
 
 const FRAME_HEADER_LEN: usize = 8;
-/// Held groups accept writes until their events take this part of the budget. Nodes slow ingests from a quarter on.
+/// Held groups accept writes until their events take this part of the budget.
 const HELD_BUDGET_DIVISOR: u64 = 8;
 
 /// How full the change log is, and how that limits writes.
@@ -58,6 +58,12 @@ impl Pressure {
             () => Self::Normal,
         }
     }
+}
+
+/// The bytes and the budget of a change log without its held events. No flush frees these events, so the limits of the other
+/// groups are shares of the room that is left.
+pub(crate) fn without_held(bytes: u64, budget: u64, held_bytes: u64) -> (u64, u64) {
+    if held_bytes < budget { (bytes.saturating_sub(held_bytes), budget - held_bytes) } else { (bytes, budget) }
 }
 
 /// The status of a replica's change log.
@@ -266,6 +272,16 @@ impl ChangeLog {
         }
         self.held = held_events(&self.segments, &self.last_events);
         groups
+    }
+
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.held.as_ref().map_or(0, |held| held.bytes)
+    }
+
+    /// Whether no group may add events.
+    pub(crate) fn is_full(&self, budget: u64) -> bool {
+        let (bytes, budget) = without_held(self.bytes(), budget, self.held_bytes());
+        Pressure::of(bytes, budget) == Pressure::Refuse
     }
 
     /// Whether a feature group is held, and the held events have used up their part of the budget.
@@ -572,6 +588,7 @@ mod tests {
             assert_eq!([1, 2].map(|group| read.trimmed_for(&[group])), [10, 2]);
             assert_eq!([1, 2].map(|group| log.last_trimmed(group)), [Some(10), None]);
             assert_eq!([log.refuses(1, 8), log.refuses(2, 8), log.refuses(2, 1 << 20)], [false, true, false]);
+            assert_eq!([log.is_full(log.bytes()), log.is_full(log.bytes() + 1)], [true, false]);
             log.trim(10, &[]);
             assert_eq!((log.bytes(), log.trimmed_sequence, log.refuses(2, 8)), (0, 10, false));
         }

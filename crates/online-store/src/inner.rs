@@ -35,6 +35,8 @@ pub(crate) struct Inner {
     pub(crate) outbox_listener: OnceLock<Arc<Notify>>,
     /// A copy of the change log's size, for [`crate::ShardStore::pressure`].
     pub(crate) change_log_bytes: AtomicU64,
+    /// The part of that size which is held for failing tables.
+    pub(crate) held_bytes: AtomicU64,
     /// A copy of whether writes are refused.
     pub(crate) is_read_only: AtomicBool,
     /// The index of the newest entry whose writes the rows may contain. It is increased before the rows change.
@@ -84,6 +86,7 @@ impl Inner {
             outbox_end: AtomicU64::new(0),
             outbox_listener: OnceLock::new(),
             change_log_bytes: AtomicU64::new(0),
+            held_bytes: AtomicU64::new(0),
             is_read_only: AtomicBool::new(false),
             rows: Rows::open(dir, &settings, cipher)?,
             checkpointer: Mutex::default(),
@@ -111,6 +114,7 @@ impl Inner {
             *self.slots.write() = Arc::clone(&control.slots);
         }
         self.change_log_bytes.store(control.change_log.bytes(), Ordering::Relaxed);
+        self.held_bytes.store(control.change_log.held_bytes(), Ordering::Relaxed);
         self.is_read_only.store(control.is_read_only, Ordering::SeqCst);
         let end = control.views.outbox.end();
         if self.outbox_end.swap(end, Ordering::SeqCst) != end

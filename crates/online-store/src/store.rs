@@ -13,7 +13,7 @@ use granary_types::{FeatureGroupId, WriteStamp};
 use prost::Message;
 use tokio::sync::Semaphore;
 
-use crate::change_log::{ChangeLogStatus, OpenSegment, Pressure};
+use crate::change_log::{ChangeLogStatus, OpenSegment, Pressure, without_held};
 use crate::inner::Inner;
 use crate::state_digest::StateDigest;
 use crate::state_machine::apply::Apply;
@@ -301,7 +301,14 @@ impl ShardStore {
     /// How full the change log is, according to this replica's setting. Does not wait for apply, because every write
     /// calls it.
     pub fn pressure(&self) -> Pressure {
-        Pressure::of(self.change_log_bytes(), self.change_log_budget())
+        let (bytes, budget) = self.change_log_without_held();
+        Pressure::of(bytes, budget)
+    }
+
+    /// The bytes and the budget of the change log, both without the events that are held for failing tables. Does not wait
+    /// for apply.
+    pub fn change_log_without_held(&self) -> (u64, u64) {
+        without_held(self.change_log_bytes(), self.change_log_budget(), self.inner.held_bytes.load(Ordering::Relaxed))
     }
 
     /// The present settings.

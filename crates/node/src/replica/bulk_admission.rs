@@ -120,12 +120,13 @@ impl BulkAdmission {
 
     fn usage(&self) -> Usage {
         let followers = self.group.follower_loads();
+        let (change_log_bytes, change_log_budget_bytes) = self.store.change_log_without_held();
         Usage {
             memory_percent: followers.iter().map(|load| load.memory_percent).fold(self.memory.percent(), u64::max),
             slowest_applied: followers.iter().map(|load| load.applied_index).min().unwrap_or(u64::MAX),
             memtable_bytes: self.store.memtable_bytes() as u64,
-            change_log_bytes: self.store.change_log_bytes(),
-            limits: self.store.settings(),
+            change_log_bytes,
+            limits: granary_online_store::Settings { change_log_budget_bytes, ..self.store.settings() },
         }
     }
 }

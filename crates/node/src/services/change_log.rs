@@ -38,7 +38,7 @@ impl ChangeLog for ChangeLogService {
             response
         };
         let mut response = ask_store(replica.runtime(), read).await?;
-        response.budget_bytes = replica.store().change_log_budget();
+        (_, response.budget_bytes) = replica.store().change_log_without_held();
         request.failing_tables.into_iter().for_each(|tables| replica.set_failing_tables(tables.lines));
         response.stream.get_or_insert_with(|| stream_to_wire(replica.stream()));
         Ok(Response::new(response))

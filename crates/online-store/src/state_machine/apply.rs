@@ -14,7 +14,6 @@ use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{Epoch, EventTime, FeatureGroupId, Slot, Version, Versioned, Write, WriteKind, WriteStamp};
 
 use crate::Error;
-use crate::change_log::Pressure;
 use crate::state_machine::apply_views::ApplyViews;
 use crate::state_machine::control::Control;
 use crate::state_machine::dedup::{DedupWindow, KnownId};
@@ -129,8 +128,7 @@ impl Apply<'_> {
         if write.targets.offline && self.control.change_log.refuses(write.group.0, budget) {
             return Ok(outcome(Status::TableRefused, 0, 0));
         }
-        let pressure = Pressure::of(self.control.change_log.bytes(), budget);
-        if write.targets.offline && pressure == Pressure::Refuse {
+        if write.targets.offline && self.control.change_log.is_full(budget) {
             return Ok(outcome(Status::ChangeLogFull, 0, 0));
         }
         let key = write.targets.online.then_some(key);
