@@ -95,6 +95,7 @@ pub(crate) async fn node(config: Config, runtime: Runtime) -> anyhow::Result<()>
     let Process { runtime, signals, registry, security } = Process::start(&config, runtime).await?;
     security.check_peer_identity()?;
     telemetry::register_disk_space(&registry, config.node.data_dir.clone())?;
+    security.reporter.add_disk(config.node.data_dir.clone());
     let (listener, probes) = (security.bind(&config.node.listen).await?, security.bind(&config.metrics.listen).await?);
     // A node that waits for its cluster is alive, so the probes are served before it has started.
     let started: Arc<OnceLock<Arc<Node>>> = Arc::default();

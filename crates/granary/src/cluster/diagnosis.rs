@@ -61,6 +61,7 @@ impl ClusterState {
         let mut problems = self.restore_problem().map_or_else(|| self.identity_problems(), |problem| vec![problem]);
         problems.extend(groups.iter().filter_map(|group| self.group_problem(group)));
         problems.extend(self.nodes.iter().filter(|node| !self.is_drained(node.id)).filter_map(node_problem));
+        problems.extend(self.nodes.iter().filter_map(|node| self.partition_problem(&groups, node.id)));
         problems.extend(self.memory_problems());
         problems.extend(self.refusal_problems());
         problems.extend(self.request_problems());
@@ -72,10 +73,33 @@ impl ClusterState {
             problems.extend(group.members.iter().filter_map(|node| self.replica_problem(group, *node)));
         }
         problems.extend(self.process_problems());
+        problems.extend(self.compactor_problem());
         problems.extend(self.offline_problems());
         problems.extend(self.machine_problems());
         problems.extend(self.encryption_problem());
         problems
+    }
+
+    /// A node that responds, but hears from no leader although its groups have leaders.
+    fn partition_problem(&self, groups: &[Group], node: u64) -> Option<Problem> {
+        let is_led = |group: &&Group| {
+            let others = group.members.iter().filter(|member| **member != node);
+            group.members.contains(&node) && others.filter_map(|other| self.replica(group, *other)).any(leads)
+        };
+        let replicas: Vec<_> = groups.iter().filter(is_led).filter_map(|group| self.replica(group, node)).collect();
+        (!replicas.is_empty() && replicas.iter().all(|replica| replica.leader_node == 0)).then(|| {
+            let what = format!("node {node} runs, but has no contact with the leaders of its shards");
+            Problem::new(what, "wait if the node has just started; otherwise check the network between the nodes")
+        })
+    }
+
+    /// An old report on the backup shows that the cluster had a compactor, and that the nodes have not just started.
+    fn compactor_problem(&self) -> Option<Problem> {
+        let is_overdue = self.backup().is_some_and(|report| report.age_ms > BACKUP_AGE_MS_MAX);
+        (is_overdue && !self.has_compactor() && !self.is_fenced()).then(|| {
+            let what = "no compactor reports to the nodes, so the offline store falls behind".to_owned();
+            Problem::new(what, "start the compactor, or check its log and its network")
+        })
     }
 
     /// The problems of the object store, the backup and the tables. An outage is one problem, whatever fails because of it.
@@ -298,9 +322,12 @@ impl ClusterState {
             let what = format!("{name} has no majority: {} of {all} replicas run", running.len());
             return Some(Problem::new(what, if self.has_lost_meta_group() { LOST_META_GROUP } else { LOST_SHARDS }));
         }
-        let has_leader = running.iter().any(|replica| replica.role == "leader");
+        let has_leader = running.iter().copied().any(leads);
         (!has_leader).then(|| {
-            Problem::new(format!("{name} has no leader"), "wait some seconds; if it stays so, look at the nodes' logs")
+            Problem::new(
+                format!("{name} has no leader"),
+                "wait some seconds; if it stays so, check the nodes' network and logs",
+            )
         })
     }
 
@@ -322,6 +349,11 @@ impl ClusterState {
             Problem::new(what, "wait until it has caught up before another node is stopped")
         })
     }
+}
+
+/// A leader that has lost contact with its majority keeps its role, but names no leader.
+fn leads(replica: &ReplicaStatus) -> bool {
+    replica.role == "leader" && replica.leader_node != 0
 }
 
 fn node_problem(node: &NodeStatus) -> Option<Problem> {
@@ -351,7 +383,7 @@ fn node_problem(node: &NodeStatus) -> Option<Problem> {
 
 #[cfg(test)]
 mod tests {
-    use granary_proto::internal::{Catalog, ReplicaInfo, ShardInfo};
+    use granary_proto::internal::{BackupReport, Catalog, ProcessReport, ReplicaInfo, ShardInfo};
     use granary_types::{Error, ErrorKind};
 
     use super::*;
@@ -387,6 +419,13 @@ mod tests {
         state.nodes[node - 1].report = NodeReport::Failed(Error::new(ErrorKind::Unavailable, "refused"));
     }
 
+    fn cut_off(state: &mut ClusterState, node: usize) {
+        let NodeReport::Replicas(replicas) = &mut state.nodes[node - 1].report else { unreachable!("it is healthy") };
+        for replica in replicas {
+            replica.leader_node = 0;
+        }
+    }
+
     fn problems(state: &ClusterState) -> Vec<String> {
         state.problems().into_iter().map(|problem| problem.what).collect()
     }
@@ -418,6 +457,24 @@ mod tests {
         assert_eq!(problems[0], "the meta group has no majority: 1 of 3 replicas run");
         assert_eq!(problems[1], "shard 1 has no majority: 1 of 3 replicas run");
         assert!(problems[3].starts_with("node 3 is lost") && problems.len() == 4, "{problems:?}");
+    }
+
+    #[test]
+    fn a_node_that_is_cut_off_from_the_leaders_is_named() {
+        let mut state = healthy();
+        cut_off(&mut state, 2);
+        assert_eq!(problems(&state), ["node 2 runs, but has no contact with the leaders of its shards"]);
+        cut_off(&mut state, 1);
+        assert_eq!(problems(&state), ["the meta group has no leader", "shard 1 has no leader"]);
+    }
+
+    #[test]
+    fn a_compactor_that_has_stopped_reporting_is_named() {
+        let mut state = healthy();
+        state.nodes[0].backup = Some(BackupReport { age_ms: 2 * BACKUP_AGE_MS_MAX, ..BackupReport::default() });
+        assert_eq!(problems(&state), ["no compactor reports to the nodes, so the offline store falls behind"]);
+        state.processes.push(ProcessReport { role: "compactor".to_owned(), ..ProcessReport::default() });
+        assert_eq!(problems(&state), Vec::<String>::new());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The reporter, which tells all nodes at intervals how this process is doing, for `granary status`.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use granary_catalog::watch::own_cluster;
 use granary_proto::internal::node_health_client::NodeHealthClient;
 use granary_proto::internal::{ProcessProblem, ProcessReport, RequestCounts};
 use granary_runtime::{MemoryPressure, MemoryUse, Runtime};
+use granary_store::disk::disk_space;
 use granary_transport::{Channel, ChannelPool};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -21,6 +23,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A report has the requests of so many intervals.
 const COUNTED_INTERVALS: usize = 3;
+/// A disk is almost full if less than this, and less than a tenth, is free. The alert warns earlier.
+const DISK_FREE_BYTES_MIN: i64 = 1 << 30;
 
 type Source = Box<dyn FnMut(&mut ProcessReport) + Send>;
 
@@ -67,6 +71,20 @@ impl Reporter {
             report.problems.extend(catalog.borrow().is_encrypted().then(|| ProcessProblem {
                 what: "has no wrapping key, and so does not encrypt its temporary files".to_owned(),
                 action: "set encryption.key_file or encryption.kms_key_id as for the nodes".to_owned(),
+            }));
+        });
+    }
+
+    /// Reports a problem while the disk with `directory` is almost full.
+    pub(super) fn add_disk(&self, directory: PathBuf) {
+        self.add(move |report| {
+            let space = disk_space(&directory).filter(|(size, free)| *free < DISK_FREE_BYTES_MIN.min(size / 10));
+            report.problems.extend(space.map(|(size, free)| {
+                ProcessProblem {
+                    what: format!("the disk is almost full: free_mib={} size_mib={}", free >> 20, size >> 20),
+                    action: "grow the volume before the node exits: see docs/operations/runbooks/GranaryDiskFilling.md"
+                        .to_owned(),
+                }
             }));
         });
     }

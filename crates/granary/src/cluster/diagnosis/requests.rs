@@ -70,7 +70,7 @@ impl ClusterState {
         problems.collect()
     }
 
-    fn has_compactor(&self) -> bool {
+    pub(super) fn has_compactor(&self) -> bool {
         self.processes.iter().any(|process| matches!(process.role.as_str(), "compactor" | "dev"))
     }
 
