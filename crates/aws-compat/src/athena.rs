@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use granary_api::aws::Call;
-use granary_query::{Permits, QueryService};
+use granary_query::{GuardedQueryService, Permits};
 use granary_runtime::{Runtime, TaskKind};
 use http::Response;
 
@@ -44,7 +44,7 @@ pub(crate) struct Athena {
     runtime: Runtime,
     documents: Documents,
     pub(crate) executions: Executions,
-    query: QueryService,
+    query: GuardedQueryService,
     /// Each execution that is queued or running holds one of these permits.
     unfinished: Permits,
     paths: Arc<ObjectPaths>,
@@ -59,7 +59,7 @@ impl Athena {
     pub(crate) fn new(
         runtime: Runtime,
         documents: Documents,
-        query: QueryService,
+        query: GuardedQueryService,
         paths: Arc<ObjectPaths>,
         settings: Settings,
     ) -> Self {

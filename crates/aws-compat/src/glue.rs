@@ -22,7 +22,7 @@ use granary_api::aws::Call;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::offline::check_table_name;
 use granary_query::trino::{UserTable, UserTables};
-use granary_query::{ListedTable, QueryService, type_name};
+use granary_query::{GuardedQueryService, ListedTable, type_name};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupStatus};
 use http::Response;
@@ -70,7 +70,7 @@ pub(crate) struct Glue {
     arn_prefix: String,
     runtime: Runtime,
     documents: Documents,
-    query: QueryService,
+    query: GuardedQueryService,
     paths: Arc<ObjectPaths>,
     permissions: Permissions,
     locations: Locations,
@@ -130,7 +130,7 @@ impl Glue {
         caller: Caller,
         runtime: Runtime,
         documents: Documents,
-        query: QueryService,
+        query: GuardedQueryService,
         paths: Arc<ObjectPaths>,
         settings: &Settings,
     ) -> Self {

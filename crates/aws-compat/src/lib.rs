@@ -35,7 +35,7 @@ use granary_api::aws::{AwsHandler, Call, Service};
 use granary_auth::Caller;
 use granary_jobs::DocumentEraser;
 use granary_offline_store::Warehouse;
-use granary_query::QueryService;
+use granary_query::GuardedQueryService;
 use granary_runtime::Runtime;
 use http::Response;
 
@@ -60,7 +60,7 @@ pub struct AwsServices {
     s3: S3,
     runtime: Runtime,
     documents: Documents,
-    query: QueryService,
+    query: GuardedQueryService,
     warehouse: Arc<Warehouse>,
     paths: Arc<ObjectPaths>,
     settings: Settings,
@@ -73,7 +73,7 @@ impl AwsServices {
     /// When the root of the warehouse cannot contain the services' objects.
     pub fn new(
         runtime: Runtime,
-        query: QueryService,
+        query: GuardedQueryService,
         warehouse: Arc<Warehouse>,
         settings: Settings,
     ) -> Result<Arc<Self>, granary_offline_store::Error> {
@@ -142,8 +142,9 @@ pub(crate) mod tests {
         let (_, catalog) = tokio::sync::watch::channel(Arc::new(CatalogView::empty()));
         let runtime = Runtime::system();
         let settings = granary_query::Settings::default();
-        let query = QueryService::new(runtime.clone(), catalog, Arc::clone(&warehouse), settings, &Default::default());
+        let query =
+            GuardedQueryService::new(runtime.clone(), catalog, Arc::clone(&warehouse), settings, &Default::default());
         let settings = Settings { output_location: Some("s3://results/".to_owned()), ..Settings::default() };
-        AwsServices::new(runtime, query.expect("a service"), warehouse, settings).expect("the services")
+        AwsServices::new(runtime, query.expect("a service").0, warehouse, settings).expect("the services")
     }
 }

@@ -24,7 +24,7 @@ use futures::FutureExt;
 use futures::future::{self, BoxFuture};
 use granary_api::aws::Call;
 use granary_auth::{Action, Caller};
-use granary_query::QueryService;
+use granary_query::GuardedQueryService;
 use granary_runtime::{Runtime, TaskKind};
 use http::{Method, Response, StatusCode};
 
@@ -173,7 +173,7 @@ type Operation<'a> = (Action, BoxFuture<'a, S3Result>);
 pub(crate) struct S3 {
     runtime: Runtime,
     documents: Documents,
-    query: QueryService,
+    query: GuardedQueryService,
     paths: Arc<ObjectPaths>,
     settings: Settings,
     write_locks: WriteLocks,
@@ -278,7 +278,7 @@ impl S3 {
     pub(crate) fn new(
         runtime: Runtime,
         documents: Documents,
-        query: QueryService,
+        query: GuardedQueryService,
         paths: Arc<ObjectPaths>,
         settings: Settings,
     ) -> Self {

@@ -32,7 +32,7 @@ use futures::future::BoxFuture;
 use granary_api::CONSOLE_PATH;
 use granary_auth::{AccessControl, Caller, may_be_foreign_link};
 use granary_jobs::JobService;
-use granary_query::QueryService;
+use granary_query::{GuardedQueryService, QueryService};
 use granary_router::{GuardedRouter, Router};
 use granary_types::{Error, ErrorKind};
 
@@ -48,7 +48,7 @@ pub type ClusterReporter = Arc<dyn Fn() -> BoxFuture<'static, Result<ClusterRepo
 
 /// What all pages use.
 pub struct Console {
-    query: QueryService,
+    query: GuardedQueryService,
     router: GuardedRouter,
     jobs: JobService,
     access: AccessControl,
@@ -75,7 +75,7 @@ struct Visit {
 impl Console {
     /// The routes below [`CONSOLE_PATH`]. They authenticate their requests themselves.
     pub fn routes(
-        query: QueryService,
+        query: GuardedQueryService,
         router: GuardedRouter,
         jobs: JobService,
         access: AccessControl,
@@ -148,6 +148,11 @@ impl Visit {
     /// A router with the visitor's permissions.
     fn router(&self) -> Router {
         self.console.router.for_caller(self.caller.clone())
+    }
+
+    /// The query service with the visitor's permissions.
+    fn query(&self) -> QueryService {
+        self.console.query.for_caller(self.caller.clone())
     }
 
     fn now_us(&self) -> i64 {

@@ -21,7 +21,6 @@ use granary_proto::v1::query_server::Query;
 use granary_proto::v1::{
     Drift, ExpectationResult, ExpectationState, FeatureGroupProfile, FeatureProfile, ProfileRequest,
 };
-use granary_query::restrict_profile;
 use granary_statistics::judge_freshness;
 use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
@@ -43,14 +42,14 @@ impl Visit {
         self.caller.authorize_read(Action::ReadHistory, group)?;
         let stored = self.console.profiles.read(group).await?;
         let is_requested = self.parameters.contains_key("update") && !self.is_cross_site;
-        let Some(mut profile) = stored.filter(|_| !is_requested) else {
+        let Some(stored) = stored.filter(|_| !is_requested) else {
             let mut request =
                 self.request(ProfileRequest { feature_group: group.reference(), ..ProfileRequest::default() });
             request.metadata_mut().insert("grpc-timeout", tonic::metadata::MetadataValue::from_static(UPDATE_TIMEOUT));
             let profile = self.console.query.profile(request).await.map_err(of_status)?.into_inner();
             return self.console.profiles.read(group).await.map(|_| profile);
         };
-        restrict_profile(&mut profile, group, &self.caller)?;
+        let mut profile = Arc::unwrap_or_clone(stored.for_caller(&self.caller, group)?);
         judge_freshness(group, &mut profile, self.now_us());
         Ok(profile)
     }

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use granary_proto::v1::FeatureGroupProfile;
-use granary_query::QueryService;
+use granary_query::{GuardedQueryService, StoredProfile};
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::{Error, FeatureGroup, FeatureGroupId};
 use parking_lot::Mutex;
@@ -22,7 +21,7 @@ const READS_IN_FLIGHT: usize = 16;
 /// The profiles of the groups in the catalog, with only what a list shows of their features. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Profiles {
-    query: QueryService,
+    query: GuardedQueryService,
     runtime: Runtime,
     entries: Arc<Mutex<HashMap<FeatureGroupId, Entry>>>,
     /// Held by the one task that reads.
@@ -31,16 +30,16 @@ pub(crate) struct Profiles {
 
 struct Entry {
     read_at: Instant,
-    profile: Option<Arc<FeatureGroupProfile>>,
+    profile: Option<StoredProfile>,
 }
 
 impl Profiles {
-    pub(crate) fn new(query: QueryService, runtime: Runtime) -> Self {
+    pub(crate) fn new(query: GuardedQueryService, runtime: Runtime) -> Self {
         Self { query, runtime, entries: Arc::default(), reading: Arc::default() }
     }
 
     /// For each group its profile, or `None` if it has none or that cannot be read.
-    pub(crate) async fn of(&self, groups: &[Arc<FeatureGroup>]) -> Vec<Option<Arc<FeatureGroupProfile>>> {
+    pub(crate) async fn of(&self, groups: &[Arc<FeatureGroup>]) -> Vec<Option<StoredProfile>> {
         if !self.older_than(USABLE_FOR, groups).is_empty() {
             let read = async { self.read_all(groups, self.reading.lock().await).await };
             // What was read until then is kept.
@@ -62,9 +61,9 @@ impl Profiles {
     }
 
     /// Reads the whole profile of a group.
-    pub(crate) async fn read(&self, group: &FeatureGroup) -> Result<Option<FeatureGroupProfile>, Error> {
-        let profile = self.query.statistics(group)?.profile().await?;
-        let entry = Entry { read_at: self.runtime.instant(), profile: profile.as_ref().map(reduced).map(Arc::new) };
+    pub(crate) async fn read(&self, group: &FeatureGroup) -> Result<Option<StoredProfile>, Error> {
+        let profile = self.query.stored_profile(group).await?;
+        let entry = Entry { read_at: self.runtime.instant(), profile: profile.as_ref().map(StoredProfile::reduced) };
         self.entries.lock().insert(group.id, entry);
         Ok(profile)
     }
@@ -86,29 +85,5 @@ impl Profiles {
         let outdated = self.older_than(FRESH_FOR, groups);
         let reads: Vec<_> = outdated.iter().map(|group| self.read(group)).collect();
         stream::iter(reads).buffer_unordered(READS_IN_FLIGHT).count().await;
-    }
-}
-
-/// Leaves out the distributions, except for the share of nulls in what is written.
-fn reduced(profile: &FeatureGroupProfile) -> FeatureGroupProfile {
-    let features = profile.features.iter().map(|feature| granary_proto::v1::FeatureProfile {
-        name: feature.name.clone(),
-        written: feature.written.as_ref().map(|it| granary_proto::v1::Distribution {
-            null_share: it.null_share,
-            is_sample: it.is_sample,
-            ..Default::default()
-        }),
-        training_set: feature.training_set.clone(),
-        written_drift: feature.written_drift,
-        served_drift: feature.served_drift,
-        ..Default::default()
-    });
-    let (feature_group, expectations) = (profile.feature_group.clone(), profile.expectations.clone());
-    FeatureGroupProfile {
-        feature_group,
-        features: features.collect(),
-        expectations,
-        unreachable_nodes: Vec::new(),
-        ..*profile
     }
 }

@@ -6,7 +6,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use granary_query::QueryService;
+use granary_query::GuardedQueryService;
 use granary_types::{Error, ErrorKind};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::rand::{SecureRandom, SystemRandom};
@@ -17,12 +17,12 @@ const KEY_OBJECT: &str = "console-cookie-key";
 
 /// Seals and opens tokens. Reads or creates the key when it is first needed.
 pub(crate) struct TokenSeal {
-    query: QueryService,
+    query: GuardedQueryService,
     key: OnceCell<LessSafeKey>,
 }
 
 impl TokenSeal {
-    pub(crate) fn new(query: QueryService) -> Self {
+    pub(crate) fn new(query: GuardedQueryService) -> Self {
         Self { query, key: OnceCell::new() }
     }
 

@@ -38,7 +38,7 @@ use granary_jobs::JobService;
 use granary_node::Node;
 use granary_offline_store::Warehouse;
 use granary_proto::v1::{feature_store_server, query_server};
-use granary_query::QueryService;
+use granary_query::GuardedQueryService;
 use granary_router::GuardedRouter;
 use granary_runtime::Runtime;
 use prometheus::Registry;
@@ -221,13 +221,14 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     if !settings.encrypts_spills {
         security.reporter.add_missing_key(catalog.clone());
     }
-    let service = QueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
+    let (service, handle) =
+        GuardedQueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
     let aws_compat = parts.aws_compat(&warehouse, false);
     let aws_compat = AwsServices::new(runtime.clone(), service.clone(), Arc::clone(&warehouse), aws_compat)?;
     let router = granary_router::Router::new(runtime.clone(), catalog.clone(), parts.router(), &registry);
     security.reporter.add_router(&router);
     let router = GuardedRouter::new(router);
-    let (query, documents) = (service.handle(), aws_compat.document_eraser());
+    let (query, documents) = (handle.clone(), aws_compat.document_eraser());
     let jobs = granary_jobs::Context {
         wrapping_keys: parts.wrapping_keys(),
         access: security.access.clone(),
@@ -247,9 +248,9 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
         &security,
         config.cluster.seeds.clone(),
     ));
-    let flight = Routes::new(QueryService::flight_server(Arc::clone(&service))).add_service(jobs.server());
-    let others = service.add_worker(flight, security.access.clone())?;
-    let (health, grpc) = ports::grpc_service(QueryService::server(service), others).await?;
+    let flight = Routes::new(GuardedQueryService::flight_server(Arc::clone(&service))).add_service(jobs.server());
+    let others = handle.add_worker(flight, security.access.clone())?;
+    let (health, grpc) = ports::grpc_service(GuardedQueryService::server(service), others).await?;
     let port = ports::with_aws(grpc.merge(routes), aws_compat, runtime.clone());
     tracing::info!(listen = %listener.address, "the query service is serving");
     let server = serve(&runtime, listener, ClosesConnections::new(port, &signals));

@@ -1,6 +1,6 @@
 //! The query service: SQL and point-in-time joins over the offline store, on DataFusion.
 //!
-//! * `service` has the gRPC service ([`QueryService`]) with its limits, deadlines and metrics. All queries run through
+//! * `service` has the gRPC service ([`GuardedQueryService`]) with its limits, deadlines and metrics. All queries run through
 //!   it, also those of Arrow Flight SQL.
 //! * [`Permits`] shares the concurrent queries and jobs between principals.
 //! * `sql` creates a DataFusion session for each query. Its tables are the feature groups at their newest versions. It
@@ -42,7 +42,8 @@ pub use delta_source::DeltaSource;
 pub use error::Error;
 pub use permits::{Permit, Permits};
 pub use service::{
-    QueryHandle, QueryService, ResponseStream, SELECTED, TableHistory, describe_deleted, restrict_profile,
+    GuardedQueryService, QueryHandle, QueryService, ResponseStream, SELECTED, StoredProfile, TableHistory,
+    describe_deleted,
 };
 pub use settings::{STACK_BYTES, Settings};
 pub use sql::functions::intervals::{interval_texts, is_interval};

@@ -4,7 +4,6 @@
 //! their own threads. They are cancelled when their deadline passes, when the client disconnects or stops reading, or
 //! when the process shuts down, even while they compute without waiting for anything.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,9 +24,8 @@ use granary_proto::v1::{
 };
 use granary_runtime::trace::{self, Operation, Origin};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
-use granary_statistics::{Profiler, StatisticsStore};
+use granary_statistics::Profiler;
 use granary_types::{ErrorKind, FeatureGroup};
-use object_store::{ObjectStoreExt, PutMode};
 use prometheus::IntGauge;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::StreamExt;
@@ -46,6 +44,7 @@ use offline_wait::OfflineWaiter;
 use response_sender::{Disconnected, ResponseSender};
 
 mod flight;
+mod guard;
 mod handle;
 mod lineage;
 mod missing_file;
@@ -58,15 +57,18 @@ mod table_history;
 mod training_sets;
 mod worker;
 
+pub use guard::GuardedQueryService;
 pub use handle::QueryHandle;
 pub use offline_status::describe_deleted;
-pub use profile::restrict_profile;
+pub use profile::StoredProfile;
 pub use response_queue::ResponseStream;
 pub use table_history::{SELECTED, TableHistory};
 
-/// Runs queries over the offline store. Implements `granary.v1.Query`. Cheap to clone.
+/// Runs queries over the offline store. It has the permissions of one caller, and only
+/// [`GuardedQueryService::for_caller`] makes it. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct QueryService {
+    caller: Caller,
     inner: Arc<Inner>,
 }
 
@@ -146,8 +148,9 @@ enum Outcome {
     Disconnected,
 }
 
-impl QueryService {
+impl GuardedQueryService {
     /// Creates a service for the feature groups of `catalog` and their tables in `warehouse`.
+    /// The handle checks no permissions, so only jobs and the workers of joins may get it.
     ///
     /// # Errors
     /// [`Error::Metrics`] when `registry` already has the metrics of a query service.
@@ -157,7 +160,7 @@ impl QueryService {
         warehouse: Arc<Warehouse>,
         settings: Settings,
         registry: &prometheus::Registry,
-    ) -> Result<Self, Error> {
+    ) -> Result<(Self, QueryHandle), Error> {
         let catalog_sync = Arc::new(CatalogSync::new(&runtime, catalog.clone()));
         let metrics = Metrics::register(registry, settings.memory_bytes_max)?;
         let joins = Arc::new(JoinEnvironment::new(runtime.clone(), own_cluster(&catalog), &settings, metrics.clone()));
@@ -196,27 +199,23 @@ impl QueryService {
             catalog,
             settings,
         };
-        Ok(Self { inner: Arc::new(inner) })
+        let inner = Arc::new(inner);
+        Ok((Self::guarding(Arc::clone(&inner)), QueryHandle(inner)))
     }
 
     /// The gRPC server. It accepts requests of up to [`MESSAGE_LEN_MAX`] bytes.
     pub fn server(service: Arc<Self>) -> QueryServer<Self> {
         QueryServer::from_arc(service).max_decoding_message_size(MESSAGE_LEN_MAX)
     }
+}
 
-    /// Checks that the nodes and the warehouse belong to the cluster of this process's catalog (ID-1). Every call does.
-    ///
-    /// # Errors
-    /// `Unavailable`, with the reason.
-    pub fn check_cluster(&self) -> Result<(), granary_types::Error> {
-        self.inner.check_cluster()
-    }
-
+impl QueryService {
     /// Waits for a permit to run a query. The calling code must check the permission, and limit the number of waiters.
     ///
     /// # Errors
     /// `Unavailable` when the process is shutting down.
-    pub async fn acquire_permit(&self, caller: &Caller) -> Result<Permit, granary_types::Error> {
+    pub async fn acquire_permit(&self) -> Result<Permit, granary_types::Error> {
+        let caller = &self.caller;
         tokio::select! {
             permit = self.inner.query_permits.acquire(Holder::of(caller)) => Ok(permit),
             () = self.inner.runtime.shutdown_begun() => Err(Error::ShuttingDown.into()),
@@ -232,7 +231,13 @@ impl QueryService {
         let (sender, mut batches) = mpsc::channel(self.inner.settings.messages_waiting_max.max(1));
         let (schema_sender, schema) = oneshot::channel();
         let cancellation = Cancellation::default();
-        let query = Arc::clone(&self.inner).trino(query, cancellation.clone(), schema_sender, sender.clone());
+        let query = Arc::clone(&self.inner).trino(
+            self.caller.clone(),
+            query,
+            cancellation.clone(),
+            schema_sender,
+            sender.clone(),
+        );
         let timeout = self.inner.settings.query_time_max;
         let context = QueryContext { method: "trino", permit, timeout, cancellation, sender };
         self.inner.spawn_query(context, query, Err);
@@ -243,59 +248,13 @@ impl QueryService {
         }
     }
 
-    /// Starts a task on the threads of queries, for work that belongs to a query.
-    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.inner.query_runtime().spawn(TaskKind::Request, name, trace::current().scope(task));
-    }
-
-    /// The handle for jobs.
-    pub fn handle(&self) -> QueryHandle {
-        QueryHandle(Arc::clone(&self.inner))
-    }
-
-    /// The most concurrent queries.
-    pub fn queries_max(&self) -> usize {
-        self.inner.settings.queries_max
-    }
-
-    /// The current catalog of feature groups.
-    pub fn catalog(&self) -> Arc<CatalogView> {
-        Arc::clone(&self.inner.catalog.borrow())
-    }
-
-    /// The stored statistics of a group. The caller must check the permission to read them.
-    ///
-    /// # Errors
-    /// If the warehouse has no place for them.
-    pub fn statistics(&self, group: &FeatureGroup) -> Result<StatisticsStore, granary_types::Error> {
-        Ok(StatisticsStore::new(&self.inner.warehouse, group)?)
-    }
-
-    /// Returns one of Granary's own objects in the warehouse, which all query services share. If the object does not
-    /// exist, it is created with `content`.
-    ///
-    /// # Errors
-    /// Those of the object store.
-    pub async fn create_once(&self, name: &str, content: Vec<u8>) -> Result<Vec<u8>, granary_types::Error> {
-        let created = async {
-            let (store, path) =
-                (self.inner.warehouse.object_store(), self.inner.warehouse.private_directory()?.join(name));
-            match store.put_opts(&path, content.into(), PutMode::Create.into()).await {
-                Ok(_) | Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => {}
-                Err(error) => return Err(granary_offline_store::Error::from(error)),
-            }
-            Ok(store.get(&path).await?.bytes().await?.to_vec())
-        };
-        Ok(created.await.map_err(Error::from)?)
-    }
-
-    /// The saved training sets that a caller sees. Unlike `ListTrainingSets` it opens no table, so it does not say which
+    /// The saved training sets that the caller sees. Unlike `ListTrainingSets` it opens no table, so it does not say which
     /// of them are lost.
     ///
     /// # Errors
     /// Those of the object store.
-    pub async fn saved_training_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, granary_types::Error> {
-        Ok(self.inner.visible_sets(caller).await?)
+    pub async fn saved_training_sets(&self) -> Result<Vec<SavedTrainingSet>, granary_types::Error> {
+        Ok(self.inner.visible_sets(&self.caller).await?)
     }
 }
 
@@ -450,6 +409,7 @@ impl Inner {
     /// Plans a query in Trino's SQL, and sends first its schema and then its rows.
     fn trino(
         self: Arc<Self>,
+        caller: Caller,
         query: TrinoQuery,
         cancellation: Cancellation,
         schema_sender: oneshot::Sender<SchemaRef>,
@@ -460,7 +420,7 @@ impl Inner {
             let forbidden = query.tables.forbidden().await?;
             let run = async |cancellation, forbidden| {
                 let catalog = Arc::clone(&self.catalog.borrow());
-                let access = GroupAccess::new(&query.caller, catalog)?;
+                let access = GroupAccess::new(&caller, catalog)?;
                 let (context, tables) = self.engine.trino_session(access, cancellation, &query, forbidden);
                 let rows = trino::run(&context, &query.sql, &|plan| tables.check_plan(plan)).await;
                 rows.map_err(|error| tables.explain_error(error))
@@ -541,90 +501,90 @@ impl Inner {
 type QueryFuture = BoxFuture<'static, Result<Outcome, Error>>;
 
 #[tonic::async_trait]
-impl Query for QueryService {
+impl Query for GuardedQueryService {
     type SqlStream = ResponseStream;
     type PointInTimeJoinStream = ResponseStream;
     type TrainingSetStream = ResponseStream;
     type RebuildTrainingSetStream = ResponseStream;
 
     async fn sql(&self, request: Request<SqlRequest>) -> Result<Response<ResponseStream>, Status> {
-        let (metadata, caller, request) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let query = move |inner: Arc<Inner>, caller, cancellation, response| {
             inner.sql(caller, request.sql, cancellation, response)
         };
-        self.inner.start(Method::Query("sql"), &metadata, caller, query).map(Response::new)
+        inner.start(Method::Query("sql"), &metadata, caller, query).map(Response::new)
     }
 
     async fn point_in_time_join(
         &self,
         request: Request<PointInTimeJoinRequest>,
     ) -> Result<Response<ResponseStream>, Status> {
-        let (metadata, caller, request) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let query = move |inner: Arc<Inner>, caller, cancellation, response| {
             inner.point_in_time_join(caller, request, cancellation, response)
         };
-        self.inner.start(Method::Query("point_in_time_join"), &metadata, caller, query).map(Response::new)
+        inner.start(Method::Query("point_in_time_join"), &metadata, caller, query).map(Response::new)
     }
 
     async fn training_set(
         &self,
         request: Request<Streaming<TrainingSetRequest>>,
     ) -> Result<Response<ResponseStream>, Status> {
-        let (metadata, caller, messages) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, messages) = self.open(request)?;
         let query = move |inner: Arc<Inner>, caller, cancellation, response| {
             inner.training_set(caller, messages, cancellation, response)
         };
-        self.inner.start(Method::Query("training_set"), &metadata, caller, query).map(Response::new)
+        inner.start(Method::Query("training_set"), &metadata, caller, query).map(Response::new)
     }
 
     async fn list_training_sets(
         &self,
         request: Request<ListTrainingSetsRequest>,
     ) -> Result<Response<ListTrainingSetsResponse>, Status> {
-        let (metadata, caller, _) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, _) = self.open(request)?;
         let call = move |inner: Arc<Inner>, caller| inner.list_training_sets(caller);
-        self.inner.call(Method::Metadata("list_training_sets"), &metadata, caller, call).await
+        inner.call(Method::Metadata("list_training_sets"), &metadata, caller, call).await
     }
 
     async fn rebuild_training_set(
         &self,
         request: Request<TrainingSetName>,
     ) -> Result<Response<ResponseStream>, Status> {
-        let (metadata, caller, request) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let query = move |inner: Arc<Inner>, caller, cancellation, response| {
             inner.rebuild(caller, request.name, cancellation, response)
         };
-        self.inner.start(Method::Query("rebuild_training_set"), &metadata, caller, query).map(Response::new)
+        inner.start(Method::Query("rebuild_training_set"), &metadata, caller, query).map(Response::new)
     }
 
     async fn pin_training_set(
         &self,
         request: Request<PinTrainingSetRequest>,
     ) -> Result<Response<SavedTrainingSet>, Status> {
-        let (metadata, caller, request) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let call = move |inner: Arc<Inner>, caller| inner.pin_training_set(caller, request);
-        self.inner.call(Method::Metadata("pin_training_set"), &metadata, caller, call).await
+        inner.call(Method::Metadata("pin_training_set"), &metadata, caller, call).await
     }
 
     async fn delete_training_set(
         &self,
         request: Request<TrainingSetName>,
     ) -> Result<Response<SavedTrainingSet>, Status> {
-        let (metadata, caller, request) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let call = move |inner: Arc<Inner>, caller| inner.delete_training_set(caller, request.name);
-        self.inner.call(Method::Metadata("delete_training_set"), &metadata, caller, call).await
+        inner.call(Method::Metadata("delete_training_set"), &metadata, caller, call).await
     }
 
     async fn profile(&self, request: Request<ProfileRequest>) -> Result<Response<FeatureGroupProfile>, Status> {
-        let (metadata, caller, request) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let call = move |inner: Arc<Inner>, caller| inner.profile(caller, request);
-        self.inner.call(Method::Query("profile"), &metadata, caller, call).await
+        inner.call(Method::Query("profile"), &metadata, caller, call).await
     }
 
     async fn get_lineage(&self, request: Request<GetLineageRequest>) -> Result<Response<Lineage>, Status> {
-        let (metadata, caller, request) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let call = move |inner: Arc<Inner>, caller| inner.lineage(caller, request);
-        self.inner.call(Method::Metadata("get_lineage"), &metadata, caller, call).await
+        inner.call(Method::Metadata("get_lineage"), &metadata, caller, call).await
     }
 
     async fn wait_for_offline(
@@ -632,18 +592,18 @@ impl Query for QueryService {
         request: Request<WaitForOfflineRequest>,
     ) -> Result<Response<WaitForOfflineResponse>, Status> {
         const METHOD: &str = "wait_for_offline";
-        let (metadata, caller, request) = parts(request)?;
-        let permit = self.inner.admit(Method::Metadata(METHOD), &caller)?;
-        let _call = ActiveCall::new(&self.inner.metrics.running, permit);
-        let began = self.inner.runtime.instant();
-        let response = self.inner.offline_waiter.wait(&caller, &request, call_timeout(&metadata)).await;
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
+        let permit = inner.admit(Method::Metadata(METHOD), &caller)?;
+        let _call = ActiveCall::new(&inner.metrics.running, permit);
+        let began = inner.runtime.instant();
+        let response = inner.offline_waiter.wait(&caller, &request, call_timeout(&metadata)).await;
         let outcome = match &response {
             Ok(response) if response.caught_up => "ok",
             Ok(_) => "timed_out",
             Err(_) => "error",
         };
-        self.inner.metrics.seconds.with_label_values(&[METHOD]).observe(began.elapsed().as_secs_f64());
-        self.inner.metrics.calls.with_label_values(&[METHOD, outcome]).inc();
+        inner.metrics.seconds.with_label_values(&[METHOD]).observe(began.elapsed().as_secs_f64());
+        inner.metrics.calls.with_label_values(&[METHOD, outcome]).inc();
         response.map(Response::new).map_err(|error| status_of(&error))
     }
 
@@ -652,29 +612,23 @@ impl Query for QueryService {
         request: Request<OfflineStatusRequest>,
     ) -> Result<Response<OfflineStatusResponse>, Status> {
         const METHOD: &str = "offline_status";
-        let (metadata, caller, request) = parts(request)?;
-        let permit = self.inner.admit(Method::Metadata(METHOD), &caller)?;
-        let _call = ActiveCall::new(&self.inner.metrics.running, permit);
-        let began = self.inner.runtime.instant();
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
+        let permit = inner.admit(Method::Metadata(METHOD), &caller)?;
+        let _call = ActiveCall::new(&inner.metrics.running, permit);
+        let began = inner.runtime.instant();
         // A group may have been deleted a moment ago. Without the meta group, the status is that of the last catalog.
-        self.inner.update_catalog(0).await;
-        let catalog = Arc::clone(&self.inner.catalog.borrow());
-        let timeout = self.inner.settings.query_time_max.min(call_timeout(&metadata).unwrap_or(Duration::MAX));
+        inner.update_catalog(0).await;
+        let catalog = Arc::clone(&inner.catalog.borrow());
+        let timeout = inner.settings.query_time_max.min(call_timeout(&metadata).unwrap_or(Duration::MAX));
         let response = tokio::select! {
-            response = offline_status(&self.inner.warehouse, &self.inner.watermarks, &caller, catalog, &request) => response,
-            () = self.inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed.into()),
+            response = offline_status(&inner.warehouse, &inner.watermarks, &caller, catalog, &request) => response,
+            () = inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed.into()),
         };
         let outcome = if response.is_ok() { "ok" } else { "error" };
-        self.inner.metrics.seconds.with_label_values(&[METHOD]).observe(began.elapsed().as_secs_f64());
-        self.inner.metrics.calls.with_label_values(&[METHOD, outcome]).inc();
+        inner.metrics.seconds.with_label_values(&[METHOD]).observe(began.elapsed().as_secs_f64());
+        inner.metrics.calls.with_label_values(&[METHOD, outcome]).inc();
         response.map(Response::new).map_err(|error| status_of(&error))
     }
-}
-
-/// The metadata, the caller and the message of a request. Refuses one that was not authenticated.
-fn parts<T>(request: Request<T>) -> Result<(MetadataMap, Caller, T), Status> {
-    let (metadata, extensions, message) = request.into_parts();
-    Ok((metadata, Caller::of(&extensions).map_err(|error| status_of(&error))?, message))
 }
 
 /// The outcome as a metric label.

@@ -33,7 +33,6 @@ use datafusion::logical_expr::planner::ExprPlanner;
 use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{SQLOptions, SessionContext};
-use granary_auth::Caller;
 use tokio::sync::mpsc;
 
 use crate::Error;
@@ -61,8 +60,6 @@ pub const CATALOG: &str = "awsdatacatalog";
 /// A query in Trino's SQL.
 #[derive(Debug)]
 pub struct TrinoQuery {
-    /// Who runs it.
-    pub caller: Caller,
     /// The statement.
     pub sql: String,
     /// The default database, for tables without one.

@@ -224,7 +224,8 @@ impl QueryRun<'_> {
         let permit = self
             .athena
             .query
-            .acquire_permit(self.glue.caller())
+            .for_caller(self.glue.caller().clone())
+            .acquire_permit()
             .await
             .map_err(|error| ExecutionError::system("wait for its turn", &error))?;
         let started_ms = self.athena.runtime.now_millis();
@@ -292,8 +293,9 @@ impl QueryRun<'_> {
 
     async fn query(&mut self, permit: Permit, sql: String) -> Result<TrinoRows, ExecutionError> {
         let (database, tables) = (self.submission.database.clone(), Arc::new(self.glue.clone()));
-        let query = TrinoQuery { caller: self.glue.caller().clone(), sql, database, tables };
-        let rows = self.athena.query.trino(permit, query).await.map_err(query_error)?;
+        let service = self.athena.query.for_caller(self.glue.caller().clone());
+        let query = TrinoQuery { sql, database, tables };
+        let rows = service.trino(permit, query).await.map_err(query_error)?;
         self.progress.planned_ms = Some(self.athena.runtime.now_millis());
         Ok(rows)
     }

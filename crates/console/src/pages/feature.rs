@@ -33,8 +33,8 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
     if group.view.is_some() {
         return Box::pin(group::show(visit, &group.reference())).await;
     }
-    let (all, store) = (visit.profile(&group).await?, visit.console.query.statistics(&group)?);
-    let (timeline, users) = tokio::join!(store.timeline(), used_by(visit, &group, feature));
+    let (all, query) = (visit.profile(&group).await?, visit.query());
+    let (timeline, users) = tokio::join!(query.timeline(&group), used_by(visit, &group, feature));
     let (profile, timeline) = (find_feature(&all, name).cloned().unwrap_or_default(), timeline?);
     let body = html! {
         h1 { (group_link(&group.short_reference())) " / " (name) }
@@ -61,7 +61,7 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
 
 /// The views, services and training sets that read a feature. The lineage has only whole groups.
 async fn used_by(visit: &Visit, group: &FeatureGroup, feature: &Feature) -> Markup {
-    let sets = visit.console.query.saved_training_sets(&visit.caller).await;
+    let sets = visit.query().saved_training_sets().await;
     let (catalog, mut readers) = (visit.console.query.catalog(), Vec::new());
     for view in catalog.groups_with_versions().filter(|view| view.reads(group.id, Some(feature.ordinal))) {
         if visit.caller.may(Action::DescribeFeatureGroup, Resource::Group(view)) == Ok(true) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use granary_auth::{Action, Resource};
 use granary_catalog::CatalogView;
 use granary_proto::v1::{ExpectationState, FeatureGroupProfile};
-use granary_query::restrict_profile;
+use granary_query::StoredProfile;
 use granary_statistics::judge_freshness;
 use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
@@ -96,12 +96,12 @@ fn is_found(search: &str, group: &FeatureGroup) -> bool {
     matches(search, [&group.name].into_iter().chain(&group.description).chain(tags).chain(features).map(String::as_str))
 }
 
-fn row(visit: &Visit, group: Arc<FeatureGroup>, profile: Option<Arc<FeatureGroupProfile>>) -> Result<Row, Error> {
-    let Some((mut profile, _)) = profile.zip(visit.caller.may_read(Action::ReadHistory, &group)?) else {
+fn row(visit: &Visit, group: Arc<FeatureGroup>, profile: Option<StoredProfile>) -> Result<Row, Error> {
+    let Some((stored, _)) = profile.zip(visit.caller.may_read(Action::ReadHistory, &group)?) else {
         return Ok(Row { group, profile: None });
     };
-    if !visit.caller.is_unrestricted() || !profile.expectations.is_empty() {
-        restrict_profile(Arc::make_mut(&mut profile), &group, &visit.caller)?;
+    let mut profile = stored.for_caller(&visit.caller, &group)?;
+    if !profile.expectations.is_empty() {
         judge_freshness(&group, Arc::make_mut(&mut profile), visit.now_us());
     }
     Ok(Row { group, profile: Some(profile) })

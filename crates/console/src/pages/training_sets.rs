@@ -65,7 +65,8 @@ async fn profiles_of(visit: &Visit, sets: &[SavedTrainingSet]) -> Result<Profile
         );
     }
     let profiles = visit.console.profiles.of(&groups).await;
-    Ok(groups.iter().zip(profiles).filter_map(|(group, profile)| Some((group.id.0, profile?))).collect())
+    let stored = groups.iter().zip(profiles).filter_map(|(group, profile)| Some((group, profile?)));
+    stored.map(|(group, profile)| Ok((group.id.0, profile.for_caller(&visit.caller, group)?))).collect()
 }
 
 fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Markup {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use granary_console::{ClusterReport, Console, NodeSummary};
 use granary_jobs::JobService;
-use granary_query::QueryService;
+use granary_query::GuardedQueryService;
 use granary_router::GuardedRouter;
 
 use super::security::Security;
@@ -17,7 +17,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The routes of the console of the cluster that has these nodes.
 pub(super) fn routes(
-    query: &QueryService,
+    query: &GuardedQueryService,
     router: GuardedRouter,
     jobs: JobService,
     security: &Security,

@@ -20,7 +20,7 @@ use granary_compactor::Compactor;
 use granary_jobs::JobService;
 use granary_node::Node;
 use granary_offline_store::Claim;
-use granary_query::QueryService;
+use granary_query::GuardedQueryService;
 use granary_router::GuardedRouter;
 use granary_runtime::{MemoryUse, Runtime, TaskKind};
 use granary_types::ShardId;
@@ -206,7 +206,8 @@ impl Cluster {
         if flush_on_wait {
             settings.flush_requests = flush_requests;
         }
-        let query = QueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
+        let (query, handle) =
+            GuardedQueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
         let aws_compat = parts.aws_compat(&warehouse, true);
         let aws_compat = AwsServices::new(runtime.clone(), query.clone(), Arc::clone(&warehouse), aws_compat)?;
         let (documents, aws_compat): (_, Arc<dyn AwsHandler>) = (aws_compat.document_eraser(), aws_compat);
@@ -224,7 +225,7 @@ impl Cluster {
             catalog,
             warehouse,
             router: guarded.clone(),
-            query: query.handle(),
+            query: handle,
             documents,
         };
         let jobs = JobService::start(jobs, parts.jobs(), &registry)?;
@@ -242,8 +243,8 @@ impl Cluster {
             .with_policies(security.access.clone())
             .with_routes(http::routes(&query))
             .with_routes(console::routes(&query, guarded, jobs.clone(), &security, addresses.clone()))
-            .with_grpc(QueryService::flight_server(Arc::clone(&query)))
-            .with_grpc(QueryService::server(query))
+            .with_grpc(GuardedQueryService::flight_server(Arc::clone(&query)))
+            .with_grpc(GuardedQueryService::server(query))
             .with_grpc(jobs.server())
             .with_aws(&granary_aws_compat::SERVICES, &aws_compat)
             // For `granary status` against this port.

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use granary_proto::v1::WaitForOfflineRequest;
 use granary_proto::v1::query_server::Query as _;
-use granary_query::QueryService;
+use granary_query::GuardedQueryService;
 use serde::Deserialize;
 use serde_json::json;
 use tonic::metadata::MetadataMap;
@@ -20,7 +20,7 @@ use tonic::{Code, Request};
 const TIMEOUT_MS: u32 = 30_000;
 
 /// The route `GET /-/offline/wait`.
-pub(crate) fn routes(query: &Arc<QueryService>) -> axum::Router {
+pub(crate) fn routes(query: &Arc<GuardedQueryService>) -> axum::Router {
     axum::Router::new().route("/-/offline/wait", get(wait_for_offline)).with_state(Arc::clone(query))
 }
 
@@ -41,7 +41,7 @@ fn default_timeout() -> u32 {
 /// Waits until the offline store has all events that were accepted before the call, and then responds with 200. After a
 /// timeout it responds with 504 and the number of pending events.
 async fn wait_for_offline(
-    State(query): State<Arc<QueryService>>,
+    State(query): State<Arc<GuardedQueryService>>,
     extensions: Extensions,
     Query(wait): Query<Wait>,
 ) -> Response {

@@ -28,7 +28,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::response_sender::ResponseSender;
-use super::{Inner, Method, Outcome, QueryFuture, QueryService, ResponseStream, parts};
+use super::{GuardedQueryService, Inner, Method, Outcome, QueryFuture, QueryService, ResponseStream};
 use crate::sql::Cancellation;
 use command::{Command, PreparedStatement};
 use ipc::{Columns, StreamAssembler};
@@ -48,7 +48,7 @@ const PARAMETERS_BYTES_MAX: usize = 1 << 20;
 
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
-impl QueryService {
+impl GuardedQueryService {
     /// The gRPC server of Arrow Flight. It accepts requests of up to [`MESSAGE_LEN_MAX`] bytes.
     pub fn flight_server(service: Arc<Self>) -> FlightServiceServer<Self> {
         FlightServiceServer::from_arc(service).max_decoding_message_size(MESSAGE_LEN_MAX)
@@ -56,7 +56,7 @@ impl QueryService {
 }
 
 #[tonic::async_trait]
-impl FlightService for QueryService {
+impl FlightService for GuardedQueryService {
     type HandshakeStream = Responses<HandshakeResponse>;
     type ListFlightsStream = Responses<FlightInfo>;
     type DoGetStream = Responses<FlightData>;
@@ -70,7 +70,7 @@ impl FlightService for QueryService {
         &self,
         request: Request<Streaming<HandshakeRequest>>,
     ) -> Result<Response<Self::HandshakeStream>, Status> {
-        let (metadata, _, _) = parts(request)?;
+        let (metadata, _, _) = self.open(request)?;
         let mut response = respond([HandshakeResponse::default()]);
         let sent = metadata.get("authorization").and_then(|header| header.to_str().ok());
         if let Some(mut token) = sent.and_then(|sent| MetadataValue::try_from(as_bearer(sent)).ok()) {
@@ -82,16 +82,16 @@ impl FlightService for QueryService {
 
     /// There are no results but those of commands.
     async fn list_flights(&self, request: Request<Criteria>) -> Result<Response<Self::ListFlightsStream>, Status> {
-        parts(request)?;
+        self.open(request)?;
         Ok(respond([]))
     }
 
     async fn get_flight_info(&self, request: Request<FlightDescriptor>) -> Result<Response<FlightInfo>, Status> {
-        let (metadata, caller, descriptor) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, descriptor) = self.open(request)?;
         let schema = match Command::decode(descriptor.cmd.clone())? {
             // Its columns are only known when it runs. Flight allows an empty schema for that.
             Command::Join(_) => Bytes::new(),
-            command => self.inner.flight_schema(&metadata, caller, command).await?,
+            command => inner.flight_schema(&metadata, caller, command).await?,
         };
         // Without a location, clients use the connection that they have.
         let endpoint = FlightEndpoint::new().with_ticket(Ticket::new(descriptor.cmd.clone()));
@@ -105,24 +105,24 @@ impl FlightService for QueryService {
     }
 
     async fn get_schema(&self, request: Request<FlightDescriptor>) -> Result<Response<SchemaResult>, Status> {
-        let (metadata, caller, descriptor) = parts(request)?;
-        let schema = self.inner.flight_schema(&metadata, caller, Command::decode(descriptor.cmd)?).await?;
+        let (metadata, QueryService { inner, caller }, descriptor) = self.open(request)?;
+        let schema = inner.flight_schema(&metadata, caller, Command::decode(descriptor.cmd)?).await?;
         Ok(Response::new(SchemaResult { schema }))
     }
 
     async fn do_get(&self, request: Request<Ticket>) -> Result<Response<Self::DoGetStream>, Status> {
-        let (metadata, caller, ticket) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, ticket) = self.open(request)?;
         let command = Command::decode(ticket.ticket)?;
         let columns = command.columns();
-        Ok(Response::new(ipc::flight_data(self.inner.flight_rows(&metadata, caller, command)?, columns)))
+        Ok(Response::new(ipc::flight_data(inner.flight_rows(&metadata, caller, command)?, columns)))
     }
 
     /// Binds the parameters of a prepared statement, and returns a new handle that contains them.
     async fn do_put(&self, request: Request<Streaming<FlightData>>) -> Result<Response<Self::DoPutStream>, Status> {
-        let (_, _, messages) = parts(request)?;
+        let (_, QueryService { inner, .. }, messages) = self.open(request)?;
         let statement = tokio::select! {
             statement = receive_parameters(messages) => statement?,
-            () = self.inner.runtime.sleep(PARAMETERS_TIMEOUT) => {
+            () = inner.runtime.sleep(PARAMETERS_TIMEOUT) => {
                 return Err(Status::deadline_exceeded("the parameters did not arrive in time"));
             }
         };
@@ -135,9 +135,9 @@ impl FlightService for QueryService {
         &self,
         request: Request<Streaming<FlightData>>,
     ) -> Result<Response<Self::DoExchangeStream>, Status> {
-        let (metadata, caller, messages) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, messages) = self.open(request)?;
         let messages = exchange::training_set_requests(messages);
-        let rows = self.inner.start(
+        let rows = inner.start(
             Method::Query("training_set"),
             &metadata,
             caller,
@@ -147,11 +147,11 @@ impl FlightService for QueryService {
     }
 
     async fn do_action(&self, request: Request<Action>) -> Result<Response<Self::DoActionStream>, Status> {
-        let (metadata, caller, action) = parts(request)?;
+        let (metadata, QueryService { inner, caller }, action) = self.open(request)?;
         match action.r#type.as_str() {
             CREATE_PREPARED => {
                 let request: ActionCreatePreparedStatementRequest = command::unpack(action.body)?;
-                let prepared = self.inner.prepare(&metadata, caller, request.query).await?;
+                let prepared = inner.prepare(&metadata, caller, request.query).await?;
                 Ok(respond([arrow_flight::Result::new(prepared.as_any().encode_to_vec())]))
             }
             CLOSE_PREPARED => Ok(respond([])),
@@ -160,7 +160,7 @@ impl FlightService for QueryService {
     }
 
     async fn list_actions(&self, request: Request<Empty>) -> Result<Response<Self::ListActionsStream>, Status> {
-        parts(request)?;
+        self.open(request)?;
         let actions = [(CREATE_PREPARED, "Prepares a query"), (CLOSE_PREPARED, "Closes a prepared query")];
         Ok(respond(actions.map(|(name, text)| ActionType { r#type: name.to_owned(), description: text.to_owned() })))
     }

@@ -4,14 +4,74 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use granary_auth::{Action, Caller};
-use granary_proto::internal::{BaselineSample, JoinSample};
-use granary_proto::v1::{FeatureGroupProfile, ProfileRequest, SavedTrainingSet};
+use granary_proto::internal::{BaselineSample, JoinSample, Timeline};
+use granary_proto::v1::{Distribution, FeatureGroupProfile, FeatureProfile, ProfileRequest, SavedTrainingSet};
 use granary_statistics::{ProfileOptions, StatisticsStore};
-use granary_types::{ApiError, FeatureGroup, FeatureOrdinal};
+use granary_types::{ApiError, FeatureGroup, FeatureGroupId, FeatureOrdinal};
 
-use super::Inner;
+use super::{Inner, QueryService};
 use crate::Error;
 use crate::sql::Cancellation;
+
+/// The number of values that a point of a timeline has for each feature.
+const TIMELINE_VALUES: usize = 4;
+
+/// A profile that can be cached for all callers, because reading it takes a caller. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct StoredProfile {
+    group: FeatureGroupId,
+    profile: Arc<FeatureGroupProfile>,
+}
+
+impl StoredProfile {
+    pub(super) fn new(group: FeatureGroupId, profile: FeatureGroupProfile) -> Self {
+        Self { group, profile: Arc::new(profile) }
+    }
+
+    /// The profile with only what a list shows of its features.
+    #[must_use]
+    pub fn reduced(&self) -> Self {
+        Self::new(self.group, reduced(&self.profile))
+    }
+
+    /// What a caller may read of the profile.
+    ///
+    /// # Errors
+    /// `Forbidden` without `ReadHistory`.
+    ///
+    /// # Panics
+    /// If the profile is that of another group.
+    pub fn for_caller(
+        mut self,
+        caller: &Caller,
+        group: &Arc<FeatureGroup>,
+    ) -> Result<Arc<FeatureGroupProfile>, ApiError> {
+        assert_eq!(self.group, group.id, "permissions are checked on the profile's own group");
+        if !caller.is_unrestricted() {
+            restrict_profile(Arc::make_mut(&mut self.profile), group, caller)?;
+        }
+        Ok(self.profile)
+    }
+}
+
+impl QueryService {
+    /// The numbers for the charts of a group over time. Those of hidden features are NaN.
+    ///
+    /// # Errors
+    /// `Forbidden` without `ReadHistory`; those of the object store.
+    pub async fn timeline(&self, group: &Arc<FeatureGroup>) -> Result<Timeline, ApiError> {
+        let hidden = self.caller.authorize_read(Action::ReadHistory, group)?;
+        let mut timeline = StatisticsStore::new(&self.inner.warehouse, group)?.timeline().await?;
+        for point in timeline.days.iter_mut().chain(&mut timeline.hours) {
+            for (values, ordinal) in point.values.chunks_mut(TIMELINE_VALUES).zip(0..=u16::MAX) {
+                if hidden.contains(FeatureOrdinal(ordinal)) {
+                    values.fill(f64::NAN);
+                }
+            }
+        }
+        Ok(timeline)
+    }
+}
 
 impl Inner {
     pub(super) fn profile(
@@ -70,7 +130,7 @@ impl Inner {
 ///
 /// # Errors
 /// `Forbidden` without `ReadHistory`.
-pub fn restrict_profile(
+fn restrict_profile(
     profile: &mut FeatureGroupProfile,
     group: &Arc<FeatureGroup>,
     caller: &Caller,
@@ -89,4 +149,28 @@ pub fn restrict_profile(
     let visible: Vec<&str> = visible.map(|expectation| expectation.text.as_str()).collect();
     profile.expectations.retain(|result| visible.contains(&result.expectation.as_str()));
     Ok(())
+}
+
+/// Leaves out the distributions, except for the share of nulls in what is written.
+fn reduced(profile: &FeatureGroupProfile) -> FeatureGroupProfile {
+    let features = profile.features.iter().map(|feature| FeatureProfile {
+        name: feature.name.clone(),
+        written: feature.written.as_ref().map(|it| Distribution {
+            null_share: it.null_share,
+            is_sample: it.is_sample,
+            ..Default::default()
+        }),
+        training_set: feature.training_set.clone(),
+        written_drift: feature.written_drift,
+        served_drift: feature.served_drift,
+        ..Default::default()
+    });
+    let (feature_group, expectations) = (profile.feature_group.clone(), profile.expectations.clone());
+    FeatureGroupProfile {
+        feature_group,
+        features: features.collect(),
+        expectations,
+        unreachable_nodes: Vec::new(),
+        ..*profile
+    }
 }

@@ -21,7 +21,7 @@ use granary_proto::v1::{
     ArrowBatch, DataCatalog, Feature, FeatureGroup, FeatureGroupStatus, FeatureType, JoinedFeatureGroup, OfflineConfig,
     OnlineConfig, PointInTimeJoinRequest, SqlRequest,
 };
-use granary_query::{QueryService, Settings};
+use granary_query::{GuardedQueryService, Settings};
 use granary_runtime::Runtime;
 use granary_types::record::RawValue;
 use granary_types::{ClusterId, EventTime, Record, SchemaVersion, ShardId, StreamId, Ttl, WriteId, WriteStamp};
@@ -39,7 +39,7 @@ pub(crate) const CLUSTER: u128 = 7;
 
 pub(crate) struct Fixture {
     pub(crate) client: QueryClient<Channel>,
-    pub(crate) service: QueryService,
+    pub(crate) service: GuardedQueryService,
     catalog: Arc<CatalogView>,
     warehouse: Arc<Warehouse>,
     metrics: prometheus::Registry,
@@ -144,9 +144,9 @@ impl Fixture {
         let queries = queries.expect("a tokio runtime");
         let settings = Settings { tokio_runtime: Some(queries.handle().clone()), partitions: 2, ..settings };
         let metrics = prometheus::Registry::new();
-        let service = QueryService::new(Runtime::system(), receiver, Arc::clone(&warehouse), settings, &metrics);
-        let service = service.expect("a service");
-        let server = QueryService::server(Arc::new(service.clone()));
+        let service = GuardedQueryService::new(Runtime::system(), receiver, Arc::clone(&warehouse), settings, &metrics);
+        let (service, _) = service.expect("a service");
+        let server = GuardedQueryService::server(Arc::new(service.clone()));
         let server = InterceptedService::new(server, |mut request: tonic::Request<()>| {
             request.extensions_mut().insert(Caller::trusted());
             Ok(request)

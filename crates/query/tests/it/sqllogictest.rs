@@ -155,11 +155,10 @@ impl Engine {
                 Ok(batches(fixture.client.clone().sql(SqlRequest { sql }).await?.into_inner()).await?)
             }
             Self::Trino(fixture) => {
-                let (caller, database) = (Caller::trusted(), DATABASE.to_owned());
+                let (service, database) = (fixture.service.for_caller(Caller::trusted()), DATABASE.to_owned());
                 let files = ExternalTable(fixture.directory().join(EXTERNAL));
-                let query = TrinoQuery { caller, sql, database, tables: Arc::new(files) };
-                let mut rows =
-                    fixture.service.trino(fixture.service.acquire_permit(&Caller::trusted()).await?, query).await?;
+                let query = TrinoQuery { sql, database, tables: Arc::new(files) };
+                let mut rows = service.trino(service.acquire_permit().await?, query).await?;
                 let mut batches = Vec::new();
                 while let Some(batch) = rows.next().await.map_err(Error::from)? {
                     batches.push(batch);

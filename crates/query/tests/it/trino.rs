@@ -34,10 +34,11 @@ impl UserTables for NoTables {
 
 /// The first row of a query's result.
 pub(crate) async fn first_row(fixture: &Fixture, sql: &str) -> Result<Vec<String>, Error> {
-    let permit = fixture.service.acquire_permit(&Caller::trusted()).await?;
+    let service = fixture.service.for_caller(Caller::trusted());
+    let permit = service.acquire_permit().await?;
     let (sql, database) = (sql.to_owned(), "sagemaker_featurestore".to_owned());
-    let query = TrinoQuery { caller: Caller::trusted(), sql, database, tables: Arc::new(NoTables) };
-    let mut rows = fixture.service.trino(permit, query).await?;
+    let query = TrinoQuery { sql, database, tables: Arc::new(NoTables) };
+    let mut rows = service.trino(permit, query).await?;
     while let Some(batch) = rows.next().await? {
         if batch.num_rows() > 0 {
             let text = |column| arrow::util::display::array_value_to_string(column, 0).expect("a text");
