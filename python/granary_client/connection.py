@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import re
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -32,14 +33,27 @@ BULK_TIMEOUT = 600.0
 _OPTIONS: list[tuple[str, Any]] = [
     # By default gRPC waits up to two minutes between attempts to connect, and meanwhile fails all calls.
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 1_000),
     ("grpc.max_reconnect_backoff_ms", 1_000),
-    # Detects during a call that the other side no longer responds.
-    ("grpc.keepalive_time_ms", 30_000),
-    ("grpc.keepalive_timeout_ms", 10_000),
+    # Despite its name, this is the timeout of an attempt to connect. It grows with the pause, for slow networks.
+    ("grpc.min_reconnect_backoff_ms", 300),
+    # A process may be busy for this long. The timeouts of keepalives below are for its machine (TCP_USER_TIMEOUT).
+    ("grpc.http2.ping_timeout_ms", 30_000),
+    ("grpc.http2.max_pings_without_data", 0),
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
 ]
+# Another router can take a call at once.
+_ROUTER_OPTIONS = [*_OPTIONS, ("grpc.keepalive_time_ms", 1_000), ("grpc.keepalive_timeout_ms", 1_000)]
+# A query or an upload would have to start again, so it should outlast a short fault of the network.
+_QUERY_OPTIONS = [*_OPTIONS, ("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 10_000)]
+
+# gRPC's words for a call that was never sent, because the last attempt to connect got no answer.
+_UNANSWERED = re.compile(
+    "failed to connect to all addresses.*(timed out|timeout|deadline|shutdown|no route to host)", re.IGNORECASE
+)
+# Its words for the calls of a connection that the kernel has given up.
+_MACHINE_LOST = re.compile(r"(recvmsg|sendmsg): ?Connection timed out")
+_CONNECT_PAUSE = 0.05
 
 
 @dataclass(frozen=True)
@@ -95,6 +109,10 @@ class Retries:
 
     def delay(self, method: Method, error: grpc.RpcError, attempt: int, deadline: float) -> float | None:
         """Returns the seconds to wait before the next attempt, or None if there should be none."""
+        details = (error.details() or "") if error.code() is grpc.StatusCode.UNAVAILABLE else ""
+        if _UNANSWERED.match(details) or (method.is_repeatable and _MACHINE_LOST.search(details)):
+            # No live server has the call, so the retry adds no load, and needs no budget.
+            return _CONNECT_PAUSE if time.monotonic() + 2 * _CONNECT_PAUSE < deadline else None
         if not method.is_repeatable or error.code() not in self._REPEATED:
             return None
         if errors.is_quota(error) or errors.tls_advice(error):
@@ -103,7 +121,7 @@ class Retries:
         # One retry per second, so that a quiet client can also wait for a server that restarts.
         self._budget = min(self.BUDGET_MAX, self._budget + now - self._refilled_at)
         self._refilled_at = now
-        pause = min(1.0, 0.05 * 2**attempt) * random.uniform(0.5, 1.0)
+        pause = min(1.0, 0.05 * 2 ** min(attempt, 5)) * random.uniform(0.5, 1.0)
         # An attempt gets at least as much time as its pause. With less, it would only turn a refusal into a timeout.
         if self._budget < 1 or now + 2 * pause >= deadline:
             return None
@@ -129,17 +147,21 @@ class _Channel:
         self.owner = owner
         self.tls = tls
         target, _ = parse_endpoint(endpoint)
-        if tls is not None:
-            self.channel = module.secure_channel(target, grpc.ssl_channel_credentials(*tls), options=_OPTIONS)
-        else:
-            self.channel = module.insecure_channel(target, options=_OPTIONS)
+
+        def create(options: list[tuple[str, Any]]) -> Any:
+            if tls is None:
+                return module.insecure_channel(target, options=options)
+            return module.secure_channel(target, grpc.ssl_channel_credentials(*tls), options=options)
+
+        # Each connects at its first call.
+        self.channel, self.query_channel = create(_ROUTER_OPTIONS), create(_QUERY_OPTIONS)
         self._callables: dict[str, Callable[..., Any]] = {}
 
     def callable(self, method: Method) -> Callable[..., Any]:
         found = self._callables.get(method.path)
         if found is None:
             kind = "_".join("stream" if is_stream else "unary" for is_stream in method.streams)
-            found = getattr(self.channel, kind)(
+            found = getattr(self.query_channel if method.needs_query_service else self.channel, kind)(
                 method.path,
                 request_serializer=_serialize,
                 response_deserializer=method.response.FromString,
@@ -268,6 +290,7 @@ class Connection(_ConnectionBase):
         channel, self._open = self._open, None
         if channel is not None and channel.owner == os.getpid():
             channel.channel.close()
+            channel.query_channel.close()
 
 
 class AsyncConnection(_ConnectionBase):
@@ -320,3 +343,4 @@ class AsyncConnection(_ConnectionBase):
         channel, self._open = self._open, None
         if channel is not None and channel.owner is asyncio.get_running_loop():
             await channel.channel.close()
+            await channel.query_channel.close()
