@@ -12,6 +12,8 @@ import time
 import urllib.error
 import urllib.request
 
+import yaml
+
 import wide_rows
 from chart import CHART, helm
 from cluster import PodLogs, wait_until
@@ -21,7 +23,7 @@ HERE = pathlib.Path(__file__).parent
 NODES = "statefulset/granary-node"
 BY_TIME = "--sort-by=.lastTimestamp"
 COMPONENT = "app.kubernetes.io/component"
-SHARDS = int(os.environ.get("GRANARY_SHARDS", 12))
+SHARDS = int(os.environ.get("GRANARY_SHARDS") or yaml.safe_load((CHART / "values.yaml").read_text())["cluster"]["shards"])
 # The feature group that `Load` writes to.
 GROUP = "counters"
 FEATURES = {"id": "String", "value": "Integral", "event_time": "Fractional"}

@@ -95,6 +95,8 @@ def test_lint():
     ({"router.count": 5}, "'routers'"),
     ({"objectStore.bundled.storage.class": "fast"}, "'className'"),
     ({"config.log.fromat": "json"}, "'format'"),
+    ({"routers.probes.readiness.period": 1}, "'periodSeconds'"),
+    ({"nodes.probes.liveness.timeoutSeconds": 0}, "minimum"),
     ({"nodes.count": 2}, "minimum"),
     ({"cluster.replicas": 5}, "at least cluster.replicas"),
     ({"restore.confirm": 1}, "needs restore.name"),
@@ -105,6 +107,20 @@ def test_lint():
 def test_mistakes_are_refused_with_the_right_word(values, message):
     with pytest.raises(HelmError, match=message):
         render(TOOLS, values)
+
+
+def test_the_probes_of_one_component_can_be_adjusted():
+    startup = {"failureThreshold": 60}
+    objects = render(TOOLS, {**RESTORE, "routers.probes": {"readiness": {"periodSeconds": 1}, "startup": startup},
+                             "compactors.probes.startup": startup, "query.probes.startup": startup})
+    router, controller = (objects[f"Deployment/granary-{name}"]["spec"]["template"]["spec"]["containers"][0]
+                          for name in ("router", "controller"))
+    call = {"port": 7460, "scheme": "HTTP"}
+    assert router["readinessProbe"] == {"httpGet": {"path": "/readyz", **call}, "periodSeconds": 1, "timeoutSeconds": 3}
+    assert router["startupProbe"] == {"httpGet": {"path": "/livez", **call}, **startup}
+    assert router["livenessProbe"]["failureThreshold"] == 6
+    assert controller["readinessProbe"]["periodSeconds"] == 3 and "startupProbe" not in controller
+    assert "Probe" not in json.dumps(objects["Job/granary-restore-1"])
 
 
 def test_helm_cannot_stop_nodes():

@@ -24,7 +24,8 @@ config: {}
 
 # Besides what is listed, nodes, routers, compactors, query and controller each accept:
 #   imageTag, config, env, volumes, volumeMounts, podLabels, podAnnotations, nodeSelector, tolerations, affinity,
-#   topologySpreadConstraints, priorityClassName, serviceAccount.name (an existing one), serviceAccount.annotations
+#   topologySpreadConstraints, priorityClassName, serviceAccount.name (an existing one), serviceAccount.annotations,
+#   probes.{liveness,readiness,startup}.{initialDelaySeconds,periodSeconds,timeoutSeconds,failureThreshold}
 # A process sizes its caches by its memory limit. CPU limits only add latency.
 nodes:
   # The controller adds nodes, or drains and removes them. Never scale the StatefulSet.

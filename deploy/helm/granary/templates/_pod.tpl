@@ -242,14 +242,18 @@ spec:
         {{- else if eq $role "query" }}
         - {name: query, containerPort: 7462}
         {{- end }}
-      livenessProbe:
-        httpGet: {path: /livez, port: {{ $probePort }}, scheme: {{ include "granary.scheme" . | upper }}}
-        timeoutSeconds: 5
-        failureThreshold: 6
-      readinessProbe:
-        httpGet: {path: /readyz, port: {{ $probePort }}, scheme: {{ include "granary.scheme" . | upper }}}
-        periodSeconds: 3
-        timeoutSeconds: 3
+      {{- $probes := dict "liveness" (dict "timeoutSeconds" 5 "failureThreshold" 6)
+            "readiness" (dict "periodSeconds" 3 "timeoutSeconds" 3) }}
+      {{- range $kind, $timing := mergeOverwrite $probes ($values.probes | default dict) }}
+      {{ $kind }}Probe:
+        httpGet:
+          path: {{ ternary "/readyz" "/livez" (eq $kind "readiness") }}
+          port: {{ $probePort }}
+          scheme: {{ include "granary.scheme" $root | upper }}
+        {{- range $key, $value := $timing }}
+        {{ $key }}: {{ int $value }}
+        {{- end }}
+      {{- end }}
       volumeMounts:
         - {name: keys, mountPath: /etc/granary/keys}
         {{- if $keyFile }}

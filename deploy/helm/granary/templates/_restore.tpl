@@ -82,7 +82,7 @@ Not empty if this revision restores. A confirmation names its revision, so value
 {{- define "granary.commandPod" -}}
 {{- $root := first . -}}
 {{- $pod := include "granary.pod" (list $root "compactor" $root.Values.compactors) | fromYaml -}}
-{{- $container := omit (first $pod.spec.containers) "ports" "livenessProbe" "readinessProbe" -}}
+{{- $container := omit (first $pod.spec.containers) "ports" "livenessProbe" "readinessProbe" "startupProbe" -}}
 {{- $_ := set $container "args" (last .) -}}
 {{- $_ = set $pod.spec "containers" (list $container) -}}
 {{- $_ = set $pod.spec "restartPolicy" "Never" -}}
