@@ -46,6 +46,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/v1/feature_store.proto",
         "granary/v1/jobs.proto",
         "granary/v1/query.proto",
+        "granary/v1/quotas.proto",
         "granary/internal/v1/transport.proto",
         "granary/internal/v1/shard.proto",
         "granary/internal/v1/consensus.proto",
@@ -55,6 +56,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/internal/v1/job.proto",
         "granary/internal/v1/join.proto",
         "granary/internal/v1/statistics.proto",
+        "granary/internal/v1/usage.proto",
         "granary/internal/v1/view.proto",
     ];
     for file in files {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use granary_catalog::{CatalogView, Policies};
+use granary_quotas::Meters;
 use granary_runtime::Runtime;
 use granary_tls::{ConnectionInfo, PeerIdentity};
 use granary_types::{Error, ErrorKind};
@@ -141,6 +142,11 @@ impl AccessControl {
         Self::new(runtime, Settings { allow_anonymous: true, ..Settings::default() })
     }
 
+    /// The meters of the callers of this process.
+    pub fn meters(&self) -> &Arc<Meters> {
+        &self.0.authorizer.meters
+    }
+
     fn new(runtime: &Runtime, settings: Settings) -> Self {
         let authorizer = Authorizer {
             runtime: runtime.clone(),
@@ -148,6 +154,7 @@ impl AccessControl {
             arn_prefix: settings.arn_prefix.clone(),
             audit_log: settings.audit_log.clone(),
             refusals: Refusals::new(),
+            meters: Meters::new(runtime),
             awaits_revocations: AtomicBool::new(settings.awaits_catalog && settings.access_keys.is_some()),
             catalog: std::sync::OnceLock::new(),
             policies: watch::Sender::new(None),

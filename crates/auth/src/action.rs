@@ -86,6 +86,8 @@ actions! {
     PlanDefinitions = "granary:PlanDefinitions" on Cluster in Manage,
     ReadMetrics = "granary:ReadMetrics" on Cluster in Monitor,
     DescribeCluster = "granary:DescribeCluster" on Cluster in Monitor,
+    ReadQuotas = "granary:ReadQuotas" on Cluster in Monitor,
+    ChangeQuotas = "granary:ChangeQuotas" on Cluster in Administer,
     ChangeCluster = "granary:ChangeCluster" on Cluster in Administer,
     ListAccessKeys = "granary:ListAccessKeys" on Cluster in Administer,
     ChangeAccessKeys = "granary:ChangeAccessKeys" on Cluster in Administer,
@@ -171,7 +173,14 @@ impl Action {
 
     /// Whether only administrators have it while there are no policies.
     pub(crate) fn is_privileged(self) -> bool {
-        matches!(self, Self::ChangeCluster | Self::ChangePolicies | Self::ListAccessKeys | Self::ChangeAccessKeys)
+        matches!(
+            self,
+            Self::ChangeCluster
+                | Self::ChangeQuotas
+                | Self::ChangePolicies
+                | Self::ListAccessKeys
+                | Self::ChangeAccessKeys
+        )
     }
 }
 

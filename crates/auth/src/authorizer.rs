@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use granary_catalog::{CatalogView, Policies};
+use granary_quotas::Meters;
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
 use serde_json::Value;
@@ -31,6 +32,7 @@ pub(crate) struct Authorizer {
     pub(crate) arn_prefix: String,
     pub(crate) audit_log: Option<PathBuf>,
     pub(crate) refusals: Refusals,
+    pub(crate) meters: Arc<Meters>,
     /// Whether the process still waits for the catalog that says which keys are revoked.
     pub(crate) awaits_revocations: AtomicBool,
     /// The catalog that the policies come from.

@@ -3,10 +3,11 @@
 mod protected_features;
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use granary_quotas::{Meter, Meters};
 use granary_tls::ConnectionInfo;
-use granary_types::{Error, ErrorKind, FeatureGroup, FeatureOrdinal, Subject};
+use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureOrdinal, Subject};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -15,7 +16,10 @@ use crate::audit::{AuditEntry, Change};
 use crate::authorizer::Authorizer;
 use crate::decision::{HiddenFeatures, Verdict};
 use crate::entities::{self, Resource};
-use crate::principal::{Credential, METRICS_SCRAPER, Principal};
+use crate::principal::{CLUSTER, Credential, METRICS_SCRAPER, Principal};
+
+/// The name under which callers without credentials are metered.
+const ANONYMOUS: &str = "anonymous";
 
 pub use protected_features::ProtectedFeatures;
 
@@ -30,6 +34,7 @@ struct Authenticated {
     credential: Option<Arc<Credential>>,
     is_unrestricted: bool,
     connection: ConnectionInfo,
+    meter: OnceLock<Option<Arc<Meter>>>,
 }
 
 /// The caller of a job, as it is stored for another process. It has no secret, and proves nothing.
@@ -111,7 +116,13 @@ impl Caller {
     ) -> Self {
         let is_unrestricted = credential.as_ref().is_none_or(|it| authorizer.is_administrator(&it.principal));
         let (authorizer, connection) = (Arc::clone(authorizer), connection.clone());
-        Self(Some(Arc::new(Authenticated { authorizer, credential, is_unrestricted, connection })))
+        Self(Some(Arc::new(Authenticated {
+            authorizer,
+            credential,
+            is_unrestricted,
+            connection,
+            meter: OnceLock::new(),
+        })))
     }
 
     /// The caller that the port has put into the extensions of a request.
@@ -154,6 +165,26 @@ impl Caller {
     /// `None` for an anonymous or trusted caller.
     pub fn principal(&self) -> Option<&Principal> {
         Some(&self.0.as_ref()?.credential.as_ref()?.principal)
+    }
+
+    /// The meters of the process; `None` for a trusted caller.
+    pub fn meters(&self) -> Option<&Meters> {
+        Some(&self.0.as_ref()?.authorizer.meters)
+    }
+
+    /// The meter of the principal; `None` for Granary's own work, to which no quota applies.
+    pub fn meter(&self) -> Option<&Arc<Meter>> {
+        let caller = self.0.as_ref()?;
+        let find = || {
+            let name = self.principal().map_or(ANONYMOUS, |principal| principal.name());
+            (name != CLUSTER).then(|| caller.authorizer.meters.of_principal(name))
+        };
+        caller.meter.get_or_init(find).as_ref()
+    }
+
+    /// The meter of a feature group, if a quota of the group applies to this caller.
+    pub fn group_meter(&self, group: FeatureGroupId) -> Option<Arc<Meter>> {
+        self.meter().and(self.meters())?.of_group(group)
     }
 
     /// The connection that the request came over; `None` for a trusted caller.
@@ -304,7 +335,7 @@ impl Caller {
 
     fn decide(&self, action: Action, resource: Resource<'_>) -> Result<(Decision, HiddenFeatures), Error> {
         let plain = |decision| Ok((decision, HiddenFeatures::default()));
-        let Some(Authenticated { authorizer, credential: Some(credential), is_unrestricted, connection }) =
+        let Some(Authenticated { authorizer, credential: Some(credential), is_unrestricted, connection, .. }) =
             self.0.as_deref()
         else {
             return plain(Decision::Unrestricted);

@@ -17,6 +17,7 @@ mod key_states;
 mod membership;
 pub mod offline;
 mod policies;
+mod quotas;
 mod recovery;
 mod reports;
 pub mod search;
@@ -33,10 +34,11 @@ pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
 pub use key_states::{KEY_STATES_VERSION, KeyStates};
 pub use membership::{
     BACKUP_VERSION, BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, ENCRYPTION_VERSION, Membership,
-    RaftGroup, ReplicaMove,
+    QUOTAS_VERSION, RaftGroup, ReplicaMove,
 };
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};
+pub use quotas::Quotas;
 pub use recovery::bypasses_kms_key;
 pub use reports::{fetch_reports, newest_reports};
 pub use services::{FeatureService, ServiceSelection, ServiceVersion};

@@ -32,7 +32,7 @@ use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, Shar
 
 use crate::key_states::KeyStates;
 use crate::view::{DefinitionsVersion, NextIds};
-use crate::{CatalogView, FeatureService, Membership, NodeEntry, Policies, ShardEntry, WarehouseEntry};
+use crate::{CatalogView, FeatureService, Membership, NodeEntry, Policies, Quotas, ShardEntry, WarehouseEntry};
 
 pub use feature_groups::{CATALOG_BYTES_MAX, check_new};
 pub use nodes::{FOUNDING_NODE_MAX, NODE_COUNT_MAX};
@@ -71,6 +71,7 @@ pub struct CatalogState {
     definitions: DefinitionsVersion,
     policies: Arc<Policies>,
     warehouse: Option<WarehouseEntry>,
+    quotas: Arc<Quotas>,
     recovery: Recovery,
     key_states: Arc<KeyStates>,
     /// Greater than the ids of founding nodes, which are not assigned here.
@@ -97,6 +98,7 @@ impl CatalogState {
             definitions: DefinitionsVersion::default(),
             policies: Arc::default(),
             warehouse: None,
+            quotas: Arc::default(),
             recovery: Recovery::default(),
             key_states: Arc::default(),
             next_node: FOUNDING_NODE_MAX + 1,
@@ -157,6 +159,8 @@ impl CatalogState {
                 Arc::make_mut(&mut self.policies).delete(index, name).map(|()| Outcome::Done(true))
             }
             Command::SetWarehouse(set) => self.set_warehouse(set).map(|()| Outcome::Done(true)),
+            Command::SetQuota(quota) => Arc::make_mut(&mut self.quotas).set(quota).map(|()| Outcome::Done(true)),
+            Command::DeleteQuota(owner) => Arc::make_mut(&mut self.quotas).delete(owner).map(|()| Outcome::Done(true)),
             Command::SetBackup(settings) => {
                 self.set_backup(settings);
                 Ok(Outcome::Done(true))
@@ -199,6 +203,7 @@ impl CatalogState {
         .with_membership(self.membership.clone(), next_ids)
         .with_policies(Arc::clone(&self.policies))
         .with_warehouse(self.warehouse.clone())
+        .with_quotas(Arc::clone(&self.quotas))
         .with_recovery(self.recovery.clone())
         .with_key_states(Arc::clone(&self.key_states))
         .with_definitions(self.definitions.clone())

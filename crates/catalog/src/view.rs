@@ -13,7 +13,7 @@ use granary_types::{
 
 use crate::key_states::KeyStates;
 use crate::services::unknown_service;
-use crate::{FeatureService, Membership, NodeEntry, Policies, RaftGroup, ShardEntry, WarehouseEntry};
+use crate::{FeatureService, Membership, NodeEntry, Policies, Quotas, RaftGroup, ShardEntry, WarehouseEntry};
 
 /// One version of the catalog. It is immutable and shared by reference count. It may be stale: the owner of a slot is a
 /// hint, which the shard confirms when an entry is applied.
@@ -37,6 +37,7 @@ pub struct CatalogView {
     /// Sorted by id.
     shards: Vec<ShardEntry>,
     membership: Membership,
+    quotas: Arc<Quotas>,
     pub(crate) next_ids: NextIds,
     pub(crate) recovery: Recovery,
     table: Option<Arc<SlotTable>>,
@@ -105,6 +106,7 @@ impl CatalogView {
             replaced_by: None,
             refusal: None,
             warehouse: None,
+            quotas: Arc::default(),
             key_states: Arc::default(),
             recovery: Recovery::default(),
             nodes,
@@ -172,6 +174,10 @@ impl CatalogView {
         Self { key_states, ..self }
     }
 
+    pub(crate) fn with_quotas(self, quotas: Arc<Quotas>) -> Self {
+        Self { quotas, ..self }
+    }
+
     pub(crate) fn with_warehouse(self, warehouse: Option<WarehouseEntry>) -> Self {
         Self { warehouse, ..self }
     }
@@ -188,6 +194,11 @@ impl CatalogView {
             self.cluster
         );
         Err(Error::new(ErrorKind::Unavailable, message))
+    }
+
+    /// The quotas.
+    pub fn quotas(&self) -> &Arc<Quotas> {
+        &self.quotas
     }
 
     /// The access policies.

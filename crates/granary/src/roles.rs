@@ -84,6 +84,7 @@ fn follow_catalog(
     let catalog = granary_catalog::watch::follow(runtime, seeds.to_vec());
     security.access.follow(catalog.clone());
     key_uses::start(runtime, &security.access, &security.reporter, catalog.clone());
+    security.access.meters().start(runtime, catalog.clone(), registry)?;
     security.reporter.start(role, runtime, catalog.clone());
     let watched = catalog.clone();
     register_cluster_mismatch(registry, move || watched.borrow().replaced_by.is_some())?;

@@ -13,12 +13,14 @@ use granary_auth::AccessControl;
 use granary_catalog::CatalogView;
 use granary_consensus::{ConsensusService, Group, PeerPool, Role, SharedLog};
 use granary_online_store::CheckpointerThread;
+use granary_proto::internal::usage_ledger_server::UsageLedgerServer;
 use granary_proto::internal::{
     admin_server::AdminServer, backup_server::BackupServer, change_log_server::ChangeLogServer,
     meta_server::MetaServer, node_health_server::NodeHealthServer, replica_server::ReplicaServer,
     shard_server::ShardServer,
 };
 use granary_proto::{DESCRIPTORS, MESSAGE_LEN_MAX};
+use granary_quotas::Ledger;
 use granary_runtime::{Runtime, TaskKind};
 use granary_tls::Listener;
 use granary_transport::{ClusterCheck, OwnCluster, SameCluster, Services};
@@ -344,12 +346,14 @@ async fn routes(
     let change_log = ChangeLogService { replicas: Arc::clone(&shard.replicas) };
     let replica = ReplicaService { replicas: Arc::clone(&shard.replicas) };
     let served = ServedSampleServer::from_arc(Arc::clone(&shard.served)).max_encoding_message_size(MESSAGE_LEN_MAX);
+    let ledger = UsageLedgerServer::new(Ledger::new(meta.runtime.clone())).max_decoding_message_size(MESSAGE_LEN_MAX);
     let check = meta.cluster_check.clone();
     let services = ViewService::new(Arc::clone(&shard.replicas)).add_to(Services::default(), &check);
     shard
         .add_to(consensus.add_to(services), &check)
         .with(check.guard(AdminServer::new(meta.clone())))
         .with(check.guard(served))
+        .with(check.guard(ledger))
         .with(check.guard(NodeHealthServer::new(meta.clone()).max_decoding_message_size(MESSAGE_LEN_MAX)))
         .with(check.guard(MetaServer::new(meta).max_decoding_message_size(MESSAGE_LEN_MAX)))
         .with(check.guard(ChangeLogServer::new(change_log).max_encoding_message_size(MESSAGE_LEN_MAX)))

@@ -11,6 +11,7 @@ mod job;
 mod lineage;
 mod packed_fixed64;
 mod profile;
+mod quota;
 mod raw_message;
 pub mod signature;
 mod view_status;

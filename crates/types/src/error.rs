@@ -1,6 +1,8 @@
 //! The error type of Granary's public interfaces. Its kind says what the caller should do. Kinds are part of the API;
 //! messages are for people and may change.
 
+use std::time::Duration;
+
 use thiserror::Error as ThisError;
 
 /// The kind of an error, which says what the caller should do.
@@ -16,7 +18,7 @@ pub enum ErrorKind {
     Conflict,
     /// The caller has no permission.
     Forbidden,
-    /// A quota is used up: delete something, or raise the quota. Nothing was changed.
+    /// A limit is reached: delete something, or raise the limit. Nothing was changed.
     LimitExceeded,
     /// The service is overloaded: back off. Nothing was changed.
     Overloaded,
@@ -79,12 +81,25 @@ pub struct Error {
     pub message: String,
     /// What does not exist or is in use. Some errors of the kinds `NotFound` and `InUse` have it.
     pub subject: Option<Box<Subject>>,
+    /// See [`Self::retry_after`]; 0 for none. A `Duration` would make every result larger.
+    pub retry_after_ms: u32,
 }
 
 impl Error {
     /// An error without a subject.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), subject: None }
+        Self { kind, message: message.into(), subject: None, retry_after_ms: 0 }
+    }
+
+    /// An error of kind `Overloaded` for a caller that uses more than its quota or its share, and should wait.
+    pub fn throttled(message: impl Into<String>, retry_after: Duration) -> Self {
+        let retry_after_ms = u32::try_from(retry_after.as_millis()).unwrap_or(u32::MAX).max(1);
+        Self { retry_after_ms, ..Self::new(ErrorKind::Overloaded, message) }
+    }
+
+    /// How long the caller should wait, if the caller is throttled.
+    pub fn retry_after(&self) -> Option<Duration> {
+        (self.retry_after_ms > 0).then(|| Duration::from_millis(self.retry_after_ms.into()))
     }
 
     /// Adds a subject.

@@ -91,6 +91,8 @@ pub(super) fn changes_definitions(command: &Command) -> bool {
         | Command::DropFeatureGroup(_)
         | Command::SetWarehouse(_)
         | Command::SetBackup(_)
+        | Command::SetQuota(_)
+        | Command::DeleteQuota(_)
         | Command::SetFence(_)
         | Command::RecordErasures(_)
         | Command::BeginRestore(_)

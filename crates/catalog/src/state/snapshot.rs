@@ -18,8 +18,8 @@ use crate::key_states::KeyStates;
 use crate::view::DefinitionsVersion;
 use crate::warehouse::{witness_from_wire, witness_to_wire};
 use crate::{
-    CLUSTER_VERSION, CatalogState, CatalogView, Error, Membership, NodeEntry, Policies, ReplicaEntry, ShardEntry,
-    WarehouseEntry,
+    CLUSTER_VERSION, CatalogState, CatalogView, Error, Membership, NodeEntry, Policies, Quotas, ReplicaEntry,
+    ShardEntry, WarehouseEntry,
 };
 
 impl CatalogState {
@@ -81,6 +81,7 @@ impl CatalogState {
             pruned_services: Arc::new(wire.pruned_services.clone()),
         };
         state.recovery = wire.recovery.clone().unwrap_or_default();
+        state.quotas = Arc::new(Quotas::new(wire.quotas.iter().cloned()));
         state.next_node = wire.next_node;
         state.next_replica = wire.next_replica;
         state.next_feature_group = wire.next_feature_group;
@@ -141,6 +142,7 @@ impl CatalogView {
             policies: self.policies().by_name.values().cloned().collect(),
             policies_version: self.policies().version,
             definitions_version: self.definitions.index,
+            quotas: self.quotas().all().cloned().collect(),
             last_batch: self.definitions.last_batch,
             pruned_services: BTreeMap::clone(&self.definitions.pruned_services),
             warehouse: self.warehouse.as_ref().map(|it| it.location.clone()).unwrap_or_default(),

@@ -1,11 +1,16 @@
 //! Conversions of error kinds to gRPC statuses and to the short codes of batch errors.
 
+use std::time::Duration;
+
 use granary_types::{Error, ErrorKind};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, ConnectError, Status};
 
 /// The metadata key that holds the kind where the code of the status is ambiguous.
 const KIND: &str = "granary-error-kind";
+
+/// The metadata key with the milliseconds that a throttled caller should wait. gRPC's own retry policies obey it.
+pub const RETRY_PUSHBACK: &str = "grpc-retry-pushback-ms";
 
 /// The code of the one kind that shares its gRPC code with another.
 const LIMIT_EXCEEDED: &str = "limit_exceeded";
@@ -29,7 +34,21 @@ pub fn status_of(error: &Error) -> Status {
     if error.kind == ErrorKind::LimitExceeded {
         status.metadata_mut().insert(KIND, MetadataValue::from_static(LIMIT_EXCEEDED));
     }
+    if error.retry_after_ms > 0 {
+        status.metadata_mut().insert(RETRY_PUSHBACK, error.retry_after_ms.into());
+    }
     status
+}
+
+/// How long the caller should wait, if the status says that the caller is throttled.
+pub fn retry_after_of(status: &Status) -> Option<Duration> {
+    let milliseconds: u32 = status.metadata().get(RETRY_PUSHBACK)?.to_str().ok()?.parse().ok()?;
+    Some(Duration::from_millis(milliseconds.into()))
+}
+
+/// The outcome of a failed request in metrics: `throttled`, or the code of its kind.
+pub fn outcome_code(error: &Error) -> &'static str {
+    if error.retry_after_ms > 0 { "throttled" } else { kind_code(error.kind) }
 }
 
 /// The gRPC status of an error that occurred while the caller was identified.

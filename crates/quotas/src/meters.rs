@@ -1,0 +1,157 @@
+//! The meters of a process, and the tasks that give them their quotas and their shares.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use ahash::RandomState;
+use granary_catalog::{CatalogView, Quotas};
+use granary_proto::internal::UsageReport;
+use granary_proto::v1::{QuotaScope, Usage};
+use granary_runtime::Runtime;
+use granary_types::{Error, ErrorKind, FeatureGroupId};
+use parking_lot::RwLock;
+use prometheus::Registry;
+use tokio::sync::watch;
+
+use crate::ledger_client::LedgerClient;
+use crate::meter::Meter;
+use crate::metrics::Metrics;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A meter is removed after so many idle intervals.
+const IDLE_INTERVALS_MAX: u32 = 300;
+/// Further principals without a quota of their own share the meter [`OTHERS`].
+const PRINCIPALS_MAX: usize = 2_000;
+const OTHERS: &str = "(others)";
+
+/// The meters of the active principals, and of the feature groups that have a quota.
+#[derive(Debug)]
+pub struct Meters {
+    runtime: Runtime,
+    state: RwLock<State>,
+    ledger: OnceLock<Arc<LedgerClient>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    catalog_version: u64,
+    quotas: Arc<Quotas>,
+    principals: HashMap<String, Arc<Meter>, RandomState>,
+    groups: HashMap<String, Arc<Meter>, RandomState>,
+    /// The versions of a view share a meter.
+    groups_by_id: HashMap<FeatureGroupId, Arc<Meter>, RandomState>,
+}
+
+impl Meters {
+    /// Meters that limit nothing until they are started.
+    pub fn new(runtime: &Runtime) -> Arc<Self> {
+        Arc::new(Self { runtime: runtime.clone(), state: RwLock::default(), ledger: OnceLock::new() })
+    }
+
+    /// Follows the quotas of `catalog`, and reports to its nodes over the connections of `runtime`.
+    ///
+    /// # Errors
+    /// If `registry` has the metrics already.
+    pub fn start(
+        self: &Arc<Self>,
+        runtime: &Runtime,
+        mut catalog: watch::Receiver<Arc<CatalogView>>,
+        registry: &Registry,
+    ) -> prometheus::Result<()> {
+        let ledger = Arc::clone(self.ledger.get_or_init(|| Arc::new(LedgerClient::new(runtime, catalog.clone()))));
+        let reports = Arc::clone(self).keep_reporting(ledger, Metrics::register(registry)?);
+        runtime.background().spawn_until_shutdown("usage-reports", reports);
+        let meters = Arc::clone(self);
+        catalog.mark_changed();
+        runtime.spawn_until_shutdown("quotas", async move {
+            while catalog.changed().await.is_ok() {
+                let view = Arc::clone(&catalog.borrow_and_update());
+                meters.apply(&view);
+            }
+        });
+        Ok(())
+    }
+
+    /// The meter of a principal.
+    pub fn of_principal(&self, name: &str) -> Arc<Meter> {
+        if let Some(meter) = self.state.read().principals.get(name) {
+            return Arc::clone(meter);
+        }
+        let State { principals, quotas, .. } = &mut *self.state.write();
+        let has_room = principals.len() < PRINCIPALS_MAX || quotas.get(QuotaScope::Principal, name).is_some();
+        let name = if has_room { name } else { OTHERS };
+        let meter = principals.entry(name.to_owned()).or_insert_with(|| Meter::new(QuotaScope::Principal, name));
+        meter.set_quota(quotas.of_principal(name), self.runtime.instant());
+        Arc::clone(meter)
+    }
+
+    /// The meter of a feature group, if the group has a quota.
+    pub fn of_group(&self, group: FeatureGroupId) -> Option<Arc<Meter>> {
+        self.state.read().groups_by_id.get(&group).cloned()
+    }
+
+    /// Gives the meters the quotas of a catalog, unless they have newer quotas.
+    pub fn apply(&self, view: &CatalogView) {
+        let State { catalog_version, quotas, principals, groups, groups_by_id } = &mut *self.state.write();
+        if view.version <= *catalog_version {
+            return;
+        }
+        let now = self.runtime.instant();
+        *catalog_version = view.version;
+        if **quotas != **view.quotas() {
+            *quotas = Arc::clone(view.quotas());
+            principals.iter().for_each(|(name, meter)| meter.set_quota(quotas.of_principal(name), now));
+            groups.iter().for_each(|(name, meter)| meter.set_quota(quotas.get(meter.scope, name), now));
+        }
+        groups_by_id.clear();
+        for group in view.groups_with_deleted() {
+            if let Some(quota) = quotas.get(QuotaScope::FeatureGroup, &group.name) {
+                let meter = groups.entry(group.name.clone()).or_insert_with(|| Meter::new(quota.scope(), &group.name));
+                meter.set_quota(Some(quota), now);
+                groups_by_id.insert(group.id, Arc::clone(meter));
+            }
+        }
+    }
+
+    /// The recent use of all processes.
+    ///
+    /// # Errors
+    /// `Unavailable` if no node responds.
+    pub async fn cluster_usage(&self) -> Result<Vec<Usage>, Error> {
+        let unavailable = || Error::new(ErrorKind::Unavailable, "no node has returned the usage");
+        self.ledger.get().ok_or_else(unavailable)?.usage().await.ok_or_else(unavailable)
+    }
+
+    async fn keep_reporting(self: Arc<Self>, ledger: Arc<LedgerClient>, metrics: Metrics) {
+        let (process, mut began) = (self.runtime.random_id() as u64, self.runtime.instant());
+        loop {
+            tokio::time::sleep_until(began + INTERVAL).await;
+            let (meters, now) = (self.remove_idle(&metrics), self.runtime.instant());
+            let seconds = (now - std::mem::replace(&mut began, now)).as_secs_f64();
+            if meters.is_empty() {
+                continue;
+            }
+            let mut report = UsageReport { process, meters: Vec::with_capacity(meters.len()) };
+            for meter in &meters {
+                let (counts, of_meter) = meter.end_interval(seconds, now);
+                of_meter.usage.iter().for_each(|usage| metrics.record(counts, usage));
+                report.meters.push(of_meter);
+            }
+            // Without a response, the rates stay as they are, and only the queries and jobs of this process count.
+            let mut shares = ledger.report(&report).await.unwrap_or_default().into_iter();
+            meters.iter().for_each(|meter| meter.set_share(&shares.next().unwrap_or_default()));
+        }
+    }
+
+    /// Removes the meters that nothing uses, and returns the other meters.
+    fn remove_idle(&self, metrics: &Metrics) -> Vec<Arc<Meter>> {
+        let is_idle = |_: &String, meter: &mut Arc<Meter>| {
+            Arc::strong_count(meter) == 1
+                && (meter.scope == QuotaScope::FeatureGroup || meter.idle_intervals() >= IDLE_INTERVALS_MAX)
+        };
+        let State { principals, groups, .. } = &mut *self.state.write();
+        principals.extract_if(is_idle).chain(groups.extract_if(is_idle)).for_each(|(_, meter)| metrics.remove(&meter));
+        principals.values().chain(groups.values()).cloned().collect()
+    }
+}
