@@ -27,15 +27,18 @@ use tower::ServiceExt;
 use crate::aws::error::AwsError;
 use crate::aws::signature::{self, SignatureError};
 use crate::aws::{self, Call, Service};
+use crate::grpc::parse_timeout;
 use crate::request_id::{REQUEST_ID, request_id};
 use crate::routes::is_grpc;
 use crate::sagemaker::is_record_operation;
+use crate::throttling;
 
 /// The path of the console. No bucket can have such a name.
 pub const CONSOLE_PATH: &str = "/-/console";
 
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
+const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 type ErrorResponse = Box<Response<Body>>;
 
@@ -89,11 +92,21 @@ where
         let parent = request.headers().get(TRACE_PARENT).and_then(|header| TraceParent::parse(header.as_bytes()));
         let trace = access.runtime().trace(Origin::new(parent));
         Box::pin(trace.context().scope(async move {
-            let _trace = trace;
             let (mut parts, mut body) = request.into_parts();
             let is_grpc = is_grpc(&parts.headers);
             let mut response = match authenticate(&access, &connection, &mut parts, &mut body).await {
-                Ok(()) => service.oneshot(Request::from_parts(parts, body)).await?,
+                Ok(()) => {
+                    let caller = parts.extensions.get::<Caller>().cloned();
+                    let timeout = parts.headers.get(GRPC_TIMEOUT).and_then(|it| parse_timeout(it.to_str().ok()?));
+                    let response = service.oneshot(Request::from_parts(parts, body)).await?;
+                    // The delay of a refusal does not make a slow request, and must not become a timeout.
+                    drop(trace);
+                    let delay = caller.and_then(|it| throttling::delay_of(response.headers(), &it, access.runtime()));
+                    if let Some(delay) = delay {
+                        access.runtime().sleep(timeout.map_or(delay, |timeout| delay.min(timeout / 2))).await;
+                    }
+                    response
+                }
                 Err(mut refusal) => {
                     refusal.headers_mut().insert(REQUEST_ID, request_id(&parts.headers, access.runtime()));
                     *refusal

@@ -9,6 +9,7 @@ mod columns;
 mod features;
 mod ingest;
 mod messages;
+pub(crate) mod quotas;
 mod writes;
 
 use std::future::Future;
@@ -18,10 +19,10 @@ use std::time::Duration;
 
 use futures::{Stream, stream};
 use granary_auth::{Action, Caller, Resource};
-use granary_proto::convert::{feature_group_to_wire, kind_code, status_of};
+use granary_proto::convert::{feature_group_to_wire, outcome_code, status_of};
 use granary_proto::v1::feature_store_server::FeatureStore;
 use granary_proto::{EncodedMessage, RawMessage, v1};
-use granary_router::{GetCommand, GuardedRouter, ListCommand, Router};
+use granary_router::{GetCommand, GuardedRouter, ListCommand, ListResponse, Router};
 use granary_runtime::trace::{self, Origin};
 use granary_types::{Error, Feature, SchemaVersion};
 use tonic::metadata::MetadataMap;
@@ -33,6 +34,8 @@ pub(crate) use access::AccessService;
 pub use features::feature_columns;
 
 const LIST_LIMIT_MAX: usize = 100;
+/// A throttled scan asks again after this time at the latest, because its quota may have been raised.
+const SCAN_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Implements `FeatureStore` with a router.
 pub struct FeatureStoreService {
@@ -60,7 +63,7 @@ impl FeatureStoreService {
         let began = self.router.runtime().instant();
         trace::begin_operation("grpc", operation, began);
         let result = work.await;
-        let code = result.as_ref().map_or_else(|error| kind_code(error.kind), |_| "ok");
+        let code = result.as_ref().map_or_else(outcome_code, |_| "ok");
         self.metrics.record_request("grpc", operation, code, began.elapsed().as_secs_f64());
         result.map(Response::new).map_err(|error| status_of(&error))
     }
@@ -484,12 +487,14 @@ struct Scan {
 impl Scan {
     async fn page(mut self) -> Result<Option<(EncodedMessage<v1::ScanRecordsResponse>, Self)>, Status> {
         let Some(mut command) = self.next.take() else { return Ok(None) };
-        let began = self.router.runtime().instant();
-        let trace = self.router.runtime().trace(self.origin.clone()).named("grpc", "ScanRecords");
-        let result = trace.context().scope(self.router.list_records(command.clone())).await;
-        let code = result.as_ref().map_or_else(|error| kind_code(error.kind), |_| "ok");
-        self.metrics.record_request("grpc", "ScanRecords", code, began.elapsed().as_secs_f64());
-        trace.end(code);
+        let mut result = self.read(&command).await;
+        // A scan that has begun waits for its quota, because its client would start again from the first page.
+        while command.after.is_some()
+            && let Some(wait) = result.as_ref().err().and_then(Error::retry_after)
+        {
+            self.router.runtime().sleep(wait.min(SCAN_PAUSE_MAX)).await;
+            result = self.read(&command).await;
+        }
         let page = result.map_err(|error| status_of(&error))?;
         if page.next.is_some() {
             command.after.clone_from(&page.next);
@@ -497,11 +502,24 @@ impl Scan {
         }
         Ok(Some((messages::scan_response(&page), self)))
     }
+
+    async fn read(&self, command: &ListCommand) -> Result<ListResponse, Error> {
+        let began = self.router.runtime().instant();
+        let trace = self.router.runtime().trace(self.origin.clone()).named("grpc", "ScanRecords");
+        let result = trace.context().scope(self.router.list_records(command.clone())).await;
+        let code = result.as_ref().map_or_else(outcome_code, |_| "ok");
+        self.metrics.record_request("grpc", "ScanRecords", code, began.elapsed().as_secs_f64());
+        trace.end(code);
+        result
+    }
+}
+
+fn timeout_of(metadata: &MetadataMap) -> Option<Duration> {
+    parse_timeout(metadata.get("grpc-timeout")?.to_str().ok()?)
 }
 
 /// Parses `grpc-timeout`: up to eight digits and a unit, H M S m u n. An invalid value is ignored.
-fn timeout_of(metadata: &MetadataMap) -> Option<Duration> {
-    let text = metadata.get("grpc-timeout")?.to_str().ok()?;
+pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;

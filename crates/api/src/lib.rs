@@ -27,6 +27,7 @@ mod request_id;
 mod routes;
 mod sagemaker;
 mod server;
+mod throttling;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -38,6 +39,7 @@ use granary_auth::AccessControl;
 use granary_proto::feast::serving::serving_service_server::ServingServiceServer;
 use granary_proto::v1::access_server::AccessServer;
 use granary_proto::v1::feature_store_server::FeatureStoreServer;
+use granary_proto::v1::quotas_server::QuotasServer;
 use granary_proto::{DESCRIPTORS, MESSAGE_LEN_MAX};
 use granary_router::{GuardedRouter, Router};
 use prometheus::Registry;
@@ -47,6 +49,7 @@ use tonic_health::server::HealthReporter;
 
 use aws::{AwsHandler, Service};
 use feast::{FeastApi, FeatureReader, ServingService};
+use grpc::quotas::QuotaService;
 use grpc::{AccessService, FeatureStoreService};
 use metrics::Metrics;
 use server::{RequestHandler, Services};
@@ -57,6 +60,7 @@ pub use oversized::ExplainOversized;
 pub use request_id::with_request_id;
 pub use routes::is_grpc;
 pub use server::{PublicServer, metrics_response};
+pub use throttling::set_retry_after;
 
 /// Settings of the public API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -168,7 +172,10 @@ impl Api {
             .register_encoded_file_descriptor_set(DESCRIPTORS)
             .build_v1()?;
         self.health.set_serving::<FeatureStoreServer<FeatureStoreService>>().await;
-        self.grpc.add_service(serving).add_service(reflection);
+        self.grpc
+            .add_service(serving)
+            .add_service(QuotasServer::new(QuotaService(self.router.clone())))
+            .add_service(reflection);
         let grpc = self.grpc.routes().prepare().into_axum_router();
         let handler = Arc::new(RequestHandler {
             aws: self.aws,

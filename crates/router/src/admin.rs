@@ -10,3 +10,4 @@ pub(crate) mod feature_services;
 mod feature_views;
 mod indirect_access;
 pub(crate) mod policies;
+mod quotas;

@@ -74,6 +74,10 @@ impl Admission {
 }
 
 impl Context {
+    pub(crate) fn free_permits(&self) -> usize {
+        self.admission.requests.available_permits()
+    }
+
     /// Waits for a permit for a write of a stream. The shards have equal parts of half of the capacity for those.
     ///
     /// # Errors

@@ -19,6 +19,8 @@ mod catalog;
 mod destination;
 mod failures;
 mod leader_check;
+mod load_shedding;
+mod metering;
 mod metrics;
 mod read;
 mod settings;
@@ -68,6 +70,7 @@ use batching::read_batcher::ReadBatcher;
 use batching::write_batcher::{WriteBatcher, WriteRounds};
 use destination::Destination;
 use leader_check::PiggybackedLeaderCheck;
+use load_shedding::LoadShedder;
 use metrics::Metrics;
 
 /// The classes of writes to a shard. Each has a batcher of its own.
@@ -117,6 +120,7 @@ impl Router {
             leader_check: PiggybackedLeaderCheck::default(),
             metrics,
             admission: Admission::new(settings.requests_in_flight_max),
+            shedder: LoadShedder::new(settings.requests_in_flight_max, settings.overload_latency, runtime.instant()),
             write_rounds: WriteRounds::default(),
             planned_services: read::computed::PlanCache::default(),
             catalog_sync: CatalogSync::new(&runtime, catalog.clone()),
@@ -190,6 +194,7 @@ pub(crate) struct Context {
     pub(crate) leader_check: PiggybackedLeaderCheck,
     pub(crate) metrics: Metrics,
     admission: Admission,
+    shedder: LoadShedder,
     write_rounds: WriteRounds,
     pub(crate) planned_services: read::computed::PlanCache,
 }

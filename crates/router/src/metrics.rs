@@ -1,7 +1,7 @@
 //! The metrics of a router, `granary_router_*`. Their labels have a bounded number of values: operations, kinds and
 //! reasons, never names of users.
 
-use granary_proto::convert::kind_code;
+use granary_proto::convert::outcome_code;
 use granary_proto::internal::RequestCounts;
 use granary_shard_client::Metrics as ReplicaMetrics;
 use granary_types::Error;
@@ -17,7 +17,7 @@ const COUNTS: [f64; 11] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 5
 /// The metrics.
 #[derive(Debug)]
 pub(crate) struct Metrics {
-    /// Requests, by operation and outcome: `ok` or the code of the error kind.
+    /// Requests, by operation and outcome: `ok`, `throttled` or the code of the error kind.
     requests: IntCounterVec,
     causes: FailureCauses,
     /// Latency of requests, by operation.
@@ -30,6 +30,8 @@ pub(crate) struct Metrics {
     pub(crate) expression_errors: IntCounter,
     /// Entities of views that had no exact values at the present time.
     pub(crate) refused_view_reads: IntCounter,
+    /// Requests that an overloaded router has refused to protect other requests.
+    pub(crate) shed_requests: IntCounter,
     /// Retries that had to wait for the retry budget.
     pub(crate) throttled_retries: IntCounter,
     /// Reads whose leader was checked by the votes in responses to other reads, by the result.
@@ -67,6 +69,10 @@ impl Metrics {
         );
         let throttled_retries =
             IntCounter::new("granary_router_throttled_retries_total", "Retries that had to wait for the retry budget");
+        let shed_requests = IntCounter::new(
+            "granary_router_shed_requests_total",
+            "Bulk requests and requests of the heaviest callers that an overloaded router has refused",
+        );
         let expression_errors = IntCounter::new(
             "granary_router_expression_errors_total",
             "Served computed features that an error made null",
@@ -94,6 +100,7 @@ impl Metrics {
                 &["operation", "reason"],
             ),
             throttled_retries: register(registry, throttled_retries.expect("the name is valid")),
+            shed_requests: register(registry, shed_requests.expect("the name is valid")),
             expression_errors: register(registry, expression_errors.expect("the name is valid")),
             refused_view_reads: register(registry, refused_view_reads.expect("the name is valid")),
             leader_checks: vec(
@@ -110,7 +117,7 @@ impl Metrics {
 
     /// Records the outcome and the latency of a request.
     pub(crate) fn observe_request<T>(&self, operation: &str, seconds: f64, result: &Result<T, Error>) {
-        let outcome = result.as_ref().map_or_else(|error| kind_code(error.kind), |_| "ok");
+        let outcome = result.as_ref().map_or_else(outcome_code, |_| "ok");
         self.requests.with_label_values(&[operation, outcome]).inc();
         self.seconds.with_label_values(&[operation]).observe(seconds);
         if let Err(error) = result
@@ -128,7 +135,7 @@ impl Metrics {
         result: &Result<T, Error>,
         mut errors: impl Iterator<Item = &'a Error>,
     ) {
-        match errors.find(|error| is_failure(kind_code(error.kind))) {
+        match errors.find(|error| is_failure(outcome_code(error))) {
             Some(error) => self.observe_request::<()>(operation, seconds, &Err(error.clone())),
             None => self.observe_request(operation, seconds, result),
         }

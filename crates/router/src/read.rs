@@ -23,6 +23,7 @@ use granary_auth::{Action, Caller, HiddenFeatures};
 use granary_placement::slot_of;
 use granary_proto::internal::row_result::Status;
 use granary_proto::internal::{Projection, RecordKey, RowResult};
+use granary_quotas::Rate;
 use granary_shard_client::{Deadline, ReplicaCallError, ShardCallError, TIMED_OUT};
 use granary_types::identifier::canonical_key;
 use granary_types::{
@@ -39,6 +40,9 @@ use crate::leader_check::LogicalTime;
 use crate::metrics::Metrics;
 use crate::write::outcome::WRONG_SHARD;
 use crate::{Consistency, OnlineRecord, Router, Session};
+
+/// The latency of reads with at most so many keys shows whether the router is overloaded.
+const SMALL_READ_KEYS_MAX: usize = 100;
 
 /// Reads one record.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -141,9 +145,9 @@ impl Router {
 
     async fn read(&self, action: Action, command: BatchGetCommand) -> Result<BatchGetResponse, Error> {
         let count = command.keys.iter().map(|entry| entry.identifiers.len()).sum();
-        let _permit = self.context.admit_keys(count)?;
+        let _admitted = (self.context.admit_keys(count)?, self.admit_reader(count)?);
         let mut batch = BatchRead::of_batch(self, action, &command).await;
-        batch.run(self, command.timeout).await;
+        batch.run_metered(self, command.timeout).await?;
         let response = batch.into_response(self.context.runtime.now_nanos(), &self.context.metrics);
         refuse_if_all_forbidden(count, response.failures.iter().map(|failure| &failure.error))?;
         Ok(response)
@@ -284,6 +288,34 @@ impl BatchRead {
     /// Adds a null key, which has no record.
     pub(crate) fn add_null(&mut self, entry: usize, identifier: usize) {
         self.keys.push(KeyState { entry, identifier, record: Bytes::new(), slot: Slot(0), found: None, error: None });
+    }
+
+    /// As [`Self::run`], under the quotas of the groups. The principal has admitted the keys.
+    ///
+    /// # Errors
+    /// Throttled as a whole if the quota of any group is used up.
+    pub(crate) async fn run_metered(&mut self, router: &Router, timeout: Option<Duration>) -> Result<(), Error> {
+        let began = router.context.runtime.instant();
+        let meter_of = |keys: &[KeyState]| router.caller.group_meter(self.entries[keys[0].entry].as_ref()?.group.id);
+        // The meter of each entry that has a quota, with the range of its keys.
+        let (mut groups, mut start) = (Vec::new(), 0);
+        for keys in self.keys.chunk_by(|one, other| one.entry == other.entry) {
+            groups.extend(meter_of(keys).map(|meter| (meter, start..start + keys.len())));
+            start += keys.len();
+        }
+        router.admit_to_groups(Rate::Reads, self.keys.len(), groups.iter().map(|(meter, _)| meter), began)?;
+        groups.iter().for_each(|(meter, keys)| meter.charge(Rate::Reads, keys.len(), 0, began));
+        self.run(router, timeout).await;
+        let Some(principal) = router.caller.meter() else { return Ok(()) };
+        let now = router.context.runtime.instant();
+        let bytes = |keys: &[KeyState]| keys.iter().flat_map(|key| &key.found).map(|it| it.row.len()).sum::<usize>();
+        principal.charge(Rate::Reads, 0, bytes(&self.keys), now);
+        groups.into_iter().for_each(|(meter, keys)| meter.charge(Rate::Reads, 0, bytes(&self.keys[keys]), now));
+        // A read that has failed says nothing about the load.
+        if self.keys.len() <= SMALL_READ_KEYS_MAX && self.keys.iter().any(|key| key.found.is_some()) {
+            router.context.shedder.observe_read(began, now);
+        }
+        Ok(())
     }
 
     /// Calls the shards until every key has a result or the deadline passes. If too many reads are slow, the

@@ -26,6 +26,8 @@ pub struct Settings {
     pub backoff_max: Duration,
     /// The most requests in flight in the whole router. Each entry of a batch of writes counts as one.
     pub requests_in_flight_max: usize,
+    /// The router sheds load while nearly all small reads take longer than this.
+    pub overload_latency: Duration,
     /// The memory that the process uses. When it runs short of it, new requests are refused.
     pub memory: MemoryUse,
     /// The most writes that are queued for one shard.
@@ -82,6 +84,7 @@ impl Default for Settings {
             backoff_min: Duration::from_millis(10),
             backoff_max: Duration::from_millis(500),
             requests_in_flight_max: 16_384,
+            overload_latency: Duration::from_millis(25),
             memory: MemoryUse::default(),
             queued_writes_max: 8_192,
             queued_bytes_max: 64 << 20,

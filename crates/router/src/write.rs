@@ -108,10 +108,11 @@ impl Router {
     pub async fn put<T: AsRef<str>>(&self, command: PutCommand<T>) -> Result<WriteAck, Error> {
         let began = self.context.runtime.instant();
         let put = async {
-            let _permit = self.context.admit(1)?;
+            let _admitted = (self.context.admit(1)?, self.admit_writer(began)?);
             let deadline = self.context.deadline(command.timeout);
             self.learn_names(std::slice::from_ref(&command)).await?;
             let write = self.validate_put(Action::PutRecord, command)?;
+            self.meter_write(&write, began)?;
             let class = if write.kept.is_some() { WriteClass::Updates } else { WriteClass::Plain };
             self.write(class, write.slot, write_to_wire(&write), deadline).await
         };
@@ -127,10 +128,11 @@ impl Router {
     pub async fn delete_record(&self, command: DeleteCommand) -> Result<WriteAck, Error> {
         let began = self.context.runtime.instant();
         let delete = async {
-            let _permit = self.context.admit(1)?;
+            let _admitted = (self.context.admit(1)?, self.admit_writer(began)?);
             let deadline = self.context.deadline(command.timeout);
             let group = self.authorized_group(Action::DeleteRecord, &command.group).await?;
             let write = self.validate_delete(&group, command)?;
+            self.meter_write(&write, began)?;
             self.write(WriteClass::Plain, write.slot, write_to_wire(&write), deadline).await
         };
         let result = delete.await;

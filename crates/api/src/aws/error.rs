@@ -7,6 +7,7 @@ use http::{HeaderName, Response, StatusCode};
 use serde_json::json;
 
 use super::{Call, Service};
+use crate::throttling::set_retry_after;
 
 const ERROR_TYPE: HeaderName = HeaderName::from_static("x-amzn-errortype");
 
@@ -16,11 +17,13 @@ pub(crate) struct AwsError {
     pub(crate) status: StatusCode,
     pub(crate) code: &'static str,
     pub(crate) message: String,
+    /// 0 unless the caller is throttled.
+    pub(crate) retry_after_ms: u32,
 }
 
 impl AwsError {
     pub(crate) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into() }
+        Self { status, code, message: message.into(), retry_after_ms: 0 }
     }
 
     /// An error for a body that is not JSON or has a member of a wrong type.
@@ -68,6 +71,7 @@ impl IntoResponse for AwsError {
         let headers = response.headers_mut();
         headers.insert(ERROR_TYPE, HeaderValue::from_static(self.code));
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        set_retry_after(headers, self.retry_after_ms);
         response
     }
 }

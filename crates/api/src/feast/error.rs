@@ -2,10 +2,12 @@
 
 use axum::body::Body;
 use axum::response::IntoResponse;
-use granary_proto::convert::kind_code;
+use granary_proto::convert::outcome_code;
 use granary_types::{Error, ErrorKind};
 use http::{Response, StatusCode};
 use serde_json::json;
+
+use crate::throttling::set_retry_after;
 
 /// An error of a request to Feast's API.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,12 +69,13 @@ impl FeastError {
 
     /// The code in the metrics.
     pub(super) fn code(&self) -> &'static str {
-        kind_code(self.error.kind)
+        outcome_code(&self.error)
     }
 
     /// The HTTP status. Feast itself returns 500 for most of these errors, even when the request is wrong.
     fn status(&self) -> StatusCode {
         match (self.format, self.error.kind) {
+            _ if self.error.retry_after_ms > 0 => StatusCode::TOO_MANY_REQUESTS,
             (BodyFormat::ValidationErrors, _) => StatusCode::UNPROCESSABLE_ENTITY,
             (_, ErrorKind::Invalid | ErrorKind::LimitExceeded) => StatusCode::BAD_REQUEST,
             (_, ErrorKind::NotFound) => StatusCode::NOT_FOUND,
@@ -97,6 +100,8 @@ impl IntoResponse for FeastError {
                 json!({ "detail": [{ "type": "value_error", "loc": ["body"], "msg": message }] })
             }
         };
-        super::response(self.status(), body.to_string())
+        let mut response = super::response(self.status(), body.to_string());
+        set_retry_after(response.headers_mut(), self.error.retry_after_ms);
+        response
     }
 }

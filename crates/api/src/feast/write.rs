@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use chrono::{DateTime, NaiveDateTime};
@@ -20,6 +21,8 @@ use super::request::{Columns, Push, PushTo, Value, WriteToOnlineStore};
 const EVENT_TIMESTAMP: &str = "event_timestamp";
 /// The most records in one write to the router.
 const BATCH_RECORDS_MAX: usize = 1_000;
+/// How long the batches of one request may wait for quotas.
+const QUOTA_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(super) async fn to_online_store(router: &Router, request: WriteToOnlineStore<'_>) -> Result<Bytes, FeastError> {
     let name = &*request.feature_view_name.0;
@@ -55,17 +58,29 @@ fn groups_of_push_source(catalog: &CatalogView, source: &str) -> Result<Vec<Arc<
     if groups.is_empty() { Err(FeastError::no_push_source(PUSH_SOURCE_TAG, source)) } else { Ok(groups) }
 }
 
-/// Writes the records in batches.
+/// Writes the records in batches. Only the first batch is refused by a quota. Later batches wait, because the client would
+/// start again from the first record.
 async fn put(router: &Router, mut commands: Vec<PutCommand>) -> Result<(), Error> {
-    let (count, mut written) = (commands.len(), 0);
+    let (count, mut written, mut waited) = (commands.len(), 0, Duration::ZERO);
     while !commands.is_empty() {
-        let rest = commands.split_off(commands.len().min(BATCH_RECORDS_MAX));
-        let (batch, own) = (std::mem::replace(&mut commands, rest), router.clone());
+        // A batch has one group, so a quota refuses either all of its records or none.
+        let len = commands.iter().take(BATCH_RECORDS_MAX).take_while(|put| put.group == commands[0].group).count();
+        let (batch, own): (Vec<_>, _) = (commands.drain(..len).collect(), router.clone());
+        let copy = (written > 0).then(|| batch.clone());
         let results = router.runtime().background().run(async move { own.put_each(batch).await }).await;
         written += results.iter().filter(|result| result.is_ok()).count();
-        if let Some(first) = results.into_iter().find_map(Result::err) {
-            let message = format!("{written} of {count} records were written, the others not: {}", first.message);
-            return Err(Error::new(first.kind, message));
+        let Some(first) = results.into_iter().find_map(Result::err) else { continue };
+        match (first.retry_after(), copy) {
+            (Some(_), None) => return Err(first),
+            (Some(wait), Some(mut batch)) if waited + wait <= QUOTA_WAIT_MAX => {
+                batch.append(&mut commands);
+                (commands, waited) = (batch, waited + wait);
+                router.runtime().sleep(wait).await;
+            }
+            _ => {
+                let message = format!("{written} of {count} records were written, the others not: {}", first.message);
+                return Err(Error::new(first.kind, message));
+            }
         }
     }
     Ok(())

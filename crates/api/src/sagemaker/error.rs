@@ -34,6 +34,7 @@ impl AwsError {
     /// Maps the kind of an error to the code and status of `model`.
     pub(crate) fn from_error(model: ErrorModel, error: Error) -> Self {
         let (status, code) = match (error.kind, model) {
+            _ if error.retry_after_ms > 0 => (StatusCode::TOO_MANY_REQUESTS, "ThrottlingException"),
             (ErrorKind::NotFound, ErrorModel::Runtime) => (StatusCode::NOT_FOUND, "ResourceNotFound"),
             // The API reference gives 400 for it on the control plane.
             (ErrorKind::NotFound, ErrorModel::ControlPlane) => (StatusCode::BAD_REQUEST, "ResourceNotFound"),
@@ -51,7 +52,7 @@ impl AwsError {
             }
             (ErrorKind::Corrupt | ErrorKind::Internal, _) => (StatusCode::INTERNAL_SERVER_ERROR, "InternalFailure"),
         };
-        Self::new(status, code, message_of(model, error))
+        Self { retry_after_ms: error.retry_after_ms, ..Self::new(status, code, message_of(model, error)) }
     }
 
     /// An error for a request that breaks a rule of one operation.

@@ -169,6 +169,9 @@ keys! {
             "Limit of concurrent requests. Each entry of a batch of writes counts as one, and so do each hundred \
              records of a read. Further requests are refused as overloaded. Slow reads may use half of the limit, and so \
              may the writes to one shard.",
+        overload_latency: Duration = router().overload_latency =>
+            "The router is overloaded while nine of ten small reads take longer than this. It then refuses bulk work, \
+             and next its heaviest callers. Raise the value if the network to the nodes is slow.",
         retry_budget_percent: u32 = router().replicas.retry_budget_percent =>
             "Retries that are allowed, in percent of the requests that nodes answer. Further retries wait, so that \
              an outage does not multiply the load. 100 retries a second are always allowed.",

@@ -40,6 +40,7 @@ impl Reporter {
 
     /// Reports the recent requests of a router.
     pub(super) fn add_router(&self, router: &granary_router::Router) {
+        self.add_load_shedding(router.clone());
         let (router, mut history) =
             (router.clone(), VecDeque::<Vec<RequestCounts>>::from(vec![Vec::new(); COUNTED_INTERVALS]));
         self.add(move |report| {
@@ -52,6 +53,20 @@ impl Reporter {
                 }
             }
             report.requests.retain(|counts| counts.total > 0);
+        });
+    }
+
+    /// Reports a problem if the router has shed requests in each of the last intervals.
+    fn add_load_shedding(&self, router: granary_router::Router) {
+        let (mut total, mut intervals) = (0, 0);
+        self.add(move |report| {
+            let before = std::mem::replace(&mut total, router.shed_requests());
+            intervals = if total > before { intervals + 1 } else { 0 };
+            report.problems.extend((intervals >= COUNTED_INTERVALS).then(|| ProcessProblem {
+                what: "overloaded, so bulk work and the heaviest callers are throttled".to_owned(),
+                action:
+                    "find the heaviest callers with `granary quota usage`, and set quotas or add capacity".to_owned(),
+            }));
         });
     }
 

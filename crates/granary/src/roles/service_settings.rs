@@ -104,6 +104,7 @@ impl<'a> ServiceSettings<'a> {
     pub(crate) fn router(&self) -> granary_router::Settings {
         granary_router::Settings {
             request_timeout: self.config.router.request_timeout,
+            overload_latency: self.config.router.overload_latency,
             requests_in_flight_max: self.config.router.max_in_flight as usize,
             memory: self.memory_use.clone(),
             replicas: granary_router::ReplicaSettings {

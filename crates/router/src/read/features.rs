@@ -18,6 +18,7 @@ use granary_types::ttl::is_fresh;
 use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::load_shedding::LoadGuard;
 use crate::read::computed::ServiceRead;
 use crate::read::record::expiry_of;
 use crate::read::tensor::{Tensor, TensorBuilder, TensorSelection, TensorType};
@@ -202,8 +203,9 @@ impl Router {
         &self,
         keys: &[Vec<String>],
         lists: impl Iterator<Item = usize>,
-    ) -> Result<OwnedSemaphorePermit, Error> {
-        self.context.admit_keys(lists.map(|list| keys.get(list).map_or(0, Vec::len)).sum())
+    ) -> Result<(OwnedSemaphorePermit, Option<LoadGuard<'_>>), Error> {
+        let count = lists.map(|list| keys.get(list).map_or(0, Vec::len)).sum();
+        Ok((self.context.admit_keys(count)?, self.admit_reader(count)?))
     }
 
     async fn read_selected(
@@ -224,7 +226,7 @@ impl Router {
         consistency.check_cluster(self)?;
         let mut batch = BatchRead::new(self, consistency);
         add_keys(&mut batch, keys, selected)?;
-        batch.run(self, timeout).await;
+        batch.run_metered(self, timeout).await?;
         let (now_nanos, session) = (self.context.runtime.now_nanos(), std::mem::take(&mut batch.session));
         let cut_off = at.unwrap_or(CutOff::now(now_nanos));
         let (mut results, mut selections) = (batch.results(), Vec::with_capacity(selected.len()));

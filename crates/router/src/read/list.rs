@@ -16,6 +16,7 @@ use granary_catalog::CatalogView;
 use granary_placement::SLOT_COUNT;
 use granary_proto::internal::shard_list_response::Result as Response;
 use granary_proto::internal::{OwnedSlots, Projection, RecordPosition, ShardListRequest, ShardListed};
+use granary_quotas::Rate;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, TIMED_OUT, not_leader};
 use granary_types::{Epoch, Error, ErrorKind, FeatureGroup, FeatureGroupId, ShardId, Slot};
 
@@ -134,7 +135,8 @@ impl Router {
     }
 
     async fn list_unmeasured(&self, command: ListCommand) -> Result<ListResponse, Error> {
-        let _permit = self.context.admit(1)?;
+        let now = self.context.runtime.instant();
+        let _admitted = (self.context.admit(1)?, self.admit_page(command.limit, now)?);
         let deadline = self.context.deadline(command.timeout);
         let features = command.features.as_deref().unwrap_or_default();
         let resolve = |group: Arc<FeatureGroup>, hidden| {
@@ -151,6 +153,9 @@ impl Router {
             return Err(Error::invalid("the token belongs to the listing of another feature group"));
         }
         let rows = command.features.is_some().then(|| Arc::unwrap_or_clone(projection.unwrap_or_default()));
+        let meter = self.caller.group_meter(group.id);
+        self.admit_to_groups(Rate::Reads, 1, &meter, now)?;
+        meter.iter().for_each(|meter| meter.charge(Rate::Reads, 1, 0, now));
         let listing = Listing { group, soft_deleted: command.soft_deleted, rows, deadline };
         let mut response = ListResponse { records: Vec::new(), next: command.after };
         for _ in 0..SCANS_MAX {
@@ -163,6 +168,15 @@ impl Router {
             if response.next.is_none() || is_full {
                 break;
             }
+        }
+        let bytes = |it: &ListedRecord| it.record.as_ref().map_or(it.identifier.len(), OnlineRecord::encoded_len);
+        for meter in meter.iter().chain(self.caller.meter()) {
+            meter.charge(
+                Rate::Reads,
+                response.records.len().saturating_sub(1),
+                response.records.iter().map(bytes).sum(),
+                now,
+            );
         }
         Ok(response)
     }

@@ -9,12 +9,15 @@ use futures::future::join_all;
 use granary_auth::Action;
 use granary_proto::convert::write_to_wire;
 use granary_proto::internal;
+use granary_quotas::Rate;
 use granary_runtime::trace;
 use granary_shard_client::Deadline;
 use granary_types::{Error, ShardId, Slot, Write};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::refuse_if_all_forbidden;
+use crate::load_shedding::Load;
+use crate::metering::{BatchGroups, refuse_if_all_throttled};
 use crate::write::BULK_RETRY_PAUSE;
 use crate::write::outcome::AttemptError;
 use crate::{PutCommand, Router, Settings, WriteAck, WriteClass};
@@ -42,7 +45,7 @@ impl Router {
         self.check_batch(commands.len())?;
         let results = self.put_batch(Action::BatchWriteRecord, commands).await;
         refuse_if_all_forbidden(results.len(), results.iter().filter_map(|result| result.as_ref().err()))?;
-        Ok(results)
+        refuse_if_all_throttled(results)
     }
 
     /// Checks the number of entries in a batch of writes.
@@ -106,8 +109,18 @@ impl Router {
         let (mut by_shard, mut results) = (BatchByShard::default(), vec![None; puts.len()]);
         let (has_many, mut row_bytes) = (puts.len() >= BULK_PUTS_MIN, 0);
         let mut small_class = WriteClass::Plain;
+        let _load = match self.admit_caller(Rate::Writes, Load { records: puts.len(), is_bulk: has_many }, began) {
+            Ok(load) => load,
+            Err(error) => {
+                let throttled = Err(error);
+                self.context.metrics.observe_request("put_record", 0.0, &throttled);
+                return vec![throttled; puts.len()];
+            }
+        };
+        let mut groups = BatchGroups::default();
         for (index, put) in puts.enumerate() {
-            match self.context.admit_batched(has_many).and_then(|permit| Ok((permit, validate(put)?))) {
+            let validated = self.context.admit_batched(has_many).and_then(|permit| Ok((permit, validate(put)?)));
+            match validated.and_then(|put| self.meter_batched(&mut groups, &put.1, began).map(|()| put)) {
                 Ok((permit, write)) => {
                     row_bytes += write.row.len();
                     if write.kept.is_some() {

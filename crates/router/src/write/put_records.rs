@@ -10,6 +10,7 @@ use granary_row::columns::{PutColumn, Validity};
 use granary_types::record;
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, Targets, Ttl, WriteId};
 
+use crate::metering::refuse_if_all_throttled;
 use crate::write::encoded_record::{EncodedRecord, TypedValue};
 use crate::write::kept_features::FeatureRights;
 use crate::write::validate::{resolve_targets, resolve_ttl};
@@ -57,7 +58,7 @@ impl Router {
             let kept = rights.kept(&record.row, &[])?;
             self.complete(table.group, record, kept, targets, id)
         };
-        Ok(self.execute_batch(0..records, validate, deadline).await)
+        refuse_if_all_throttled(self.execute_batch(0..records, validate, deadline).await)
     }
 }
 

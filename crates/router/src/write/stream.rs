@@ -2,7 +2,7 @@
 //! order in which they were sent ([`key_order`](crate::write::key_order)).
 //!
 //! An outcome is final: the write was applied, or it is invalid. Temporary errors are not outcomes. A write that finds
-//! no room waits for as long as that takes, and empty lists of outcomes tell the client so. A write that finds
+//! no room or no quota waits for as long as that takes, and empty lists of outcomes tell the client so. A write that finds
 //! no leader is retried until its deadline. Then the stream ends, without outcomes for the writes that
 //! are still open. The client opens another stream, to any router, and sends those writes again with the same write
 //! ids. Writes that were applied are recognised, and the order holds, because no write is sent before the one that it
@@ -15,9 +15,11 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use granary_auth::Action;
 use granary_proto::convert::write_to_wire;
+use granary_quotas::Rate;
 use granary_types::{Error, ErrorKind, Write};
 use tokio::time::Instant;
 
+use crate::load_shedding::RECORDS_MIN;
 use crate::write::key_order::{KeyOrder, SequencedWrite};
 use crate::write::{BULK_RETRY_PAUSE, event_time_text};
 use crate::{DeleteCommand, PutCommand, Router, WriteAck, WriteClass};
@@ -74,6 +76,7 @@ impl Router {
             open_writes: 0,
             open_bytes: 0,
             end: None,
+            throttled: None,
             responded_at: self.context.runtime.instant(),
         };
         stream::unfold(ingest, async |mut ingest| Some((ingest.next().await?, ingest)))
@@ -95,6 +98,8 @@ struct IngestStream<S> {
     /// The error with which the stream ends before its items do.
     end: Option<Error>,
     responded_at: Instant,
+    /// The write that waits for a quota, and when it asks again. No items are read meanwhile.
+    throttled: Option<(SequencedWrite, Instant)>,
 }
 
 /// More open writes than this would not make the Raft entries cheaper, and only take memory.
@@ -126,6 +131,7 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
                 return None;
             }
             let has_items = items.is_some();
+            let resume_at = self.throttled.as_ref().map_or(self.responded_at, |(_, at)| *at);
             tokio::select! {
                 biased;
                 Some(completed) = self.in_flight.next() => {
@@ -139,6 +145,15 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
                 () = runtime.shutdown_begun(), if has_items => {
                     self.end = Some(Error::new(ErrorKind::Unavailable, "the router is shutting down"));
                 }
+                () = async { tokio::time::sleep_until(resume_at).await }, if self.throttled.is_some() => {
+                    if let Some((write, _)) = self.throttled.take() {
+                        self.open(write);
+                    }
+                    if self.responded_at.elapsed() >= KEEP_ALIVE_INTERVAL {
+                        self.responded_at = runtime.instant();
+                        return Some(Ok(Vec::new()));
+                    }
+                }
                 item = next_of(items), if has_items && has_capacity => match item {
                     Some(Ok(item)) => self.accept(item).await,
                     Some(Err(error)) => self.end = Some(error),
@@ -149,7 +164,11 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
     }
 
     fn has_capacity(&self) -> bool {
-        let settings = &self.router.context.settings;
+        let (context, settings) = (&self.router.context, &self.router.context.settings);
+        let is_shed = || context.shedder.sheds_bulk(context.free_permits(), context.runtime.instant());
+        if self.throttled.is_some() || self.open_writes >= RECORDS_MIN && is_shed() {
+            return false;
+        }
         let shards = self.router.context.catalog.borrow().shards().len().max(SHARDS_MIN);
         self.open_writes < settings.ingest_writes_max.min(shards * OPEN_WRITES_PER_SHARD).max(1)
             && self.open_bytes < settings.ingest_bytes_max.max(1)
@@ -175,17 +194,29 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
                 let message = "the credentials of this stream have expired or were revoked: open a new one";
                 self.end = Some(Error::new(ErrorKind::Unavailable, message));
             }
-            Ok((uses_group_ttl, write)) => {
-                self.open_writes += 1;
-                self.open_bytes += write.row.len();
-                if let Some(write) = self.order.add(SequencedWrite { number, write, uses_group_ttl }) {
-                    self.send(write);
-                }
-            }
+            Ok((uses_group_ttl, write)) => self.open(SequencedWrite { number, write, uses_group_ttl }),
             Err(error) => {
                 let refused = CompletedItem { number, write: None, result: Err(error) };
                 self.in_flight.push(std::future::ready(refused).boxed());
             }
+        }
+    }
+
+    /// Begins a valid write, or keeps the write while a quota is used up.
+    fn open(&mut self, next: SequencedWrite) {
+        if let Some(principal) = self.router.caller.meter() {
+            let now = self.router.context.runtime.instant();
+            let admitted =
+                principal.admit(Rate::Writes, 1, now).and_then(|()| self.router.meter_write(&next.write, now));
+            if let Err(error) = admitted {
+                self.throttled = Some((next, now + error.retry_after().unwrap_or_default().min(KEEP_ALIVE_INTERVAL)));
+                return;
+            }
+        }
+        self.open_writes += 1;
+        self.open_bytes += next.write.row.len();
+        if let Some(write) = self.order.add(next) {
+            self.send(write);
         }
     }
 

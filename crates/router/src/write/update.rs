@@ -54,7 +54,8 @@ impl Router {
     }
 
     async fn update_unmeasured(&self, command: UpdateCommand) -> Result<WriteAck, Error> {
-        let _permit = self.context.admit(1)?;
+        let began = self.context.runtime.instant();
+        let _admitted = (self.context.admit(1)?, self.admit_writer(began)?);
         let deadline = self.context.deadline(command.timeout);
         let names = command.values.iter().map(|(name, _)| name).chain(&command.nulls).map(String::as_str).collect();
         let group = self.group_to_put(&command.group, names).await?;
@@ -79,6 +80,7 @@ impl Router {
         if command.write_id.is_some() {
             write.idempotency = idempotency::with_nulls(write.idempotency, &update.nulls);
         }
+        self.meter_write(&write, began)?;
         let mut message = write_to_wire(&write);
         message.keeps_event_time = keeps_event_time;
         message.null_features = update.nulls.iter().map(|ordinal| ordinal.0.into()).collect();

@@ -109,7 +109,7 @@ impl SignatureError {
                     in_xml()
                 ),
             ),
-            _ => axum::response::IntoResponse::into_response(AwsError { status, code, message }),
+            _ => axum::response::IntoResponse::into_response(AwsError::new(status, code, message)),
         }
     }
 }

@@ -1,0 +1,185 @@
+//! Load shedding: an overloaded router refuses bulk work first, and then the requests of its heaviest callers.
+//!
+//! Queues form in sockets, schedulers and nodes long before the router has no permits left. So the router also counts as
+//! overloaded while nearly all small reads are slow, as in CoDel. If shedding bulk work does not help, all callers get
+//! the same limit of records in flight, which only the heaviest callers reach. The limit halves while reads stay slow,
+//! and grows when they are fast again. A caller that is alone has nobody to make room for, and is not limited.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use granary_quotas::Meter;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// Reads are judged in windows of at least this length and this many reads.
+const WINDOW: Duration = Duration::from_millis(100);
+const WINDOW_READS_MIN: usize = 10;
+/// For how long a slow window, or a request of a second caller, has an effect.
+const MEMORY: Duration = Duration::from_secs(3);
+/// The lowest limit of a caller's records in flight, and the limit of all bulk work in an overloaded router.
+pub(crate) const RECORDS_MIN: usize = 64;
+
+/// Why a request is shed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shed {
+    Bulk,
+    HeaviestCaller,
+}
+
+/// The size and the class of a request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Load {
+    pub(crate) records: usize,
+    pub(crate) is_bulk: bool,
+}
+
+pub(crate) struct LoadShedder {
+    permits: usize,
+    slow_after: Duration,
+    state: Mutex<State>,
+}
+
+struct State {
+    window_began: Instant,
+    reads: usize,
+    slow_reads: usize,
+    /// The most records that one caller has had in flight in this window.
+    heaviest: usize,
+    overloaded_until: Instant,
+    caller_limit: usize,
+    bulk_records: usize,
+    /// The address of the last caller's meter.
+    last_caller: usize,
+    contended_until: Instant,
+}
+
+/// Counts a request as in flight until it is dropped.
+pub(crate) struct LoadGuard<'a> {
+    shedder: &'a LoadShedder,
+    caller: &'a Meter,
+    load: Load,
+}
+
+impl Drop for LoadGuard<'_> {
+    fn drop(&mut self) {
+        self.caller.records_in_flight.fetch_sub(self.load.records, Ordering::Relaxed);
+        if self.load.is_bulk {
+            self.shedder.state.lock().bulk_records -= self.load.records;
+        }
+    }
+}
+
+impl LoadShedder {
+    pub(crate) fn new(permits: usize, slow_after: Duration, now: Instant) -> Self {
+        let state = State {
+            window_began: now,
+            reads: 0,
+            slow_reads: 0,
+            heaviest: 0,
+            overloaded_until: now,
+            caller_limit: usize::MAX,
+            bulk_records: 0,
+            last_caller: 0,
+            contended_until: now,
+        };
+        Self { permits, slow_after, state: Mutex::new(state) }
+    }
+
+    /// Decides about a request while the router has `free` permits.
+    pub(crate) fn admit<'a>(
+        &'a self,
+        caller: &'a Arc<Meter>,
+        load: Load,
+        free: usize,
+        now: Instant,
+    ) -> Result<LoadGuard<'a>, Shed> {
+        let (mut state, address) = (self.state.lock(), Arc::as_ptr(caller).addr());
+        if ![0, address].contains(&std::mem::replace(&mut state.last_caller, address)) {
+            state.contended_until = now + MEMORY;
+        }
+        let (is_slow, held) = (now < state.overloaded_until, caller.records_in_flight.load(Ordering::Relaxed));
+        // Some bulk work always goes on, so that it ends.
+        if load.is_bulk && (is_slow || free < self.permits / 4) && state.bulk_records >= RECORDS_MIN {
+            return Err(Shed::Bulk);
+        }
+        let is_heavy = is_slow && held >= state.caller_limit || free < self.permits / 8 && held > free;
+        if is_heavy && now < state.contended_until {
+            return Err(Shed::HeaviestCaller);
+        }
+        caller.records_in_flight.fetch_add(load.records, Ordering::Relaxed);
+        state.heaviest = state.heaviest.max(held + load.records);
+        state.bulk_records += if load.is_bulk { load.records } else { 0 };
+        Ok(LoadGuard { shedder: self, caller, load })
+    }
+
+    /// Whether streams should slow down.
+    pub(crate) fn sheds_bulk(&self, free: usize, now: Instant) -> bool {
+        free < self.permits / 4 || now < self.state.lock().overloaded_until
+    }
+
+    /// Records how long the nodes took for a small read.
+    pub(crate) fn observe_read(&self, began: Instant, now: Instant) {
+        let mut state = self.state.lock();
+        state.reads += 1;
+        state.slow_reads += usize::from(now - began > self.slow_after);
+        if state.reads < WINDOW_READS_MIN || now < state.window_began + WINDOW {
+            return;
+        }
+        // One slow shard or node is no overload.
+        let is_slow = state.slow_reads * 10 >= state.reads * 9;
+        state.caller_limit = match (now < state.overloaded_until, is_slow) {
+            (false, _) => usize::MAX,
+            (true, true) => (state.caller_limit.min(state.heaviest) / 2).max(RECORDS_MIN),
+            (true, false) => state.caller_limit.saturating_add(state.caller_limit / 8),
+        };
+        if is_slow {
+            state.overloaded_until = now + MEMORY;
+        }
+        (state.window_began, state.reads, state.slow_reads, state.heaviest) = (now, 0, 0, 0);
+    }
+}
+
+#[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "these tests need any instant to count from")]
+mod tests {
+    use granary_proto::v1::QuotaScope;
+
+    use super::*;
+
+    const ONE: Load = Load { records: 1, is_bulk: false };
+    const BULK: Load = Load { records: 500, is_bulk: true };
+
+    fn callers() -> [Arc<Meter>; 2] {
+        ["heavy", "light"].map(|name| Meter::new(QuotaScope::Principal, name))
+    }
+
+    #[test]
+    fn slow_reads_shed_bulk_work_and_then_the_heaviest_caller() {
+        let (mut now, [heavy, light]) = (Instant::now(), callers());
+        let shedder = LoadShedder::new(1_000, WINDOW / 2, now);
+        let _held = shedder.admit(&heavy, BULK, 1_000, now).expect("admitted");
+        let decide =
+            |now| [(&light, BULK), (&heavy, ONE), (&light, ONE)].map(|it| shedder.admit(it.0, it.1, 1_000, now).err());
+        let (bulk, heaviest) = (Some(Shed::Bulk), Some(Shed::HeaviestCaller));
+        for (slow_reads, expected) in [(5, [None; 3]), (10, [bulk, None, None]), (10, [bulk, heaviest, None])] {
+            now += WINDOW;
+            (0..10).for_each(|read| shedder.observe_read(if read < slow_reads { now - WINDOW } else { now }, now));
+            assert_eq!(decide(now), expected);
+        }
+        assert_eq!(decide(now + MEMORY), [None; 3]);
+    }
+
+    #[test]
+    fn the_last_permits_go_to_light_callers_if_there_are_any() {
+        let (now, [heavy, light]) = (Instant::now(), callers());
+        let shedder = LoadShedder::new(1_000, WINDOW, now);
+        let _held = shedder.admit(&heavy, BULK, 1_000, now).expect("admitted");
+        assert_eq!(shedder.admit(&heavy, BULK, 200, now).err(), Some(Shed::Bulk));
+        assert_eq!(shedder.admit(&heavy, ONE, 100, now).err(), None);
+        assert_eq!(shedder.admit(&light, ONE, 100, now).err(), None);
+        assert_eq!(shedder.admit(&heavy, ONE, 100, now).err(), Some(Shed::HeaviestCaller));
+        assert_eq!(shedder.admit(&heavy, ONE, 200, now).err(), None);
+    }
+}
