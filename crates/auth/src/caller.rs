@@ -3,11 +3,12 @@
 mod protected_features;
 
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
-use granary_quotas::{Meter, Meters};
+use granary_quotas::{Meter, Meters, RunningGuard, Task};
 use granary_tls::ConnectionInfo;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureOrdinal, Subject};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -35,6 +36,8 @@ struct Authenticated {
     is_unrestricted: bool,
     connection: ConnectionInfo,
     meter: OnceLock<Option<Arc<Meter>>>,
+    /// The guards of the query that this request has started, while the query runs.
+    query: Mutex<Weak<Mutex<Vec<RunningGuard>>>>,
 }
 
 /// The caller of a job, as it is stored for another process. It has no secret, and proves nothing.
@@ -122,6 +125,7 @@ impl Caller {
             is_unrestricted,
             connection,
             meter: OnceLock::new(),
+            query: Mutex::default(),
         })))
     }
 
@@ -185,6 +189,33 @@ impl Caller {
     /// The meter of a feature group, if a quota of the group applies to this caller.
     pub fn group_meter(&self, group: FeatureGroupId) -> Option<Arc<Meter>> {
         self.meter().and(self.meters())?.of_group(group)
+    }
+
+    /// Counts a query towards the principal's quota until the result is dropped.
+    ///
+    /// # Errors
+    /// Throttled if the principal runs as many queries as its quota allows.
+    pub fn start_query(&self) -> Result<impl Send + Sync + use<>, Error> {
+        let guard = self.meter().map(|meter| meter.start(Task::Query)).transpose()?;
+        let guards = Arc::new(Mutex::new(Vec::from_iter(guard)));
+        if let Some(caller) = &self.0 {
+            *caller.query.lock() = Arc::downgrade(&guards);
+        }
+        Ok(guards)
+    }
+
+    /// Counts the query of [`Self::start_query`], if there is one, towards the quota of a group that the query reads.
+    ///
+    /// # Errors
+    /// Throttled if as many other queries read the group as its quota allows.
+    pub fn count_query_of(&self, group: FeatureGroupId) -> Result<(), Error> {
+        let query = self.0.as_ref().and_then(|caller| caller.query.lock().upgrade());
+        let Some((guards, meter)) = query.zip(self.group_meter(group)) else { return Ok(()) };
+        let mut guards = guards.lock();
+        if !guards.iter().any(|guard| guard.is_of(&meter)) {
+            guards.push(meter.start(Task::Query)?);
+        }
+        Ok(())
     }
 
     /// The connection that the request came over; `None` for a trusted caller.

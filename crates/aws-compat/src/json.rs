@@ -19,11 +19,13 @@ pub(crate) struct AwsError {
     pub(crate) message: String,
     /// Further members of the error, in addition to its message.
     pub(crate) more: Vec<(&'static str, &'static str)>,
+    /// 0 unless the caller is throttled.
+    pub(crate) retry_after_ms: u32,
 }
 
 impl AwsError {
     pub(crate) fn new(code: &'static str, message: impl Into<String>) -> Self {
-        Self { status: StatusCode::BAD_REQUEST, code, message: message.into(), more: Vec::new() }
+        Self { status: StatusCode::BAD_REQUEST, code, message: message.into(), more: Vec::new(), retry_after_ms: 0 }
     }
 
     /// An error of the object store or of this program, with the service's own code for it.
@@ -77,6 +79,7 @@ pub(crate) fn parse_members<T: DeserializeOwned>(members: Map<String, Value>) ->
 /// The response. An error has its code in the header and the body, and its message under both spellings, because SDKs
 /// differ in which one they read.
 pub(crate) fn to_response(reply: JsonResult) -> Response<Body> {
+    let retry_after_ms = reply.as_ref().err().map_or(0, |error| error.retry_after_ms);
     let (status, body, code) = match reply {
         Ok(value) => (StatusCode::OK, without_nulls(value), None),
         Err(error) => {
@@ -91,6 +94,7 @@ pub(crate) fn to_response(reply: JsonResult) -> Response<Body> {
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-amz-json-1.1"));
+    granary_api::set_retry_after(headers, retry_after_ms);
     if let Some(code) = code {
         headers.insert(ERROR_TYPE, HeaderValue::from_static(code));
     }

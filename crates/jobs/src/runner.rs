@@ -15,6 +15,7 @@ use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{Job, JobKind, JobState};
 use granary_query::{Permit, Permits};
+use granary_quotas::{Meter, Task};
 use granary_runtime::trace::{self, Origin, Trace};
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::computed::without_version;
@@ -79,7 +80,10 @@ impl Runner {
 
     /// Stores a new job, and starts it.
     pub(crate) async fn start(self: Arc<Self>, caller: Caller, operation: Operation) -> Result<Arc<RunningJob>, Error> {
-        let (permit, store, runtime) = (self.permit(&caller)?, self.store()?, &self.context.runtime);
+        let (mut permit, store, runtime) = (self.permit(&caller)?, self.store()?, &self.context.runtime);
+        for meter in meters_of(&caller, &operation) {
+            permit.attach(meter.start(Task::Job)?);
+        }
         let (now_ms, (kind, feature_group)) = (runtime.now_millis(), kind_and_group(&operation.request));
         let job = Job {
             id: format!("{now_ms:012x}{:08x}", runtime.random_id() as u32),
@@ -284,6 +288,12 @@ pub(crate) struct Attempt {
     pub(crate) permit: Permit,
     /// A time before the attempt was stored, from which its first lease counts.
     pub(crate) leased_at: Instant,
+}
+
+/// The meters whose quotas a job counts towards. The groups of an operation have one name, and so share a meter.
+pub(crate) fn meters_of(caller: &Caller, operation: &Operation) -> Vec<Arc<Meter>> {
+    let group = operation.groups.last().and_then(|group| caller.group_meter(group.id));
+    caller.meter().cloned().into_iter().chain(group).collect()
 }
 
 fn kind_and_group(request: &Request) -> (JobKind, &str) {

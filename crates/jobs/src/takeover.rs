@@ -13,6 +13,7 @@ use granary_proto::internal::JobInput;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::{Job, JobKind, JobState};
+use granary_quotas::Task;
 use granary_types::{Error, ErrorKind, FeatureGroupId, with_causes};
 use serde_json::json;
 
@@ -21,7 +22,7 @@ use crate::backup::authorize_discard;
 use crate::job::reason_to_stop;
 use crate::operation::Operation;
 use crate::retry::with_retries;
-use crate::runner::{Attempt, Runner, begin_audit, ended};
+use crate::runner::{Attempt, Runner, begin_audit, ended, meters_of};
 use crate::store::{JobObjects, JobStore};
 
 /// For how long a job may be without a heartbeat.
@@ -65,7 +66,8 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
     runner.context.query.sync_catalog().await?;
     runner.context.catalog.borrow().check_no_restore()?;
     // The job was admitted once, and may have begun a change that it must complete. So it gets any free permit.
-    let (permit, attempts, leased_at) = (runner.permit(&Caller::trusted())?, objects.attempts() + 1, runtime.instant());
+    let (mut permit, attempts, leased_at) =
+        (runner.permit(&Caller::trusted())?, objects.attempts() + 1, runtime.instant());
     if !store.claim(id, attempts, runtime.random_id() as u64).await? {
         return Ok(());
     }
@@ -82,6 +84,7 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
     });
     match prepared.await {
         Ok((audit, caller, operation)) => {
+            meters_of(&caller, &operation).iter().for_each(|meter| permit.attach(meter.resume(Task::Job)));
             drop(runner.run(Attempt { job, decision, caller, store, audit, permit, leased_at }, operation))
         }
         Err(error) => {

@@ -287,7 +287,15 @@ impl Inner {
             }
             Method::Metadata(_) => &self.metadata_permits,
         };
-        self.take_permit(method.name(), permits, Holder::of(caller)).map_err(|error| status_of(&error))
+        let running =
+            matches!(method, Method::Query(_)).then(|| caller.start_query()).transpose().map_err(|error| {
+                self.metrics.calls.with_label_values(&[method.name(), "throttled"]).inc();
+                status_of(&error)
+            })?;
+        let mut permit =
+            self.take_permit(method.name(), permits, Holder::of(caller)).map_err(|error| status_of(&error))?;
+        permit.attach(running);
+        Ok(permit)
     }
 
     /// Takes a permit unless the process is short of memory, and counts a refusal.

@@ -101,6 +101,11 @@ impl AthenaRequest {
     }
 }
 
+fn too_many_queries(error: granary_types::Error) -> AwsError {
+    AwsError { retry_after_ms: error.retry_after_ms, ..AwsError::new("TooManyRequestsException", error.message) }
+        .with("Reason", "CONCURRENT_QUERY_LIMIT_EXCEEDED")
+}
+
 fn not_found(id: &str) -> AwsError {
     invalid(format!("QueryExecution {id} was not found"))
 }
@@ -212,9 +217,8 @@ impl Athena {
             }
             id = claimed.id;
         }
-        let unfinished = self.unfinished.try_acquire(glue.caller()).map_err(|error| {
-            AwsError::new("TooManyRequestsException", error.message).with("Reason", "CONCURRENT_QUERY_LIMIT_EXCEEDED")
-        })?;
+        let mut unfinished = self.unfinished.try_acquire(glue.caller()).map_err(too_many_queries)?;
+        unfinished.attach(glue.caller().start_query().map_err(too_many_queries)?);
         let output = format!("{}{id}{}", submission.output, extension(&submission.query));
         let submission = Submission { output, ..submission };
         authorize_output(glue, Action::S3PutObject, &submission)?;

@@ -118,6 +118,7 @@ fn query_error(error: granary_query::Error) -> ExecutionError {
         ErrorKind::Invalid => "SYNTAX_ERROR",
         ErrorKind::NotFound if folded.contains("version") => "INVALID_ARGUMENTS",
         ErrorKind::Forbidden => "PERMISSION_DENIED",
+        ErrorKind::Overloaded if error.retry_after_ms > 0 => "TOO_MANY_REQUESTS",
         ErrorKind::Overloaded => "EXCEEDED_MEMORY_LIMIT",
         ErrorKind::Unknown => "EXCEEDED_TIME_LIMIT",
         _ => "GENERIC_INTERNAL_ERROR",

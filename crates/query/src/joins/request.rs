@@ -106,6 +106,7 @@ fn joined_group(
     let name = &join.feature_group;
     let group = access.group(Action::ReadHistory, name)?;
     let hidden = access.caller().authorize_read(Action::ReadHistory, group)?;
+    access.caller().count_query_of(group.id)?;
     group.check_has_runs()?;
     let identifier = group.record_identifier_feature().name.clone();
     let feature = |name: &String| -> Result<JoinedFeature, ApiError> {

@@ -81,6 +81,7 @@ impl Inner {
     ) -> BoxFuture<'static, Result<FeatureGroupProfile, Error>> {
         Box::pin(async move {
             let group = self.current_group(&caller, Action::ReadHistory, &request.feature_group).await?;
+            caller.count_query_of(group.id)?;
             let training_set = Some(request.training_set).filter(|name| !name.is_empty());
             let options = ProfileOptions { training_set, written_since_us: request.written_since_us };
             let mut profile = self.profile_of(&group, options).await?;

@@ -238,6 +238,7 @@ impl QueryTables {
     ) -> BoxFuture<'a, Result<Scannable, Error>> {
         Box::pin(async move {
             let (caller, hidden) = (self.access.caller(), self.authorize(group)?);
+            caller.count_query_of(group.id)?;
             let (mut opened, key) =
                 (self.opened.lock().await, TableKey { group: group.id, as_of, content: Content::RawRows });
             if let Some(table) = look_up(&opened, key)? {
