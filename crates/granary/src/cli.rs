@@ -33,6 +33,7 @@ mod purge;
 mod put;
 mod quality;
 mod question;
+mod quota;
 mod record;
 mod restore;
 mod revert;
@@ -253,6 +254,7 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
 async fn client_command(context: &Context, command: Command, runtime: &Runtime) -> anyhow::Result<()> {
     match command {
         Command::Access(command) => access::run(context, command, runtime).await,
+        Command::Quota(command) => quota::run(context, command).await,
         Command::FeatureGroup(command) => feature_group::run(context, command).await,
         Command::FeatureService(command) => feature_service::run(context, command).await,
         Command::Plan(args) => definitions::plan(context, args).await,

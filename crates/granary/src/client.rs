@@ -10,8 +10,9 @@ use granary_proto::v1::access_client::AccessClient;
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::v1::jobs_client::JobsClient;
 use granary_proto::v1::query_client::QueryClient;
+use granary_proto::v1::quotas_client::QuotasClient;
 use granary_proto::{MESSAGE_LEN_MAX, v1};
-use granary_transport::{Credentials, GrpcChannel};
+use granary_transport::{Credentials, GrpcChannel, RetryingChannel};
 use granary_types::Error;
 use tonic::Status;
 
@@ -22,18 +23,23 @@ const ROUTER_DEAD_AFTER: Duration = Duration::from_secs(1);
 /// The same for queries, uploads and calls of nodes, which should outlast a short fault of the network.
 const DEAD_AFTER: Duration = Duration::from_secs(10);
 
+/// A throttled call is repeated for half of its timeout, and at most for this time.
+const THROTTLED_WAIT_MAX: Duration = Duration::from_secs(30);
+
 /// Clients of a router or a query service.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     endpoint: String,
     /// For feature groups and the online store.
-    pub(crate) store: FeatureStoreClient<GrpcChannel>,
+    pub(crate) store: FeatureStoreClient<RetryingChannel>,
     /// For policies.
-    pub(crate) access: AccessClient<GrpcChannel>,
+    pub(crate) access: AccessClient<RetryingChannel>,
+    /// For quotas and usage.
+    pub(crate) quotas: QuotasClient<RetryingChannel>,
     /// For the offline store.
-    pub(crate) query: QueryClient<GrpcChannel>,
+    pub(crate) query: QueryClient<RetryingChannel>,
     /// For changes of its tables.
-    pub(crate) jobs: JobsClient<GrpcChannel>,
+    pub(crate) jobs: JobsClient<RetryingChannel>,
 }
 
 impl Client {
@@ -42,15 +48,17 @@ impl Client {
     /// # Errors
     /// `Invalid` for an endpoint that is not a URL.
     pub(crate) fn new(endpoint: &str, options: &Options) -> anyhow::Result<Self> {
-        let channel = channel(endpoint, options)?;
-        let router = router_channel(endpoint, options)?;
+        let channel = RetryingChannel::new(channel(endpoint, options)?, THROTTLED_WAIT_MAX.min(options.timeout / 2));
+        let router =
+            RetryingChannel::new(router_channel(endpoint, options)?, THROTTLED_WAIT_MAX.min(options.timeout / 2));
         let store = FeatureStoreClient::new(router.clone())
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(MESSAGE_LEN_MAX);
+        let quotas = QuotasClient::new(router.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
         let access = AccessClient::new(router).max_decoding_message_size(MESSAGE_LEN_MAX);
         let jobs = JobsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
         let query = QueryClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
-        Ok(Self { endpoint: endpoint.to_owned(), store, access, query, jobs })
+        Ok(Self { endpoint: endpoint.to_owned(), store, access, quotas, query, jobs })
     }
 
     /// Sends queries and jobs through another client.

@@ -21,6 +21,7 @@ pub mod methods;
 mod multiplexed_client;
 mod multiplexed_server;
 mod response_body;
+mod retrying_channel;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -44,6 +45,7 @@ pub use crate::credentials::{Authorization, Credentials, GrpcChannel, InvalidAdd
 pub use crate::method::Method;
 use crate::multiplexed_client::MultiplexedClient;
 pub use crate::multiplexed_server::Services;
+pub use crate::retrying_channel::RetryingChannel;
 
 /// More addresses than any cluster has at a time. A pool that reaches this number drops its channels and starts over.
 const CHANNELS_MAX: usize = 1_024;

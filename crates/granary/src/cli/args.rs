@@ -26,6 +26,7 @@ use super::load::LoadArgs;
 use super::offline::OfflineCommand;
 use super::purge::PurgeArgs;
 use super::put::{PutArgs, UpdateRecordArgs};
+use super::quota::QuotaCommand;
 use super::restore::RestoreArgs;
 use super::role_args::{CompactorArgs, DemoArgs, DevArgs, NodeArgs, QueryArgs, RouterArgs};
 use super::scan::{ListRecordsArgs, ScanArgs};
@@ -176,6 +177,9 @@ The exit code is 10 if the store differs from the files.")]
     /// Manage access keys and policies, and explain who may do what
     #[command(subcommand)]
     Access(AccessCommand),
+    /// Limit what principals and feature groups use, and show who uses how much
+    #[command(subcommand)]
+    Quota(QuotaCommand),
     /// Show the configuration in effect
     Config(ConfigArgs),
     /// Print a script with which a shell completes commands and flags
@@ -211,6 +215,7 @@ impl Command {
             | Self::FeatureGroup(FeatureGroupCommand::List { .. })
             | Self::FeatureService(FeatureServiceCommand::List { .. })
             | Self::FeatureView(FeatureViewCommand::List | FeatureViewCommand::Runs(_))
+            | Self::Quota(QuotaCommand::List | QuotaCommand::Usage)
             | Self::Job(JobCommand::List { .. })
             | Self::Access(AccessCommand::List) => true,
             _ => false,

@@ -7,6 +7,7 @@ use super::feature_service::FeatureServiceCommand;
 use super::feature_view::FeatureViewCommand;
 use super::offline::{OfflineCommand, retention_text};
 use super::question;
+use super::quota::QuotaCommand;
 use super::training_set::args::SavedCommand;
 use crate::output::counted;
 
@@ -54,6 +55,7 @@ fn deletion(command: &Command) -> Option<String> {
             format!("delete the saved training set {name} with its labels")
         }
         Command::Access(AccessCommand::RevokeKey { id }) => format!("revoke the access key {id} for ever"),
+        Command::Quota(QuotaCommand::Delete(owner)) => format!("delete the quota of {}", owner.describe()),
         Command::Access(AccessCommand::Delete { name }) => format!("delete the policy {name}"),
         Command::Offline(OfflineCommand::Drop { group, id, .. }) => match id {
             Some(id) => format!("erase the history of the deleted group {group} with the id {id} for ever"),

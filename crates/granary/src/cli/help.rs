@@ -19,7 +19,10 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Write", &["put", "update", "ingest", "load", "delete", "purge"]),
     ("Read the latest values", &["get", "batch-get", "get-features", "list-records", "scan"]),
     ("Read the history", &["sql", "training-set"]),
-    ("Operate a cluster", &["status", "cluster", "backup", "restore", "offline", "job", "access", "config", "bench"]),
+    (
+        "Operate a cluster",
+        &["status", "cluster", "backup", "restore", "offline", "job", "access", "quota", "config", "bench"],
+    ),
     ("Run a server", &["node", "router", "compactor", "query", "controller"]),
 ];
 
