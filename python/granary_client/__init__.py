@@ -9,7 +9,7 @@ store = granary.connect("http://127.0.0.1:7460")  # or granary.dev()
 `Store` has the calls for threads, `AsyncStore` those for asyncio.
 """
 
-from .access import Access, Decision, Identity, Policy
+from .access import Access, AccessKey, Decision, Identity, Policy
 from .aio import AsyncFeatureGroup, AsyncStore
 from .backup import BackupStatus
 from .consistency import Session
@@ -61,6 +61,7 @@ __version__ = "0.1.0"
 
 __all__ = [
     "Access",
+    "AccessKey",
     "AlreadyExists",
     "AsyncFeatureGroup",
     "AsyncFeatureQuery",

@@ -1,4 +1,4 @@
-"""Policies, and the identity of the caller."""
+"""Policies, access keys, and the identity of the caller."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from typing import Any
 from .connection import Call, Connection, Method
 from .credentials import Credentials
 from .dev_server import run_command
-from .errors import NotFound, warn
+from .errors import InvalidRequest, NotFound, warn
 from .notebook import Card, Listing
-from .times import from_millis
+from .times import EPOCH, from_millis
 from .wire import access as wire
 
 _SERVICE = "/granary.v1.Access/"
@@ -23,6 +23,9 @@ _PUT = Method(_SERVICE + "PutPolicy", wire.PutPolicyResponse)
 _DELETE = Method(_SERVICE + "DeletePolicy", wire.DeletePolicyResponse, is_repeatable=False)
 _LIST = Method(_SERVICE + "ListPolicies", wire.ListPoliciesResponse)
 _EXPLAIN = Method(_SERVICE + "Explain", wire.ExplainResponse)
+_LIST_KEYS = Method(_SERVICE + "ListAccessKeys", wire.ListAccessKeysResponse)
+_REVOKE_KEY = Method(_SERVICE + "RevokeAccessKey", wire.RevokeAccessKeyResponse)
+_EXPIRE_KEY = Method(_SERVICE + "ExpireAccessKey", wire.ExpireAccessKeyResponse)
 
 
 class Access:
@@ -108,12 +111,50 @@ class Access:
         return Decision(found.allowed, found.reason, found.statement_id, found.statement, roles, hidden, unwritable)
 
     def create_key(
-        self, principal: str, file: str | os.PathLike[str], *, roles: str | Sequence[str] = ()
+        self,
+        principal: str,
+        file: str | os.PathLike[str],
+        *,
+        roles: str | Sequence[str] = (),
+        expires: dt.datetime | dt.timedelta | None = None,
     ) -> Credentials:
-        """Adds an access key to the file of `auth.access_keys` on this machine, and returns the key for `connect`."""
-        flags = (f"--role={role}" for role in ([roles] if isinstance(roles, str) else roles))
+        """Adds an access key to the file of `auth.access_keys` on this machine, and returns the key for `connect`.
+
+        Args:
+            expires: As in `expire_key`.
+        """
+        flags = [f"--role={role}" for role in ([roles] if isinstance(roles, str) else roles)]
+        if expires is not None:
+            flags.append(f"--expires={from_millis(_expiry_millis(expires)):%Y-%m-%dT%H:%M:%S.%fZ}")
         key = run_command("access create-key", f"--file={os.fspath(file)}", *flags, "--", principal)
         return Credentials(access_key_id=key["id"], secret_access_key=key["secret"])
+
+    def keys(self) -> list[AccessKey]:
+        """Returns the access keys in the router's key file, without their secrets, sorted by principal and id."""
+        found = self._connection.run(Call(_LIST_KEYS, wire.ListAccessKeysRequest(), lambda response: response.keys))
+        return Listing(map(_access_key, found), "id", "principal", "roles", "state", "expires_at", "last_used_at")
+
+    def revoke_key(self, key_id: str) -> None:
+        """Ends an access key for ever, in all processes, with its open streams and running jobs.
+
+        Raises:
+            NotFound: If the key file has no such key.
+        """
+        self._connection.run(Call(_REVOKE_KEY, wire.RevokeAccessKeyRequest(id=key_id), lambda _: None))
+
+    def expire_key(self, key_id: str, expires: dt.datetime | dt.timedelta | None) -> None:
+        """Sets or removes the time at which an access key ends.
+
+        Args:
+            expires: A datetime with a time zone, a timedelta for so long from now, or None for never.
+
+        Raises:
+            NotFound: If the key file has no such key.
+            InvalidRequest: If the key was revoked, or if the key file ends the key earlier.
+        """
+        at_ms = 0 if expires is None else _expiry_millis(expires)
+        request = wire.ExpireAccessKeyRequest(id=key_id, expires_at_ms=at_ms)
+        self._connection.run(Call(_EXPIRE_KEY, request, lambda _: None))
 
     def translate_iam(
         self,
@@ -144,6 +185,43 @@ class Access:
     def schema(self) -> str:
         """Returns the Cedar schema that policies must fit."""
         return str(run_command("access schema")["schema"])
+
+
+def _expiry_millis(expires: dt.datetime | dt.timedelta) -> int:
+    if isinstance(expires, dt.timedelta):
+        expires = dt.datetime.now(dt.timezone.utc) + expires
+    if not isinstance(expires, dt.datetime) or expires.tzinfo is None:
+        raise InvalidRequest(f"expires is a datetime with a time zone, or a timedelta from now, got {expires!r}")
+    # In a request, 0 means never.
+    return max(1, (expires - EPOCH) // dt.timedelta(milliseconds=1))
+
+
+def _access_key(key: wire.AccessKeyDescription) -> AccessKey:
+    times = (from_millis(ms) if ms else None for ms in (key.expires_at_ms, key.revoked_at_ms, key.last_used_at_ms))
+    return AccessKey(key.id, key.principal, list(key.roles), key.state, *times)
+
+
+@dataclass(frozen=True)
+class AccessKey:
+    """An access key, without its secret. Times are in UTC, and None means never.
+
+    Attributes:
+        id: What `revoke_key` and `expire_key` take.
+        principal: Who has the key.
+        roles: The roles that the key gives.
+        state: `active`, `expired` or `revoked`.
+        expires_at: The earlier of the expiry in the key file and that from `expire_key`.
+        revoked_at: When the key was revoked.
+        last_used_at: When any process has last accepted the key.
+    """
+
+    id: str
+    principal: str
+    roles: list[str]
+    state: str
+    expires_at: dt.datetime | None
+    revoked_at: dt.datetime | None
+    last_used_at: dt.datetime | None
 
 
 @dataclass(frozen=True)

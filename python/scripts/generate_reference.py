@@ -62,6 +62,7 @@ CLASSES = [
     granary.ExternalFile,
     granary.Session,
     granary.Access,
+    granary.AccessKey,
     granary.Identity,
     granary.Policy,
     granary.Decision,

@@ -49,6 +49,9 @@ def spine():
 # For each method: what it needs, and its messages.
 GRPC = {
     "WhoAmI": (IDENTITY, {}),
+    "ListAccessKeys": ("ListAccessKeys", {}),
+    "ExpireAccessKey": ("ChangeAccessKeys", {"id": "GKSPARE"}),
+    "RevokeAccessKey": ("ChangeAccessKeys", {"id": "GKUNWANTED"}),
     "PutPolicy": ("ChangePolicies", {"name": "new", "text": "permit (principal, action, resource);"}),
     "ListPolicies": ("ReadPolicies", {}),
     "Explain": ("ReadPolicies", {"principal": "alice", "action": "GetRecord", "resource": "users"}),
@@ -236,6 +239,7 @@ def cluster(request, tmp_path_factory):
     is_dev = request.param.startswith("dev")
     with Cluster(tmp_path_factory.mktemp("table"), ["dev"] if is_dev else Cluster.ROLES) as cluster:
         cluster.nobody = cluster.add_key("nobody", "guests")
+        cluster.keys.write_text(cluster.keys.read_text() + "GKSPARE secret\nGKUNWANTED secret\n")
         cluster.start(cluster.authentication | ({} if is_dev else cluster.tls))
         cluster.peer = cluster.peer_key if is_dev else Identity(certificate=cluster.certificate)
         cluster.internal = cluster.router.port + 1 if is_dev else cluster.nodes[0].port
@@ -295,8 +299,10 @@ def unchanged(cluster):
 
     def state():
         lists = [admin.call(method) for method in ("ListFeatureGroups", "ListFeatureServices", "ListPolicies")]
+        lists += [{**key, "last_used_at_ms": None} for key in admin.call("ListAccessKeys")["keys"]]
         # The compactor maintains the groups' own files, their statistics and the backup at any time.
-        files = [path for path in (cluster.directory / "lake").rglob("*") if not {"offline-store", "statistics", "backup"} & {*path.parts}]
+        # It also copies the catalog, which records the first use of a key.
+        files = [path for path in (cluster.directory / "lake").rglob("*") if not {"offline-store", "statistics", "backup", "catalog"} & {*path.parts}]
         files = {path: path.is_file() and path.read_bytes() for path in files}
         return lists, files, list(admin.stream("ScanRecords", [GROUP])), node.call("DescribeCluster").get("paused")
 
