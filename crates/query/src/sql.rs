@@ -10,6 +10,7 @@
 //! * `functions` has the arithmetic operators and the comparison of floats.
 //! * `scheduled_query` plans the query of a scheduled view, and `scheduled_runs` runs it.
 //! * `limits` refuses statements that are too large to plan.
+//! * `value_limits` refuses computed values that are too large for the memory.
 //! * `local_times` refuses the expressions of a load that would take a local time as UTC.
 //! * `scan_conditions` removes the repeated conditions of a scan.
 //! * `footer_cache` keeps the footers of Parquet files between queries.
@@ -34,6 +35,7 @@ mod statements;
 pub(crate) mod tables;
 pub(crate) mod type_erased;
 pub(crate) mod type_names;
+pub(crate) mod value_limits;
 pub(crate) mod workarounds;
 
 pub(crate) use cancellation::Cancellation;

@@ -1,4 +1,4 @@
-//! Limits the sizes in `repeat` and similar functions, because routers and nodes have no memory limit for expressions.
+//! Limits the sizes in `repeat` and similar functions, so that a definition is refused before its values are too large.
 
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{ScalarValue, plan_err};

@@ -29,6 +29,8 @@ use crate::sql::rewrite::ast::{folded, parse_query};
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_expression};
 use crate::sql::type_erased::TypeErased;
 use crate::sql::type_names::type_name;
+use crate::sql::value_limits::budget::ValueLimits;
+use crate::sql::value_limits::rules::LimitValues;
 use crate::sql::{CATALOG, SCHEMA, expression_state, rewrite, workarounds};
 
 const ONE_ROW: &str =
@@ -53,7 +55,9 @@ impl Planner {
     /// `Invalid` for an expression that is wrong, that depends on more than its row, or whose result is no feature.
     pub(crate) fn plan(&self, sql: &str, variables: &[Variable]) -> Result<Planned, ApiError> {
         let state = self.0.get_or_init(|| {
-            TypeErased::new(Arc::new(Mutex::new(expression_state().expect("queries have the same functions"))))
+            TypeErased::new(Arc::new(Mutex::new(
+                expression_state(&ValueLimits::of_features()).expect("queries have the same functions"),
+            )))
         });
         Ok(plan(&state.lock(), sql, variables).map_err(Error::from)?)
     }
@@ -73,7 +77,12 @@ fn plan(state: &SessionState, sql: &str, variables: &[Variable]) -> Result<Plann
     super::growth::check(only_expression(&plan)?.0)?;
     let plan = state.analyzer().execute_and_check(plan, state.config_options(), |_, _| {})?;
     // Some functions, such as `coalesce`, exist only until they are simplified.
-    let plan = Optimizer::with_rules(vec![Arc::new(SimplifyExpressions::new())]).optimize(plan, state, |_, _| {})?;
+    let limit_constants = Arc::new(LimitValues(ValueLimits::of_features()));
+    let plan = Optimizer::with_rules(vec![Arc::new(SimplifyExpressions::new()), limit_constants]).optimize(
+        plan,
+        state,
+        |_, _| {},
+    )?;
     let (expression, table) = only_expression(&plan)?;
     let physical = state.create_physical_expr(expression.clone(), table.schema())?;
     let kind = physical.data_type(&input)?;

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::Error;
+use crate::sql::value_limits::sizes::total_bytes;
 
 /// An item of the response stream.
 pub(crate) type ResponseItem = Result<ArrowBatch, Status>;
@@ -40,16 +41,19 @@ impl ResponseSender {
         // A stack of pieces that are still to be sent, the next one on top.
         let mut pieces = vec![batch.clone()];
         while let Some(piece) = pieces.pop() {
+            // Encoding copies the values, so a large piece is divided or refused before that.
+            let bytes: usize = piece.columns().iter().map(|column| total_bytes(column.as_ref())).sum();
+            if bytes > 2 * self.bytes_max && piece.num_rows() > 1 {
+                pieces.extend(halves(&piece));
+                continue;
+            }
+            check_row_bytes(bytes)?;
             let ipc = encode(&piece)?;
             if ipc.len() > self.bytes_max && piece.num_rows() > 1 {
                 pieces.extend(halves(&piece));
                 continue;
             }
-            // The protobuf message also has a tag and a length.
-            if ipc.len() > MESSAGE_LEN_MAX - 16 {
-                let message = format!("a row of the result is too large for a message: bytes={}", ipc.len());
-                return Err(granary_types::Error::invalid(message).into());
-            }
+            check_row_bytes(ipc.len())?;
             self.rows += piece.num_rows() as u64;
             self.bytes += ipc.len() as u64;
             trace::count("rows", piece.num_rows() as u64);
@@ -64,6 +68,15 @@ impl ResponseSender {
     pub(crate) async fn finish(&mut self, schema: SchemaRef) -> Result<Result<(), Disconnected>, Error> {
         if self.bytes > 0 { Ok(Ok(())) } else { self.send(&RecordBatch::new_empty(schema)).await }
     }
+}
+
+fn check_row_bytes(bytes: usize) -> Result<(), Error> {
+    // The protobuf message also has a tag and a length.
+    if bytes > MESSAGE_LEN_MAX - 16 {
+        let message = format!("a row of the result is too large for a message: bytes={bytes}");
+        return Err(granary_types::Error::invalid(message).into());
+    }
+    Ok(())
 }
 
 fn halves(batch: &RecordBatch) -> [RecordBatch; 2] {

@@ -6,12 +6,14 @@
 //! returns no batch, so its condition is wrapped, too. DataFusion evaluates it for some thousand pairs at a time.
 //!
 //! A single step of an operator cannot be cancelled, for example sorting a run or building a hash table.
+//!
+//! The wrapper sees every batch, so it also runs the [`InputCheck`] of the operator above it.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -33,6 +35,9 @@ use datafusion::physical_plan::{
 use futures::Stream;
 use granary_runtime::Runtime;
 use tokio::time::Instant;
+
+use super::value_limits::budget::ValueLimits;
+use super::value_limits::operators::InputCheck;
 
 /// A query yields after it has computed for this long.
 const YIELD_INTERVAL: Duration = Duration::from_millis(10);
@@ -60,14 +65,25 @@ impl Cancellation {
 pub(crate) struct CancellationRule {
     cancellation: Cancellation,
     runtime: Runtime,
+    limits: ValueLimits,
 }
 
 impl PhysicalOptimizerRule for CancellationRule {
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let wrap = |plan| {
             let input = self.with_cancellable_filter(plan)?;
-            let wrapped =
-                CancellableExec { input, cancellation: self.cancellation.clone(), runtime: self.runtime.clone() };
+            let checks = InputCheck::for_inputs(&input, &self.limits, config.execution.batch_size.get());
+            for (child, check) in input.children().into_iter().zip(checks) {
+                if let Some(child) = child.downcast_ref::<CancellableExec>() {
+                    child.check.get_or_init(|| check);
+                }
+            }
+            let wrapped = CancellableExec {
+                input,
+                check: Arc::default(),
+                cancellation: self.cancellation.clone(),
+                runtime: self.runtime.clone(),
+            };
             Ok(Transformed::yes(Arc::new(wrapped) as Arc<dyn ExecutionPlan>))
         };
         Ok(plan.transform_up(wrap)?.data)
@@ -83,8 +99,8 @@ impl PhysicalOptimizerRule for CancellationRule {
 }
 
 impl CancellationRule {
-    pub(crate) fn new(cancellation: Cancellation, runtime: Runtime) -> Self {
-        Self { cancellation, runtime }
+    pub(crate) fn new(cancellation: Cancellation, runtime: Runtime, limits: ValueLimits) -> Self {
+        Self { cancellation, runtime, limits }
     }
 
     fn with_cancellable_filter(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -112,6 +128,7 @@ struct CancellableExec {
     input: Arc<dyn ExecutionPlan>,
     cancellation: Cancellation,
     runtime: Runtime,
+    check: Arc<OnceLock<InputCheck>>,
 }
 
 impl DisplayAs for CancellableExec {
@@ -156,7 +173,12 @@ impl ExecutionPlan for CancellableExec {
         let Some(input) = children.pop().filter(|_| children.is_empty()) else {
             return Err(DataFusionError::Internal("a cancellable operator has one input".to_owned()));
         };
-        Ok(Arc::new(Self { input, cancellation: self.cancellation.clone(), runtime: self.runtime.clone() }))
+        Ok(Arc::new(Self {
+            input,
+            check: Arc::clone(&self.check),
+            cancellation: self.cancellation.clone(),
+            runtime: self.runtime.clone(),
+        }))
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -168,6 +190,7 @@ impl ExecutionPlan for CancellableExec {
         let yielded_at = self.runtime.instant();
         Ok(Box::pin(CancellableStream {
             inner,
+            check: Arc::clone(&self.check),
             cancellation: self.cancellation.clone(),
             runtime: self.runtime.clone(),
             has_yielded: false,
@@ -178,6 +201,7 @@ impl ExecutionPlan for CancellableExec {
 
 struct CancellableStream {
     inner: SendableRecordBatchStream,
+    check: Arc<OnceLock<InputCheck>>,
     cancellation: Cancellation,
     runtime: Runtime,
     /// Whether the task has released its thread since the last poll.
@@ -201,6 +225,9 @@ impl Stream for CancellableStream {
         }
         let polled = self.inner.as_mut().poll_next(context);
         self.has_yielded = polled.is_pending();
+        if let (Poll::Ready(Some(Ok(batch))), Some(check)) = (&polled, self.check.get()) {
+            check.check(batch)?;
+        }
         polled
     }
 

@@ -28,6 +28,7 @@ use super::session::{Session, SqlExtension};
 use super::tables::catalog::GroupCatalog;
 use super::tables::open_tables::{OpenTables, QueryTables};
 use super::type_erased::TypeErased;
+use super::value_limits::budget::ValueLimits;
 use super::workarounds::{self, function_aliases};
 use super::{CATALOG, Dialect, SCHEMA};
 use crate::temp_files::{TempFile, TempFiles};
@@ -60,6 +61,7 @@ pub(crate) struct Engine {
     trino_template: TypeErased<Arc<SessionState>>,
     extension: Arc<dyn SqlExtension>,
     runtime: Runtime,
+    value_limits: ValueLimits,
     temp_files: TempFiles,
     _spill_directory: Option<SpillDirectory>,
 }
@@ -82,7 +84,8 @@ impl Engine {
         let builder = SessionStateBuilder::new()
             .with_runtime_env(Arc::clone(&environment))
             .with_query_planner(extension.query_planner());
-        let template = template(settings, builder)?;
+        let value_limits = ValueLimits::of_queries(settings.memory_bytes_max, settings.partitions);
+        let template = template(settings, builder, &value_limits)?;
         let trino_template = trino::template(&template);
         let tables = Arc::new(OpenTables::new(warehouse, watermarks, settings.tables_open_max));
         let [template, trino_template] = [template, trino_template].map(|state| TypeErased::new(Arc::new(state)));
@@ -93,6 +96,7 @@ impl Engine {
             trino_template,
             extension,
             runtime,
+            value_limits,
             temp_files,
             _spill_directory: spill_directory,
         })
@@ -139,7 +143,11 @@ impl Engine {
         let mut state = SessionStateBuilder::new_from_existing(template.clone())
             .with_catalog_list(Arc::new(datafusion::catalog::MemoryCatalogProviderList::new()))
             .with_analyzer_rules(rules)
-            .with_physical_optimizer_rule(Arc::new(CancellationRule::new(cancellation, self.runtime.clone())))
+            .with_physical_optimizer_rule(Arc::new(CancellationRule::new(
+                cancellation,
+                self.runtime.clone(),
+                self.value_limits.clone(),
+            )))
             .build();
         function_aliases::restore_names(&mut state, template);
         SessionContext::new_with_state(state)
@@ -191,11 +199,11 @@ fn environment(settings: &Settings, temp_files: TempFiles, reserved: IntGauge) -
 }
 
 /// The functions and rules of queries, for scalar expressions outside of a query.
-pub(crate) fn expression_state() -> Result<SessionState, Error> {
-    template(&Settings::default(), SessionStateBuilder::new())
+pub(crate) fn expression_state(limits: &ValueLimits) -> Result<SessionState, Error> {
+    template(&Settings::default(), SessionStateBuilder::new(), limits)
 }
 
-fn template(settings: &Settings, builder: SessionStateBuilder) -> Result<SessionState, Error> {
+fn template(settings: &Settings, builder: SessionStateBuilder, limits: &ValueLimits) -> Result<SessionState, Error> {
     let builder = builder
         .with_expr_planners(vec![
             Arc::new(ArrayPlanner(Dialect::Native)),
@@ -204,7 +212,7 @@ fn template(settings: &Settings, builder: SessionStateBuilder) -> Result<Session
         .with_default_features()
         .with_config(config(settings))
         .with_physical_optimizer_rule(Arc::new(DistinctScanConditions));
-    let mut template = workarounds::build_state(builder)?;
+    let mut template = workarounds::build_state(builder, limits)?;
     // Adds Trino's functions that DataFusion lacks. Three are replaced: DataFusion's `sqrt` fails for negative numbers,
     // its `element_at` takes no arrays, and its `to_unixtime` drops the fraction of a second.
     for function in trino::all_functions() {

@@ -29,6 +29,7 @@ use super::rewrite::visitor::{Rewriter, rewrite_statement};
 use super::rewrite::with_names;
 use super::tables::event_table::{EventSource, EventTable, Reading, SECOND};
 use super::tables::table_name::{Content, TableName};
+use super::value_limits::budget::ValueLimits;
 use super::{CATALOG, SCHEMA, expression_state, statements, workarounds};
 use crate::Error;
 use crate::sql::functions::is_changing;
@@ -64,7 +65,7 @@ pub(crate) struct QueryShape {
 
 impl QueryChecker {
     fn state(&self) -> &SessionState {
-        self.0.get_or_init(|| expression_state().expect("queries have the same functions"))
+        self.0.get_or_init(|| expression_state(&ValueLimits::of_constants()).expect("queries have the same functions"))
     }
 
     /// The names of the groups and views that a query reads.

@@ -15,6 +15,8 @@ use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::sql::parser::Statement;
 
 use super::rewrite::visitor::rewrite_statement;
+use super::value_limits::budget::ValueLimits;
+use super::value_limits::rules::{CheckTableArguments, LimitValues};
 
 pub(crate) mod aggregates;
 mod any_of_arrays;
@@ -105,23 +107,24 @@ pub(crate) fn repair_statement(statement: &mut Statement) -> Result<()> {
     Ok(())
 }
 
-/// Builds the state of a session with the workarounds that change plans and functions.
+/// Builds the state of a session with the workarounds that change plans and functions, and with `limits`.
 ///
 /// # Errors
 /// When the session accepts no functions.
-pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> {
+pub(crate) fn build_state(builder: SessionStateBuilder, limits: &ValueLimits) -> Result<SessionState> {
     let mut physical_rules = PhysicalOptimizer::new().rules;
     physical_rules.insert(0, Arc::new(lost_constants::HideConstants));
     equal_column_names::replace_rules(&mut physical_rules);
     float_join_keys::replace_rule(&mut physical_rules);
     projecting_filters::replace_rules(&mut physical_rules);
     let mut state = builder
-        .with_analyzer_rules(analyzer_rules())
-        .with_optimizer_rules(optimizer_rules())
+        .with_analyzer_rules(analyzer_rules(limits))
+        .with_optimizer_rules(optimizer_rules(limits))
         .with_physical_optimizer_rules(physical_rules)
         .build();
     optimizations::switch_off(state.config_mut().options_mut());
     file_statistics::distrust(state.config_mut().options_mut());
+    state.register_relation_planner(Arc::new(CheckTableArguments))?;
     state.register_relation_planner(Arc::new(unique_keys::ForgetUniqueKeys))?;
     aggregates::register(&mut state)?;
     moments::register(&mut state)?;
@@ -132,7 +135,7 @@ pub(crate) fn build_state(builder: SessionStateBuilder) -> Result<SessionState> 
     Ok(state)
 }
 
-fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
+fn analyzer_rules(limits: &ValueLimits) -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     let mut rules = Analyzer::new().rules;
     let at = rules.iter().position(|rule| rule.name() == "type_coercion");
     let at = at.expect("DataFusion has this rule");
@@ -159,12 +162,13 @@ fn analyzer_rules() -> Vec<Arc<dyn AnalyzerRule + Send + Sync>> {
     rules.push(Arc::new(volatile_calls::PinVolatileCalls));
     rules.push(Arc::new(computed_list_items::VaryListItems));
     rules.push(Arc::new(merged_lists::HideLists));
-    rules.push(Arc::new(lambdas::HideLambdas));
+    rules.push(Arc::new(LimitValues(limits.clone())));
+    rules.push(Arc::new(lambdas::HideLambdas(limits.clone())));
     rules.push(Arc::new(set_comparison_names::NameSetComparisons));
     rules
 }
 
-fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
+fn optimizer_rules(limits: &ValueLimits) -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
     skip_rule(&mut rules, "push_down_filter", filters_on_totals::filters_total_without_column);
     skip_rule(&mut rules, "extract_equijoin_predicate", null_safe_joins::is_null_safe_join);
@@ -173,6 +177,8 @@ fn optimizer_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let at = rules.iter().position(|rule| rule.name() == "decorrelate_predicate_subquery");
     rules.insert(at.expect("DataFusion has this rule"), Arc::new(in_subqueries::JoinSubqueriesOfColumns));
     unique_keys::insert_rules(&mut rules);
+    let at = rules.iter().position(|rule| rule.name() == "simplify_expressions");
+    rules.insert(at.expect("DataFusion has this rule") + 1, Arc::new(LimitValues(limits.clone())));
     rules
 }
 

@@ -20,7 +20,8 @@ async fn run(context: &SessionContext, sql: &str) -> Result<(SendableRecordBatch
 }
 
 fn context() -> SessionContext {
-    let state = workarounds::build_state(SessionStateBuilder::new().with_default_features()).expect("a state");
+    let limits = crate::sql::value_limits::budget::ValueLimits::of_queries(2 << 30, 1);
+    let state = workarounds::build_state(SessionStateBuilder::new().with_default_features(), &limits).expect("a state");
     let context = SessionContext::new_with_state(template(&state));
     context.register_higher_order_function(super::try_function());
     context

@@ -145,7 +145,7 @@ fn exact_interval(expr: Expr) -> Expr {
 
 /// The function that implements an operator.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Arithmetic {
+pub(crate) struct Arithmetic {
     operator: Operator,
     dialect: Dialect,
     signature: Signature,

@@ -15,12 +15,14 @@ use datafusion::sql::sqlparser::ast::{Expr, ExprWithAlias};
 
 use super::interval_literals::IntervalRewriter;
 use super::visitor::rewrite_expression;
+use crate::sql::value_limits::rules::check_constant;
 
 /// Computes an expression without columns. The result has one row. `what` names the value in errors.
 pub(crate) fn evaluate(state: &SessionState, mut expr: Expr, what: &str) -> Result<ArrayRef> {
     let _ = rewrite_expression(&mut expr, &mut IntervalRewriter);
     let no_columns = DFSchema::empty();
     let planned = state.create_logical_expr_from_sql_expr(ExprWithAlias { expr, alias: None }, &no_columns)?;
+    check_constant(planned.clone())?;
     // Only the simplifier computes `current_timestamp`.
     let context = SimplifyContext::builder()
         .with_config_options(Arc::clone(state.config_options()))

@@ -23,16 +23,21 @@ use datafusion::optimizer::simplify_expressions::{ExprSimplifier, SimplifyContex
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 
 use crate::sql::rewrite::expressions::rewrite_expressions;
+use crate::sql::value_limits::budget::{Budget, ValueLimits};
+use crate::sql::value_limits::rules::simplify_lambda;
 
 /// The analyzer rule. It must run last, because other rules do not see into the function.
 #[derive(Debug)]
-pub(super) struct HideLambdas;
+pub(super) struct HideLambdas(pub(super) ValueLimits);
 
 impl AnalyzerRule for HideLambdas {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
         let has_lambda = |expr: &Expr| matches!(expr, Expr::HigherOrderFunction(_));
         let options = LazyCell::new(|| Arc::new(options.clone()));
-        rewrite_expressions(plan, &has_lambda, &|call, schema| hide(call, schema, &options).map(Transformed::yes))
+        let budget = self.0.budget();
+        rewrite_expressions(plan, &has_lambda, &|call, schema| {
+            hide(call, schema, &options, &budget).map(Transformed::yes)
+        })
     }
 
     fn name(&self) -> &'static str {
@@ -40,7 +45,7 @@ impl AnalyzerRule for HideLambdas {
     }
 }
 
-fn hide(call: Expr, schema: &DFSchema, options: &Arc<ConfigOptions>) -> Result<Expr> {
+fn hide(call: Expr, schema: &DFSchema, options: &Arc<ConfigOptions>, budget: &Arc<Budget>) -> Result<Expr> {
     let volatility = if call.is_volatile() { Volatility::Volatile } else { Volatility::Immutable };
     let (mut arguments, mut fields) = (Vec::new(), Vec::new());
     let call = call.transform_down(|part| {
@@ -55,7 +60,7 @@ fn hide(call: Expr, schema: &DFSchema, options: &Arc<ConfigOptions>) -> Result<E
     let input = Arc::new(DFSchema::try_from(Schema::new(fields))?);
     // Some functions, such as `coalesce`, only run in their simplified form.
     let context = SimplifyContext::builder().with_schema(Arc::clone(&input)).with_config_options(Arc::clone(options));
-    let call = ExprSimplifier::new(context.build()).simplify(call.data)?;
+    let call = simplify_lambda(call.data, &ExprSimplifier::new(context.build()), budget)?;
     let mut properties = ExecutionProps::new();
     properties.config_options = Some(Arc::clone(options));
     let call = create_physical_expr(&call, &input, &properties, &PhysicalPlanningContext::default())?;

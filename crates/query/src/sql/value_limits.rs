@@ -1,0 +1,18 @@
+//! Limits the memory of the values that a query computes.
+//!
+//! DataFusion's memory pool counts the state of sorts, joins and aggregates. It does not count what expressions return, so a
+//! short statement could allocate gigabytes.
+//!
+//! * `budget` has the limits, and counts the results of each call in a plan.
+//! * `estimates` predicts the size of a result that can be much larger than its arguments, before it is allocated.
+//! * `functions` and `windows` wrap a function in these checks, and `rules` puts the wrappers into plans.
+//! * `operators` checks the inputs of joins, `unnest` and projections, which can copy a value many times.
+//! * `sizes` measures values.
+
+pub(crate) mod budget;
+mod estimates;
+mod functions;
+pub(crate) mod operators;
+pub(crate) mod rules;
+pub(crate) mod sizes;
+mod windows;

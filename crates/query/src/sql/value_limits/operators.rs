@@ -1,0 +1,124 @@
+//! Checks the inputs of the operators that copy a value many times: joins, `unnest` and projections.
+//!
+//! They limit the rows of a batch, but not its bytes.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use datafusion::error::Result;
+use datafusion::physical_expr::ScalarFunctionExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::unnest::{ListUnnest, UnnestExec};
+use parking_lot::Mutex;
+
+use super::budget::{Account, ValueLimits};
+use super::sizes::{SMALL_BYTES, STORED_BYTES_MAX, can_be_large, element_count, largest_above, row_bytes, total_bytes};
+
+/// Refuses a batch from which an operator would make too many bytes.
+#[derive(Debug)]
+pub(crate) struct InputCheck {
+    operator: Operator,
+    batch_rows: usize,
+    account: Account,
+}
+
+#[derive(Debug)]
+enum Operator {
+    /// Values up to `ignored_bytes` do not count.
+    Join {
+        side: usize,
+        sides: Arc<Mutex<[JoinSide; 2]>>,
+        ignored_bytes: usize,
+    },
+    Unnest(Vec<ListUnnest>),
+    /// The indexes of columns, each with the number of its additional copies.
+    Projection(Vec<(usize, usize)>),
+}
+
+/// What has arrived at one input of a join.
+#[derive(Debug, Default)]
+struct JoinSide {
+    rows: usize,
+    row_bytes_max: usize,
+}
+
+impl InputCheck {
+    /// A check for each input of an operator, or none at all.
+    pub(crate) fn for_inputs(plan: &Arc<dyn ExecutionPlan>, limits: &ValueLimits, batch_rows: usize) -> Vec<Self> {
+        let check = |operator| Self { operator, batch_rows, account: limits.budget().account() };
+        let join = |ignored_bytes| {
+            let sides = Arc::<Mutex<[JoinSide; 2]>>::default();
+            Vec::from([0, 1].map(|side| check(Operator::Join { side, sides: Arc::clone(&sides), ignored_bytes })))
+        };
+        if let Some(unnest) = plan.downcast_ref::<UnnestExec>() {
+            vec![check(Operator::Unnest(unnest.list_column_indices().to_vec()))]
+        } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+            vec![check(Operator::Projection(repeated_columns(projection)))]
+        } else if plan.is::<CrossJoinExec>() {
+            join(SMALL_BYTES)
+        } else if plan.is::<HashJoinExec>() || plan.is::<NestedLoopJoinExec>() || plan.is::<SortMergeJoinExec>() {
+            // The number of matches is not known, so the check assumes the worst. That must not refuse stored values.
+            join(STORED_BYTES_MAX)
+        } else {
+            Vec::new()
+        }
+    }
+
+    pub(crate) fn check(&self, batch: &RecordBatch) -> Result<()> {
+        match &self.operator {
+            Operator::Join { side, sides, ignored_bytes } => {
+                let bytes: usize = batch.columns().iter().map(|it| largest_above(it.as_ref(), *ignored_bytes)).sum();
+                let mut sides = sides.lock();
+                let own = &mut sides[*side];
+                (own.rows, own.row_bytes_max) = (own.rows + batch.num_rows(), own.row_bytes_max.max(bytes));
+                let copies = |of: usize| sides[of].row_bytes_max * sides[1 - of].rows.min(self.batch_rows);
+                self.account.check_copies("join", copies(0) + copies(1), 1)
+            }
+            Operator::Projection(columns) => {
+                let bytes = columns.iter().map(|(index, copies)| total_bytes(batch.column(*index).as_ref()) * copies);
+                self.account.check_copies("select", bytes.sum(), 1)
+            }
+            Operator::Unnest(lists) => self.account.check_copies("unnest", self.unnested_bytes(batch, lists), 1),
+        }
+    }
+
+    /// The most bytes of copies in one batch of results. All elements of a list are in the same batch.
+    fn unnested_bytes(&self, batch: &RecordBatch, lists: &[ListUnnest]) -> usize {
+        let is_copied = |index: &usize| {
+            can_be_large(batch.schema_ref().field(*index).data_type())
+                && lists.iter().all(|list| list.index_in_input_schema != *index)
+        };
+        let copied: Vec<usize> = (0..batch.num_columns()).filter(is_copied).collect();
+        let (mut total, mut of_batch) = (0_usize, 0_usize);
+        for row in 0..batch.num_rows() {
+            let count = |list: &ListUnnest| {
+                element_count(batch.column(list.index_in_input_schema).as_ref(), row..row + 1, list.depth)
+            };
+            let copies = lists.iter().map(count).max().unwrap_or(0);
+            let bytes: usize = copied.iter().map(|index| row_bytes(batch.column(*index).as_ref(), row)).sum();
+            total = total.saturating_add(bytes.saturating_mul(copies));
+            of_batch = of_batch.max(bytes.saturating_mul(copies.max(self.batch_rows)));
+        }
+        total.min(of_batch)
+    }
+}
+
+/// The columns that a projection returns more than once, also through `CASE` or a cast. Functions check their own results.
+fn repeated_columns(projection: &ProjectionExec) -> Vec<(usize, usize)> {
+    let input = projection.input().schema();
+    let mut uses = vec![0_usize; input.fields().len()];
+    let mut pending: Vec<_> = projection.expr().iter().map(|column| &column.expr).collect();
+    while let Some(expr) = pending.pop() {
+        if expr.is::<ScalarFunctionExpr>() || !expr.data_type(&input).is_ok_and(|kind| can_be_large(&kind)) {
+            continue;
+        }
+        if let Some(column) = expr.downcast_ref::<Column>() {
+            uses[column.index()] += 1;
+        }
+        pending.extend(expr.children());
+    }
+    uses.into_iter().enumerate().filter(|(_, uses)| *uses > 1).map(|(index, uses)| (index, uses - 1)).collect()
+}
