@@ -329,7 +329,8 @@ def test_old_versions_and_saved_sets_give_a_reader_nothing_more(endpoint: str, f
 def test_a_warning_of_nulls_needs_no_permission_to_describe(endpoint: str, files: Path) -> None:
     admin = granary.connect(endpoint, credentials=identity(files, "admin"))
     guest = granary.connect(endpoint, credentials=identity(files, "guest", "token"))
-    admin.access.put_policy("history", 'permit (principal, action == Action::"ReadHistory", resource);')
+    policy = 'permit (principal, action in [Action::"ReadHistory", Action::"RunQuery"], resource);'
+    admin.access.put_policy("history", policy)
     service, labels = admin.create_feature_service("trips", ["staff:trips"]), LABELS.set_column(0, "id", [["2"]])
     with pytest.warns(granary.OnlyNullsWarning, match="check the keys"):
         guest.training_set(labels, ["staff:trips"], cut_off="at")

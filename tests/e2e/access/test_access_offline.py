@@ -22,6 +22,7 @@ from users import ROLE, code
 DATABASE = "sagemaker_featurestore"
 # Hana reads everything, Alice two groups without salaries, and Bob no group. Quinn only has a work group.
 POLICY = """
+permit (principal, action == Action::"RunQuery", resource);
 permit (principal in Role::"staff", action in [Action::"Athena", Action::"Glue", Action::"S3"], resource);
 permit (principal in Role::"hr", action == Action::"ReadHistory", resource);
 permit (principal in Role::"hr", action == Action::"WriteHistory", resource == FeatureGroup::"imported");
@@ -409,7 +410,7 @@ def test_statistics_are_shown_only_to_those_who_may_read_the_feature(tmp_path):
     policy = """
         permit (principal, action in [Action::"ReadMetrics", Action::"Athena", Action::"Glue", Action::"S3"], resource);
         permit (principal == User::"hana", action in Action::"Read", resource);
-        permit (principal == User::"alice", action == Action::"ReadHistory", resource);
+        permit (principal == User::"alice", action in [Action::"ReadHistory", Action::"RunQuery"], resource);
         forbid (principal == User::"alice", action, resource == Feature::"people/Salary");"""
     with serving(tmp_path, {"compactor.statistics_interval": "200ms", "node.served_sample_percent": 100}) as lake:
         admin, name = lake.admin, {"feature_group": "people"}

@@ -271,6 +271,8 @@ def populate(cluster):
     admin.call("Define", sql=view)
     admin.call("Define", sql="CREATE FEATURE VIEW wages EVERY '7d' AS SELECT city, max(salary) AS top FROM staff GROUP BY city")
     admin.call("PutPolicy", name="others", text='permit (principal in Role::"others", action, resource);')
+    # Otherwise no query would get as far as its tables. test_query_sharing.py has the callers without this action.
+    admin.call("PutPolicy", name="queries", text='permit (principal, action == Action::"RunQuery", resource);')
     for client in [process.client(cluster.nobody, process.probes) for process in cluster.processes]:
         wait_until(lambda: client.http("GET", "/metrics")[0] == 403, 30, "the policy is pushed")
     s3.put_object(Bucket="files", Key="kept", Body=SALARY)

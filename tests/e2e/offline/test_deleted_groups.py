@@ -16,6 +16,7 @@ from users import code, record
 
 JOBS = "granary.v1.Jobs"
 POLICY = """
+permit (principal, action == Action::"RunQuery", resource);
 permit (principal in Role::"staff", action in Action::"S3", resource);
 permit (principal == User::"alice", action in [Action::"ReadHistory", Action::"DescribeFeatureGroup"], resource);
 permit (principal == User::"hana", action == Action::"PurgeRecord", resource == FeatureGroup::"guarded");

@@ -18,6 +18,7 @@ UTC = datetime.timezone.utc
 QUERIES_MAX = 3
 # Alice reads one group, without salaries.
 POLICY = """
+permit (principal, action == Action::"RunQuery", resource);
 permit (principal == User::"alice", action == Action::"ReadHistory", resource == FeatureGroup::"users");
 forbid (principal, action, resource is Feature) when { resource.name == "salary" };
 """

@@ -1,0 +1,205 @@
+"""No principal can take a query service from the others: not its permits, and not its memory."""
+
+import base64
+import contextlib
+import itertools
+import pathlib
+import re
+import threading
+
+import grpc
+import pyarrow as pa
+import pytest
+from botocore.exceptions import ClientError
+
+import athena_queries
+from flight_messages import FLIGHT, field, sql_command
+from secured import Cluster, create_people, encode, full_name, person
+from servers import paused, wait_until
+
+POLICY = """
+permit (principal in Role::"staff", action, resource);
+permit (principal == User::"monitor", action == Action::"ReadMetrics", resource);
+permit (principal == User::"reader", action == Action::"ReadHistory", resource);
+"""
+# Of 4 permits, one is reserved. The first principal gets 2, and the second 1.
+SETTINGS = {"query.max_in_flight": 4, "query.max_jobs": 4, "athena.max_queued": 4, "query.stall_timeout": "2s",
+            "query.memory_limit": "128MiB"}
+JOIN = {"cut_off_column": "cut", "joins": [{"feature_group": "users"}]}
+ENDLESS = "SELECT repeat('x', 1000) FROM range(1000000000)"
+LARGE = "repeat('x', 1000000)"
+# The same, but no constant.
+LARGE_COLUMN = "(SELECT repeat('x', 1000000 + value) AS s, value AS k FROM range(1))"
+TOO_LARGE = [
+    "SELECT repeat('x', 500000000)",
+    "SELECT TRY(repeat('x', 500000000))",
+    "SELECT lpad('x', 500000000)",
+    "SELECT array_repeat(1, 100000000)",
+    "SELECT array_resize([1], 100000000)",
+    "SELECT range(100000000)",
+    "SELECT generate_series(TIMESTAMP '2020-01-01', TIMESTAMP '2024-01-01', INTERVAL '1' SECOND)",
+    "SELECT replace(repeat('x', 5000), 'x', repeat('y', 100000))",
+    "SELECT regexp_replace(repeat('x', 5000), '.', repeat('y', 100000), 'g')",
+    f"SELECT array_to_string(range(500), {LARGE})",
+    f"SELECT {' || '.join(['s'] * 100)} FROM {LARGE_COLUMN}",
+    f"SELECT concat({', '.join(['s'] * 100)}) FROM {LARGE_COLUMN}",
+    f"SELECT {', '.join(f'repeat(chr(120), 3000000 + {n}) AS c{n}' for n in range(20))}",
+    f"SELECT {', '.join(f's AS c{n}' for n in range(300))} FROM {LARGE_COLUMN}",
+    "WITH RECURSIVE t AS (SELECT 'x' AS s, 0 AS n UNION ALL SELECT s || s, n + 1 FROM t WHERE n < 29) SELECT max(length(s)) FROM t",
+    f"SELECT {LARGE} FROM range(500)",
+    "SELECT repeat('x', 1000000 + value) FROM range(500)",
+    f"SELECT (SELECT s FROM {LARGE_COLUMN}) FROM range(500)",
+    f"SELECT array_transform(range(500), n -> {LARGE})",
+    f"SELECT array_transform(range(500), n -> s) FROM {LARGE_COLUMN}",
+    f"SELECT s, unnest(range(500)) FROM {LARGE_COLUMN}",
+    f"SELECT s FROM {LARGE_COLUMN} CROSS JOIN range(500)",
+    f"SELECT s FROM {LARGE_COLUMN} JOIN range(500) ON k = value / 500",
+    "SELECT array_agg(value) OVER () FROM range(8000)",
+    "SELECT * FROM range(length(repeat('x', 500000000)))",
+    "SELECT * FROM users FOR VERSION AS OF length(repeat('x', 500000000))",
+    "SELECT arrow_cast(NULL, 'FixedSizeBinary(500000000)')",
+]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("sharing")) as cluster:
+        roles = {"alice": "staff", "bob": "staff", "carol": "staff", "monitor": "", "reader": ""}
+        keys = {name: cluster.add_key(name, role) for name, role in roles.items()} | {"root": cluster.admin}
+        cluster.start(cluster.authentication | SETTINGS)
+        for name, key in keys.items():
+            setattr(cluster, name, cluster.query.client(key))
+        cluster.writer = cluster.router.client(cluster.admin)
+        cluster.writer.call("PutPolicy", name="teams", text=POLICY)
+        create_people(cluster.writer, "users")
+        assert cluster.root.call("WaitForOffline", feature_group="users", timeout_ms=50_000)["caught_up"]
+        yield cluster
+
+
+def wait_for_calls(cluster, count):
+    wait_until(lambda: cluster.query.metric("granary_query_running_requests") == count, 30, f"{count} running calls")
+
+
+@contextlib.contextmanager
+def holding(cluster, *clients):
+    """Each client holds a permit, by a training set whose labels do not arrive."""
+    wait_for_calls(cluster, 0)
+    done, calls = threading.Event(), []
+    try:
+        for client in clients:
+            calls.append(client.raw(full_name("TrainingSet"), iter(done.wait, True)))
+            wait_for_calls(cluster, len(calls))
+        yield
+    finally:
+        done.set()
+
+
+def refusal(client, method="Sql", **request):
+    status, message = client.outcome(method, **request or {"sql": "SELECT 1"})
+    assert status == "RESOURCE_EXHAUSTED", message
+    return message
+
+
+def by_grpc(client, sql):
+    return client.raw(full_name("Sql"), [encode("Sql", {"sql": sql})])
+
+
+def by_flight(client, sql):
+    return client.raw(f"{FLIGHT}/DoGet", [field(1, sql_command("CommandStatementQuery", sql))])
+
+
+def test_a_query_needs_a_permission(cluster):
+    requests = {"Sql": {"sql": "SELECT 1"}, "PointInTimeJoin": JOIN, "TrainingSet": {"options": JOIN},
+                "RebuildTrainingSet": {"name": "any"}, "Profile": {"feature_group": "users"}}
+    for client in (cluster.monitor, cluster.reader):
+        for method, request in requests.items():
+            status, message = client.outcome(method, **request)
+            assert status == "PERMISSION_DENIED" and "RunQuery" in message, method
+        with pytest.raises(grpc.RpcError, match="RunQuery"):
+            next(by_flight(client, "SELECT 1"))
+        with pytest.raises(ClientError, match="athena:StartQueryExecution"):
+            athena_queries.start(client.aws("athena"), "SELECT 1")
+
+
+def test_permits_are_left_for_other_principals_and_for_administrators(cluster):
+    with holding(cluster, cluster.alice, cluster.alice):
+        assert "fair share" in refusal(cluster.alice)
+        assert cluster.bob.status("Sql", sql="SELECT 1") == "OK"
+    with holding(cluster, cluster.alice, cluster.alice, cluster.bob):
+        assert "reserved for administrators" in refusal(cluster.carol)
+        assert cluster.root.status("Sql", sql="SELECT 1") == "OK"
+        assert cluster.carol.status("OfflineStatus") == "OK"
+
+
+def test_athenas_queue_is_shared_and_lets_other_principals_pass(cluster):
+    alice, bob = cluster.alice.aws("athena"), cluster.bob.aws("athena")
+    with holding(cluster, cluster.alice, cluster.alice):
+        queued = [athena_queries.start(alice, "SELECT 1") for _ in range(4)]
+        with pytest.raises(ClientError, match="TooManyRequestsException.*fair share"):
+            athena_queries.start(alice, "SELECT 1")
+        athena_queries.run(bob, cluster.bob.aws("s3"), "SELECT 1")
+        executions = alice.batch_get_query_execution(QueryExecutionIds=queued)["QueryExecutions"]
+        assert {execution["Status"]["State"] for execution in executions} == {"QUEUED"}
+    assert {athena_queries.ended(alice, it)["Status"]["State"] for it in queued} == {"SUCCEEDED"}
+
+
+def test_jobs_are_shared_like_queries(cluster):
+    revert = {"feature_group": "users", "written_until_us": 1}
+    with paused(*cluster.of("compactor")):
+        cluster.writer.call("PutRecord", **person("users", id=2))
+        jobs = [cluster.alice.call("Revert", **revert) for _ in range(2)]
+        assert "fair share" in refusal(cluster.alice, "Revert", **revert)
+        jobs.append(cluster.bob.call("Revert", **revert))
+        assert "reserved for administrators" in refusal(cluster.carol, "Revert", **revert)
+        jobs.append(cluster.root.call("Revert", **revert))
+    assert {cluster.root.ended(job)["state"] for job in jobs} == {"JOB_STATE_SUCCEEDED"}
+
+
+def test_a_reader_that_stalls_loses_its_permit_and_gets_an_error(cluster):
+    wait_for_calls(cluster, 0)
+    calls = [by_grpc(cluster.alice, ENDLESS), by_flight(cluster.bob, ENDLESS)]
+    stalled = 'granary_query_requests_total{method="sql",outcome="stalled"}'
+    wait_until(lambda: cluster.query.samples(stalled) == [2], 30, "both queries are ended")
+    wait_for_calls(cluster, 0)
+    for call in calls:
+        with pytest.raises(grpc.RpcError, match="query.stall_timeout"):
+            list(call)
+
+
+def test_a_reader_that_keeps_reading_outlasts_one_that_stalls(cluster):
+    wait_for_calls(cluster, 0)
+    reading = by_grpc(cluster.alice, ENDLESS)
+    next(reading)
+    stalled = by_grpc(cluster.bob, ENDLESS)
+    next(stalled)
+    while cluster.query.metric("granary_query_running_requests") == 2:
+        assert len(list(itertools.islice(reading, 20))) == 20
+    assert len(list(itertools.islice(reading, 200))) == 200
+    reading.cancel()
+
+
+def test_large_values_are_refused_before_they_take_the_memory(cluster):
+    wait_for_calls(cluster, 0)
+    before = peak_mib(cluster.query)
+    outcomes = [(sql[:100], cluster.root.outcome("Sql", sql=sql)[1][:300]) for sql in TOO_LARGE]
+    assert not [it for it in outcomes if not re.search("too large for query.memory_limit|fixed size is too large", it[1])]
+    for sql in ["SELECT repeat(lpad('x', 50000, 'x'), 10000)", "SELECT try(rpad('x', 500000000, 'x'))"]:
+        assert "too large for query.memory_limit" in athena_queries.failure(cluster.root.aws("athena"), sql)
+    assert peak_mib(cluster.query) - before < 256
+
+
+def peak_mib(process):
+    status = pathlib.Path(f"/proc/{process.process.pid}/status").read_text()
+    return int(re.search(r"VmHWM:\s+(\d+)", status)[1]) >> 10
+
+
+@pytest.mark.parametrize("sql, expected", [
+    (f"SELECT length(replace({LARGE} || 'y', 'y', repeat('z', 500)))", 1_000_500),
+    (f"SELECT length(regexp_replace({LARGE} || 'y', 'y+', repeat('z', 500), 'g'))", 1_000_500),
+    (f"SELECT count(*) FROM range(5000) WHERE CAST(value AS text) < {LARGE}", 5_000),
+    ("SELECT sum(octet_length(repeat('x', 2000) || (value % 10))) FROM range(100000)", 200_100_000),
+    (f"SELECT sum(length(s) + value) FROM {LARGE_COLUMN} CROSS JOIN range(3)", 3_000_003),
+])
+def test_values_that_fit_are_computed(cluster, sql, expected):
+    [message] = cluster.root.stream("Sql", [{"sql": sql}])
+    assert pa.ipc.open_stream(base64.b64decode(message["ipc"])).read_all()[0].to_pylist() == [expected]
