@@ -56,6 +56,9 @@ GRPC = {
     "ListPolicies": ("ReadPolicies", {}),
     "Explain": ("ReadPolicies", {"principal": "alice", "action": "GetRecord", "resource": "users"}),
     "DeletePolicy": ("ChangePolicies", {"name": "others"}),
+    "SetQuota": ("ChangeQuotas", {"name": "other", "running_jobs": 1}),
+    "DeleteQuota": ("ChangeQuotas", {"name": "other"}),
+    **dict.fromkeys(["ListQuotas", "Quotas/GetUsage"], (IDENTITY, {})),
     "CreateFeatureGroup": ("CreateFeatureGroup", definition("new")),
     "DescribeFeatureGroup": ("DescribeFeatureGroup", {"name": "users"}),
     "ListFeatureGroups": ("ListFeatureGroups", {}),
@@ -120,7 +123,7 @@ GRPC = {
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
         List ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
         ReadServedSample ForgetServedSample ReportWarehouse ReportProcess Views/Call Shard/Load
-        Backup/Poll ReadLog ReadBase CallLeader""".split(), (PEER, {})),
+        Backup/Poll ReadLog ReadBase CallLeader ReportUsage UsageLedger/GetUsage""".split(), (PEER, {})),
 }
 
 
@@ -155,7 +158,7 @@ ROUTES = {
 }
 
 # For each kind of port: the gRPC methods and paths that it serves.
-ROUTER = r"\.(Access|FeatureStore|ServingService)/|^/(livez|readyz|metrics|health|get-online|write-to|push)"
+ROUTER = r"\.(Access|Quotas|FeatureStore|ServingService)/|^/(livez|readyz|metrics|health|get-online|write-to|push)"
 QUERY = r"\.(Query|Jobs|FlightService)/|^/-/"
 SERVES = {
     "router": ROUTER,

@@ -1,0 +1,229 @@
+"""Quotas and load shedding on a cluster with two routers.
+
+A batch puts a slow quota into debt for many minutes, so a refusal does not depend on the speed of the machine.
+"""
+
+import contextlib
+import json
+import re
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+from botocore.exceptions import ClientError
+
+from running_jobs import open_load
+from secured import TIME, Cluster, create_people, person
+from servers import wait_until
+from users import record
+
+OF_GROUP = "QUOTA_SCOPE_FEATURE_GROUP"
+SCOPES = pytest.mark.parametrize("scope", ["principal", "feature group"])
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("quotas"), (*Cluster.ROLES, "router")) as cluster:
+        admin = cluster.start(cluster.authentication).router.client(cluster.admin)
+        actions = ", ".join(f'Action::"{group}"' for group in ("Read", "Write", "Describe", "Manage", "Athena", "S3"))
+        admin.call("PutPolicy", name="teams", text=f"permit (principal, action in [{actions}], resource);")
+        wait_until(lambda: admin.status("SetQuota", name="admin") == "OK", 60, "the cluster version has quotas")
+        admin.call("DeleteQuota", name="admin")
+        yield cluster
+
+
+class Team:
+    """A new principal, and a group of the same name."""
+
+    def __init__(self, cluster):
+        self.name, self.admin = f"t{uuid.uuid4().hex[:8]}", cluster.router.client(cluster.admin)
+        self.identity = cluster.add_key(self.name)
+        self.client, self.query = cluster.router.client(self.identity), cluster.query.client(self.identity)
+        self.key = {"feature_group": self.name, "record_identifier": "1"}
+        create_people(self.admin, self.name)
+
+    def limit(self, scope="principal", **limits):
+        self.admin.call("SetQuota", name=self.name, scope=0 if scope == "principal" else OF_GROUP, **limits)
+
+    def keys(self, count):
+        return {"keys": [{"feature_group": self.name, "record_identifiers": [str(it) for it in range(count)]}]}
+
+    def puts(self, count):
+        return [person(self.name, id=it) for it in range(count)]
+
+    def usage(self):
+        (own,) = self.client.call("Quotas/GetUsage").get("usage", [{}])
+        return own
+
+
+@pytest.fixture
+def team(cluster):
+    return Team(cluster)
+
+
+def throttled(client, method, /, **request):
+    """The message of a refusal, which must have a time to wait."""
+    with pytest.raises(grpc.RpcError) as refused:
+        client.call(method, **request)
+    assert refused.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED, refused.value
+    wait_ms = dict(refused.value.trailing_metadata())["grpc-retry-pushback-ms"]
+    assert refused.value.details().endswith(f"retry_after_ms={wait_ms}")
+    return refused.value.details()
+
+
+def aws_refusal(call, **request):
+    with pytest.raises(ClientError) as refused:
+        call(**request)
+    headers = refused.value.response["ResponseMetadata"]["HTTPHeaders"]
+    assert 0 <= int(headers["retry-after"]) * 1_000 - int(headers["x-amz-retry-after"]) < 1_000
+    return refused.value.response["Error"]["Code"]
+
+
+@SCOPES
+def test_every_read_is_throttled_in_its_protocol(team, scope):
+    team.limit(scope, reads_per_second=1)
+    assert team.client.call("BatchGetRecord", **team.keys(900))["records"]
+    group, feature = {"feature_group": team.name}, f"{team.name}:trips"
+    feast = {"features": {"val": [feature]}, "entities": {"id": {"val": [{"int64_val": 1}]}}}
+    reads = {"GetRecord": team.key, "BatchGetRecord": team.keys(2), "ListRecords": group, "ScanRecords": group,
+             "GetOnlineFeatures": feast}
+    for method, request in reads.items():
+        assert f'{scope} "{team.name}" is used up: reads_per_second=1 ' in throttled(team.client, method, **request)
+    get = team.client.aws("sagemaker-featurestore-runtime").get_record
+    assert aws_refusal(get, FeatureGroupName=team.name, RecordIdentifierValueAsString="1") == "ThrottlingException"
+    assert team.client.http("POST", "/get-online-features", {"features": [feature], "entities": {"id": [1]}})[0] == 429
+    assert "is used up" in team.client.granary("get", team.name, "1", code=4)
+
+    assert team.client.status("PutRecord", **person(team.name)) == "OK"
+    assert (team.admin.status("GetRecord", **team.key) == "OK") == (scope == "principal")
+    team.admin.granary("quota", "delete", f"--{scope.replace(' ', '-')}", team.name, "--yes")
+    assert team.client.status("GetRecord", **team.key) == "OK"
+
+
+@SCOPES
+def test_a_throttled_write_changes_nothing(team, scope):
+    team.limit(scope, writes_per_second=1)
+    assert "errors" not in team.client.call("BatchWriteRecord", entries=team.puts(300))
+    before, put = team.client.call("GetRecord", **team.key), person(team.name, trips=99)
+    columns = [{"name": "id", "integers": {"values": [1]}}, {"name": "at", "texts": {"data": TIME, "lengths": [len(TIME)]}}]
+    writes = {"PutRecord": put, "BatchWriteRecord": {"entries": [put]}, "DeleteRecord": {**team.key, "event_time": TIME},
+              "UpdateRecord": {**team.key, "features": put["record"][2:]},
+              "PutRecords": {"feature_group": team.name, "columns": columns}}
+    for method, request in writes.items():
+        assert "writes_per_second=1 " in throttled(team.client, method, **request)
+    put_record = team.client.aws("sagemaker-featurestore-runtime").put_record
+    assert aws_refusal(put_record, FeatureGroupName=team.name, Record=record(id="1", at=TIME)) == "ThrottlingException"
+    assert team.client.http("POST", "/write-to-online-store", frame(team, 2))[0] == 429
+    stream = team.client.stream("Ingest", [{"items": [{"number": 1, "put": put}]}])
+    assert next(stream) == {}, "a stream waits, and shows that it is alive"
+    assert team.client.call("GetRecord", **team.key) == before
+
+    team.limit(scope)
+    assert any("written" in response for response in stream)
+    assert team.client.call("GetRecord", **team.key) != before
+
+
+def frame(team, rows):
+    values = {"at": TIME, "city": "Oslo", "trips": 1, "salary": 1}
+    return {"feature_view_name": team.name, "df": {"id": [*range(rows)], **{key: [it] * rows for key, it in values.items()}}}
+
+
+@SCOPES
+def test_the_bytes_of_reads_and_writes_count(team, scope):
+    calls = [("PutRecord", person(team.name, city="x" * 10_000)), ("GetRecord", team.key),
+             ("ScanRecords", {"feature_group": team.name})]
+    for limit, (method, request) in enumerate(calls, 10):
+        team.limit(scope, bytes_per_second=limit)
+        team.client.call(method, **request)
+        assert f"bytes_per_second={limit} " in throttled(team.client, method, **request)
+
+
+def test_requests_of_several_parts_slow_down_and_complete(team):
+    team.limit(reads_per_second=500, writes_per_second=500)
+    assert team.client.http("POST", "/write-to-online-store", frame(team, 1_100))[0] == 200
+    pages = team.client.stream("ScanRecords", [{"feature_group": team.name}])
+    assert sum(len(page.get("records", [])) for page in pages) == 1_100
+    assert len(team.client.granary("list-records", team.name).splitlines()) == 1_100
+
+
+def test_routers_share_a_quota(cluster, team):
+    team.limit(reads_per_second=20)
+    clients = [router.client(team.identity) for router in cluster.routers]
+
+    def keeps_to_the_quota():
+        for client in clients:  # uses up what each router has saved, if the router has half of the quota
+            client.status("BatchGetRecord", **team.keys(10))
+        began, served = time.monotonic(), [0, 0]
+        while min(served) < 20:
+            served = [count + (it.status("GetRecord", **team.key) == "OK") for count, it in zip(served, clients)]
+        return sum(served) < 25 * (time.monotonic() - began)
+
+    wait_until(keeps_to_the_quota, 60, "both routers together serve no more than the quota")
+    usage = team.usage()
+    assert usage["name"] == team.name and usage["reads_per_second"] > 0 and usage["bytes_per_second"] > 0
+    assert re.search(rf"{team.name} .* of 20", team.admin.granary("quota", "usage"))
+    assert all(router.metric(f'granary_usage_reads_total{{name="{team.name}"') > 0 for router in cluster.routers)
+
+
+@SCOPES
+def test_running_queries_and_jobs_are_limited(cluster, team, scope):
+    team.limit(scope, running_queries=1, running_jobs=1)
+    assert team.query.call("WaitForOffline", timeout_ms=50_000)["caught_up"]
+    short = f"SELECT count(*) FROM {team.name}"
+    with contextlib.closing((reader := cluster.query.client(team.identity)).channel):
+        unread = reader.stream("Sql", [{"sql": f"SELECT id, value FROM {team.name}, generate_series(1, 10000000000)"}])
+        next(unread)
+        assert "running_queries=1 " in throttled(team.query, "Sql", sql=short)
+        assert "running_queries=1 " in throttled(team.query, "Profile", feature_group=team.name)
+        assert cluster.query.client(cluster.admin).status("Sql", sql="SELECT 1") == "OK"
+        if scope == "principal":
+            request = {"QueryString": "SELECT 1", "ResultConfiguration": {"OutputLocation": "s3://results/"}}
+            assert aws_refusal(team.query.aws("athena").start_query_execution, **request) == "TooManyRequestsException"
+        wait_until(lambda: team.usage().get("running_queries") == "1", 30, "the query is in the usage")
+    wait_until(lambda: team.query.status("Sql", sql=short) == "OK", 60, "the query no longer counts")
+
+    with open_load(team.query, team.query, team.name) as load:
+        assert "running_jobs=1 " in throttled(team.query, "Optimize", feature_group=team.name)
+        team.query.call("CancelJob", id=load["id"])
+    wait_until(lambda: team.query.status("Optimize", feature_group=team.name) == "OK", 60, "the load no longer counts")
+
+
+def test_the_default_quota_applies_to_each_principal_and_outlives_a_router(cluster, team):
+    team.admin.granary("quota", "set", "--principal=*", "--reads-per-second=1", "--bytes-per-second=1MiB")
+    try:
+        cluster.routers[1].kill()
+        client, admin = map(cluster.routers[1].start().client, (team.identity, cluster.admin))
+        client.call("BatchGetRecord", **team.keys(900))
+        throttled(client, "GetRecord", **team.key)
+        assert admin.status("GetRecord", **team.key) == "OK"
+        (own,) = json.loads(client.granary("quota", "list", "--output=json"))["quotas"]
+        assert (own["name"], own["bytes_per_second"], own["running_jobs"]) == ("*", 1 << 20, None)
+        admin.call("SetQuota", name=team.name)
+        assert client.status("GetRecord", **team.key) == "OK"
+    finally:
+        team.admin.call("DeleteQuota", name="*")
+
+
+def test_wrong_quotas_are_refused(team):
+    for wrong in [{}, {"name": "a", "running_jobs": 0}, {"name": "cluster"}, {"name": "a", "scope": 7}, {"name": "a" * 257}]:
+        assert team.admin.status("SetQuota", **wrong) == "INVALID_ARGUMENT", wrong
+    assert team.admin.status("SetQuota", name="missing", scope=OF_GROUP) == "NOT_FOUND"
+    assert team.admin.status("DeleteQuota", name="missing") == "NOT_FOUND"
+    assert team.client.status("SetQuota", name=team.name) == "PERMISSION_DENIED"
+
+
+def test_an_overloaded_router_sheds_bulk_work_and_the_heaviest_caller(cluster, team):
+    router = cluster.add("router")
+    router.settings["router.overload_latency"] = "1us"
+    heavy, light = map(router.start().client, (team.identity, cluster.admin))
+    with ThreadPoolExecutor(8) as pool:
+        for keys, reason in [(1_001, "bulk work"), (500, "heaviest callers")]:
+            def is_shed():
+                outcomes = pool.map(lambda _: heavy.outcome("BatchGetRecord", **team.keys(keys))[1], range(8))
+                assert all(light.status("GetRecord", **team.key) == "OK" for _ in range(10))
+                return any(reason in outcome for outcome in list(outcomes))
+
+            wait_until(is_shed, 60, f"the router refuses {reason}")
+    assert router.metric("granary_router_shed_requests_total") >= 2
