@@ -132,7 +132,10 @@ def test_an_outage_is_reported_and_loses_nothing(store, lake):
             assert re.fullmatch(sentence, problem["problem"])
             for command in (["sql", 'SELECT * FROM "s3-outage"'], ["offline", "optimize", "s3-outage"], ["backup", "status"]):
                 failed = lake.run(*command)
-                assert failed.returncode == 4 and re.search(f'"{sentence}"', failed.stderr), failed.stderr
+                assert failed.returncode == 4 and re.search(f'"(job [^:]+: )?{sentence}"', failed.stderr), failed.stderr
+        else:
+            sentence = f"the object store refuses access: 403 Forbidden: address={store.endpoint} code=InvalidAccessKeyId"
+            wait_until(lambda: [it["problem"] for it in lake.status()["problems"]] == [sentence], 60, sentence)
         wait_until(lambda: lake.metric("granary_compactor_lag_events") > 0, 30, "a lag in the metrics")
         for query in (["sql", "SELECT 1"], ["training-set", "--spine=SELECT 1 AS user_id, now() AS at", "--cut-off=at", "--with=s3-outage"]):
             command = [str(binary()), *query, "--wait", "--timeout=5s", "--endpoint", lake.endpoint]

@@ -108,6 +108,7 @@ impl ClusterState {
             let what = format!("{} {} cannot read the warehouse: {}", it.role, it.name, it.object_store_failure);
             Problem::new(what, "check the object store, and the credentials for it")
         });
+        let refusal = unreadable.as_ref().and_then(|problem| outage::refusal(&problem.what));
         let mut problems: Vec<_> = unreadable.into_iter().chain(self.backup_problems()).collect();
         let action = "the compactor tries again; see docs/operations/offline-store.md if the table lost history";
         problems.extend(
@@ -116,6 +117,17 @@ impl ClusterState {
         if let Some(what) = problems.iter().find_map(|problem| outage::find(&problem.what)).map(str::to_owned) {
             problems.retain(|problem| outage::find(&problem.what).is_none() && !problem.what.contains(BACKUP_IS_OLD));
             problems.insert(0, Problem::new(what, STORE_UNAVAILABLE));
+        }
+        if let Some(what) = refusal {
+            problems
+                .retain(|problem| outage::refusal(&problem.what).is_none() && !problem.what.contains(BACKUP_IS_OLD));
+            problems.insert(
+                0,
+                Problem::new(
+                    what,
+                    "check the credentials of the compactors and query services, and the bucket's policy",
+                ),
+            );
         }
         problems
     }
