@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use granary_proto::internal::{MeterReport, QuotaShare};
@@ -55,8 +55,9 @@ pub struct Meter {
     name: String,
     /// The beginning of the message of a refusal.
     refusal: String,
-    /// The records of the requests in flight, by which an overloaded router finds the heaviest caller.
+    /// The records of the requests in flight, which an overloaded router limits.
     pub records_in_flight: AtomicUsize,
+    recent_demand: AtomicUsize,
     state: Mutex<State>,
 }
 
@@ -80,12 +81,24 @@ impl Meter {
     /// A meter without a quota.
     pub fn new(scope: QuotaScope, name: &str) -> Arc<Self> {
         let refusal = format!("the quota of {} is used up", scope.describe(name));
-        Arc::new(Self { scope, name: name.to_owned(), refusal, records_in_flight: 0.into(), state: Mutex::default() })
+        Arc::new(Self {
+            scope,
+            name: name.to_owned(),
+            refusal,
+            records_in_flight: 0.into(),
+            recent_demand: 0.into(),
+            state: Mutex::default(),
+        })
     }
 
     /// The name of the principal or feature group.
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The records that were asked for, also in vain. The count halves every second.
+    pub fn recent_demand(&self) -> usize {
+        self.recent_demand.load(Ordering::Relaxed)
     }
 
     /// Admits a request, and charges its records.
@@ -94,6 +107,7 @@ impl Meter {
     /// Throttled if the quota of `rate` or of bytes is used up. Nothing is charged then.
     pub fn admit(&self, rate: Rate, records: usize, now: Instant) -> Result<(), Error> {
         let mut state = self.state.lock();
+        self.recent_demand.store(self.recent_demand() + records, Ordering::Relaxed);
         for index in [rate as usize, BYTES] {
             if let Some(bucket) = &mut state.buckets[index]
                 && let Some(wait) = bucket.wait(now)
@@ -195,6 +209,7 @@ impl Meter {
     /// Ends an interval of so many seconds, and returns its counts and the report.
     pub(crate) fn end_interval(&self, seconds: f64, now: Instant) -> (Counts, MeterReport) {
         let mut state = self.state.lock();
+        self.recent_demand.store(self.recent_demand() / 2, Ordering::Relaxed);
         let counts = std::mem::take(&mut state.counts);
         state.history.truncate(INTERVALS - 1);
         state.history.push_front((counts, seconds));

@@ -1,12 +1,12 @@
 //! Load shedding: an overloaded router refuses bulk work first, and then the requests of its heaviest callers.
 //!
 //! Queues form in sockets, schedulers and nodes long before the router has no permits left. So the router also counts as
-//! overloaded while nearly all small reads are slow, as in CoDel. If shedding bulk work does not help, all callers get
-//! the same limit of records in flight, which only the heaviest callers reach. The limit halves while reads stay slow,
+//! overloaded while nearly all small reads are slow, as in CoDel. If shedding bulk work does not help, the callers that
+//! ask for the most records get a limit of records in flight. The limit halves while reads stay slow,
 //! and grows when they are fast again. A caller that is alone has nobody to make room for, and is not limited.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use granary_quotas::Meter;
@@ -20,6 +20,8 @@ const WINDOW_READS_MIN: usize = 10;
 const MEMORY: Duration = Duration::from_secs(3);
 /// The lowest limit of a caller's records in flight, and the limit of all bulk work in an overloaded router.
 pub(crate) const RECORDS_MIN: usize = 64;
+/// Under any limit, a caller may have so many requests of one size in flight.
+const REQUESTS_MIN: usize = 4;
 
 /// Why a request is shed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +55,20 @@ struct State {
     /// The address of the last caller's meter.
     last_caller: usize,
     contended_until: Instant,
+    /// The caller with the highest recent demand.
+    top_caller: Weak<Meter>,
+}
+
+impl State {
+    /// Whether a caller asks for at least half as much as any caller. While reads are slow, even a light caller has many
+    /// records in flight.
+    fn has_top_demand(&mut self, caller: &Arc<Meter>) -> bool {
+        let (own, top) = (caller.recent_demand(), self.top_caller.upgrade().map_or(0, |top| top.recent_demand()));
+        if own > top {
+            self.top_caller = Arc::downgrade(caller);
+        }
+        own * 2 >= top
+    }
 }
 
 /// Counts a request as in flight until it is dropped.
@@ -82,6 +98,7 @@ impl LoadShedder {
             caller_limit: usize::MAX,
             bulk_records: 0,
             last_caller: 0,
+            top_caller: Weak::new(),
             contended_until: now,
         };
         Self { permits, slow_after, state: Mutex::new(state) }
@@ -104,7 +121,9 @@ impl LoadShedder {
         if load.is_bulk && (is_slow || free < self.permits / 4) && state.bulk_records >= RECORDS_MIN {
             return Err(Shed::Bulk);
         }
-        let is_heavy = is_slow && held >= state.caller_limit || free < self.permits / 8 && held > free;
+        let limit = state.caller_limit.max(REQUESTS_MIN * load.records);
+        let is_heavy =
+            is_slow && state.has_top_demand(caller) && held >= limit || free < self.permits / 8 && held > free;
         if is_heavy && now < state.contended_until {
             return Err(Shed::HeaviestCaller);
         }
@@ -145,6 +164,7 @@ impl LoadShedder {
 #[expect(clippy::disallowed_methods, reason = "these tests need any instant to count from")]
 mod tests {
     use granary_proto::v1::QuotaScope;
+    use granary_quotas::Rate;
 
     use super::*;
 
@@ -160,6 +180,8 @@ mod tests {
         let (mut now, [heavy, light]) = (Instant::now(), callers());
         let shedder = LoadShedder::new(1_000, WINDOW / 2, now);
         let _held = shedder.admit(&heavy, BULK, 1_000, now).expect("admitted");
+        heavy.admit(Rate::Reads, 5_000, now).expect("no quota");
+        let _slow = shedder.admit(&light, Load { records: 500, is_bulk: false }, 1_000, now).expect("admitted");
         let decide =
             |now| [(&light, BULK), (&heavy, ONE), (&light, ONE)].map(|it| shedder.admit(it.0, it.1, 1_000, now).err());
         let (bulk, heaviest) = (Some(Shed::Bulk), Some(Shed::HeaviestCaller));

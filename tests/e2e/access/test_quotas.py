@@ -218,10 +218,10 @@ def test_an_overloaded_router_sheds_bulk_work_and_the_heaviest_caller(cluster, t
     router = cluster.add("router")
     router.settings["router.overload_latency"] = "1us"
     heavy, light = map(router.start().client, (team.identity, cluster.admin))
-    with ThreadPoolExecutor(8) as pool:
+    with ThreadPoolExecutor(12) as pool:
         for keys, reason in [(1_001, "bulk work"), (500, "heaviest callers")]:
             def is_shed():
-                outcomes = pool.map(lambda _: heavy.outcome("BatchGetRecord", **team.keys(keys))[1], range(8))
+                outcomes = pool.map(lambda _: heavy.outcome("BatchGetRecord", **team.keys(keys))[1], range(12))
                 assert all(light.status("GetRecord", **team.key) == "OK" for _ in range(10))
                 return any(reason in outcome for outcome in list(outcomes))
 
