@@ -32,6 +32,56 @@ class WhoAmIResponse(_message.Message):
     administrator: bool
     def __init__(self, principal: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., administrator: bool = ...) -> None: ...
 
+class AccessKeyDescription(_message.Message):
+    __slots__ = ("id", "principal", "roles", "state", "expires_at_ms", "revoked_at_ms", "last_used_at_ms")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    REVOKED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_USED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    principal: str
+    roles: _containers.RepeatedScalarFieldContainer[str]
+    state: str
+    expires_at_ms: int
+    revoked_at_ms: int
+    last_used_at_ms: int
+    def __init__(self, id: _Optional[str] = ..., principal: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., state: _Optional[str] = ..., expires_at_ms: _Optional[int] = ..., revoked_at_ms: _Optional[int] = ..., last_used_at_ms: _Optional[int] = ...) -> None: ...
+
+class ListAccessKeysRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListAccessKeysResponse(_message.Message):
+    __slots__ = ("keys",)
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    keys: _containers.RepeatedCompositeFieldContainer[AccessKeyDescription]
+    def __init__(self, keys: _Optional[_Iterable[_Union[AccessKeyDescription, _Mapping]]] = ...) -> None: ...
+
+class RevokeAccessKeyRequest(_message.Message):
+    __slots__ = ("id",)
+    ID_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    def __init__(self, id: _Optional[str] = ...) -> None: ...
+
+class RevokeAccessKeyResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ExpireAccessKeyRequest(_message.Message):
+    __slots__ = ("id", "expires_at_ms")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    id: str
+    expires_at_ms: int
+    def __init__(self, id: _Optional[str] = ..., expires_at_ms: _Optional[int] = ...) -> None: ...
+
+class ExpireAccessKeyResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class PutPolicyRequest(_message.Message):
     __slots__ = ("name", "text", "allow_unknown", "dry_run")
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -87,20 +137,22 @@ class ExplainRequest(_message.Message):
     def __init__(self, principal: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., action: _Optional[str] = ..., resource: _Optional[str] = ..., source_ip: _Optional[str] = ...) -> None: ...
 
 class ExplainResponse(_message.Message):
-    __slots__ = ("allowed", "reason", "statement_id", "statement", "roles", "hidden_features")
+    __slots__ = ("allowed", "reason", "statement_id", "statement", "roles", "hidden_features", "unwritable_features")
     ALLOWED_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     STATEMENT_ID_FIELD_NUMBER: _ClassVar[int]
     STATEMENT_FIELD_NUMBER: _ClassVar[int]
     ROLES_FIELD_NUMBER: _ClassVar[int]
     HIDDEN_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    UNWRITABLE_FEATURES_FIELD_NUMBER: _ClassVar[int]
     allowed: bool
     reason: str
     statement_id: str
     statement: str
     roles: _containers.RepeatedScalarFieldContainer[str]
     hidden_features: _containers.RepeatedCompositeFieldContainer[HiddenFeature]
-    def __init__(self, allowed: bool = ..., reason: _Optional[str] = ..., statement_id: _Optional[str] = ..., statement: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., hidden_features: _Optional[_Iterable[_Union[HiddenFeature, _Mapping]]] = ...) -> None: ...
+    unwritable_features: _containers.RepeatedCompositeFieldContainer[HiddenFeature]
+    def __init__(self, allowed: bool = ..., reason: _Optional[str] = ..., statement_id: _Optional[str] = ..., statement: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., hidden_features: _Optional[_Iterable[_Union[HiddenFeature, _Mapping]]] = ..., unwritable_features: _Optional[_Iterable[_Union[HiddenFeature, _Mapping]]] = ...) -> None: ...
 
 class HiddenFeature(_message.Message):
     __slots__ = ("name", "statement_id")

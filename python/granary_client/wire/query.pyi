@@ -205,12 +205,14 @@ class DeletedFeatureGroup(_message.Message):
     def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., deleted_at_ms: _Optional[int] = ..., is_dropping: bool = ..., table: _Optional[_Union[OfflineTableStatus, _Mapping]] = ...) -> None: ...
 
 class WaitForOfflineRequest(_message.Message):
-    __slots__ = ("feature_group", "timeout_ms")
+    __slots__ = ("feature_group", "timeout_ms", "reads")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    READS_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     timeout_ms: int
-    def __init__(self, feature_group: _Optional[str] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+    reads: str
+    def __init__(self, feature_group: _Optional[str] = ..., timeout_ms: _Optional[int] = ..., reads: _Optional[str] = ...) -> None: ...
 
 class WaitForOfflineResponse(_message.Message):
     __slots__ = ("caught_up", "pending_events", "pending_shards")
