@@ -146,3 +146,24 @@ def test_a_wrong_definition_names_its_place_and_changes_nothing(
     with pytest.raises(granary.GranaryError, match="is defined twice"):
         store.define(";".join(view.format(f"count(*) OVER last ('{window}') AS n") for window in ("1h", "2h")))
     assert store.feature_groups(name) == []
+
+
+def test_too_many_steps_give_null_online_and_offline(store: granary.DevStore, new_name: NewName) -> None:
+    group, view, service = new_name("texts"), new_name("distances"), new_name("compared")
+    store.define(f"""
+        CREATE FEATURE GROUP {group} (id String KEY, at Timestamp EVENT TIME, a String, b String);
+        CREATE FEATURE VIEW {view} AS SELECT id, max(levenshtein(a, b)) OVER last ('1h') AS d FROM {group} GROUP BY id;
+        CREATE FEATURE SERVICE {service} AS SELECT levenshtein(t.a, t.b) AS d FROM {group} AS t KEY (id)""")
+    now, lengths = dt.datetime.now(dt.timezone.utc), {"above": 2001, "short": 10}
+    rows = [{"id": id, "at": now - dt.timedelta(minutes=5), "a": "a" * n, "b": "a" * 2000} for id, n in lengths.items()]
+    store.feature_group(group).put(rows, wait_for_views=True)
+    keys, expected = {"id": list(lengths)}, [None, 1990]
+    labels = pa.table({**keys, "t": [now] * 2})
+    assert store.features(service, keys).arrow()["d"].to_pylist() == expected
+    assert store.training_set(labels, service=service, cut_off="t")["d"].to_pylist() == expected
+    assert [store.feature_view(view).get(id)["d_1h"] for id in lengths] == expected
+    assert store.training_set(labels, [f"{view}:d_1h"], cut_off="t").columns[-1].to_pylist() == expected
+    tried = store.sql(f"SELECT TRY(levenshtein(a, b)) AS d FROM {group} ORDER BY id")
+    assert [row["d"] for row in tried.dicts()] == expected
+    with pytest.raises(granary.InvalidRequest, match="too long to compare"):
+        store.sql(f"SELECT id FROM {group} WHERE levenshtein(a, b) > 0")

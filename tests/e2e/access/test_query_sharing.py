@@ -203,3 +203,41 @@ def peak_mib(process):
 def test_values_that_fit_are_computed(cluster, sql, expected):
     [message] = cluster.root.stream("Sql", [{"sql": sql}])
     assert pa.ipc.open_stream(base64.b64decode(message["ipc"])).read_all()[0].to_pylist() == [expected]
+
+
+# Each is just above the limit, and would be quick without it.
+@pytest.mark.parametrize("call", [
+    "levenshtein(repeat('a', 2001 + value), repeat('a', 2000))",
+    "array_has_any(range(3600 + value), range(3600))",
+    "array_has_all(array_repeat(1, 3600 + value), array_repeat(1, 3600))",
+    *(form.format("repeat('a', 1000001 + value)", "repeat('a', 100)") for form in [
+        "strpos({}, {})", "btrim({}, {})", "{} LIKE {}", "{} NOT ILIKE {}", "{} ~ {}", "regexp_like({}, {})"]),
+    "regexp_match(repeat('a', 1000000 + value), '(a{10}){5}')",
+    "regexp_replace(repeat('a', 40001 + value), 'a+|b', '', 'g')",
+    "array_transform([1, 2], n -> strpos(repeat('a', 500000 + n + value), repeat('a', 100)))",
+    "array_transform([1, 2], n -> TRY(strpos(repeat('a', 500000 + n + value), repeat('a', 100))))",
+])
+def test_a_call_with_too_many_steps_is_refused(cluster, call):
+    for sql in f"SELECT {call} FROM range(1)", f"SELECT {call.replace(' + value', '')}":
+        status, message = cluster.root.outcome("Sql", sql=sql)
+        assert status == "INVALID_ARGUMENT" and "too long to compare" in message, message
+
+
+def test_steps_are_limited_while_a_query_is_planned(cluster):
+    sql = "SELECT * FROM range(levenshtein(repeat('a', 2001), repeat('a', 2000)))"
+    assert "too long to compare" in cluster.root.outcome("Sql", sql=sql)[1]
+
+
+@pytest.mark.parametrize("call, expected", [
+    ("strpos(repeat('b', value) || repeat('a', 9000), repeat('a', 9000))", [1, 2, 3]),
+    ("array_transform([value], n -> strpos(repeat('b', n) || repeat('a', 9000), repeat('a', 9000)))", [[1], [2], [3]]),
+    ("TRY(strpos(repeat('a', 10000 + value % 2), repeat('a', 10000)))", [1, None, 1]),
+    *((f"'ab' {operator} (['a_', 'A%', NULL])[value + 1]", [*results, None]) for operator, *results in [
+        ("LIKE", True, False), ("ILIKE", True, True), ("NOT LIKE", False, True), ("NOT ILIKE", False, False)]),
+    ("'ab' !~ (['^a', '^A', NULL])[value + 1]", [False, True, None]),
+    ("CAST(value AS text) NOT LIKE '1' || '%'", [True, False, True]),
+    ("CAST(value AS text) ~ (repeat('a', 70) || '|1')", [False, True, False]),
+])
+def test_the_limit_of_steps_applies_to_each_row(cluster, call, expected):
+    [message] = cluster.root.stream("Sql", [{"sql": f"SELECT {call} FROM range(3) ORDER BY value"}])
+    assert pa.ipc.open_stream(base64.b64decode(message["ipc"])).read_all()[0].to_pylist() == expected

@@ -37,6 +37,7 @@ use granary_runtime::Runtime;
 use tokio::time::Instant;
 
 use super::value_limits::budget::ValueLimits;
+use super::value_limits::long_calls::IS_CANCELLED;
 use super::value_limits::operators::InputCheck;
 
 /// A query yields after it has computed for this long.
@@ -223,7 +224,8 @@ impl Stream for CancellableStream {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let polled = self.inner.as_mut().poll_next(context);
+        let is_cancelled = Arc::clone(&self.cancellation.0);
+        let polled = IS_CANCELLED.sync_scope(is_cancelled, || self.inner.as_mut().poll_next(context));
         self.has_yielded = polled.is_pending();
         if let (Poll::Ready(Some(Ok(batch))), Some(check)) = (&polled, self.check.get()) {
             check.check(batch)?;

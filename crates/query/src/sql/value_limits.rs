@@ -1,4 +1,4 @@
-//! Limits the memory of the values that a query computes.
+//! Limits the memory of the values that a query computes, and the steps of its functions.
 //!
 //! DataFusion's memory pool counts the state of sorts, joins and aggregates. It does not count what expressions return, so a
 //! short statement could allocate gigabytes.
@@ -7,12 +7,17 @@
 //! * `estimates` predicts the size of a result that can be much larger than its arguments, before it is allocated.
 //! * `functions` and `windows` wrap a function in these checks, and `rules` puts the wrappers into plans.
 //! * `operators` checks the inputs of joins, `unnest` and projections, which can copy a value many times.
+//! * `costs` predicts the steps of a function whose time is not linear, and `long_calls` runs it. `patterns` makes such
+//!   functions of `LIKE` and `~`.
 //! * `sizes` measures values.
 
 pub(crate) mod budget;
+mod costs;
 mod estimates;
 mod functions;
+pub(crate) mod long_calls;
 pub(crate) mod operators;
+mod patterns;
 pub(crate) mod rules;
 pub(crate) mod sizes;
 mod windows;

@@ -48,7 +48,14 @@ impl ValueLimits {
     /// A budget for the calls in one plan.
     pub(crate) fn budget(&self) -> Arc<Budget> {
         let (charged, calls, refusal) = (AtomicUsize::new(0), AtomicUsize::new(0), OnceLock::new());
-        Arc::new(Budget { limits: self.clone(), charged, calls, is_denied: AtomicBool::new(false), refusal })
+        Arc::new(Budget {
+            limits: self.clone(),
+            charged,
+            calls,
+            is_denied: AtomicBool::new(false),
+            refusal,
+            steps_refusal: OnceLock::new(),
+        })
     }
 }
 
@@ -61,6 +68,7 @@ pub(crate) struct Budget {
     /// Whether the plan has grown while all plans together had used up their budget.
     is_denied: AtomicBool,
     refusal: OnceLock<String>,
+    steps_refusal: OnceLock<String>,
 }
 
 impl Budget {
@@ -71,6 +79,9 @@ impl Budget {
 
     /// Fails with the first refusal. DataFusion ignores errors while it folds constants.
     pub(super) fn check_no_refusal(&self) -> Result<()> {
+        if let Some(message) = self.steps_refusal.get() {
+            return Err(DataFusionError::Execution(message.clone()));
+        }
         self.refusal.get().map_or(Ok(()), |message| Err(DataFusionError::ResourcesExhausted(message.clone())))
     }
 
@@ -144,6 +155,12 @@ impl Account {
     pub(super) fn check_copies(&self, function: &str, bytes: usize, rows: usize) -> Result<()> {
         let bytes = self.in_all_partitions(bytes, rows);
         self.budget.check("the copies of a value are", function, bytes, self.budget.limits.memory_bytes)
+    }
+
+    /// The error of a row with too many steps. A retry cannot help, so this is an invalid argument.
+    pub(super) fn refuse_steps(&self, message: String) -> DataFusionError {
+        self.budget.steps_refusal.get_or_init(|| message.clone());
+        DataFusionError::Execution(message)
     }
 
     /// Charges a batch of results.

@@ -126,7 +126,7 @@ pub(super) fn at(argument: &ArrayRef, row: usize) -> usize {
     if argument.len() == 1 { 0 } else { row }
 }
 
-fn text(argument: &ArrayRef, row: usize) -> Option<&str> {
+pub(super) fn text(argument: &ArrayRef, row: usize) -> Option<&str> {
     match argument.data_type() {
         DataType::Utf8 => Some(argument.as_string::<i32>().value(at(argument, row))),
         DataType::LargeUtf8 => Some(argument.as_string::<i64>().value(at(argument, row))),

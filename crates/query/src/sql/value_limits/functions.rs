@@ -13,23 +13,54 @@ use datafusion::logical_expr::{
 };
 
 use super::budget::Account;
+use super::costs::{Cost, STEPS_MAX, refusal};
 use super::estimates::{Growth, at};
+use super::long_calls;
 use super::sizes::{STORED_BYTES_MAX, element_count, largest_above, row_bytes, total_bytes};
 
 /// About how many copies of a constant exist while DataFusion plans a query.
 const COPIES_OF_CONSTANTS: usize = 4;
 
-/// A function whose results are charged to a budget. It has the name of the function that it wraps.
-#[derive(Debug, PartialEq, Eq, Hash)]
+/// A function whose results are charged to a budget, and whose steps are limited. It has the name of the function that it wraps.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Limited {
     function: Arc<ScalarUDF>,
     growth: Option<Growth>,
+    cost: Option<Cost>,
+    is_in_lambda: bool,
     account: Account,
 }
 
 impl Limited {
     pub(super) fn call(function: Arc<ScalarUDF>, arguments: Vec<Expr>, account: Account) -> Expr {
-        ScalarUDF::from(Self { growth: Growth::of(function.name()), function, account }).call(arguments)
+        let (growth, cost) = (Growth::of(function.name()), Cost::of(function.name(), &arguments));
+        ScalarUDF::from(Self { function, growth, cost, is_in_lambda: false, account }).call(arguments)
+    }
+
+    /// The same function for a lambda, where many rows can be the elements of one list.
+    pub(super) fn for_lambda(&self) -> Arc<ScalarUDF> {
+        Arc::new(ScalarUDF::from(Self { is_in_lambda: true, ..self.clone() }))
+    }
+
+    fn invoke_within_steps(&self, cost: Cost, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        let steps = cost.steps(&arrays_of(&call.args)?, call.number_rows)?;
+        let total: usize = steps.iter().filter(|steps| **steps <= STEPS_MAX).sum();
+        // This comes first, because `TRY` goes on with the other elements after a refusal.
+        if total > STEPS_MAX && self.is_in_lambda {
+            return Err(long_calls::long_lambda());
+        }
+        if let Some(steps) = steps.into_iter().find(|steps| *steps > STEPS_MAX) {
+            return Err(self.account.refuse_steps(refusal(self.name(), steps)));
+        }
+        if total > STEPS_MAX {
+            return long_calls::in_halves(&call, &|half| self.invoke_with_args(half));
+        }
+        long_calls::run(total, || self.invoke_within_memory(call))
+    }
+
+    fn invoke_within_memory(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        self.check_arguments(&call)?;
+        self.function.inner().invoke_with_args(call)
     }
 
     fn check_arguments(&self, call: &ScalarFunctionArgs) -> Result<()> {
@@ -92,17 +123,19 @@ impl ScalarUDFImpl for Limited {
     }
 
     fn simplify(&self, arguments: Vec<Expr>, context: &SimplifyContext) -> Result<ExprSimplifyResult> {
-        match self.growth {
-            // `concat` would become a call without this wrapper.
-            Some(_) => Ok(ExprSimplifyResult::Original(arguments)),
-            None => self.function.inner().simplify(arguments, context),
+        // `concat` and `regexp_like` would become expressions without this wrapper.
+        if self.growth.is_some() || Cost::of(self.name(), &arguments).is_some() {
+            return Ok(ExprSimplifyResult::Original(arguments));
         }
+        self.function.inner().simplify(arguments, context)
     }
 
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        self.check_arguments(&call)?;
         let (rows, has_constants) = (call.number_rows, call.args.iter().all(is_constant));
-        let result = self.function.inner().invoke_with_args(call)?;
+        let result = match self.cost {
+            Some(cost) => self.invoke_within_steps(cost, call)?,
+            None => self.invoke_within_memory(call)?,
+        };
         let values = array_of(&result)?;
         let is_one_value = is_constant(&result) || (has_constants && values.len() == 1);
         let copies = if is_one_value { rows.max(COPIES_OF_CONSTANTS) } else { 1 };

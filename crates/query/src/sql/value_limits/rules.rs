@@ -18,7 +18,9 @@ use datafusion::optimizer::{AnalyzerRule, OptimizerConfig, OptimizerRule};
 use datafusion::sql::sqlparser::ast::{FunctionArg, FunctionArgExpr, ObjectName, TableFactor};
 
 use super::budget::{Budget, ValueLimits};
+use super::costs::Cost;
 use super::functions::{Concat, Limited, SizeCheck, Use};
+use super::patterns::PatternMatch;
 use super::sizes::{SMALL_BYTES, can_be_large, fixed_bytes, scalar_bytes};
 use super::windows::LimitedAggregate;
 use crate::sql::functions::arithmetic::Arithmetic;
@@ -122,7 +124,9 @@ impl CallLimiter<'_> {
     }
 
     fn limit(&self, expr: Expr) -> Result<Transformed<Expr>> {
+        let expr = PatternMatch::replace(&expr).unwrap_or(expr);
         let kind = match &expr {
+            Expr::ScalarFunction(call) if !is_exempt(call) && Cost::of(call.name(), &call.args).is_some() => None,
             Expr::Cast(Cast { field, .. }) | Expr::TryCast(TryCast { field, .. }) => Some(field.data_type().clone()),
             Expr::ScalarFunction(call) if !is_exempt(call) => expr.get_type(self.schema).ok(),
             Expr::WindowFunction(_) => expr.get_type(self.schema).ok(),
@@ -256,7 +260,8 @@ pub(crate) fn simplify_lambda(call: Expr, simplifier: &ExprSimplifier, budget: &
     let call = call.transform_up(|part| {
         let Expr::ScalarFunction(ScalarFunction { func, args }) = part else { return Ok(Transformed::no(part)) };
         let volatile = func.inner().downcast_ref::<SizeCheck>().map(SizeCheck::to_volatile);
-        Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction { func: volatile.unwrap_or(func), args })))
+        let replaced = volatile.or_else(|| func.inner().downcast_ref::<Limited>().map(Limited::for_lambda));
+        Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction { func: replaced.unwrap_or(func), args })))
     })?;
     Ok(limit_constants(simplifier.simplify(call.data)?, LAMBDA_SMALL_BYTES, budget)?.data)
 }

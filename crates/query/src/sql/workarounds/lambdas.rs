@@ -24,6 +24,7 @@ use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 
 use crate::sql::rewrite::expressions::rewrite_expressions;
 use crate::sql::value_limits::budget::{Budget, ValueLimits};
+use crate::sql::value_limits::long_calls::invoke_lambda;
 use crate::sql::value_limits::rules::simplify_lambda;
 
 /// The analyzer rule. It must run last, because other rules do not see into the function.
@@ -116,8 +117,10 @@ impl ScalarUDFImpl for HiddenCall {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let columns = args.args.iter().map(|value| value.to_array(args.number_rows)).collect::<Result<_>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(args.number_rows));
-        self.call.evaluate(&RecordBatch::try_new_with_options(Arc::clone(&self.input), columns, &options)?)
+        invoke_lambda(&args, &|args| {
+            let columns = args.args.iter().map(|value| value.to_array(args.number_rows)).collect::<Result<_>>()?;
+            let options = RecordBatchOptions::new().with_row_count(Some(args.number_rows));
+            self.call.evaluate(&RecordBatch::try_new_with_options(Arc::clone(&self.input), columns, &options)?)
+        })
     }
 }

@@ -6,6 +6,7 @@
 //! `granary_counts(array_agg(x))`.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{
@@ -531,7 +532,7 @@ fn split_to_map(arguments: &[ArrayRef]) -> Result<ArrayRef> {
     let (values, entry_delimiters, key_delimiters) = (values?, entry_delimiters?, key_delimiters?);
     let (mut keys, mut members, mut lengths, mut valid) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for row in 0..values.len() {
-        let before = keys.len();
+        let (before, mut seen) = (keys.len(), BTreeSet::new());
         let is_valid = values.is_valid(row) && entry_delimiters.is_valid(row) && key_delimiters.is_valid(row);
         if is_valid && !values.value(row).is_empty() {
             for entry in values.value(row).split(entry_delimiters.value(row)).filter(|entry| !entry.is_empty()) {
@@ -540,7 +541,7 @@ fn split_to_map(arguments: &[ArrayRef]) -> Result<ArrayRef> {
                         "Key-value delimiter must appear exactly once in each entry. Bad input: '{entry}'"
                     ))
                 })?;
-                if keys[before..].contains(&key) {
+                if !seen.insert(key) {
                     return Err(invalid_argument(format!("Duplicate keys ({key}) are not allowed")));
                 }
                 keys.push(key);

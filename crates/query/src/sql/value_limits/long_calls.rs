@@ -1,0 +1,67 @@
+//! Runs a call with many steps in parts that can be cancelled, and moves other tasks off its thread.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arrow::array::{ArrayRef, UInt64Array};
+use arrow::compute::{concat, take};
+use datafusion::error::{DataFusionError, Result};
+use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+use super::costs::STEPS_MAX;
+
+const LONG_LAMBDA: &str = "the arguments would take too long to compare for all elements of a list";
+
+tokio::task_local! {
+    /// Whether the query that is being polled was cancelled.
+    pub(crate) static IS_CANCELLED: Arc<AtomicBool>;
+}
+
+type Invoke<'a> = &'a dyn Fn(ScalarFunctionArgs) -> Result<ColumnarValue>;
+
+/// Runs `work`. If it has many steps, another thread takes over the other tasks of this thread.
+pub(super) fn run<T>(steps: usize, work: impl FnOnce() -> T) -> T {
+    let has_threads = || Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if steps > STEPS_MAX / 10 && has_threads() { tokio::task::block_in_place(work) } else { work() }
+}
+
+/// Invokes a function for each half of the rows, unless the query is cancelled.
+pub(super) fn in_halves(call: &ScalarFunctionArgs, invoke: Invoke<'_>) -> Result<ColumnarValue> {
+    if IS_CANCELLED.try_with(|it| it.load(Ordering::Relaxed)).unwrap_or(false) {
+        return Err(DataFusionError::Execution("the query was cancelled".to_owned()));
+    }
+    let half = |rows: Range<usize>| -> Result<ArrayRef> {
+        let number_rows = rows.len();
+        // Copies, because some functions of lists also look at the elements outside of a slice.
+        let indexes = UInt64Array::from_iter_values(rows.map(|row| row as u64));
+        let part = |argument: &ColumnarValue| match argument {
+            ColumnarValue::Array(values) => take(values.as_ref(), &indexes, None).map(ColumnarValue::Array),
+            ColumnarValue::Scalar(_) => Ok(argument.clone()),
+        };
+        let args = call.args.iter().map(part).collect::<Result<Vec<_>, _>>()?;
+        invoke(ScalarFunctionArgs { args, number_rows, ..call.clone() })?.into_array(number_rows)
+    };
+    let middle = call.number_rows / 2;
+    let (first, second) = (half(0..middle)?, half(middle..call.number_rows)?);
+    Ok(ColumnarValue::Array(concat(&[first.as_ref(), second.as_ref()])?))
+}
+
+/// Tells [`invoke_lambda`] that a call in the lambda has too many steps. `TRY` lets this kind of error pass.
+pub(super) fn long_lambda() -> DataFusionError {
+    DataFusionError::ResourcesExhausted(LONG_LAMBDA.to_owned())
+}
+
+/// Invokes a function with a lambda, in which a call has one limit for all elements of a row.
+pub(crate) fn invoke_lambda(call: &ScalarFunctionArgs, invoke: Invoke<'_>) -> Result<ColumnarValue> {
+    let is_long = |error: &DataFusionError| match error.find_root() {
+        DataFusionError::ResourcesExhausted(message) => message == LONG_LAMBDA,
+        _ => false,
+    };
+    match invoke(call.clone()) {
+        Err(error) if is_long(&error) && call.number_rows > 1 => in_halves(call, &|half| invoke_lambda(&half, invoke)),
+        Err(error) if is_long(&error) => Err(DataFusionError::Execution(format!("{LONG_LAMBDA}: limit={STEPS_MAX}"))),
+        result => result,
+    }
+}
