@@ -54,6 +54,8 @@ TOO_LARGE = [
     f"SELECT s, unnest(range(500)) FROM {LARGE_COLUMN}",
     f"SELECT s FROM {LARGE_COLUMN} CROSS JOIN range(500)",
     f"SELECT s FROM {LARGE_COLUMN} JOIN range(500) ON k = value / 500",
+    "SELECT s FROM (SELECT repeat('x', 140000 + value) AS s, value AS k FROM range(1)) JOIN range(256) ON k <= value",
+    "SELECT length(string_agg(repeat('x', 1000) || value, '')) FROM range(34000)",
     "SELECT array_agg(value) OVER () FROM range(8000)",
     "SELECT * FROM range(length(repeat('x', 500000000)))",
     "SELECT * FROM users FOR VERSION AS OF length(repeat('x', 500000000))",
@@ -199,6 +201,7 @@ def peak_mib(process):
     (f"SELECT count(*) FROM range(5000) WHERE CAST(value AS text) < {LARGE}", 5_000),
     ("SELECT sum(octet_length(repeat('x', 2000) || (value % 10))) FROM range(100000)", 200_100_000),
     (f"SELECT sum(length(s) + value) FROM {LARGE_COLUMN} CROSS JOIN range(3)", 3_000_003),
+    ("SELECT length(string_agg(repeat('x', 1000), ',' ORDER BY value)) FROM range(1000)", 1_000_999),
 ])
 def test_values_that_fit_are_computed(cluster, sql, expected):
     [message] = cluster.root.stream("Sql", [{"sql": sql}])

@@ -32,6 +32,8 @@ enum Operator {
         side: usize,
         sides: Arc<Mutex<[JoinSide; 2]>>,
         ignored_bytes: usize,
+        /// How many batches of copies the join holds at a time.
+        batches: usize,
     },
     Unnest(Vec<ListUnnest>),
     /// The indexes of columns, each with the number of its additional copies.
@@ -49,19 +51,24 @@ impl InputCheck {
     /// A check for each input of an operator, or none at all.
     pub(crate) fn for_inputs(plan: &Arc<dyn ExecutionPlan>, limits: &ValueLimits, batch_rows: usize) -> Vec<Self> {
         let check = |operator| Self { operator, batch_rows, account: limits.budget().account() };
-        let join = |ignored_bytes| {
+        let join = |ignored_bytes, batches| {
             let sides = Arc::<Mutex<[JoinSide; 2]>>::default();
-            Vec::from([0, 1].map(|side| check(Operator::Join { side, sides: Arc::clone(&sides), ignored_bytes })))
+            Vec::from(
+                [0, 1].map(|side| check(Operator::Join { side, sides: Arc::clone(&sides), ignored_bytes, batches })),
+            )
         };
         if let Some(unnest) = plan.downcast_ref::<UnnestExec>() {
             vec![check(Operator::Unnest(unnest.list_column_indices().to_vec()))]
         } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
             vec![check(Operator::Projection(repeated_columns(projection)))]
         } else if plan.is::<CrossJoinExec>() {
-            join(SMALL_BYTES)
-        } else if plan.is::<HashJoinExec>() || plan.is::<NestedLoopJoinExec>() || plan.is::<SortMergeJoinExec>() {
+            join(SMALL_BYTES, 1)
+        } else if plan.is::<NestedLoopJoinExec>() {
+            // It copies values for its condition, for the matches, and for the results that it collects and returns.
+            join(SMALL_BYTES, 4)
+        } else if plan.is::<HashJoinExec>() || plan.is::<SortMergeJoinExec>() {
             // The number of matches is not known, so the check assumes the worst. That must not refuse stored values.
-            join(STORED_BYTES_MAX)
+            join(STORED_BYTES_MAX, 1)
         } else {
             Vec::new()
         }
@@ -69,13 +76,13 @@ impl InputCheck {
 
     pub(crate) fn check(&self, batch: &RecordBatch) -> Result<()> {
         match &self.operator {
-            Operator::Join { side, sides, ignored_bytes } => {
+            Operator::Join { side, sides, ignored_bytes, batches } => {
                 let bytes: usize = batch.columns().iter().map(|it| largest_above(it.as_ref(), *ignored_bytes)).sum();
                 let mut sides = sides.lock();
                 let own = &mut sides[*side];
                 (own.rows, own.row_bytes_max) = (own.rows + batch.num_rows(), own.row_bytes_max.max(bytes));
                 let copies = |of: usize| sides[of].row_bytes_max * sides[1 - of].rows.min(self.batch_rows);
-                self.account.check_copies("join", copies(0) + copies(1), 1)
+                self.account.check_copies("join", (copies(0) + copies(1)) * batches, 1)
             }
             Operator::Projection(columns) => {
                 let bytes = columns.iter().map(|(index, copies)| total_bytes(batch.column(*index).as_ref()) * copies);
