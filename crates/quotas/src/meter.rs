@@ -12,7 +12,7 @@ use granary_types::Error;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::token_bucket::TokenBucket;
+use crate::token_bucket::{TokenBucket, UNNAMED};
 
 /// The reported rates are means over so many intervals.
 const INTERVALS: usize = 10;
@@ -106,11 +106,19 @@ impl Meter {
     /// # Errors
     /// Throttled if the quota of `rate` or of bytes is used up. Nothing is charged then.
     pub fn admit(&self, rate: Rate, records: usize, now: Instant) -> Result<(), Error> {
+        self.admit_for(UNNAMED, rate, records, now)
+    }
+
+    /// As [`Self::admit`], for a meter that principals share. The debts of other principals do not stop `payer`.
+    ///
+    /// # Errors
+    /// As [`Self::admit`].
+    pub fn admit_for(&self, payer: &str, rate: Rate, records: usize, now: Instant) -> Result<(), Error> {
         let mut state = self.state.lock();
         self.recent_demand.store(self.recent_demand() + records, Ordering::Relaxed);
         for index in [rate as usize, BYTES] {
             if let Some(bucket) = &mut state.buckets[index]
-                && let Some(wait) = bucket.wait(now)
+                && let Some(wait) = bucket.wait(payer, now)
             {
                 let limit = bucket.limit;
                 state.has_refused[index] = true;
@@ -119,20 +127,25 @@ impl Meter {
                 return Err(self.throttled(index, limit, wait));
             }
         }
-        state.charge(rate as usize, records as i64, now);
+        state.charge(payer, rate as usize, records as i64, now);
         Ok(())
     }
 
     /// Charges further records and the bytes of a request that was admitted.
     pub fn charge(&self, rate: Rate, records: usize, bytes: usize, now: Instant) {
+        self.charge_for(UNNAMED, rate, records, bytes, now);
+    }
+
+    /// As [`Self::charge`], for a meter that principals share. `payer` owes what exceeds the quota.
+    pub fn charge_for(&self, payer: &str, rate: Rate, records: usize, bytes: usize, now: Instant) {
         let mut state = self.state.lock();
-        state.charge(rate as usize, records as i64, now);
-        state.charge(BYTES, bytes as i64, now);
+        state.charge(payer, rate as usize, records as i64, now);
+        state.charge(payer, BYTES, bytes as i64, now);
     }
 
     /// Takes back the charge for records that another meter has refused.
     pub fn refund(&self, rate: Rate, records: usize, now: Instant) {
-        self.state.lock().charge(rate as usize, -(records as i64), now);
+        self.state.lock().charge(UNNAMED, rate as usize, -(records as i64), now);
     }
 
     /// Counts a request that was throttled for another reason than this quota.
@@ -232,10 +245,10 @@ impl Meter {
 }
 
 impl State {
-    fn charge(&mut self, index: usize, amount: i64, now: Instant) {
+    fn charge(&mut self, payer: &str, index: usize, amount: i64, now: Instant) {
         self.counts[index] = self.counts[index].saturating_add_signed(amount);
         if let Some(bucket) = &mut self.buckets[index] {
-            bucket.charge(amount as f64, now);
+            bucket.charge(payer, amount as f64, now);
         }
     }
 
@@ -246,7 +259,7 @@ impl State {
 
     /// See [`MeterReport::demands`].
     fn demand(&mut self, index: usize, now: Instant) -> f64 {
-        let has_debt = self.buckets[index].as_mut().is_some_and(|bucket| bucket.wait(now).is_some());
+        let has_debt = self.buckets[index].as_mut().is_some_and(|bucket| bucket.has_debt(now));
         if std::mem::take(&mut self.has_refused[index]) || has_debt {
             return f64::INFINITY;
         }

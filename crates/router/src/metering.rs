@@ -76,7 +76,7 @@ impl Router {
     ) -> Result<(), Error> {
         groups
             .into_iter()
-            .try_for_each(|group| group.admit(rate, 0, now))
+            .try_for_each(|group| group.admit_for(self.payer(), rate, 0, now))
             .inspect_err(|_| self.refund(rate, records, now))
     }
 
@@ -114,8 +114,13 @@ impl Router {
             principal.charge(Rate::Writes, 0, write.row.len(), now);
         }
         if let Some(group) = group {
-            group.charge(Rate::Writes, 1, write.row.len(), now);
+            group.charge_for(self.payer(), Rate::Writes, 1, write.row.len(), now);
         }
+    }
+
+    /// The name under which the caller owes what it takes beyond the quota of a group.
+    pub(crate) fn payer(&self) -> &str {
+        self.caller.meter().map_or("", |meter| meter.name())
     }
 
     fn refund(&self, rate: Rate, records: usize, now: Instant) {

@@ -304,13 +304,15 @@ impl BatchRead {
             start += keys.len();
         }
         router.admit_to_groups(Rate::Reads, self.keys.len(), groups.iter().map(|(meter, _)| meter), began)?;
-        groups.iter().for_each(|(meter, keys)| meter.charge(Rate::Reads, keys.len(), 0, began));
+        groups.iter().for_each(|(meter, keys)| meter.charge_for(router.payer(), Rate::Reads, keys.len(), 0, began));
         self.run(router, timeout).await;
         let Some(principal) = router.caller.meter() else { return Ok(()) };
         let now = router.context.runtime.instant();
         let bytes = |keys: &[KeyState]| keys.iter().flat_map(|key| &key.found).map(|it| it.row.len()).sum::<usize>();
         principal.charge(Rate::Reads, 0, bytes(&self.keys), now);
-        groups.into_iter().for_each(|(meter, keys)| meter.charge(Rate::Reads, 0, bytes(&self.keys[keys]), now));
+        groups
+            .into_iter()
+            .for_each(|(meter, keys)| meter.charge_for(router.payer(), Rate::Reads, 0, bytes(&self.keys[keys]), now));
         // A read that has failed says nothing about the load.
         if self.keys.len() <= SMALL_READ_KEYS_MAX && self.keys.iter().any(|key| key.found.is_some()) {
             router.context.shedder.observe_read(began, now);

@@ -97,6 +97,7 @@ def test_every_read_is_throttled_in_its_protocol(team, scope):
     assert "is used up" in team.client.granary("get", team.name, "1", code=4)
 
     assert team.client.status("PutRecord", **person(team.name)) == "OK"
+    team.admin.call("BatchGetRecord", **team.keys(900))
     assert (team.admin.status("GetRecord", **team.key) == "OK") == (scope == "principal")
     team.admin.granary("quota", "delete", f"--{scope.replace(' ', '-')}", team.name, "--yes")
     assert team.client.status("GetRecord", **team.key) == "OK"
@@ -138,6 +139,21 @@ def test_the_bytes_of_reads_and_writes_count(team, scope):
         team.limit(scope, bytes_per_second=limit)
         team.client.call(method, **request)
         assert f"bytes_per_second={limit} " in throttled(team.client, method, **request)
+
+
+def test_a_large_request_does_not_lock_others_out_of_a_group(team):
+    large_put, small_get = person(team.name, id=2, city="x" * 100_000), ("GetRecord", team.key)
+    cases = [({"writes_per_second": 2}, "BatchWriteRecord", {"entries": team.puts(900)}, ("PutRecord", person(team.name))),
+             ({"reads_per_second": 3}, "BatchGetRecord", team.keys(900), small_get),
+             ({"bytes_per_second": 200}, "PutRecord", large_put, small_get),
+             ({"bytes_per_second": 201}, "BatchGetRecord", team.keys(900), small_get),
+             ({"bytes_per_second": 202}, "ScanRecords", {"feature_group": team.name}, small_get)]
+    for limits, method, request, (small_method, small_request) in cases:
+        team.limit("feature group", **limits)
+        team.client.call(method, **request)
+        team.admin.call(small_method, **small_request)
+        wait_until(lambda: team.admin.status(small_method, **small_request) == "OK", 30, "a part of the rate")
+        throttled(team.client, small_method, **small_request)
 
 
 def test_requests_of_several_parts_slow_down_and_complete(team):

@@ -155,7 +155,7 @@ impl Router {
         let rows = command.features.is_some().then(|| Arc::unwrap_or_clone(projection.unwrap_or_default()));
         let meter = self.caller.group_meter(group.id);
         self.admit_to_groups(Rate::Reads, 1, &meter, now)?;
-        meter.iter().for_each(|meter| meter.charge(Rate::Reads, 1, 0, now));
+        meter.iter().for_each(|meter| meter.charge_for(self.payer(), Rate::Reads, 1, 0, now));
         let listing = Listing { group, soft_deleted: command.soft_deleted, rows, deadline };
         let mut response = ListResponse { records: Vec::new(), next: command.after };
         for _ in 0..SCANS_MAX {
@@ -170,13 +170,12 @@ impl Router {
             }
         }
         let bytes = |it: &ListedRecord| it.record.as_ref().map_or(it.identifier.len(), OnlineRecord::encoded_len);
-        for meter in meter.iter().chain(self.caller.meter()) {
-            meter.charge(
-                Rate::Reads,
-                response.records.len().saturating_sub(1),
-                response.records.iter().map(bytes).sum(),
-                now,
-            );
+        let (records, bytes) = (response.records.len().saturating_sub(1), response.records.iter().map(bytes).sum());
+        if let Some(group) = meter {
+            group.charge_for(self.payer(), Rate::Reads, records, bytes, now);
+        }
+        if let Some(principal) = self.caller.meter() {
+            principal.charge(Rate::Reads, records, bytes, now);
         }
         Ok(response)
     }
