@@ -26,6 +26,8 @@ use crate::errors;
 const SEED_PATIENCE: Duration = Duration::from_millis(500);
 /// A node refuses a caller at once.
 const PEER_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// A process reports every five seconds, and counts as gone after this time.
+const REPORT_AGE_MS_MAX: u64 = 30_000;
 
 /// The catalog, and the reports of its nodes.
 #[derive(Debug)]
@@ -34,6 +36,8 @@ pub(crate) struct ClusterState {
     pub(crate) nodes: Vec<NodeStatus>,
     /// The newest report of each process, sorted by role and name.
     pub(crate) processes: Vec<ProcessReport>,
+    /// The reports of processes that are gone. A node keeps only the last report of each role for so long.
+    silent_processes: Vec<ProcessReport>,
     /// The nodes with a replica of the meta group while the cluster is being created. Later the catalog lists them.
     meta_members: Vec<u64>,
 }
@@ -101,8 +105,9 @@ impl ClusterState {
         let unlisted = catalog.nodes.iter().filter(|_| catalog.membership.is_none());
         let members = join_all(unlisted.map(|node| meta_members(&node.address, options))).await;
         let meta_members = members.into_iter().flatten().find(|members| !members.is_empty()).unwrap_or_default();
-        let processes = newest_reports(nodes.iter_mut().flat_map(|node| std::mem::take(&mut node.processes)).collect());
-        Ok(Self { catalog, nodes, processes, meta_members })
+        let reports = newest_reports(nodes.iter_mut().flat_map(|node| std::mem::take(&mut node.processes)).collect());
+        let (processes, silent_processes) = reports.into_iter().partition(|it| it.age_ms < REPORT_AGE_MS_MAX);
+        Ok(Self { catalog, nodes, processes, silent_processes, meta_members })
     }
 
     pub(crate) fn membership(&self) -> ClusterMembership {

@@ -121,6 +121,20 @@ def test_a_shared_machine_is_a_problem_and_a_drained_node_is_not(tmp_path):
         assert status["nodes"][1] == {"node": int(number), "address": second.address, "drained": True}
 
 
+def test_a_role_without_a_process_is_a_problem_and_a_lost_spare_is_not(tmp_path):
+    with Cluster(tmp_path, ["node", "router", "router", "query"]) as cluster:
+        cluster.start({"cluster.shards": 1, "cluster.replicas": 1})
+        count = lambda: len(cluster.router.status()["processes"])
+        wait_until(lambda: count() == 4, 60, "all processes report")
+        cluster.routers[1].kill()
+        cluster.query.kill()
+        wait_until(lambda: count() == 2, 90, "two processes are gone", pause=1)
+        (problem,) = cluster.router.status()["problems"]
+        assert "no query service reports" in problem["problem"]
+        cluster.query.start()
+        wait_until(lambda: not cluster.router.status()["problems"], 60, "no problems")
+
+
 def test_a_refused_key_is_forbidden_and_no_timeout(tmp_path):
     with secured.Cluster(tmp_path, ["node", "router"]) as cluster:
         cluster.start(cluster.authentication | {"cluster.replicas": 1})

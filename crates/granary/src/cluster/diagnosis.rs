@@ -24,6 +24,13 @@ const STORE_UNAVAILABLE: &str = "repair the object store or the network; until t
 const BACKUP_IS_OLD: &str = "it may lack the writes of the last";
 /// The backup is usually 5 s old.
 const BACKUP_AGE_MS_MAX: u64 = 30_000;
+/// The roles besides the nodes, each with its name in a sentence and the effect of its absence.
+const ROLES: [(&str, &str, &str); 4] = [
+    ("router", "router", "gets and puts fail"),
+    ("query", "query service", "queries, jobs and scheduled views do not run"),
+    ("compactor", "compactor", "the offline store falls behind"),
+    ("controller", "controller", "nodes are not restarted, added or removed"),
+];
 
 /// Something that needs an operator, or time.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,7 +80,7 @@ impl ClusterState {
             problems.extend(group.members.iter().filter_map(|node| self.replica_problem(group, *node)));
         }
         problems.extend(self.process_problems());
-        problems.extend(self.compactor_problem());
+        problems.extend(self.missing_role_problems());
         problems.extend(self.offline_problems());
         problems.extend(self.machine_problems());
         problems.extend(self.encryption_problem());
@@ -93,13 +100,21 @@ impl ClusterState {
         })
     }
 
-    /// An old report on the backup shows that the cluster had a compactor, and that the nodes have not just started.
-    fn compactor_problem(&self) -> Option<Problem> {
-        let is_overdue = self.backup().is_some_and(|report| report.age_ms > BACKUP_AGE_MS_MAX);
-        (is_overdue && !self.has_compactor() && !self.is_fenced()).then(|| {
-            let what = "no compactor reports to the nodes, so the offline store falls behind".to_owned();
-            Problem::new(what, "start the compactor, or check its log and its network")
-        })
+    /// The roles that the cluster had, and of which no process reports any more.
+    fn missing_role_problems(&self) -> Vec<Problem> {
+        // An old report on the backup shows too that the cluster had a compactor.
+        let is_backup_overdue = self.backup().is_some_and(|report| report.age_ms > BACKUP_AGE_MS_MAX);
+        let mut problems = Vec::new();
+        for (role, name, effect) in ROLES {
+            let has_run =
+                self.silent_processes.iter().any(|it| it.role == role) || (role == "compactor" && is_backup_overdue);
+            let runs = self.processes.iter().any(|it| it.role == role || it.role == "dev");
+            if has_run && !runs && !self.is_fenced() {
+                let what = format!("no {name} reports to the nodes, so {effect}");
+                problems.push(Problem::new(what, &format!("start the {name}, or check its log and its network")));
+            }
+        }
+        problems
     }
 
     /// The problems of the object store, the backup and the tables. An outage is one problem, whatever fails because of it.
@@ -424,7 +439,13 @@ mod tests {
         let replicas = (1..=3).map(|node| ReplicaInfo { replica: node, node }).collect();
         let shards = vec![ShardInfo { id: 1, replicas, ..ShardInfo::default() }];
         let catalog = Catalog { shards, ..Catalog::default() };
-        ClusterState { catalog, nodes: (1..=3).map(node).collect(), processes: Vec::new(), meta_members: vec![1, 2, 3] }
+        ClusterState {
+            catalog,
+            nodes: (1..=3).map(node).collect(),
+            processes: Vec::new(),
+            silent_processes: Vec::new(),
+            meta_members: vec![1, 2, 3],
+        }
     }
 
     fn fail(state: &mut ClusterState, node: usize) {

@@ -1,4 +1,6 @@
 //! The last report of each process of the cluster, for `granary status`. Reports are only kept in memory.
+//!
+//! The last report of each role is kept longer, so that its age shows that all processes of the role are gone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +12,8 @@ use tokio::time::Instant;
 
 /// A process reports every five seconds.
 pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(30);
+/// A role that was removed on purpose is no longer missed after this time.
+const ROLE_REMEMBERED_FOR: Duration = Duration::from_hours(24);
 const REPORT_BYTES_MAX: usize = 256 << 10;
 const BYTES_MAX: usize = 3 << 20;
 const PROCESSES_MAX: usize = 4_096;
@@ -29,7 +33,8 @@ impl ProcessReports {
     /// Replaces the last report of the process. Returns whether there was room.
     pub(super) fn record(&self, report: ProcessReport, now: Instant) -> bool {
         let (bytes, mut reports) = (report.encoded_len(), self.0.lock());
-        reports.retain(|id, received| *id != report.id && now < received.at + REMEMBERED_FOR);
+        reports.remove(&report.id);
+        forget_old(&mut reports, now);
         let used: usize = reports.values().map(|received| received.bytes).sum();
         let has_room = bytes <= REPORT_BYTES_MAX && used + bytes <= BYTES_MAX && reports.len() < PROCESSES_MAX;
         if has_room {
@@ -40,8 +45,22 @@ impl ProcessReports {
 
     pub(super) fn recent(&self, now: Instant) -> Vec<ProcessReport> {
         let with_age = |it: &Received| ProcessReport { age_ms: (now - it.at).as_millis() as u64, ..it.report.clone() };
-        self.0.lock().values().filter(|received| now < received.at + REMEMBERED_FOR).map(with_age).collect()
+        let mut reports = self.0.lock();
+        forget_old(&mut reports, now);
+        reports.values().map(with_age).collect()
     }
+}
+
+fn forget_old(reports: &mut BTreeMap<u64, Received>, now: Instant) {
+    let mut last_of_role = BTreeMap::new();
+    for (id, received) in &*reports {
+        let last = last_of_role.entry(received.report.role.as_str()).or_insert((received.at, *id));
+        *last = (received.at, *id).max(*last);
+    }
+    let last_ids: Vec<u64> = last_of_role.into_values().map(|(_, id)| id).collect();
+    reports.retain(|id, received| {
+        now < received.at + if last_ids.contains(id) { ROLE_REMEMBERED_FOR } else { REMEMBERED_FOR }
+    });
 }
 
 #[cfg(test)]
@@ -56,5 +75,7 @@ mod tests {
         assert!(reports.record(report(1), start + Duration::from_secs(20)));
         let left = reports.recent(start + REMEMBERED_FOR);
         assert_eq!(left.iter().map(|it| (it.id, it.age_ms)).collect::<Vec<_>>(), [(1, 10_000)]);
+        assert_eq!(reports.recent(start + ROLE_REMEMBERED_FOR).len(), 1);
+        assert_eq!(reports.recent(start + ROLE_REMEMBERED_FOR + REMEMBERED_FOR).len(), 0);
     }
 }
