@@ -11,6 +11,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from secured import SALARY, TIME, Cluster, create_people, definition
+from servers import wait_until
 from users import record
 
 # alice may neither read nor write salaries, rita may only read them, and wes may only write them.
@@ -54,6 +55,10 @@ def features(**values):
 
 def put(group, **values):
     return {"feature_group": group, "record": features(**{"id": 1, "at": TIME, **values})}
+
+
+def from_now(seconds):
+    return f"{datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(seconds=seconds):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def key(group):
@@ -137,6 +142,24 @@ def test_a_put_that_cannot_keep_a_feature_is_refused(cluster, group):
     assert salaries(cluster, group) == [int(SALARY)] * 2
 
 
+def test_no_write_copies_a_protected_feature_into_the_future(cluster, group, tmp_path):
+    hana, alice, file = cluster.hana, cluster.alice, tmp_path / "rows.csv"
+    hana.call("PutRecord", **put(group, at=from_now(-100), salary=5), ttl=HOUR)
+    # Before and after the record's expiry.
+    for at in (from_now(600), from_now(7_200)):
+        for api, (_, text) in put_by_each_api(alice, group, at=at):
+            assert "in the future" in text, api
+        assert "in the future" in refusal(alice, "PutRecord", "INVALID_ARGUMENT", **put(group, id=2, at=at))
+        assert "in the future" in refusal(alice, "UpdateRecord", "INVALID_ARGUMENT", **key(group), features=features(at=at))
+        file.write_text(f"id,at,city\n1,{at},Porto\n")
+        for options in ([], ["--online"]):
+            assert "in the future" in alice.granary("load", group, file, "--merge", "city", *options, code=None)
+    assert online(cluster, group) == {"salary": "5"}
+    hana.call("PutRecord", **put(group, at=from_now(600), salary=6))
+    alice.call("UpdateRecord", **key(group), features=features(trips=1))
+    assert salaries(cluster, group) == [int(SALARY), 5, 6, 6]
+
+
 def test_a_put_brings_back_no_deleted_or_expired_value(cluster, group):
     hana, alice = cluster.hana, cluster.alice
     hana.call("DeleteRecord", **key(group), event_time=LATER)
@@ -146,8 +169,8 @@ def test_a_put_brings_back_no_deleted_or_expired_value(cluster, group):
     for id in (1, 2, 3):
         # At this event time the history has a salary.
         refusal(alice, "PutRecord", "INVALID_ARGUMENT", **put(group, id=id))
-        now = datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(seconds=10)
-        alice.call("PutRecord", **put(group, id=id, at=f"{now:%Y-%m-%dT%H:%M:%SZ}", trips=1))
+        is_accepted = lambda: alice.status("PutRecord", **put(group, id=id, at=from_now(0), trips=1)) == "OK"
+        wait_until(is_accepted, 30, "a put after the removal of the record")
         assert online(cluster, group, id) == {"trips": "1"}
     # A new default would let the record expire at once.
     hana.call("PutRecord", **put(group, id=4, salary=5))

@@ -244,6 +244,12 @@ impl RowChecker {
                 if latest.is_err() {
                     time.check_ahead(self.now_us, self.ahead_max)?;
                 }
+                if !self.kept.is_empty() && time.micros() > self.now_us {
+                    return Err(ApiError::invalid(format!(
+                        "the merge must keep the features that its caller may not read or write, but their values in the \
+                         future are not known: event_time={time}"
+                    )));
+                }
                 if is_number {
                     time.check_not_a_date(self.now_us).and_then(|()| months.clone())?;
                 }

@@ -4,7 +4,10 @@
 use granary_auth::ProtectedFeatures;
 use granary_row::RowView;
 use granary_types::expectation::Observed;
-use granary_types::{Error, FeatureGroup, FeatureOrdinal, KeptFeatures, Targets};
+use granary_types::{Error, FeatureGroup, FeatureOrdinal, KeptFeatures, Targets, Write};
+
+/// How far the clock of a caller may be ahead of the router's clock.
+const CLOCK_SKEW_US_MAX: i64 = 1_000_000;
 
 /// What the writes of one call have in common.
 pub(crate) struct FeatureRights<'a> {
@@ -40,4 +43,19 @@ impl FeatureRights<'_> {
         let are_required = self.group.expectations.enforce(without_them).is_err();
         Ok((!ordinals.is_empty()).then_some(KeptFeatures { ordinals, are_required }))
     }
+}
+
+/// Refuses to copy kept features into the future, where they would outrank the writes of their owners until then.
+///
+/// # Errors
+/// `Invalid`.
+pub(crate) fn check_not_in_future(write: &Write) -> Result<(), Error> {
+    if write.kept.is_some() && write.event_time.micros() > write.invoked_at_us + CLOCK_SKEW_US_MAX {
+        return Err(Error::invalid(format!(
+            "the write must keep the features that its caller may not read or write, but their values in the future are \
+             not known: event_time={}",
+            write.event_time
+        )));
+    }
+    Ok(())
 }

@@ -14,7 +14,7 @@ use granary_types::{
 use crate::catalog::find_group;
 use crate::write::encoded_record::EncodedRecord;
 use crate::write::idempotency;
-use crate::write::kept_features::FeatureRights;
+use crate::write::kept_features::{FeatureRights, check_not_in_future};
 use crate::{DeleteCommand, PutCommand, Router};
 
 impl Router {
@@ -83,6 +83,7 @@ impl Router {
         if write.kind != WriteKind::HardDelete {
             write.event_time.check_ahead(write.invoked_at_us, self.context.settings.event_time_ahead_max)?;
         }
+        check_not_in_future(&write)?;
         if group.event_time_feature().kind == FeatureType::Fractional {
             write.event_time.check_not_a_date(write.invoked_at_us)?;
         }
