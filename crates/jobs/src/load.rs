@@ -223,7 +223,7 @@ impl Context {
 
     async fn load_online(&self, job: &RunningJob, call: &mut Call, messages: Messages) -> Result<LoadResponse, Error> {
         let (memory, writer) = (self.reserve_for_load(job).await?, BulkWriter::new(self, job, &call.options));
-        let mut rows = OnlineRows::new(self, job, memory.split(Sorter::memory_bytes(&self.query)));
+        let mut rows = OnlineRows::new(self, job, &call.checker, memory.split(Sorter::memory_bytes(&self.query)));
         let stamps = writer.valid_stamps().await?;
         let mut load = call.begin_load(job, &memory, *stamps.start()).await?;
         if load.first_write_us() > stamps.end().micros() {

@@ -223,6 +223,23 @@ def test_only_a_merge_of_other_features_writes_the_history(cluster, group, tmp_p
         cluster.rita.aws("s3").put_object(Bucket=bucket, Key=f"{path}/rows.parquet", Body=b"")
 
 
+def test_a_merge_changes_no_protected_feature_of_an_online_record(cluster, group, tmp_path):
+    hana, file, offline = cluster.hana, tmp_path / "rows.csv", {"target_stores": ["TARGET_STORE_OFFLINE"]}
+    hana.call("DeleteRecord", **key(group), event_time=LATER, **offline)
+    hana.call("PutRecord", **put(group, id=2, salary=SALARY))
+    hana.call("PutRecord", **put(group, id=2, at=LATER), **offline)
+    for id in (1, 2):
+        file.write_text(f"id,at,city\n{id},{LATER},Porto\n")
+        assert "history differs" in cluster.alice.granary("load", group, file, "--merge", "city", "--online", code=None)
+        assert online(cluster, group, id)["salary"] == SALARY
+    # A record that is deleted, has expired or is new has nothing to lose.
+    hana.call("DeleteRecord", **key(group), event_time=LATER)
+    hana.call("PutRecord", **put(group, id=3, salary=5), ttl=HOUR)
+    file.write_text("id,at,city\n" + "".join(f"{id},{LATER},Porto\n" for id in (1, 3, 4)))
+    cluster.alice.granary("load", group, file, "--merge", "city", "--online")
+    assert [online(cluster, group, id) for id in (1, 3, 4)] == [{"city": "Porto"}] * 3
+
+
 def test_expectations_need_the_rights_on_their_features(cluster, group):
     def expect(*rules):
         return {"name": group, "expectations": {"rules": rules}}

@@ -8,6 +8,7 @@ use granary_placement::SLOT_COUNT;
 use granary_query::MemoryReservation;
 use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup};
 
+use super::check::RowChecker;
 use super::online_merge::MergeCheck;
 use crate::bulk::{BulkWriter, RowEncoder, SortedRows, Sorter};
 use crate::job::RunningJob;
@@ -28,9 +29,15 @@ pub(super) struct OnlineRows<'a> {
 }
 
 impl<'a> OnlineRows<'a> {
-    pub(super) fn new(context: &'a Context, job: &'a RunningJob, memory: MemoryReservation) -> Self {
+    pub(super) fn new(
+        context: &'a Context,
+        job: &'a RunningJob,
+        checker: &RowChecker,
+        memory: MemoryReservation,
+    ) -> Self {
         let (group, sorter) = (&job.groups[0], Sorter::new(&context.query, memory));
-        Self { group, sorter, merge_check: MergeCheck::new(context, group), checksum: crc32fast::Hasher::new() }
+        let merge_check = MergeCheck::new(context, group, !checker.kept.is_empty());
+        Self { group, sorter, merge_check, checksum: crc32fast::Hasher::new() }
     }
 
     pub(super) async fn add(&mut self, rows: &LoadRows, stamps: &Int64Array) -> Result<(), Error> {

@@ -1,6 +1,7 @@
 //! Checks before the commit of a merge that its rows undo no write which went to the online store alone.
 //!
-//! The rows have their other values from the history, which lacks such writes.
+//! The rows have their other values from the history, which lacks such writes. A merge that keeps protected features must
+//! also copy them from the very event that the online store serves, or else it would change them there.
 
 use std::collections::HashSet;
 use std::mem::take;
@@ -29,6 +30,7 @@ const RECORD_BYTES: usize = 96;
 pub(super) struct MergeCheck<'a> {
     context: &'a Context,
     group: &'a Arc<FeatureGroup>,
+    keeps_protected_features: bool,
     /// The rows whose records are still to be read: the identifier, the version, and the stamp of the source row.
     unread: Vec<(String, (Version, WriteStamp))>,
     /// The records whose online version or hard delete their new row has not copied, each with the stamp of that write.
@@ -37,10 +39,11 @@ pub(super) struct MergeCheck<'a> {
 }
 
 impl<'a> MergeCheck<'a> {
-    pub(super) fn new(context: &'a Context, group: &'a Arc<FeatureGroup>) -> Self {
+    pub(super) fn new(context: &'a Context, group: &'a Arc<FeatureGroup>, keeps_protected_features: bool) -> Self {
         Self {
             context,
             group,
+            keeps_protected_features,
             unread: Vec::new(),
             unknown: HashSet::new(),
             memory: context.query.reserve_memory("load"),
@@ -68,6 +71,15 @@ impl<'a> MergeCheck<'a> {
         for ((identifier, (row, source)), state) in identifiers.into_iter().zip(rows).zip(states) {
             if state.version.is_some_and(|online| online.stamp == source || online > row) {
                 continue;
+            }
+            if self.keeps_protected_features && state.is_served && state.version.is_some_and(|it| it.stamp < row.stamp)
+            {
+                let message = format!(
+                    "nothing was loaded, because the history differs from the online record, so the merge could change \
+                     features that its caller may not read or write: merge without `online`, and update the record: \
+                     record={identifier:?}"
+                );
+                return Err(ApiError::new(ErrorKind::Conflict, message).into());
             }
             let has_copied = source.0.cast_signed() != NO_ROW_STOOD;
             let delete = state.hard_delete.filter(|delete| has_copied && delete.stamp > source);

@@ -90,7 +90,12 @@ impl Context {
             return Ok(None);
         }
         call.set_write_time(load.write_times_us.start);
-        let mut rows = OnlineRows::new(self, job, self.reserve_memory(job, Sorter::memory_bytes(&self.query)).await?);
+        let mut rows = OnlineRows::new(
+            self,
+            job,
+            &call.checker,
+            self.reserve_memory(job, Sorter::memory_bytes(&self.query)).await?,
+        );
         // With this stamp, a row loses against its copy in the table.
         let stamp = load.write_times_us.start * 1_000 - 1;
         self.receive(job, call, messages, Destination::Online { rows: &mut rows, stamp }).await?;

@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use granary_auth::{Action, Resource};
 use granary_proto::convert::write_to_wire;
-use granary_proto::internal::{OnlineRevert, Projection, RowResult};
+use granary_proto::internal::{OnlineRevert, Projection, RowResult, row_result};
+use granary_row::RowView;
 use granary_types::record::RawValue;
 use granary_types::{Error, EventTime, FeatureGroup, Targets, Ttl, Version, WriteId, WriteKind, WriteStamp};
 
+use crate::read::record::expiry_of;
 use crate::read::{BatchRead, GroupProjection, RequestedKey};
 use crate::write::encoded_record::EncodedRecord;
 use crate::{Consistency, Router, WriteClass};
@@ -51,6 +53,8 @@ pub enum RevertTarget {
 pub struct OnlineState {
     /// The version of the put or soft delete that the record has, even if it has expired.
     pub version: Option<Version>,
+    /// Whether reads return the record: it is neither deleted nor has expired.
+    pub is_served: bool,
     /// The last hard delete, unless a revert has changed the record since.
     pub hard_delete: Option<Version>,
     /// When a revert has last changed the record, unless there was a hard delete since.
@@ -60,13 +64,16 @@ pub struct OnlineState {
 }
 
 impl OnlineState {
-    fn of(read: &RowResult) -> Result<Self, Error> {
+    fn of(read: &RowResult, now_us: i64) -> Result<Self, Error> {
         let event_time = EventTime::from_parts(read.event_seconds, read.event_nanos)?;
         let stamp = WriteStamp(read.origin.unwrap_or(read.stamp));
         let reset = WriteStamp(read.reset);
         let delete = Version { event_time: EventTime::from_parts(read.reset_seconds, read.reset_nanos)?, stamp: reset };
+        let is_served = read.status() == row_result::Status::Found
+            && expiry_of(&RowView::open(&read.row)?, event_time).is_none_or(|expiry| expiry.micros() >= now_us);
         Ok(Self {
             version: (read.stamp > 0).then_some(Version { event_time, stamp }),
+            is_served,
             hard_delete: (read.reset > 0 && !read.reverted).then_some(delete),
             reverted_at: read.reverted.then_some(reset),
             changed_at: WriteStamp(read.stamp.max(read.reset)),
@@ -93,7 +100,8 @@ impl Router {
             batch.add(0, index, key);
         }
         batch.run(self, None).await;
-        batch.results().map(|(.., read)| OnlineState::of(&read?)).collect()
+        let now_us = self.context.runtime.now_micros();
+        batch.results().map(|(.., read)| OnlineState::of(&read?, now_us)).collect()
     }
 
     /// Makes a write of a revert. Expectations do not apply to it.
