@@ -34,6 +34,7 @@ from .errors import (
     PutInterrupted,
     RefusedRow,
     ServerError,
+    Throttled,
     TlsError,
     Unauthenticated,
     Unavailable,
@@ -47,6 +48,7 @@ from .lineage import LineageNode
 from .load import EarlierLoad, LoadResult, RepeatedLoadWarning
 from .offline_status import ExternalFile, OfflineStatus
 from .profile import Distribution, Drift, ExpectationResult, FeatureProfile, Profile
+from .quotas import Quota, Quotas, Usage
 from .saved_sets import SavedTrainingSet
 from .schema import Schema
 from .selection import ServiceVersion
@@ -111,6 +113,8 @@ __all__ = [
     "PurgeReceipt",
     "PutInterrupted",
     "PutResult",
+    "Quota",
+    "Quotas",
     "RefusedRow",
     "RefusedRowsWarning",
     "RepeatedLoadWarning",
@@ -122,10 +126,12 @@ __all__ = [
     "Session",
     "Store",
     "Table",
+    "Throttled",
     "TlsError",
     "TrainingMatrix",
     "Unauthenticated",
     "Unavailable",
+    "Usage",
     "ViewRun",
     "ViewRuns",
     "ViewStatus",

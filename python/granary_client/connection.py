@@ -54,6 +54,7 @@ _UNANSWERED = re.compile(
 # Its words for the calls of a connection that the kernel has given up.
 _MACHINE_LOST = re.compile(r"(recvmsg|sendmsg): ?Connection timed out")
 _CONNECT_PAUSE = 0.05
+_ATTEMPT_TIME_MIN = 0.05
 
 
 @dataclass(frozen=True)
@@ -115,9 +116,13 @@ class Retries:
             return _CONNECT_PAUSE if time.monotonic() + 2 * _CONNECT_PAUSE < deadline else None
         if not method.is_repeatable or error.code() not in self._REPEATED:
             return None
-        if errors.is_quota(error) or errors.tls_advice(error):
+        if errors.is_limit(error) or errors.tls_advice(error):
             return None
         now = time.monotonic()
+        if wait := errors.retry_after(error):
+            # The server sets the pace, so the retry needs no budget. The jitter keeps callers from returning together.
+            wait += random.uniform(0, 0.01 * 2 ** min(attempt, 5))
+            return wait if now + wait + _ATTEMPT_TIME_MIN < deadline else None
         # One retry per second, so that a quiet client can also wait for a server that restarts.
         self._budget = min(self.BUDGET_MAX, self._budget + now - self._refilled_at)
         self._refilled_at = now

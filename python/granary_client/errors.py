@@ -67,11 +67,19 @@ class Conflict(GranaryError):
 
 
 class LimitExceeded(GranaryError):
-    """A quota is used up. Delete something, or have the quota raised."""
+    """A limit is reached. Delete something, or have the limit raised."""
 
 
 class Overloaded(GranaryError):
     """The server asks for a slower pace, also after retries. Nothing was changed."""
+
+
+class Throttled(Overloaded):
+    """A quota is used up, or an overloaded router has refused the call. Try again after `retry_after` seconds."""
+
+    def __init__(self, message: str, retry_after: float = 0.0) -> None:
+        super().__init__(message)
+        self.retry_after = retry_after
 
 
 class Unavailable(GranaryError, ConnectionError):
@@ -171,7 +179,9 @@ def from_rpc(error: grpc.RpcError, endpoint: str) -> GranaryError:
     """Converts an error of a gRPC call, of the synchronous or the asyncio API."""
     status, details = error.code(), error.details() or ""
     kind = _BY_STATUS.get(status, ServerError)
-    if kind is Overloaded and is_quota(error):
+    if wait := retry_after(error):
+        return Throttled(details, wait)
+    if kind is Overloaded and is_limit(error):
         kind = LimitExceeded
     if kind is Unauthenticated:
         variables = "GRANARY_ACCESS_KEY_ID, GRANARY_TOKEN, GRANARY_TOKEN_FILE or GRANARY_CERT_FILE"
@@ -194,8 +204,16 @@ def tls_advice(error: grpc.RpcError) -> str | None:
     return next((advice for pattern, advice in _TLS_ADVICE.items() if re.search(pattern, details)), None)
 
 
-def is_quota(error: grpc.RpcError) -> bool:
-    """Whether a RESOURCE_EXHAUSTED means that a quota is used up, and not that the server is overloaded."""
+def retry_after(error: grpc.RpcError) -> float:
+    """The seconds that a throttled caller should wait; 0 for any other error."""
+    if error.code() is not grpc.StatusCode.RESOURCE_EXHAUSTED:
+        return 0.0
+    metadata: Any = error.trailing_metadata() or ()
+    return next((int(it) / 1_000 for key, it in metadata if key == "grpc-retry-pushback-ms" and it.isdigit()), 0.0)
+
+
+def is_limit(error: grpc.RpcError) -> bool:
+    """Whether a RESOURCE_EXHAUSTED means that a limit is reached, and not that the server is overloaded."""
     metadata: Any = error.trailing_metadata() or ()
     return any(tuple(entry) == ("granary-error-kind", "limit_exceeded") for entry in metadata)
 

@@ -207,6 +207,7 @@ class _Sender:
         self._open: set[int] = set()
         #: Whether an attempt had no final outcome, so that more rows may be written than the result says.
         self.has_repeated = False
+        self._progress_at = time.monotonic()
         self.sessions: list[bytes] = []
 
     @property
@@ -251,7 +252,7 @@ class _Sender:
     def _send_until_final(self, batch: _Batch) -> wire.BatchWriteRecordResponse:
         """Repeats a batch while it, or some of its rows, failed for a temporary reason."""
         deadline = time.monotonic() + self._timeout
-        attempt = 0
+        attempt, was_only_throttled = 0, True
         while True:
             try:
                 remaining = max(0.1, deadline - time.monotonic())
@@ -264,16 +265,24 @@ class _Sender:
                 problem = errors.from_kind(failed.code, failed.message)
             except (errors.Overloaded, errors.Unavailable, errors.DeadlineExceeded) as error:
                 problem = error
-            self.has_repeated = True
+            was_only_throttled &= isinstance(problem, errors.Throttled)
+            if was_only_throttled:
+                # Nothing of this batch is written, so the batch can wait while the other batches get their turns.
+                deadline = max(deadline, self._progress_at + self._timeout)
+            else:
+                self.has_repeated = True
             if isinstance(problem, errors.Overloaded):
                 self._limit.slow_down()
-            pause = min(2.0, 0.05 * 2**attempt) * random.uniform(0.5, 1.0)
+            pause = min(2.0, 0.05 * 2 ** min(attempt, 6)) * random.uniform(0.5, 1.0)
+            if isinstance(problem, errors.Throttled):
+                pause = problem.retry_after + pause / 4
             if time.monotonic() + pause >= deadline or self._stop.wait(pause):
                 raise problem
             attempt += 1
 
     def _record(self, batch: _Batch, response: wire.BatchWriteRecordResponse) -> None:
         self._open.discard(batch.rows[0])
+        self._progress_at = time.monotonic()
         self.sessions.append(response.session)
         self._result.written += len(batch.rows) - len(response.errors)
         self._result.refused += [RefusedRow(batch.rows[error.entry], error.message) for error in response.errors]

@@ -25,6 +25,7 @@ from .features import FeatureQuery, FeatureRead, ServiceGroups, parse_entities
 from .group import FeatureGroup
 from .jobs import Job
 from .queries import QueryCalls
+from .quotas import Quotas
 from .request_inputs import parse_inputs
 from .schema import feature_definition
 from .selection import (
@@ -101,6 +102,11 @@ class Store(QueryCalls, DefinitionFileCalls):
     def access(self) -> Access:
         """Policies and your identity: `store.access.whoami()`."""
         return Access(self._connection)
+
+    @property
+    def quotas(self) -> Quotas:
+        """Limits for principals and feature groups, and their use: `store.quotas.usage()`."""
+        return Quotas(self._connection)
 
     @property
     def endpoint(self) -> str:

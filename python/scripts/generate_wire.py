@@ -1,4 +1,4 @@
-"""Generates the descriptors and type stubs in `granary_client/wire` from the .proto files.
+"""Generates the descriptors, modules and type stubs in `granary_client/wire` from the .proto files.
 
 Run it after each change of a .proto file: `python scripts/generate_wire.py`. It needs the version of grpcio-tools that
 `pyproject.toml` names, because another one may write other stubs. A test fails if the files are out of date.
@@ -17,7 +17,13 @@ from grpc_tools import protoc
 PYTHON = Path(__file__).resolve().parents[1]
 WIRE = PYTHON / "granary_client" / "wire"
 PROTO = PYTHON.parent / "proto"
-FILES = ["feature_store", "query", "jobs", "access"]
+FILES = ["feature_store", "query", "jobs", "access", "quotas"]
+MODULE = '''"""Messages of `proto/granary/v1/{name}.proto`. The types are in the generated `{name}.pyi`."""
+
+from ._load import definitions
+
+globals().update(definitions("granary/v1/{name}.proto"))
+'''
 
 
 def generate() -> dict[str, bytes]:
@@ -33,7 +39,8 @@ def generate() -> dict[str, bytes]:
         stubs = {
             name: re.sub(rb"from granary.v1 import (\w+)_pb2", rb"from . import \1", it) for name, it in stubs.items()
         }
-        return {"descriptors.bin": descriptors.read_bytes(), **stubs}
+        modules = {f"{name}.py": MODULE.format(name=name).encode() for name in FILES}
+        return {"descriptors.bin": descriptors.read_bytes(), **stubs, **modules}
 
 
 if __name__ == "__main__":
