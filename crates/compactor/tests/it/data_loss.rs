@@ -162,7 +162,7 @@ async fn a_lost_table_is_detected_without_new_events() {
     for (damage, says) in [
         (Damage::TableDeleted, "lost acknowledged events"),
         (Damage::OlderCopyRestored, "lost acknowledged events"),
-        (Damage::FirstCommitDeleted, "reach table log"),
+        (Damage::FirstCommitDeleted, "has lost a commit"),
     ] {
         damage_table(&cluster, damage, &older).await;
         cluster.wait_for_failing_tables(|tables| tables.iter().any(|table| table.contains(says))).await;
