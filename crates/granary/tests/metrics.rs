@@ -61,7 +61,7 @@ impl Cluster {
     fn start(data_dir: &Path) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_granary"));
         command.args(["dev", "--shards", "1", "--listen", "127.0.0.1:0", "--data-dir"]).arg(data_dir);
-        command.arg("--set=compactor.statistics_interval=200ms");
+        command.args(["--set=compactor.statistics_interval=200ms", "--set=node.machine=here"]);
         let mut process = command.stdout(Stdio::piped()).spawn().expect("the binary runs");
         let mut stdout = BufReader::new(process.stdout.take().expect("piped"));
         // The process prints its endpoint when every shard has a leader.
@@ -229,7 +229,14 @@ fn defined_names() -> BTreeSet<String> {
     let sources = files(&root().join("crates")).into_iter();
     let is_metrics =
         |file: &Path| file.ends_with("src/metrics.rs") || file.parent().is_some_and(|it| it.ends_with("src/metrics"));
-    let others = ["src/telemetry.rs", "auth/src/access_control.rs", "auth/src/refusals.rs"];
+    let others = [
+        "src/telemetry.rs",
+        "auth/src/access_control.rs",
+        "auth/src/refusals.rs",
+        "roles/store_health.rs",
+        "traces/exporter.rs",
+        "traces/slow_log.rs",
+    ];
     let sources = sources.filter(|file| is_metrics(file) || others.iter().any(|other| file.ends_with(other)));
     let mut names = BTreeSet::new();
     for source in sources {

@@ -158,6 +158,7 @@ impl Cluster {
         let api = security.bind(&config.router.listen).await?;
         let (listeners, addresses) = bind_node_ports(&security, &data_dir, api.address, nodes).await?;
         telemetry::register_disk_space(&registry, data_dir.clone())?;
+        telemetry::register_machine(&registry, config.node.machine.as_deref().unwrap_or_default())?;
         let parts = ServiceSettings::new(config, &runtime);
         parts.measure_memory(&registry)?;
         let node_parts = parts.with_part_of_memory(NODES_MEMORY_PERCENT / u64::from(nodes.max(1)));
