@@ -27,6 +27,7 @@ use self::log_reader::{BUFFER_BYTES, LogReader};
 use self::poll::{Poll, Poller};
 use self::task::Task;
 use crate::archive::{LOG, delete};
+use crate::data_keys::check_has_key;
 use crate::{Archive, Base, ClusterClient, Coverage, Error, Inventory, Manifest, Metrics, Repository, Settings};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -344,6 +345,7 @@ impl Archiver {
             }
         }
         let catalog = self.client.catalog();
+        check_has_key(&self.settings.wrapping_keys, &catalog)?;
         if catalog.version > self.stored_catalog {
             self.archive.put_catalog(&catalog.to_wire()).await?;
             self.stored_catalog = catalog.version;

@@ -1,14 +1,17 @@
 //! The data keys of a backup, through which all its other objects are written and read.
 //!
 //! Each key is stored wrapped, and twice, because all objects depend on it. There is one key, unless two processes have
-//! begun the backup at once. A backup that has a key takes no more unencrypted objects.
+//! begun the backup at once. A process without a wrapping key stops writing when the catalog names a wrapping key, or when
+//! the process finds a data key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use granary_catalog::CatalogView;
 use granary_encryption::{Cipher, WrappedKey, WrappingKeys};
 use granary_proto::internal::BackupKey;
+use granary_types::ApiError;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use prost::Message;
@@ -76,7 +79,11 @@ impl DataKeys {
     }
 
     /// Stores the keys in use again if a copy is missing or damaged. Otherwise this process would write what no other can read.
-    pub(crate) async fn repair(&self) -> Result<(), Error> {
+    /// Fails if this process does not encrypt, and another process has stored a key meanwhile.
+    pub(crate) async fn refresh(&self) -> Result<(), Error> {
+        if !self.wrapping.is_configured() {
+            return Box::pin(self.find_or_create()).await.map(drop);
+        }
         let unwrapped = self.unwrapped.lock().await.clone();
         for (id, cipher) in unwrapped {
             for path in self.paths(id) {
@@ -149,4 +156,13 @@ impl DataKeys {
     fn paths(&self, id: u64) -> [Path; 2] {
         [1, 2].map(|copy| self.directory.clone().join(format!("{id:016x}-{copy}")))
     }
+}
+
+/// Checks that a process with these keys would not write the records of a cluster with a key to a backup without encryption.
+///
+/// # Errors
+/// `Invalid`.
+pub fn check_has_key(keys: &WrappingKeys, catalog: &CatalogView) -> Result<(), ApiError> {
+    let message = "the cluster has a key, so the backup needs encryption.key_file or encryption.kms_key_id too";
+    if catalog.has_wrapping_key() && !keys.is_configured() { Err(ApiError::invalid(message)) } else { Ok(()) }
 }

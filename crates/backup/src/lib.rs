@@ -39,6 +39,7 @@ pub use archiver::Archiver;
 pub use archiver::coverage::Coverage;
 pub use base::Base;
 pub use client::ClusterClient;
+pub use data_keys::check_has_key;
 pub use erasures::Erasures;
 pub use error::{Error, time_text};
 pub use inventory::Inventory;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use granary_encryption::WrappingKeys;
 use granary_online_store::ShardStore;
 use granary_proto::convert::{stream_to_wire, u128_to_wire};
 use granary_proto::internal::shard_command::Command;
@@ -156,6 +157,18 @@ async fn a_missing_list_of_erasures_is_noticed() {
     }
     assert_eq!(repository.erasures(1..=1).await.expect("read").last_stamp(), 2, "the catalog may be behind");
     assert!(matches!(repository.erasures(1..=3).await, Err(Error::NotRestorable { .. })));
+}
+
+#[tokio::test]
+async fn a_process_without_a_key_notices_the_data_key_of_another_process() {
+    let (store, file) = (Arc::new(InMemory::new()), tempfile::NamedTempFile::new().expect("a file"));
+    std::fs::write(file.path(), "A".repeat(43) + "=").expect("written");
+    let plain = Repository::new(store.clone(), Path::default(), WrappingKeys::default());
+    assert_eq!(plain.use_current_key().await.ok(), Some(None));
+    assert!(plain.keys.refresh().await.is_ok());
+    let keys = WrappingKeys { key_file: Some(file.path().to_owned()), ..WrappingKeys::default() };
+    Repository::new(store, Path::default(), keys).use_current_key().await.expect("a data key");
+    assert!(matches!(plain.keys.refresh().await, Err(Error::Key(_))));
 }
 
 #[test]

@@ -390,6 +390,12 @@ impl CatalogView {
         !self.nodes().is_empty() && self.nodes().iter().all(|node| !node.wrapping_key.is_empty())
     }
 
+    /// Whether a node or the backup is encrypted. From then on, no other process may store records without encryption.
+    pub fn has_wrapping_key(&self) -> bool {
+        self.nodes().iter().any(|node| !node.wrapping_key.is_empty())
+            || self.backup().is_some_and(|backup| !backup.wrapping_keys.is_empty())
+    }
+
     /// The node with this id.
     pub fn node(&self, id: NodeId) -> Option<&NodeEntry> {
         self.nodes.binary_search_by_key(&id, |node| node.id).ok().map(|index| &self.nodes[index])

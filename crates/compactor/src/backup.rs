@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use granary_backup::{Archiver, ClusterClient, Coverage, Metrics, Repository, Settings};
+use granary_backup::{Archiver, ClusterClient, Coverage, Metrics, Repository, Settings, check_has_key};
 use granary_catalog::{BACKUP_VERSION, CatalogView, bypasses_kms_key};
 use granary_offline_store::Warehouse;
 use granary_proto::internal::BackupSettings;
@@ -71,7 +71,7 @@ impl BackupTask {
             return Ok(());
         }
         self.coverage.reset(true);
-        check_has_key(&self.settings, &self.client.catalog())?;
+        check_has_key(&self.settings.wrapping_keys, &self.client.catalog())?;
         let repository = backup_repository(&self.warehouse, &wanted.url, &wanted.kms_key_id, &self.settings)?;
         let Self { client, settings, metrics, coverage, .. } = self;
         let archiver = Archiver::new(
@@ -95,6 +95,7 @@ impl BackupTask {
         tokio::select! {
             never = archiver.run() => match never {},
             () = self.wait_for_change() => Ok(()),
+            error = self.wait_until_key_is_needed() => Err(error),
         }
     }
 
@@ -137,6 +138,16 @@ impl BackupTask {
         match settings.filter(|settings| self.client.catalog().backup() != Some(settings)) {
             Some(settings) => self.client.propose(Command::SetBackup(settings)).await,
             None => Ok(()),
+        }
+    }
+
+    /// Waits until the cluster has a key, if this process has none. Running bases and verifications must then end too.
+    async fn wait_until_key_is_needed(&self) -> Error {
+        loop {
+            if let Err(error) = check_has_key(&self.settings.wrapping_keys, &self.client.catalog()) {
+                return error;
+            }
+            self.client.runtime().sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -189,18 +200,5 @@ pub fn check_kms_keys(settings: &BackupSettings, catalog: &CatalogView) -> Resul
             group.name
         ))),
         None => Ok(()),
-    }
-}
-
-/// Checks that the process would not write the records of an encrypted cluster without encryption.
-///
-/// # Errors
-/// `Invalid`.
-pub fn check_has_key(settings: &Settings, catalog: &CatalogView) -> Result<(), Error> {
-    let message = "the nodes are encrypted, so the backup needs encryption.key_file or encryption.kms_key_id too";
-    if catalog.is_encrypted() && !settings.wrapping_keys.is_configured() {
-        Err(Error::invalid(message))
-    } else {
-        Ok(())
     }
 }

@@ -58,7 +58,7 @@ mod table_queue;
 mod tables;
 mod trim_watermarks;
 
-pub use backup::{backup_repository, backup_settings, check_has_key, check_kms_keys};
+pub use backup::{backup_repository, backup_settings, check_kms_keys};
 pub use decode::decode_known;
 pub use error::Error;
 pub use failpoint::{Failpoint, FailpointHook};

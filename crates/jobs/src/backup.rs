@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use granary_auth::{Action, Caller, Resource};
-use granary_backup::{ClusterClient, Repository};
+use granary_backup::{ClusterClient, Repository, check_has_key};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{BackupErasures, BackupSettings, Catalog};
 use granary_proto::v1::BackupStatus;
@@ -72,6 +72,7 @@ impl Context {
     ) -> Result<(), Error> {
         self.query.sync_catalog().await?;
         let Some(settings) = self.backup_settings() else { return Ok(()) };
+        check_has_key(&self.wrapping_keys, &self.catalog.borrow())?;
         let known = self.catalog.borrow().erasures().count;
         for (_, former) in &former.found {
             former.add_erasures(known, group, records).await?;
@@ -85,6 +86,7 @@ impl Context {
         self.query.sync_catalog().await?;
         let Some(settings) = self.backup_settings() else { return Ok(()) };
         let (catalog, present) = (Arc::clone(&self.catalog.borrow()), self.repository(&settings)?);
+        check_has_key(&self.wrapping_keys, &catalog)?;
         let mut repositories = vec![&present];
         repositories.extend(former.found.iter().map(|(_, former)| former));
         for repository in repositories {

@@ -38,7 +38,7 @@ impl Restore {
     pub fn plan(client: ClusterClient, request: Request) -> BoxFuture<'static, Result<Option<Self>, Error>> {
         Box::pin(async move {
             let catalog = client.current_catalog(CATALOG_TIMEOUT).await?;
-            granary_compactor::check_has_key(&request.backup, &catalog)?;
+            granary_backup::check_has_key(&request.backup.wrapping_keys, &catalog)?;
             let (owner, recovery) = (request.warehouse.read_owner().await.map_err(typed)?, catalog.recovery());
             let is_owner = owner.is_some_and(|owner| owner.cluster == catalog.cluster);
             let is_repeated = is_owner && recovery.attempt != 0 && recovery.is_partial == request.mode.is_partial();

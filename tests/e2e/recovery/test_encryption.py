@@ -60,6 +60,15 @@ def create_with_online_key(site):
     return wait_until(answer, PATIENCE, "an answer")
 
 
+def replace_node(site, node):
+    """Replaces a node, and waits until its replicas are repaired."""
+    node.stop()
+    shutil.rmtree(node.data_dir)
+    node.start()
+    is_expected = lambda problem: any(text in problem for text in ("not encrypted", "wrapping key", "backup"))
+    wait_until(lambda: all(is_expected(it["problem"]) for it in site.status()["problems"]), PATIENCE, "a repair")
+
+
 def wait_for_engines(site):
     replicas = lambda: [it for node in site.status()["nodes"] for it in node.get("replicas", []) if it["shard"]]
     wait_until(lambda: [it["engine_verified"] for it in replicas()] == [True] * 3, PATIENCE, "reads use the engines")
@@ -81,18 +90,27 @@ def test_without_a_key_the_search_finds_the_record_and_an_online_key_is_refused(
     assert code == "INVALID_ARGUMENT" and "does not encrypt" in message
 
 
+def test_running_processes_without_a_key_stop_writing_the_backup_when_one_node_encrypts(story):
+    site, value = story.site, "value-after-the-key"
+    replace_node(with_key(story, site), site.nodes[0])
+    site.call("PutRecord", **secured.person("secrets", id=1, city=value))
+    is_leaked = lambda: files_with(site.lake / "_granary/backup", value)
+    wait_until(lambda: is_leaked() or "the backup needs encryption.key_file" in str(site.status()), PATIENCE, "a refusal")
+    assert not is_leaked()
+    assert "needs encryption.key_file" in site.offline.granary("purge", "secrets", "--record=0", code=INVALID)
+    assert not list(site.lake.glob("_granary/backup/erasures/*"))
+
+
 def test_a_cluster_becomes_encrypted_by_replacing_its_nodes(story):
     site = with_key(story, story.site)
     kill(site.nodes[2], site.compactor, site.query)
     assert "encryption.allow_unencrypted" in refused_start(site.nodes[2])
     site.settings["encryption.allow_unencrypted"] = True
     start(site.nodes[2], site.compactor, site.query)
-    site.connect().wait_for_advice("not encrypted: node 1, node 2, node 3", "encryption.md")
-    for node in site.nodes:
-        node.stop()
-        shutil.rmtree(node.data_dir)
-        node.start()
-        wait_until(lambda: all("not encrypted" in it["problem"] for it in site.status()["problems"]), PATIENCE, "a repair")
+    plain = sorted(it["node"] for it in site.status()["nodes"] if it["address"] != site.nodes[0].address)
+    site.connect().wait_for_advice("node {}, node {}".format(*plain), "encryption.md")
+    for node in site.nodes[1:]:
+        replace_node(site, node)
     site.wait_until_healthy()
     assert "not encrypted" in str(site.backup("status")["problems"])
     site.offline.granary("purge", "secrets", "--record=0", "--backups")

@@ -38,7 +38,7 @@ impl Archiver {
         if self.refreshed_at.is_some_and(|at| now < at + REFRESH_INTERVAL) {
             return Ok(());
         }
-        self.archive.keys.repair().await?;
+        self.archive.keys.refresh().await?;
         let (bases, verification) = (self.archive.bases().await?, self.archive.verification().await?);
         if !verification.problems.is_empty() && verification.began_at_ms != self.verification.began_at_ms {
             tracing::error!(problems = ?verification.problems, "the backup is damaged, taking new bases");
