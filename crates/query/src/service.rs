@@ -170,6 +170,7 @@ impl GuardedQueryService {
         let inner = Inner {
             engine: Engine::new(
                 runtime.clone(),
+                catalog.clone(),
                 warehouse.clone(),
                 watermarks.clone(),
                 &settings,

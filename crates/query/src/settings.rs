@@ -28,7 +28,7 @@ pub struct Settings {
     pub spill_bytes_max: u64,
     /// The directory for temporary files; `None` is that of the system.
     pub spill_dir: Option<PathBuf>,
-    /// Whether temporary files are encrypted.
+    /// Whether temporary files are encrypted even if the cluster has no wrapping key.
     pub encrypts_spills: bool,
     /// The most concurrent queries. As many other calls, such as `WaitForOffline`, may run. Further calls are refused
     /// as overloaded.

@@ -12,30 +12,38 @@ use bytes::Bytes;
 use datafusion::error::Result;
 use datafusion::execution::{DiskManager, SpillFile, SpillWriter, TempFileFactory, async_try_stream};
 use futures::stream::BoxStream;
+use granary_catalog::CatalogView;
 use granary_encryption::Cipher;
 use granary_encryption::blocks::{BLOCK_LEN, BlockFile, BlockWriter};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 /// Creates temporary files. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct TempFiles {
     pub(crate) disk: Arc<DiskManager>,
-    pub(crate) encrypts: bool,
+    pub(crate) always_encrypts: bool,
+    pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
 }
 
 impl TempFiles {
     pub(crate) fn create(&self, purpose: &str) -> Result<TempFile> {
         Ok(TempFile(Arc::new(Shared {
             stored: self.disk.create_tmp_file(purpose)?,
-            cipher: self.encrypts.then(Cipher::random),
+            cipher: self.encrypts().then(Cipher::random),
             writer: Mutex::default(),
         })))
+    }
+
+    /// The files need no wrapping key, so a process without that key follows the cluster.
+    fn encrypts(&self) -> bool {
+        self.always_encrypts || self.catalog.borrow().has_wrapping_key()
     }
 }
 
 impl TempFileFactory for TempFiles {
     fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
-        if self.encrypts { Ok(Arc::new(self.create(description)?)) } else { self.disk.create_tmp_file(description) }
+        if self.encrypts() { Ok(Arc::new(self.create(description)?)) } else { self.disk.create_tmp_file(description) }
     }
 }
 

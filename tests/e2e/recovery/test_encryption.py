@@ -184,7 +184,7 @@ def test_a_process_without_a_key_stores_no_records(story):
     start(site.compactor, site.query)
     wait_until(lambda: "a new node needs encryption.key_file" in stranger.log.read_text(), PATIENCE, "a refusal")
     site.wait_for_advice("the backup needs encryption.key_file", "")
-    site.wait_for_advice("does not encrypt its temporary files", "encryption.key_file")
+    site.wait_for_advice("its purges and drops fail", "encryption.key_file")
     kill(stranger)
 
 
@@ -206,18 +206,19 @@ def test_salvage_restore_and_clone_need_only_the_new_key(story):
         assert leaks(new.directory, new.lake / "_granary/backup") == []
 
 
-@pytest.mark.parametrize("is_encrypted", [False, True])
-def test_the_spills_of_a_sort_have_its_values_only_without_a_key(tmp_path, monkeypatch, is_encrypted):
+@pytest.mark.parametrize("role_with_key", [None, "query", "node"])
+def test_the_spills_of_a_sort_have_its_values_only_without_a_key(tmp_path, monkeypatch, role_with_key):
     (tmp_path / "wrapping-keys").write_text(OLD_KEY)
     (temp := tmp_path / "temp").mkdir()
     monkeypatch.setenv("TMPDIR", str(temp))
-    key = {"encryption.key_file": tmp_path / "wrapping-keys"} if is_encrypted else {}
     sql = f"SELECT value AS n, repeat('{VALUE}', 100) || value AS text FROM generate_series(1, 25000) ORDER BY n % 7, n"
-    with secured.Cluster(tmp_path, ("dev",)) as cluster:
-        cluster.start(cluster.authentication | {"query.memory_limit": "32MiB", "cluster.shards": 1} | key)
+    with secured.Cluster(tmp_path, ("node", "query")) as cluster:
+        for process in cluster.of(role_with_key):
+            process.settings["encryption.key_file"] = tmp_path / "wrapping-keys"
+        cluster.start(cluster.authentication | {"query.memory_limit": "32MiB", "cluster.shards": 1, "cluster.replicas": 1})
         batches = cluster.query.client(cluster.admin).stream("Sql", [{"sql": sql}])
         rows = (n for it in batches for n in pa.ipc.open_stream(base64.b64decode(it["ipc"])).read_all()["n"].to_pylist())
         first = next(rows)
         with paused(cluster.query):
-            assert sum(map(len, files_of(temp).values())) > 1 << 20 and bool(leaks(temp)) != is_encrypted
+            assert sum(map(len, files_of(temp).values())) > 1 << 20 and bool(leaks(temp)) == (role_with_key is None)
         assert [first, *rows] == sorted(range(1, 25_001), key=lambda n: n % 7)

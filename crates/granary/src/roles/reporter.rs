@@ -80,11 +80,11 @@ impl Reporter {
         });
     }
 
-    /// Reports a problem while the nodes encrypt, for a query service that has no wrapping key.
+    /// Reports a problem while the cluster has a wrapping key, for a query service that has none.
     pub(super) fn add_missing_key(&self, catalog: watch::Receiver<Arc<CatalogView>>) {
         self.add(move |report| {
-            report.problems.extend(catalog.borrow().is_encrypted().then(|| ProcessProblem {
-                what: "has no wrapping key, and so does not encrypt its temporary files".to_owned(),
+            report.problems.extend(catalog.borrow().has_wrapping_key().then(|| ProcessProblem {
+                what: "has no wrapping key, so its purges and drops fail".to_owned(),
                 action: "set encryption.key_file or encryption.kms_key_id as for the nodes".to_owned(),
             }));
         });

@@ -17,6 +17,7 @@ use granary_offline_store::Warehouse;
 use granary_runtime::Runtime;
 use granary_runtime::SpillDirectory;
 use prometheus::IntGauge;
+use tokio::sync::watch;
 
 use super::cancellation::{Cancellation, CancellationRule};
 use super::footer_cache::FooterCache;
@@ -70,6 +71,7 @@ impl Engine {
     /// `memory` shows how much memory queries have reserved.
     pub(crate) fn new(
         runtime: Runtime,
+        catalog: watch::Receiver<Arc<CatalogView>>,
         warehouse: Arc<Warehouse>,
         watermarks: Arc<TrimWatermarks>,
         settings: &Settings,
@@ -77,7 +79,7 @@ impl Engine {
         extension: Arc<dyn SqlExtension>,
     ) -> Result<Self, Error> {
         let spill_directory = spill_directory(settings);
-        let temp_files = temp_files(settings, spill_directory.as_ref())?;
+        let temp_files = temp_files(settings, catalog, spill_directory.as_ref())?;
         let environment = environment(settings, temp_files.clone(), memory)?;
         let url = ObjectStoreUrl::parse(WAREHOUSE_URL)?;
         environment.register_object_store(url.as_ref(), warehouse.object_store());
@@ -173,13 +175,17 @@ fn spill_directory(settings: &Settings) -> Option<SpillDirectory> {
     SpillDirectory::create(&parent).inspect_err(warn).ok()
 }
 
-fn temp_files(settings: &Settings, spill: Option<&SpillDirectory>) -> Result<TempFiles, Error> {
+fn temp_files(
+    settings: &Settings,
+    catalog: watch::Receiver<Arc<CatalogView>>,
+    spill: Option<&SpillDirectory>,
+) -> Result<TempFiles, Error> {
     let spill = match spill {
         Some(directory) => DiskManagerMode::Directories(vec![directory.path.clone()]),
         None => DiskManagerMode::OsTmpDirectory,
     };
     let disk = DiskManagerBuilder::default().with_mode(spill).with_max_temp_directory_size(settings.spill_bytes_max);
-    Ok(TempFiles { disk: Arc::new(disk.build()?), encrypts: settings.encrypts_spills })
+    Ok(TempFiles { disk: Arc::new(disk.build()?), always_encrypts: settings.encrypts_spills, catalog })
 }
 
 /// The limits of memory and temporary files.
