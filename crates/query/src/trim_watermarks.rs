@@ -36,7 +36,7 @@ pub(crate) struct TrimWatermarks {
     catalog: watch::Receiver<Arc<CatalogView>>,
     pub(crate) replicas: Arc<ReplicaClient>,
     call_timeout: Duration,
-    known: Mutex<HashMap<StreamId, HashMap<FeatureGroupId, u64>>>,
+    known: Mutex<HashMap<StreamId, StreamWatermarks>>,
     /// When a query asks the shards again. It is locked meanwhile, so that concurrent queries share that work.
     next_read: AsyncMutex<Instant>,
 }
@@ -84,7 +84,7 @@ impl TrimWatermarks {
 
     fn of_group(&self, group: FeatureGroupId) -> Trimmed {
         let (catalog, known) = (Arc::clone(&self.catalog.borrow()), self.known.lock());
-        let of_shard = |shard: &ShardEntry| Some((shard.stream, *known.get(&shard.stream)?.get(&group)?));
+        let of_shard = |shard: &ShardEntry| Some((shard.stream, *known.get(&shard.stream)?.groups.get(&group)?));
         catalog.shards().iter().filter_map(of_shard).collect()
     }
 
@@ -94,19 +94,32 @@ impl TrimWatermarks {
         join_all(reads).await.into_iter().collect()
     }
 
-    /// Reads the watermarks of one shard that are higher than all known ones.
+    /// Reads the watermarks of one shard that may have changed.
     async fn read(&self, shard: ShardId, stream: StreamId, deadline: Deadline) -> Result<(), Error> {
-        let highest = self.known.lock().get(&stream).and_then(|groups| groups.values().copied().max()).unwrap_or(0);
+        let after = self.known.lock().get(&stream).map_or(0, |known| known.complete_until);
         let read =
-            self.replicas.call(shard, ReplicaPolicy::Any, deadline, |channel| read_change_log(channel, shard, highest));
+            self.replicas.call(shard, ReplicaPolicy::Any, deadline, |channel| read_change_log(channel, shard, after));
         let unavailable = |_| Error::new(ErrorKind::Unavailable, format!("shard {shard} does not respond"));
-        let groups = read.await.map_err(unavailable)?.response.trimmed_groups;
-        let mut known = self.known.lock();
-        for group in groups {
-            let last = known.entry(stream).or_default().entry(FeatureGroupId(group.feature_group)).or_default();
+        let response = read.await.map_err(unavailable)?.response;
+        self.known.lock().entry(stream).or_default().record(&response);
+        Ok(())
+    }
+}
+
+#[derive(Debug, Default)]
+struct StreamWatermarks {
+    groups: HashMap<FeatureGroupId, u64>,
+    /// No new watermark is at or below this event. Known watermarks can be higher, because held events are trimmed late.
+    complete_until: u64,
+}
+
+impl StreamWatermarks {
+    fn record(&mut self, response: &ReadSegmentsResponse) {
+        for group in &response.trimmed_groups {
+            let last = self.groups.entry(FeatureGroupId(group.feature_group)).or_default();
             *last = group.sequence.max(*last);
         }
-        Ok(())
+        self.complete_until = self.complete_until.max(response.trimmed_sequence);
     }
 }
 
@@ -139,4 +152,23 @@ pub(crate) async fn read_change_log(
     };
     let mut client = ChangeLogClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
     Ok(client.read_segments(request).await?.into_inner())
+}
+
+#[cfg(test)]
+mod tests {
+    use granary_proto::internal::TrimmedGroup;
+
+    use super::*;
+
+    #[test]
+    fn the_watermark_of_a_held_group_is_learned_after_higher_watermarks() {
+        let mut known = StreamWatermarks::default();
+        let other = TrimmedGroup { feature_group: 1, sequence: 10 };
+        let held = TrimmedGroup { feature_group: 2, sequence: 3 };
+        for (trimmed_sequence, mut trimmed_groups) in [(2, vec![other]), (10, vec![other, held])] {
+            trimmed_groups.retain(|group| group.sequence > known.complete_until);
+            known.record(&ReadSegmentsResponse { trimmed_sequence, trimmed_groups, ..Default::default() });
+        }
+        assert_eq!(known.groups.get(&FeatureGroupId(2)), Some(&3));
+    }
 }
