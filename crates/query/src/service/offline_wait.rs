@@ -123,11 +123,14 @@ impl OfflineWaiter {
         if !exists(&self.catalog.borrow()) {
             self.catalog_sync.run(self.call_timeout).await?;
         }
+        // An old catalog may lack a group or a service that the text names. All groups are then waited for.
+        let has_reads = group.is_empty() && !request.reads.is_empty();
+        let uses_reads = has_reads && self.catalog_sync.run(self.call_timeout).await.is_ok();
         let catalog = Arc::clone(&self.catalog.borrow());
         if !group.is_empty() {
             GroupAccess::new(caller, Arc::clone(&catalog))?.group(Action::DescribeFeatureGroup, group)?;
         }
-        self.wait_until(&mentioned_groups(&catalog, if group.is_empty() { &request.reads } else { group }), until).await
+        self.wait_until(&mentioned_groups(&catalog, if uses_reads { &request.reads } else { group }), until).await
     }
 
     /// Waits for a group, or for the source of a window view, for the default time at most. Nobody is authorized.
