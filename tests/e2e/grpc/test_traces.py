@@ -143,6 +143,19 @@ def test_http_requests_batches_and_scans_join_the_callers_trace(cluster, receive
         assert page.name == "grpc/ScanRecords" and "node.call" in received.below(page)
 
 
+def test_a_sample_of_the_writes_of_a_stream_join_the_callers_trace(cluster, received):
+    caller, later, began = Caller(cluster.admin), Caller(cluster.admin), time.monotonic()
+    items = [{"number": number, "put": person("people", id=100 + number)} for number in range(1, 51)]
+    list(cluster.router.client(caller).stream("Ingest", [{"items": items}]))
+    seconds = time.monotonic() - began
+    cluster.router.client(later).call("GetRecord", **GET)
+    received.root(later)
+    assert 1 <= len(received.roots(caller)) <= 1 + seconds
+    for root in received.roots(caller):
+        assert (root.name, attributes(root)) == ("ingest/write", {"user.name": "admin"})
+        assert WRITE - {"api.receive"} <= set(received.below(root))
+
+
 def test_queries_and_jobs_have_their_steps_and_nothing_quotes_a_record(cluster, received):
     identifier, value = "731942650817", "Vila-Secreta"
     put, bad_put, get, sql, bad_sql, join, athena, purge = (Caller(cluster.admin) for _ in range(8))

@@ -7,6 +7,8 @@
 //! are still open. The client opens another stream, to any router, and sends those writes again with the same write
 //! ids. Writes that were applied are recognised, and the order holds, because no write is sent before the one that it
 //! waits for has its outcome.
+//!
+//! A stream may last for hours and have millions of writes, so a sample of its writes have a trace each.
 
 use std::time::Duration;
 
@@ -14,8 +16,9 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt, stream};
 use granary_auth::Action;
-use granary_proto::convert::write_to_wire;
+use granary_proto::convert::{outcome_code, write_to_wire};
 use granary_quotas::Rate;
+use granary_runtime::trace::{self, Origin, Trace};
 use granary_types::{Error, ErrorKind, Write};
 use tokio::time::Instant;
 
@@ -77,6 +80,8 @@ impl Router {
             open_bytes: 0,
             end: None,
             throttled: None,
+            origin: Origin::current(),
+            next_trace_at: self.context.runtime.instant(),
             responded_at: self.context.runtime.instant(),
         };
         stream::unfold(ingest, async |mut ingest| Some((ingest.next().await?, ingest)))
@@ -100,6 +105,8 @@ struct IngestStream<S> {
     responded_at: Instant,
     /// The write that waits for a quota, and when it asks again. No items are read meanwhile.
     throttled: Option<(SequencedWrite, Instant)>,
+    origin: Origin,
+    next_trace_at: Instant,
 }
 
 /// More open writes than this would not make the Raft entries cheaper, and only take memory.
@@ -107,12 +114,15 @@ const OPEN_WRITES_PER_SHARD: usize = 256;
 const SHARDS_MIN: usize = 16;
 /// How often a stream whose writes are held back shows that it is alive.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The shortest time between two traced writes of a stream.
+const TRACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An item whose write has ended, or that was invalid.
 struct CompletedItem {
     number: u64,
     write: Option<Write>,
     result: Result<WriteAck, Error>,
+    trace: Trace,
 }
 
 impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S> {
@@ -196,7 +206,7 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
             }
             Ok((uses_group_ttl, write)) => self.open(SequencedWrite { number, write, uses_group_ttl }),
             Err(error) => {
-                let refused = CompletedItem { number, write: None, result: Err(error) };
+                let refused = CompletedItem { number, write: None, result: Err(error), trace: Trace::default() };
                 self.in_flight.push(std::future::ready(refused).boxed());
             }
         }
@@ -220,8 +230,18 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
         }
     }
 
-    fn send(&self, write: SequencedWrite) {
-        self.in_flight.push(self.router.clone().write_from_stream(write.number, write.write).boxed());
+    fn send(&mut self, write: SequencedWrite) {
+        let runtime = &self.router.context.runtime;
+        let (now, mut trace) = (runtime.instant(), Trace::default());
+        if now >= self.next_trace_at {
+            self.next_trace_at = now + TRACE_INTERVAL;
+            trace = runtime.trace(self.origin.clone()).named("ingest", "write");
+        }
+        self.in_flight.push(self.attempt(write.number, write.write, trace));
+    }
+
+    fn attempt(&self, number: u64, write: Write, trace: Trace) -> BoxFuture<'static, CompletedItem> {
+        trace.context().scope(self.router.clone().write_from_stream(number, write, trace)).boxed()
     }
 
     /// The event time that prevented a write from becoming the online value, unless it belongs to a later write of the
@@ -236,14 +256,15 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
         let (mut outcomes, mut held_back) = (Vec::new(), Vec::new());
         let mut first = Some(first);
         while let Some(completed) = first.take().or_else(|| self.in_flight.next().now_or_never().flatten()) {
-            let CompletedItem { number, mut write, result } = completed;
+            let CompletedItem { number, mut write, result, trace } = completed;
             if is_overloaded(&result)
                 && !self.router.context.runtime.is_shutting_down()
                 && let Some(write) = write.take()
             {
-                held_back.push(self.router.clone().write_from_stream(number, write).boxed());
+                held_back.push(self.attempt(number, write, trace));
                 continue;
             }
+            trace.end(result.as_ref().map_or_else(outcome_code, |_| "ok"));
             if let Err(error) = &result
                 && error.kind.is_temporary()
             {
@@ -292,7 +313,7 @@ impl Router {
 
     /// Executes a write of a stream until it has its outcome or its deadline passes. If the write finds no room, returns
     /// after a pause.
-    async fn write_from_stream(self, number: u64, write: Write) -> CompletedItem {
+    async fn write_from_stream(self, number: u64, write: Write, trace: Trace) -> CompletedItem {
         let context = &self.context;
         let began = context.runtime.instant();
         let result = match context.admit_stream_write(write.slot, context.deadline(None)).await {
@@ -302,10 +323,11 @@ impl Router {
             Err(full) => Err(full),
         };
         if is_overloaded(&result) {
+            let _span = trace::span("router.backoff");
             context.runtime.sleep(BULK_RETRY_PAUSE).await;
         } else {
             context.metrics.observe_request("ingest", began.elapsed().as_secs_f64(), &result);
         }
-        CompletedItem { number, write: Some(write), result }
+        CompletedItem { number, write: Some(write), result, trace }
     }
 }
