@@ -96,6 +96,19 @@ impl Router {
         Box::pin(context.catalog_sync.run(limit)).await?;
         context.view().check_restored()
     }
+
+    /// Refuses a change that not all nodes know yet. `subject` is a noun in the plural.
+    pub(crate) async fn check_cluster_version(&self, needed: u32, subject: &str) -> Result<(), Error> {
+        let is_reached = || self.context.view().membership().cluster_version >= needed;
+        if !is_reached() {
+            self.sync_catalog(None).await?;
+        }
+        if is_reached() {
+            return Ok(());
+        }
+        let message = format!("{subject} need a newer cluster version: upgrade all nodes, and resume paused moves");
+        Err(Error::new(ErrorKind::Unavailable, message))
+    }
 }
 
 /// Refuses while the nodes belong to another cluster, wait for a restore, or were replaced. Any answer could then be wrong.

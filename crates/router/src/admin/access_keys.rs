@@ -71,10 +71,7 @@ impl Router {
     }
 
     async fn change_key(&self, access: &AccessControl, command: Command, details: Value) -> Result<(), Error> {
-        if self.context.view().membership().cluster_version < KEY_STATES_VERSION {
-            let message = "changes of keys need a newer cluster version: upgrade all nodes, or edit the key file";
-            return Err(Error::new(ErrorKind::Unavailable, message));
-        }
+        self.check_cluster_version(KEY_STATES_VERSION, "changes of keys outside the key file").await?;
         let audit = self.caller.authorize_change(Action::ChangeAccessKeys, Resource::Cluster, details)?;
         self.execute_change("change_access_key", audit, command, done, |_| None).await?;
         access.apply_key_states();

@@ -103,14 +103,6 @@ impl Router {
         Box::pin(self.propose_change(Command::SetProperties(set), |_| Ok(()), |_| None)).await
     }
 
-    pub(super) fn check_cluster_version(&self) -> Result<(), Error> {
-        if self.context.view().membership().cluster_version < COMPUTED_FEATURES_VERSION {
-            let message = "definitions need a newer cluster version: upgrade all nodes, and resume paused moves";
-            return Err(Error::new(ErrorKind::Unavailable, message));
-        }
-        Ok(())
-    }
-
     async fn plan(&self, files: Vec<v1::DefinitionFile>, scope: Scope) -> Result<(Arc<CatalogView>, Plan), Error> {
         self.with_engine(move |engine, store| engine.plan(store, &files, scope)).await
     }
@@ -122,7 +114,7 @@ impl Router {
     ) -> Result<(Arc<CatalogView>, T), Error> {
         let (context, permit) = (&self.context, self.context.admit(1)?);
         self.sync_catalog(None).await?;
-        self.check_cluster_version()?;
+        self.check_cluster_version(COMPUTED_FEATURES_VERSION, "definitions").await?;
         let (catalog, caller, engine) =
             (context.view(), self.caller.clone(), Arc::clone(&context.settings.expressions));
         let (offline, feature_groups_max, now_ms) =

@@ -4,7 +4,7 @@ use granary_auth::{Action, CLUSTER, Resource};
 use granary_catalog::{CatalogView, QUOTAS_VERSION, Quotas};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::v1::{DeleteQuotaRequest, Quota, QuotaScope, Usage};
-use granary_types::{Error, ErrorKind};
+use granary_types::Error;
 use serde_json::json;
 
 use crate::Router;
@@ -88,11 +88,7 @@ impl Router {
         self.caller.authorize(Action::ChangeQuotas, Resource::Cluster)?;
         Quotas::check_owner(scope, name)?;
         self.sync_catalog(None).await?;
-        if self.context.view().membership().cluster_version < QUOTAS_VERSION {
-            let message = "quotas need a newer cluster version: upgrade all nodes, and resume paused moves";
-            return Err(Error::new(ErrorKind::Unavailable, message));
-        }
-        Ok(())
+        self.check_cluster_version(QUOTAS_VERSION, "quotas").await
     }
 
     fn apply_quotas(&self) {
