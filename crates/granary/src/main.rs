@@ -15,6 +15,7 @@ mod demo;
 mod errors;
 #[cfg(test)]
 mod generated_files;
+mod host;
 mod key_file;
 mod memory;
 mod metrics;

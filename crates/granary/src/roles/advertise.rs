@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use anyhow::bail;
 use tokio::net::{UdpSocket, lookup_host};
 
+use crate::host::hostname;
+
 /// An address for documentation (RFC 5737), which is never contacted. The way there is that of the default route.
 const ANY_REMOTE_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);
 
@@ -47,11 +49,6 @@ pub(super) async fn find_address(listen: SocketAddr, seeds: &[String]) -> anyhow
 fn split(address: &str) -> Option<(&str, u16)> {
     let (host, port) = address.rsplit_once(':')?;
     Some((host, port.parse().ok()?))
-}
-
-/// The name of this machine or container; empty if the system has no such file.
-pub(super) fn hostname() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
 /// Whether `host` is the name of this machine, with or without a domain. In Kubernetes, a pod's name does not resolve

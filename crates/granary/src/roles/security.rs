@@ -13,9 +13,9 @@ use granary_types::Error;
 use prometheus::Registry;
 use tokio::net::{TcpListener, lookup_host};
 
-use super::advertise::hostname;
 use super::reporter::Reporter;
 use crate::config::{Config, SecretRef};
+use crate::host::hostname;
 use crate::key_file;
 
 /// How a process identifies its callers, and itself to the other processes.

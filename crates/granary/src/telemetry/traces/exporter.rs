@@ -104,7 +104,7 @@ fn client(runtime: &Runtime, endpoint: &str, ca: Option<PathBuf>) -> anyhow::Res
     let resource = Resource::builder_empty()
         .with_service_name("granary")
         .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
-        .with_attributes(sysinfo::System::host_name().map(|name| KeyValue::new("host.name", name)))
+        .with_attribute(KeyValue::new("host.name", crate::host::hostname()))
         .with_detector(Box::new(EnvResourceDetector::new()));
     client.set_resource(&resource.build());
     Ok(client)
