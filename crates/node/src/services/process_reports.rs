@@ -17,10 +17,19 @@ const ROLE_REMEMBERED_FOR: Duration = Duration::from_hours(24);
 const REPORT_BYTES_MAX: usize = 256 << 10;
 const BYTES_MAX: usize = 3 << 20;
 const PROCESSES_MAX: usize = 4_096;
+/// How often arriving reports make room by a scan for old reports.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reports by the ids of their processes.
 #[derive(Debug, Default)]
-pub(crate) struct ProcessReports(Mutex<BTreeMap<u64, Received>>);
+pub(crate) struct ProcessReports(Mutex<Reports>);
+
+#[derive(Debug, Default)]
+struct Reports {
+    by_id: BTreeMap<u64, Received>,
+    bytes: usize,
+    scanned_at: Option<Instant>,
+}
 
 #[derive(Debug)]
 struct Received {
@@ -33,12 +42,17 @@ impl ProcessReports {
     /// Replaces the last report of the process. Returns whether there was room.
     pub(super) fn record(&self, report: ProcessReport, now: Instant) -> bool {
         let (bytes, mut reports) = (report.encoded_len(), self.0.lock());
-        reports.remove(&report.id);
-        forget_old(&mut reports, now);
-        let used: usize = reports.values().map(|received| received.bytes).sum();
-        let has_room = bytes <= REPORT_BYTES_MAX && used + bytes <= BYTES_MAX && reports.len() < PROCESSES_MAX;
+        if let Some(replaced) = reports.by_id.remove(&report.id) {
+            reports.bytes -= replaced.bytes;
+        }
+        if reports.scanned_at.is_none_or(|at| now >= at + SCAN_INTERVAL) {
+            reports.forget_old(now);
+        }
+        let has_room =
+            bytes <= REPORT_BYTES_MAX && reports.bytes + bytes <= BYTES_MAX && reports.by_id.len() < PROCESSES_MAX;
         if has_room {
-            reports.insert(report.id, Received { report, bytes, at: now });
+            reports.bytes += bytes;
+            reports.by_id.insert(report.id, Received { report, bytes, at: now });
         }
         has_room
     }
@@ -46,21 +60,29 @@ impl ProcessReports {
     pub(super) fn recent(&self, now: Instant) -> Vec<ProcessReport> {
         let with_age = |it: &Received| ProcessReport { age_ms: (now - it.at).as_millis() as u64, ..it.report.clone() };
         let mut reports = self.0.lock();
-        forget_old(&mut reports, now);
-        reports.values().map(with_age).collect()
+        reports.forget_old(now);
+        reports.by_id.values().map(with_age).collect()
     }
 }
 
-fn forget_old(reports: &mut BTreeMap<u64, Received>, now: Instant) {
-    let mut last_of_role = BTreeMap::new();
-    for (id, received) in &*reports {
-        let last = last_of_role.entry(received.report.role.as_str()).or_insert((received.at, *id));
-        *last = (received.at, *id).max(*last);
+impl Reports {
+    fn forget_old(&mut self, now: Instant) {
+        let mut last_of_role = BTreeMap::new();
+        for (id, received) in &self.by_id {
+            let last = last_of_role.entry(received.report.role.as_str()).or_insert((received.at, *id));
+            *last = (received.at, *id).max(*last);
+        }
+        let last_ids: Vec<u64> = last_of_role.into_values().map(|(_, id)| id).collect();
+        self.retain(|it| {
+            now < it.at + if last_ids.contains(&it.report.id) { ROLE_REMEMBERED_FOR } else { REMEMBERED_FOR }
+        });
+        self.scanned_at = Some(now);
     }
-    let last_ids: Vec<u64> = last_of_role.into_values().map(|(_, id)| id).collect();
-    reports.retain(|id, received| {
-        now < received.at + if last_ids.contains(id) { ROLE_REMEMBERED_FOR } else { REMEMBERED_FOR }
-    });
+
+    fn retain(&mut self, is_kept: impl Fn(&Received) -> bool) {
+        self.by_id.retain(|_, received| is_kept(received));
+        self.bytes = self.by_id.values().map(|received| received.bytes).sum();
+    }
 }
 
 #[cfg(test)]
@@ -77,5 +99,9 @@ mod tests {
         assert_eq!(left.iter().map(|it| (it.id, it.age_ms)).collect::<Vec<_>>(), [(1, 10_000)]);
         assert_eq!(reports.recent(start + ROLE_REMEMBERED_FOR).len(), 1);
         assert_eq!(reports.recent(start + ROLE_REMEMBERED_FOR + REMEMBERED_FOR).len(), 0);
+        for days in [2, 4] {
+            let (ids, now) = (days * 20..days * 20 + 20, start + Duration::from_hours(24 * days));
+            assert_eq!(ids.filter(|id| reports.record(report(*id), now)).count(), 15, "old reports make room");
+        }
     }
 }
