@@ -117,6 +117,7 @@ GRPC = {
     "AcceptDataLoss": ("PurgeRecord", {**GROUP, "dry_run": True}),
     "SetRetention": ("PurgeRecord", {**GROUP, "retention_seconds": 86_400}),
     "ChangeCluster": ("ChangeCluster", {"set_paused": True}),
+    "ForgetRole": ("ChangeCluster", {"role": "controller"}),
     **dict.fromkeys(["DescribeCluster", "WatchCatalog", "Hello", "Status"], ("DescribeCluster", {})),
     **dict.fromkeys(
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader

@@ -122,13 +122,16 @@ def test_a_shared_machine_is_a_problem_and_a_drained_node_is_not(tmp_path):
 
 
 def test_a_role_without_a_process_is_a_problem_and_a_lost_spare_is_not(tmp_path):
-    with Cluster(tmp_path, ["node", "router", "router", "query"]) as cluster:
-        cluster.start({"cluster.shards": 1, "cluster.replicas": 1})
+    with Cluster(tmp_path, ["node", "router", "router", "query", "compactor"]) as cluster:
+        cluster.start({"cluster.shards": 1, "cluster.replicas": 1, "backup.enabled": "false"})
         count = lambda: len(cluster.router.status()["processes"])
-        wait_until(lambda: count() == 4, 60, "all processes report")
-        cluster.routers[1].kill()
-        cluster.query.kill()
-        wait_until(lambda: count() == 2, 90, "two processes are gone", pause=1)
+        wait_until(lambda: count() == 5, 60, "all processes report")
+        for process in cluster.processes[2:]:
+            process.kill()
+        wait_until(lambda: count() == 2, 90, "three processes are gone", pause=1)
+        cluster.router.granary("cluster", "forget-role", "compactor", "--dry-run")
+        assert "`granary cluster forget-role compactor`" in str(cluster.router.status()["problems"])
+        cluster.router.granary("cluster", "forget-role", "compactor")
         (problem,) = cluster.router.status()["problems"]
         assert "no query service reports" in problem["problem"]
         cluster.query.start()

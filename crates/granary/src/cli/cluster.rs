@@ -1,6 +1,7 @@
 //! `granary cluster`: the command line of the admin API.
 
 pub(super) mod args;
+mod forget_role;
 mod freeze;
 mod tables;
 
@@ -32,6 +33,9 @@ pub(super) async fn run(args: ClusterArgs, config: &Config, runtime: &Runtime, g
     let seeds = global::seeds(&args.seeds, config, global);
     if let ClusterCommand::Freeze | ClusterCommand::Unfreeze = args.command {
         return freeze::run(matches!(args.command, ClusterCommand::Freeze), args.dry_run, seeds, runtime, global).await;
+    }
+    if let ClusterCommand::ForgetRole { role } = args.command {
+        return forget_role::run(role, args.dry_run, seeds, global).await;
     }
     let mut admin = Admin::find(seeds, runtime, &global.nodes).await?;
     let (change, dry_run) = (change_of(args.command), args.dry_run);
@@ -66,6 +70,7 @@ fn change_of(command: ClusterCommand) -> Option<Change> {
         ClusterCommand::Nodes
         | ClusterCommand::Shards
         | ClusterCommand::Moves
+        | ClusterCommand::ForgetRole { .. }
         | ClusterCommand::Freeze
         | ClusterCommand::Unfreeze => return None,
         ClusterCommand::Drain { node_id, .. } => Change::SetDraining(SetDraining { node: node_id, draining: true }),

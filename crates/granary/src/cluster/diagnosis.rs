@@ -106,12 +106,16 @@ impl ClusterState {
         let is_backup_overdue = self.backup().is_some_and(|report| report.age_ms > BACKUP_AGE_MS_MAX);
         let mut problems = Vec::new();
         for (role, name, effect) in ROLES {
-            let has_run =
-                self.silent_processes.iter().any(|it| it.role == role) || (role == "compactor" && is_backup_overdue);
+            let is_needed = role == "compactor" && is_backup_overdue;
+            let has_run = is_needed || self.silent_processes.iter().any(|it| it.role == role);
             let runs = self.processes.iter().any(|it| it.role == role || it.role == "dev");
             if has_run && !runs && !self.is_fenced() {
                 let what = format!("no {name} reports to the nodes, so {effect}");
-                problems.push(Problem::new(what, &format!("start the {name}, or check its log and its network")));
+                let mut action = format!("start the {name}, or check its log and its network");
+                if !is_needed {
+                    action += &format!("; if it was removed on purpose, run `granary cluster forget-role {role}`");
+                }
+                problems.push(Problem::new(what, &action));
             }
         }
         problems

@@ -10,8 +10,8 @@ use granary_proto::convert::{kind_of_status, status_of};
 use granary_proto::internal::change_cluster_request::Change as Requested;
 use granary_proto::internal::membership_command::Change;
 use granary_proto::internal::{
-    ChangeClusterRequest, ClusterDescription, DescribeClusterRequest, MetaCommand, MoveReason, MoveReplica, StartMove,
-    admin_client::AdminClient, admin_server::Admin,
+    ChangeClusterRequest, ClusterDescription, DescribeClusterRequest, ForgetRoleRequest, ForgetRoleResponse,
+    MetaCommand, MoveReason, MoveReplica, StartMove, admin_client::AdminClient, admin_server::Admin,
 };
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use tonic::{Code, Request, Response, Status};
@@ -47,6 +47,16 @@ impl Admin for MetaService {
             caller.authorize_change(Action::ChangeCluster, Resource::Cluster, details).map_err(|it| status_of(&it))?;
         let changed = self.change(change, forwards).await;
         audit.finish(changed.map_err(|it| Error::new(kind_of_status(&it), it.message()))).map_err(|it| status_of(&it))
+    }
+
+    async fn forget_role(&self, request: Request<ForgetRoleRequest>) -> Result<Response<ForgetRoleResponse>, Status> {
+        let caller = request.extensions().get().cloned().unwrap_or_else(Caller::trusted);
+        let role = &request.get_ref().role;
+        let details = serde_json::json!({ "forget_role": role });
+        let audit =
+            caller.authorize_change(Action::ChangeCluster, Resource::Cluster, details).map_err(|it| status_of(&it))?;
+        self.processes.forget_role(role);
+        audit.finish(Ok::<_, Error>(Response::new(ForgetRoleResponse {}))).map_err(|it| status_of(&it))
     }
 }
 

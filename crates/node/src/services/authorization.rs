@@ -32,7 +32,7 @@ fn required_by(path: &str) -> Requirement {
         | "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo" => {
             Requirement::Permission(Action::DescribeCluster)
         }
-        "Admin/ChangeCluster" => Requirement::Permission(Action::ChangeCluster),
+        "Admin/ChangeCluster" | "Admin/ForgetRole" => Requirement::Permission(Action::ChangeCluster),
         _ => Requirement::ClusterPeer,
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// A process reports every five seconds.
 pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(30);
-/// A role that was removed on purpose is no longer missed after this time.
+/// A role is no longer missed after this time, or after `granary cluster forget-role`.
 const ROLE_REMEMBERED_FOR: Duration = Duration::from_hours(24);
 const REPORT_BYTES_MAX: usize = 256 << 10;
 const BYTES_MAX: usize = 3 << 20;
@@ -55,6 +55,11 @@ impl ProcessReports {
             reports.by_id.insert(report.id, Received { report, bytes, at: now });
         }
         has_room
+    }
+
+    /// A process that still runs comes back with its next report.
+    pub(super) fn forget_role(&self, role: &str) {
+        self.0.lock().retain(|received| received.report.role != role);
     }
 
     pub(super) fn recent(&self, now: Instant) -> Vec<ProcessReport> {

@@ -1,6 +1,6 @@
 //! The flags and help texts of `granary cluster`.
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -65,6 +65,19 @@ pub(crate) enum ClusterCommand {
         /// The move, as `granary cluster moves` lists it
         move_id: u64,
     },
+    /// Tell the nodes that all processes of a role were removed on purpose, so that `granary status` does not miss them
+    ForgetRole {
+        /// The role. It is expected again as soon as one of its processes runs
+        role: Role,
+    },
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum Role {
+    Router,
+    Query,
+    Compactor,
+    Controller,
 }
 
 fn parse_shard(text: &str) -> Result<u32, &'static str> {
