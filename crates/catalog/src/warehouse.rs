@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use granary_proto::internal::meta_client::MetaClient;
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{self, MetaCommand, ProposeRequest, SetWarehouse, meta_reply};
+use granary_proto::internal::{self, MetaCommand, OfflineOnlyRows, ProposeRequest, SetWarehouse, meta_reply};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroupId, TableWitness};
 use tokio::time::timeout;
@@ -16,6 +16,8 @@ use tonic::codegen::{Body, Bytes, StdError};
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// The most [`OfflineOnlyRows`] of one group.
+const OFFLINE_ONLY_ENTRIES_MAX: usize = 16;
 
 /// The one warehouse of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,12 +32,44 @@ pub struct WarehouseEntry {
     /// When the last training set of each name was created, in milliseconds since the Unix epoch. The names are in lower case. A backup
     /// may have an earlier set.
     pub training_sets: BTreeMap<String, u64>,
+    /// The loads and imports that the online store lacks, the oldest first. Only for groups of the catalog.
+    pub offline_only_rows: BTreeMap<FeatureGroupId, Vec<OfflineOnlyRows>>,
 }
 
 impl WarehouseEntry {
     /// The witness of a group's table; the default if none was recorded.
     pub fn witness(&self, group: FeatureGroupId) -> TableWitness {
         self.witnesses.get(&group).copied().unwrap_or_default()
+    }
+
+    /// Adds an entry. If the group then has too many, its two oldest entries become one that covers both.
+    pub(crate) fn add_offline_only_rows(&mut self, rows: OfflineOnlyRows) {
+        let entries = self.offline_only_rows.entry(FeatureGroupId(rows.feature_group)).or_default();
+        entries.push(rows);
+        if entries.len() <= OFFLINE_ONLY_ENTRIES_MAX {
+            return;
+        }
+        let oldest = entries.remove(0);
+        let summary = &mut entries[0];
+        summary.load = None;
+        summary.newest_event_us = summary.newest_event_us.max(oldest.newest_event_us);
+        summary.written_at_us = summary.written_at_us.max(oldest.written_at_us);
+        if oldest.features.is_empty() || summary.features.is_empty() {
+            summary.features.clear();
+        } else {
+            summary.features.extend(oldest.features);
+            summary.features.sort_unstable();
+            summary.features.dedup();
+        }
+    }
+
+    /// The newest event time of the offline-only rows that have one of `features` and were written after `after_us`.
+    pub fn newest_offline_only_us(&self, group: FeatureGroupId, features: &[u32], after_us: i64) -> Option<i64> {
+        let later = self.offline_only_rows.get(&group)?.iter().filter(|rows| rows.written_at_us > after_us);
+        later
+            .filter(|rows| rows.features.is_empty() || rows.features.iter().any(|it| features.contains(it)))
+            .map(|rows| rows.newest_event_us)
+            .max()
     }
 
     /// Whether a training set with this name was saved after the set of `created_at_ms`.

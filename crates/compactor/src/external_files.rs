@@ -12,6 +12,7 @@ use std::time::Duration;
 use granary_catalog::watch::own_cluster;
 use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::{ImportSummary, OfflineTable, RejectedFiles, Warehouse};
+use granary_proto::internal::{OfflineOnlyRows, SetWarehouse};
 use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, TableWitness, with_causes};
@@ -95,7 +96,7 @@ impl FileImporter {
             for group in &groups {
                 let listed = state.rejected.get(&group.id).map_or(0, RejectedFiles::listed_objects);
                 if round.is_multiple_of(1 + (listed / OBJECTS_PER_SCAN).min(SKIPPED_SCANS_MAX)) {
-                    self.scan(&catalog, group, &mut state).await;
+                    self.scan(&catalog, group, &mut state, &channels).await;
                 }
             }
             self.failing.set_files_not_imported(state.files_not_imported(&groups));
@@ -126,11 +127,32 @@ impl FileImporter {
         set_warehouse(&self.runtime, &nodes, recorded.raised_to(token + 1, &witnesses)).await
     }
 
+    /// Records in the catalog that the history gets rows which the online store lacks.
+    async fn announce(
+        &self,
+        group: &FeatureGroup,
+        newest_event_us: i64,
+        channels: &ChannelPool,
+    ) -> Result<(), ApiError> {
+        let catalog = self.catalog.borrow().clone();
+        let (Some(recorded), Some(_)) = (&catalog.warehouse, &group.online) else { return Ok(()) };
+        let (feature_group, written_at_us) = (group.id.0, self.runtime.now_micros());
+        let rows = OfflineOnlyRows { feature_group, newest_event_us, written_at_us, ..OfflineOnlyRows::default() };
+        let nodes: Vec<_> = catalog.nodes().iter().filter_map(|node| channels.get(&node.address).ok()).collect();
+        set_warehouse(&self.runtime, &nodes, SetWarehouse { offline_only_rows: Some(rows), ..recorded.change() }).await
+    }
+
     /// Imports the new files of one group, and logs the result.
-    async fn scan(&self, catalog: &CatalogView, group: &Arc<FeatureGroup>, state: &mut ScanState) {
+    async fn scan(
+        &self,
+        catalog: &CatalogView,
+        group: &Arc<FeatureGroup>,
+        state: &mut ScanState,
+        channels: &ChannelPool,
+    ) {
         let may_create = self.watermarks.is_untrimmed(group.id, catalog.shards().iter().map(|shard| shard.stream));
         let (table, rejected) = (state.open_tables.remove(&group.id), state.rejected.entry(group.id).or_default());
-        let import = self.import(table, group, may_create, rejected);
+        let import = self.import(table, group, may_create, rejected, channels);
         match self.runtime.run_outside_simulation(import).await {
             Ok(imported) => {
                 if state.failing.remove(&group.id) {
@@ -173,6 +195,7 @@ impl FileImporter {
         group: &Arc<FeatureGroup>,
         may_create: bool,
         rejected: &mut RejectedFiles,
+        channels: &ChannelPool,
     ) -> Result<Option<(OfflineTable, ImportSummary, TableWitness)>, Error> {
         let failed = |source| Error::Table { group: group.id, source };
         let table = match refreshed(table).await.map_err(failed)? {
@@ -187,7 +210,9 @@ impl FileImporter {
             None => return Ok(None),
         };
         table.evolve_schema(group).await.map_err(failed)?;
-        let summary = table.import_external_files(rejected).await.map_err(failed)?;
+        let import =
+            table.announce_and_import(rejected, |newest_us| Box::pin(self.announce(group, newest_us, channels)));
+        let summary = import.await.map_err(failed)?;
         let witness = table.witness().await.map_err(failed)?;
         Ok(Some((table, summary, witness)))
     }

@@ -8,6 +8,7 @@
 
 pub(crate) mod check;
 mod merge;
+mod offline_only;
 mod online;
 mod online_merge;
 mod plan;
@@ -215,7 +216,8 @@ impl Context {
             }
         };
         let (state, files) = (LoadState::CompleteOffline, received.files.clone());
-        match load.commit(LoadRecord { state, files, fingerprint: None, again: call.loads_again() }).await? {
+        let record = LoadRecord { state, files, fingerprint: None, again: call.loads_again() };
+        match Box::pin(self.commit_load(load, &call.checker, record)).await? {
             LoadOutcome::Committed => Ok(received.response),
             LoadOutcome::Overtaken => call.overtaken(&received).await,
         }
@@ -253,9 +255,8 @@ impl Context {
             }
         };
         let (state, files) = (LoadState::OnlinePending, received.files.clone());
-        if load.commit(LoadRecord { state, files, fingerprint, again: call.loads_again() }).await?
-            == LoadOutcome::Overtaken
-        {
+        let record = LoadRecord { state, files, fingerprint, again: call.loads_again() };
+        if Box::pin(self.commit_load(load, &call.checker, record)).await? == LoadOutcome::Overtaken {
             return call.overtaken(&received).await;
         }
         drop(memory);

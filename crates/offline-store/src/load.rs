@@ -232,6 +232,11 @@ impl Load {
         self.first_write_us
     }
 
+    /// The newest event time of the rows so far, in microseconds since the Unix epoch.
+    pub fn newest_event_us(&self) -> Option<i64> {
+        self.newest_event_us
+    }
+
     /// Adds rows, and returns their write stamps.
     ///
     /// # Errors

@@ -100,7 +100,7 @@ impl OfflineTable {
         Ok(self.has_unwitnessed_commit().await?.then_some(action))
     }
 
-    async fn has_unwitnessed_commit(&self) -> Result<bool, Error> {
+    pub(crate) async fn has_unwitnessed_commit(&self) -> Result<bool, Error> {
         Ok(self.transaction_version(UNWITNESSED).await? == Some(1) || !self.is_own_commit().await?)
     }
 

@@ -205,6 +205,9 @@ impl Router {
         if message.kind() == internal::WriteKind::Update || !message.kept_features.is_empty() {
             message.now_nanos = self.context.runtime.now_nanos();
         }
+        if message.offline && !message.kept_features.is_empty() {
+            message.history_check = Some(kept_features::history_check(&self.context.view(), message));
+        }
         Some(shard)
     }
 

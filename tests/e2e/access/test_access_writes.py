@@ -7,6 +7,7 @@ import secrets
 from concurrent.futures import ThreadPoolExecutor
 
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from botocore.exceptions import ClientError
 
@@ -27,6 +28,7 @@ forbid (principal == User::"wes", action == Action::"ReadFeature", resource) whe
 """
 ROLES = {"alice": "staff", "rita": "staff", "wes": "staff", "hana": "staff", "reader": "", "manager": ""}
 EARLIER, LATER = "2023-01-01T00:00:00Z", "2024-02-01T00:00:00Z"
+TRUST = "granary_trust_online_as_of"
 HOUR = {"unit": "TTL_UNIT_HOURS", "value": 1}
 
 
@@ -35,7 +37,7 @@ def cluster(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("writes"), ["dev"]) as cluster:
         keys = {name: cluster.add_key(name, roles) for name, roles in ROLES.items()}
         cluster.audit = cluster.directory / "audit"
-        cluster.start(cluster.authentication | {"auth.audit_log": cluster.audit})
+        cluster.start(cluster.authentication | {"auth.audit_log": cluster.audit, "compactor.external_files_scan_interval": "500ms"})
         cluster.router.client(cluster.admin).call("PutPolicy", name="test", text=POLICY)
         for name, key in keys.items():
             setattr(cluster, name, cluster.router.client(key))
@@ -85,6 +87,18 @@ def refusal(client, method, status="PERMISSION_DENIED", /, **request):
     return message
 
 
+def is_in_doubt(client, group, **values):
+    """Puts a record, and returns whether that is refused because the two stores may differ."""
+    status, message = client.outcome("PutRecord", **put(group, **values))
+    assert status == "OK" or (status == "INVALID_ARGUMENT" and TRUST in message), message
+    return status != "OK"
+
+
+def trust_online(cluster, group):
+    now = f"{datetime.datetime.now(datetime.timezone.utc):%Y-%m-%dT%H:%M:%S.%fZ}"
+    cluster.hana.call("UpdateTags", feature_group=group, set={TRUST: now})
+
+
 def put_by_each_api(client, group, **values):
     """Puts the first record with the name of each API as its city, and yields that name and the response."""
     values = {"id": 1, "at": TIME, "trips": 8, **values}
@@ -103,6 +117,9 @@ def test_a_put_keeps_protected_features_in_both_stores(cluster, group):
     for client in (cluster.alice, cluster.rita, cluster.wes):
         for api, response in put_by_each_api(client, group):
             assert online(cluster, group) == {"city": api, "trips": "8", "salary": SALARY}, response
+        # Feast writes only to the online store.
+        assert is_in_doubt(client, group)
+        trust_online(cluster, group)
     for _ in range(2):
         cluster.alice.call("PutRecord", **put(group, at=LATER, trips=9), write_id=base64.b64encode(b"1" * 16).decode())
     assert online(cluster, group) == {"trips": "9", "salary": SALARY}
@@ -179,6 +196,53 @@ def test_a_put_brings_back_no_deleted_or_expired_value(cluster, group):
     assert online(cluster, group, 4) == {"salary": "5"}
 
 
+@pytest.mark.parametrize("way", ["put", "load", "merge", "import"])
+def test_no_write_hides_a_value_that_only_the_history_has(cluster, group, tmp_path, way):
+    hana, alice, file = cluster.hana, cluster.alice, tmp_path / "rows.parquet"
+    # The tag does not hold for what is written later.
+    trust_online(cluster, group)
+    pq.write_table(pa.table({"id": [1, 2], "at": [TIME] * 2, "salary": [5, 5]}), file)
+    if way == "put":
+        for id in (1, 2):
+            hana.call("PutRecord", **put(group, id=id, salary=5), target_stores=["TARGET_STORE_OFFLINE"])
+    elif way == "import":
+        bucket, path = hana.call("DescribeFeatureGroup", name=group)["offline"]["resolved_uri"][5:].split("/", 1)
+        hana.aws("s3").put_object(Bucket=bucket, Key=f"{path}/rows.parquet", Body=file.read_bytes())
+        wait_until(lambda: 5 in salaries(cluster, group), 60, "the import")
+    else:
+        hana.granary("load", group, file, *(["--merge", "salary"] if way == "merge" else []))
+    assert "this tag" in refusal(alice, "UpdateTags", feature_group=group, set={TRUST: from_now(60)})
+    assert all(is_in_doubt(alice, group, id=id, at=at) for id in (1, 2) for at in (TIME, LATER))
+    assert TRUST in refusal(alice, "UpdateRecord", "INVALID_ARGUMENT", **key(group), features=features(trips=1))
+    # A newer record helps only if the history has that record too.
+    alice.call("PutRecord", **put(group, at=LATER), target_stores=["TARGET_STORE_ONLINE"])
+    assert is_in_doubt(alice, group, at=LATER)
+    hana.call("PutRecord", **put(group, at=LATER, salary=6))
+    assert not is_in_doubt(alice, group, at=LATER)
+    assert salaries(cluster, group) == [int(SALARY), 5, 6, 6]
+    trust_online(cluster, group)
+    assert not is_in_doubt(alice, group, id=2, at=LATER)
+
+
+def test_puts_go_on_after_a_load_into_both_stores_and_a_merge_of_other_features(cluster, group, tmp_path):
+    file = tmp_path / "rows.csv"
+    file.write_text(f"id,at,salary\n1,{TIME},5\n2,{LATER},6\n")
+    cluster.hana.granary("load", group, file, "--online")
+    file.write_text(f"id,at,city\n1,{LATER},Porto\n")
+    cluster.alice.granary("load", group, file, "--merge", "city")
+    assert not any(is_in_doubt(cluster.alice, group, id=id, at=LATER) for id in (1, 2, 3))
+    assert salaries(cluster, group) == [int(SALARY), 5, 5, 5]
+
+
+def test_no_put_hides_a_value_that_a_delete_has_left_in_the_history(cluster, group):
+    hana = cluster.hana
+    hana.call("DeleteRecord", **key(group), event_time=TIME, target_stores=["TARGET_STORE_ONLINE"])
+    hana.call("PutRecord", **put(group, id=2, salary=5))
+    hana.call("DeleteRecord", feature_group=group, record_identifier="2", event_time=LATER, mode="DELETION_MODE_HARD")
+    hana.call("PutRecord", **put(group, id=2, at=EARLIER))
+    assert [is_in_doubt(cluster.alice, group, id=id) for id in (1, 2, 3)] == [True, True, False]
+
+
 def test_concurrent_puts_lose_no_change_of_a_hidden_feature(cluster, group):
     def write(client, changes):
         for values in changes:
@@ -207,6 +271,7 @@ def test_a_revert_finds_the_copies_of_a_bad_value(cluster, group):
     assert "WriteFeature" in refusal(cluster.rita, "Revert", **revert)
     assert cluster.hana.job("Revert", **revert)["state"] == "JOB_STATE_SUCCEEDED"
     assert online(cluster, group)["salary"] == SALARY
+    assert not is_in_doubt(cluster.alice, group)
 
 
 def test_only_a_merge_of_other_features_writes_the_history(cluster, group, tmp_path):

@@ -94,6 +94,7 @@ impl CatalogState {
                 self.groups.remove(&group.id);
                 if let Some(warehouse) = &mut self.warehouse {
                     warehouse.witnesses.remove(&group.id);
+                    warehouse.offline_only_rows.remove(&group.id);
                 }
             }
             (status, _) => {

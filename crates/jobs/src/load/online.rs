@@ -102,6 +102,7 @@ impl Context {
             // A cancellation comes too late if the backup has all pieces.
             writer.check_backed_up(PROGRESS_BACKUP_TIMEOUT).await.map_err(|_| error)?;
         }
+        self.settle_load(load.call).await?;
         self.store_progress(job, load, &stages).await?;
         Ok(done.records)
     }

@@ -10,7 +10,7 @@ use granary_ingest::{
     TIME_DIRECTORIES, check_pandas_index, is_int96, partition_columns, table_in_store, with_exact_int96,
 };
 use granary_types::feature_group::check_feature_name;
-use granary_types::{FeatureGroup, WriteStamp};
+use granary_types::{EventTime, FeatureGroup, WriteStamp};
 use object_store::ObjectMeta;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::file::metadata::ParquetMetaData;
@@ -35,6 +35,7 @@ pub(super) struct ExternalFile {
     pub(super) rows: u64,
     /// From the earliest to the latest `write_time` of its rows, if some row has one.
     pub(super) write_times: Option<RangeInclusive<WriteStamp>>,
+    pub(super) newest_event: Option<EventTime>,
     /// The statistics for the `add` action.
     pub(super) stats: String,
     /// If the file has gone back to an earlier content: the import stamp and the time to live that this content had.
@@ -99,6 +100,7 @@ pub(super) async fn check_file(
         content_crc32,
         rows,
         write_times: checked.write_times,
+        newest_event: checked.newest_event,
         stats: checked.statistics.to_json(),
         earlier_import: None,
     })

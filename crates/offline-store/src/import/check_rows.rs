@@ -66,6 +66,7 @@ pub(super) struct RowChecker {
     rows: usize,
     /// From the earliest to the latest `write_time`, if some row has one.
     pub(super) write_times: Option<RangeInclusive<WriteStamp>>,
+    pub(super) newest_event: Option<EventTime>,
     pub(super) statistics: Statistics,
 }
 
@@ -85,7 +86,8 @@ pub(super) async fn check_rows(
         |name: &str| group.schema.by_name(name).is_some() || TIMESTAMP_COLUMNS.contains(&name) || is_reserved(name);
     let mut batches = read_columns(store, meta, metadata, is_wanted)?;
     let statistics = Statistics::new(group);
-    let mut checker = RowChecker { group: group.clone(), times, rows: 0, write_times: None, statistics };
+    let mut checker =
+        RowChecker { group: group.clone(), times, rows: 0, write_times: None, newest_event: None, statistics };
     while let Some(batch) = batches.next().await {
         let batch = batch?;
         let check = move || Ok(checker.add(&batch).map(|()| checker));
@@ -134,9 +136,9 @@ impl RowChecker {
             let wrong = |why: &str| wrong_row(row, id, why);
             RecordIdentifier::parse(identifier, id.to_owned()).map_err(|error| wrong(&error.message))?;
             let time = time.ok_or_else(|| wrong("it has no event time"))?;
-            EventTime::parse(event_time.kind, time)
-                .and_then(|time| self.times.check(event_time.kind, time))
-                .map_err(|error| wrong(&error.message))?;
+            let time = EventTime::parse(event_time.kind, time).map_err(|error| wrong(&error.message))?;
+            self.times.check(event_time.kind, time).map_err(|error| wrong(&error.message))?;
+            self.newest_event = self.newest_event.max(Some(time));
         }
         // Texts in ISO-8601 are no numbers, so the first of them ends the check.
         let numbers = event_times.as_string::<i32>().iter().map_while(|time| EventTime::parse_seconds(time?).ok());

@@ -133,13 +133,10 @@ impl Apply<'_> {
         }
         let key = write.targets.online.then_some(key);
         let stored = key.as_ref().map(|key| self.rows.get(key)).transpose()?.flatten();
-        // A put or a delete is conditional if it is the online write of a revert, or keeps features.
-        let based_on = write.kind.based_on().or((message.based_on != 0).then_some(WriteStamp(message.based_on)));
-        if let Some(based_on) = based_on.filter(|_| key.is_some())
-            && stored.as_deref().map_or(self.control.last_removal, cell::changed_at) > based_on
-            && !is_planted(Mutant::UpdatesBlindly)
+        if let Some(key) = &key
+            && let Some(refused) = self.failed_condition(&write, &message, key, stored.as_ref())?
         {
-            return Ok(outcome(Status::Raced, 0, 0));
+            return Ok(outcome(refused, 0, 0));
         }
         let proposed = if is_planted(Mutant::ApplyReadsClock) { from_own_clock() } else { proposed };
         let mut stamp = self.control.last_stamp.next(proposed);
@@ -161,11 +158,36 @@ impl Apply<'_> {
         if !matches!(write.kind, WriteKind::Expiry { .. }) {
             self.control.recent.insert(write.idempotency, stamp, self.window);
         }
+        // The marker of a revert adds no value to the history.
+        if !write.targets.online && message.reverted_stamp.is_none() {
+            self.control.groups.add_one_store_write(write.group, Version { event_time: write.event_time, stamp });
+        }
         if write.targets.offline {
             self.control.views.capture(&write, &message, self.control.change_log.last_sequence() + 1, stamp, budget);
             self.control.change_log.append(stamp, event_of(message));
         }
         Ok(outcome(status, 0, stamp.0).with_newer(newer))
+    }
+
+    /// Why a write is refused that the leader has based on the record's cell.
+    fn failed_condition(
+        &self,
+        write: &Write,
+        message: &wire::Write,
+        key: &[u8],
+        stored: Option<&Bytes>,
+    ) -> Result<Option<Status>, Error> {
+        // A put or a delete is conditional if it is the online write of a revert, or keeps features.
+        let based_on = write.kind.based_on().or((message.based_on != 0).then_some(WriteStamp(message.based_on)));
+        if let Some(based_on) = based_on
+            && stored.map_or(self.control.last_removal, |stored| cell::changed_at(stored)) > based_on
+            && !is_planted(Mutant::UpdatesBlindly)
+        {
+            return Ok(Some(Status::Raced));
+        }
+        let Some(history_check) = message.history_check else { return Ok(None) };
+        let old = stored.map(|stored| StoredCell::decode(key, stored)).transpose()?.unwrap_or_default();
+        Ok(self.control.groups.history_may_differ(write.group, &old, history_check).then_some(Status::HistoryMayDiffer))
     }
 
     /// The record's event time if it is why a write that was accepted earlier is not the online value.
@@ -356,7 +378,14 @@ fn event_of(write: wire::Write) -> wire::Write {
         wire::WriteKind::Update => wire::WriteKind::Put,
         kind => kind,
     };
-    wire::Write { kind: kind.into(), based_on: 0, idempotency_key: Bytes::new(), content_hash: 0, ..write }
+    wire::Write {
+        kind: kind.into(),
+        based_on: 0,
+        idempotency_key: Bytes::new(),
+        content_hash: 0,
+        history_check: None,
+        ..write
+    }
 }
 
 /// Reads the clock, which apply must never do. Only for the mutant that tests it.

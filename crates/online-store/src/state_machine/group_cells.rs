@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use granary_proto::internal::{GroupCells, LoadPiece, RecentMaximum};
+use granary_proto::internal::{GroupCells, HistoryCheck, LoadPiece, RecentMaximum};
 use granary_types::{EventTime, FeatureGroupId, Version, Versioned, WriteStamp};
 
 use crate::storage::cell::{self, StoredCell};
@@ -72,6 +72,8 @@ impl CellsByGroup {
             (group.watermark, group.watermark_nanos) =
                 (group.watermark, group.watermark_nanos).max((old.watermark, old.watermark_nanos));
             group.online_only_watermark = group.online_only_watermark.max(old.online_only_watermark);
+            group.one_store_event_us = group.one_store_event_us.max(old.one_store_event_us);
+            group.one_store_stamp = group.one_store_stamp.max(old.one_store_stamp);
             group.forgotten_stamp = group.forgotten_stamp.max(old.forgotten_stamp);
             group.forgotten_time = group.forgotten_time.max(old.forgotten_time);
             for (maximum, old) in [(&mut group.lateness, old.lateness), (&mut group.load_duration, old.load_duration)] {
@@ -92,7 +94,44 @@ impl CellsByGroup {
         group.forgotten_time = group.forgotten_time.max(time.map_or(0, EventTime::seconds));
         if dead.is_online_only {
             group.online_only_watermark = group.online_only_watermark.max(time.map(EventTime::seconds));
+            let event_time = time.unwrap_or(EventTime::MIN);
+            self.add_one_store_write(cell::group_id(key), Version { event_time, stamp: changed_at });
         }
+    }
+
+    /// Records a write that went to only one of the two stores, and that no cell shows.
+    pub(crate) fn add_one_store_write(&mut self, group: FeatureGroupId, write: Version) {
+        let group = self.of(group);
+        group.one_store_event_us = group.one_store_event_us.max(Some(write.event_time.micros()));
+        group.one_store_stamp = group.one_store_stamp.max(write.stamp.0);
+    }
+
+    /// Whether the newest event of a record in the history may be another event than that of the record's cell
+    /// (`docs/internals/adr/0055-protected-features.md`). Looks at no values.
+    pub(crate) fn history_may_differ(&self, group: FeatureGroupId, stored: &StoredCell, check: HistoryCheck) -> bool {
+        let is_accepted = |stamp: WriteStamp| stamp.micros() <= check.accepted_until_us;
+        let version = stored.cell.latest.as_ref().map(|latest| latest.version);
+        let deleted_at = stored.newest_delete_time();
+        let event_time = version.map(|version| version.event_time).or(deleted_at);
+        let changed_at = version.map(|version| version.stamp).max(stored.cell.reset).unwrap_or_default();
+        // After a hard delete, the online store takes an event that is older than those of the history.
+        if (stored.is_online_only || deleted_at > event_time) && !is_accepted(changed_at) {
+            return true;
+        }
+        let group = self.0.get(&group.0).filter(|group| !is_accepted(WriteStamp(group.one_store_stamp)));
+        let newest_us = group.and_then(|group| group.one_store_event_us).max(check.newest_offline_only_us);
+        // An online-only event hides nothing in the history, however new the event is.
+        newest_us.is_some() && (stored.is_online_only || newest_us >= event_time.map(EventTime::micros))
+    }
+
+    /// The event time from which all forgotten records of the group are deleted or have expired. A hard delete for a time
+    /// after `now_nanos` does not count, because it prevents no write.
+    pub(crate) fn forgotten_until(&self, group: FeatureGroupId, now_nanos: u64) -> Option<EventTime> {
+        let group = self.0.get(&group.0).filter(|group| group.forgotten_stamp > 0)?;
+        // A record has expired before the stamp at which its row was freed.
+        let freed = EventTime::from_nanos(group.forgotten_stamp.into()).ok();
+        let deleted = EventTime::from_parts(group.forgotten_time + 1, 0).ok();
+        watermark_of(group).max(freed).max(deleted.filter(|time| time.nanos() <= i128::from(now_nanos)))
     }
 
     /// Makes the loads that a hard delete may outrank look for it in the history.

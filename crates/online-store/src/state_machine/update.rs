@@ -122,7 +122,10 @@ impl Inner {
         let stored =
             self.rows.get(key)?.map(|stored| StoredCell::decode(key, &stored)).transpose()?.unwrap_or_default();
         let (known_from, live) = present_state(&stored, RowView::ttl_seconds_of(&write.row), put.now_nanos);
-        let known_from = known_from.or_else(|| self.control.lock().groups.watermark(write.group));
+        let known_from = match live {
+            Some(_) => known_from,
+            None => known_from.max(self.control.lock().groups.forgotten_until(write.group, put.now_nanos)),
+        };
         if write.stamped_feature.is_none() && Some(write.event_time) < known_from {
             let outcome = WriteOutcome { status: Status::KeptFeaturesUnknown.into(), ..WriteOutcome::default() };
             return Ok(MergeResult::Settled(outcome.with_newer(known_from)));

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use granary_online_store::{ShardStore, SweepSettings, SweptGroup};
+use granary_online_store::{MergeResult, ShardStore, SweepSettings, SweptGroup};
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
-    DeadCell, ForgetDeadCells, LoadPiece, LoadedRow, ShardReply, Write, WriteBatch, WriteKind,
+    DeadCell, ForgetDeadCells, HistoryCheck, LoadPiece, LoadedRow, ShardReply, Write, WriteBatch, WriteKind,
 };
 use granary_row::RowView;
 use proptest::prelude::*;
@@ -218,4 +218,31 @@ fn cells_are_kept_while_they_are_few_or_young_or_may_meet_a_usual_write() {
     assert_eq!([2 * DAY - 1, 2 * DAY].map(|now| due(&store, now, None)), [0, 1], "new records have come late");
     run(&store, write(1_202, "third", WriteKind::Put, 1_202, None));
     assert_eq!(due(&store, 2 * DAY, None), 0, "most cells are live");
+}
+
+#[test]
+fn a_put_that_keeps_features_does_not_take_a_forgotten_record_for_a_new_record() {
+    for (offline, after_expiry) in [(true, Status::Applied), (false, Status::HistoryMayDiffer)] {
+        let store = opened();
+        let submit = |now: u64, put: Write| {
+            run(&store, Command::Write(WriteBatch { stamp: now * SECOND, writes: vec![put], change_log_budget: 0 }))
+        };
+        submit(5, Write { offline, record: "a".into(), ..put_row(1, 5, &[(1, "hidden")], Some(5)) });
+        run(&store, write(11, "a", WriteKind::Expiry, 10, None));
+        run(&store, forget(&store, "a"));
+        let keep = |time| {
+            let put = Write {
+                record: "a".into(),
+                kept_features: vec![1],
+                history_check: Some(HistoryCheck::default()),
+                now_nanos: 20 * SECOND,
+                ..put_row(2, time, &[(0, "x")], None)
+            };
+            match store.merge_update(&put).expect("is merged") {
+                MergeResult::Settled(outcome) => Some(outcome.status()),
+                MergeResult::Write(merged) => submit(20, merged),
+            }
+        };
+        assert_eq!([7, 12].map(keep), [Some(Status::KeptFeaturesUnknown), Some(after_expiry)]);
+    }
 }

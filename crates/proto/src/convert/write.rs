@@ -95,6 +95,7 @@ pub fn write_to_wire(write: &Write) -> wire::Write {
         stamped_feature: write.stamped_feature.map(|ordinal| ordinal.0.into()),
         kept_features: write.kept.iter().flat_map(|kept| &kept.ordinals).map(|ordinal| ordinal.0.into()).collect(),
         requires_kept_features: write.kept.as_ref().is_some_and(|kept| kept.are_required),
+        history_check: None,
         kind: kind.into(),
         online: write.targets.online,
         offline: write.targets.offline,

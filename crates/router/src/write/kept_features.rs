@@ -2,9 +2,12 @@
 //! (`docs/internals/adr/0055-protected-features.md`).
 
 use granary_auth::ProtectedFeatures;
+use granary_catalog::CatalogView;
+use granary_proto::internal::{self, HistoryCheck};
 use granary_row::RowView;
 use granary_types::expectation::Observed;
-use granary_types::{Error, FeatureGroup, FeatureOrdinal, KeptFeatures, Targets, Write};
+use granary_types::feature_group::TRUST_ONLINE_TAG;
+use granary_types::{Error, EventTime, FeatureGroup, FeatureGroupId, FeatureOrdinal, KeptFeatures, Targets, Write};
 
 /// How far the clock of a caller may be ahead of the router's clock.
 const CLOCK_SKEW_US_MAX: i64 = 1_000_000;
@@ -58,4 +61,15 @@ pub(crate) fn check_not_in_future(write: &Write) -> Result<(), Error> {
         )));
     }
     Ok(())
+}
+
+/// What a shard needs from the catalog to tell whether the history may have other values of a write's kept features.
+pub(crate) fn history_check(catalog: &CatalogView, write: &internal::Write) -> HistoryCheck {
+    let group = FeatureGroupId(write.feature_group);
+    let tag = catalog.group_by_id(group).and_then(|group| group.tags.get(TRUST_ONLINE_TAG));
+    let accepted_until_us = tag.and_then(|text| EventTime::parse_iso(text).ok()).map_or(0, EventTime::micros);
+    let warehouse = catalog.warehouse.as_ref();
+    let newest_offline_only_us =
+        warehouse.and_then(|it| it.newest_offline_only_us(group, &write.kept_features, accepted_until_us));
+    HistoryCheck { newest_offline_only_us, accepted_until_us }
 }

@@ -3,6 +3,7 @@
 use granary_proto::internal;
 use granary_proto::internal::write_outcome::Status;
 use granary_shard_client::ShardCallError;
+use granary_types::feature_group::TRUST_ONLINE_TAG;
 use granary_types::record::{RECORD_LEN_MAX, WRITABLE_PART_LEN_MAX};
 use granary_types::{ClusterId, Error, ErrorKind, ShardId};
 
@@ -142,7 +143,10 @@ fn write_result(
             let message = format!("with the update the record would have more than {RECORD_LEN_MAX} bytes");
             return Err(AttemptError::permanent("record_too_long", Error::invalid(message)));
         }
-        Status::KeptFeaturesUnknown | Status::KeptFeaturesMissing | Status::WritablePartTooLong => {
+        Status::KeptFeaturesUnknown
+        | Status::KeptFeaturesMissing
+        | Status::WritablePartTooLong
+        | Status::HistoryMayDiffer => {
             return Err(cannot_keep_features(outcome.status(), &named()));
         }
         Status::RowUnreadable => {
@@ -158,6 +162,11 @@ fn cannot_keep_features(status: Status, newer_event_time: &str) -> AttemptError 
         Status::KeptFeaturesUnknown => format!(
             "the online store does not have their values from before the record's last change{newer_event_time}: use a \
              later event time, or `granary load --merge`"
+        ),
+        Status::HistoryMayDiffer => format!(
+            "the history may have other values for them than the online store, after an import, an unfinished load, or \
+             a load or write to only one store: use `granary load --merge`, or ask an owner of the group to load the \
+             current values with `--online` and then to set the tag {TRUST_ONLINE_TAG} to the present time"
         ),
         Status::KeptFeaturesMissing => {
             "the record does not exist, and an expectation refuses it without them".to_owned()
