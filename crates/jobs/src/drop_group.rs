@@ -40,6 +40,10 @@ impl Context {
                 format!("there is no deleted feature group {name:?}{with_id}; only a deleted group can be dropped");
             return Err(ApiError::new(ErrorKind::NotFound, message).into());
         }
+        for group in &groups {
+            caller.authorize(Action::DropFeatureGroup, Resource::Group(group))?;
+            caller.authorize_removal(group)?;
+        }
         Ok(self.drop_operation(request, groups))
     }
 

@@ -55,6 +55,7 @@ impl Context {
     ) -> BoxFuture<'static, Result<SetRetentionResponse, Error>> {
         Box::pin(async move {
             let group = self.query.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
+            caller.authorize_removal(&group)?;
             let retention = Duration::from_secs(request.retention_seconds);
             if !retention.is_zero() && retention < RETENTION_MIN {
                 return Err(ApiError::invalid(format!(

@@ -255,7 +255,9 @@ def test_a_change_of_tags_or_of_the_group_takes_effect_at_once(policy, admin, al
     for team, status in [("growth", "OK"), ("finance", DENIED), ("growth", "OK")]:
         admin.call("UpdateTags", feature_group="tagged", set={"team": team})
         assert get(alice, "tagged")[0] == status
-    alice.call("DeleteFeatureGroup", name="tagged")
+    # The tag permits the deletion, but she may not write from her address.
+    assert "test/writes-from-inside forbids" in alice.outcome("DeleteFeatureGroup", name="tagged")[1]
+    admin.call("DeleteFeatureGroup", name="tagged")
     admin.call("CreateFeatureGroup", **definition("tagged"))
     assert get(alice, "tagged")[0] == DENIED
     assert alice.status("UpdateTags", feature_group="tagged", set={"team": "growth"}) == DENIED

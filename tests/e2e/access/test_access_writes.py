@@ -25,8 +25,10 @@ when { resource.name == "salary" || resource.hasTag("pii") };
 @id("read-only") forbid (principal == User::"rita", action == Action::"WriteFeature", resource)
 when { resource.name == "salary" };
 forbid (principal == User::"wes", action == Action::"ReadFeature", resource) when { resource.name == "salary" };
+permit (principal == User::"pipeline", action == Action::"PutRecord", resource);
+forbid (principal == User::"pipeline", action == Action::"ReadFeature", resource) when { resource.name == "salary" };
 """
-ROLES = {"alice": "staff", "rita": "staff", "wes": "staff", "hana": "staff", "reader": "", "manager": ""}
+ROLES = {"alice": "staff", "rita": "staff", "wes": "staff", "hana": "staff", "reader": "", "manager": "", "pipeline": ""}
 EARLIER, LATER = "2023-01-01T00:00:00Z", "2024-02-01T00:00:00Z"
 TRUST = "granary_trust_online_as_of"
 HOUR = {"unit": "TTL_UNIT_HOURS", "value": 1}
@@ -335,6 +337,22 @@ def test_a_change_of_a_group_neither_opens_nor_erases_a_feature(cluster, group):
     alice.call("CreateFeatureGroup", **definition("copy"))
     assert "ReadFeature" in refusal(alice, "UpdateTags", feature_group="copy", set={"feast_push_source": group})
     cluster.hana.call("UpdateTags", feature_group="copy", set={"feast_push_source": group})
+
+
+def test_removing_whole_records_needs_the_right_to_write_every_feature(cluster, group):
+    rita = cluster.rita
+    assert "WriteFeature" in refusal(rita, "UpdateFeatureGroup", name=group, online={"ttl": {"ttl": HOUR}})
+    assert "WriteFeature" in refusal(rita, "SetRetention", feature_group=group, retention_seconds=3_600)
+    assert "WriteFeature" in refusal(rita, "Purge", feature_group=group, records=["1"])
+    assert "WriteFeature" in refusal(rita, "DeleteFeatureGroup", name=group)
+    cluster.wes.call("DeleteFeatureGroup", name=group)
+    assert "WriteFeature" in refusal(rita, "DropFeatureGroup", feature_group=group)
+
+
+def test_a_forbidden_feature_is_kept_for_a_writer_who_may_read_nothing(cluster, group):
+    refusal(cluster.pipeline, "GetRecord", **key(group))
+    cluster.pipeline.call("PutRecord", **put(group, trips=1))
+    assert online(cluster, group) == {"trips": "1", "salary": SALARY}
 
 
 def test_pins_and_baselines_need_permissions_and_are_audited(cluster, group):

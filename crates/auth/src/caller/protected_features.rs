@@ -49,6 +49,15 @@ impl Caller {
         !self.is_unrestricted() && !is_scraper && has_some() != Some(false)
     }
 
+    /// Checks the rights on features for an operation that removes whole records, at once or later.
+    ///
+    /// # Errors
+    /// `Forbidden` unless the caller may write every feature.
+    pub fn authorize_removal(&self, group: &Arc<FeatureGroup>) -> Result<(), Error> {
+        let protected = self.protected_features(group)?;
+        protected.check_writable(protected.ordinals(), "this operation removes the values of every feature")
+    }
+
     /// Checks the permission to write whole rows into the history of a group.
     ///
     /// # Errors

@@ -158,8 +158,9 @@ impl Router {
         let before = group.as_ref().map(|group| group.id);
         // A clock that was set back must not make the change older than an earlier one.
         let now_ms = self.context.runtime.now_millis().max(group.map_or(0, |group| group.updated_at_ms + 1));
-        let delete = DeleteGroup { name: name.to_owned(), now_ms };
-        let response = self.propose(Command::DeleteFeatureGroup(delete), deadline).await?;
+        let delete = Command::DeleteFeatureGroup(DeleteGroup { name: name.to_owned(), now_ms });
+        indirect_access::authorize(&self.caller, &self.context.view(), &delete)?;
+        let response = self.propose(delete, deadline).await?;
         match response.reply {
             Reply::Error(error) => {
                 let is_gone = kind_of_code(&error.kind) == ErrorKind::NotFound;

@@ -31,6 +31,7 @@ pub(super) fn authorize(caller: &Caller, catalog: &CatalogView, command: &Comman
                 (Some(group), Some(Change::Drops(drops))) => {
                     check_unprotected(caller, group, &drops.names, "a drop erases its values")
                 }
+                (Some(group), Some(Change::Online(online))) if online.ttl.is_some() => caller.authorize_removal(group),
                 _ => Ok(()),
             }
         }
@@ -39,6 +40,12 @@ pub(super) fn authorize(caller: &Caller, catalog: &CatalogView, command: &Comman
         {
             let (names, hint) = (std::slice::from_ref(&it.feature), "its parameters decide which statements apply");
             versions(&it.feature_group).into_iter().try_for_each(|group| check_unprotected(caller, group, names, hint))
+        }
+        Command::SetProperties(it) if it.retention_seconds.is_some() => {
+            catalog.group(&it.feature_group).map_or(Ok(()), |group| caller.authorize_removal(group))
+        }
+        Command::DeleteFeatureGroup(it) => {
+            versions(&it.name).into_iter().try_for_each(|group| caller.authorize_removal(group))
         }
         Command::UpdateTags(UpdateTags { request: Some(it) }) => {
             authorize_push_source(caller, catalog, &it.feature_group, &it.set)?;

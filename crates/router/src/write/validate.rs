@@ -42,8 +42,7 @@ impl Router {
     /// # Errors
     /// `Invalid` for values that do not fit the group; `Forbidden` unless the caller may write every feature.
     pub(crate) fn validate_delete(&self, group: &Arc<FeatureGroup>, command: DeleteCommand) -> Result<Write, Error> {
-        let protected = self.caller.protected_features(group)?;
-        protected.check_writable(protected.ordinals(), "a delete removes every feature")?;
+        self.caller.authorize_removal(group)?;
         let targets = resolve_targets(group, command.targets)?;
         let identifier = group.parse_identifier(command.identifier)?;
         let time_text = match command.event_time.is_empty() && group.uses_write_time {
