@@ -37,6 +37,25 @@ class Cluster:
             self.script("up")
             self.run("taint", "node", machine, f"{OUT_OF_SERVICE}-")
 
+    @contextlib.contextmanager
+    def cut_off(self, machine):
+        """Drops all packets of a machine. Unlike a kill, this closes no connection."""
+        link = ["ip", "-n", "k8s-lan", "link", "set", machine]
+        subprocess.run([*link, "down"], check=True)
+        try:
+            yield
+        finally:
+            subprocess.run([*link, "up"], check=True)
+            self.kubectl("wait", "--for=condition=Ready", f"node/{machine}", "--timeout=120s")
+
+    @contextlib.contextmanager
+    def cordoned(self, *machines):
+        self.kubectl("cordon", *machines)
+        try:
+            yield
+        finally:
+            self.kubectl("uncordon", *machines)
+
     def kubectl(self, *arguments, codes=(0,), **options):
         """The output of a command, which must end with one of the codes."""
         done = self.run(*arguments, **options)

@@ -5,6 +5,7 @@ import datetime
 import json
 import os
 import pathlib
+import re
 import ssl
 import string
 import subprocess
@@ -217,6 +218,20 @@ class Granary:
     def nodes(self):
         """The nodes that have replicas."""
         return [node for node in json.loads(self.execute("router", "cluster", "nodes"))["nodes"] if node["replicas"]]
+
+    def wait_for_problems(self, *patterns):
+        """Waits until `granary status` has exactly these problems, in this order."""
+        seen = []
+
+        def match():
+            status = json.loads(self.execute("router", "status", codes=(0, 11)))
+            problems = [it["problem"] for it in status["problems"]]
+            if problems not in seen:
+                seen.append(problems)
+                print(f"problems: {problems}")
+            return len(problems) == len(patterns) and all(map(re.search, patterns, problems))
+
+        wait_until(match, 120, f"status has the problems {patterns}")
 
     def address(self, service):
         """The address of a service, which this machine reaches as pods do."""

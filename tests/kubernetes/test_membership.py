@@ -36,6 +36,7 @@ def test_from_three_nodes_to_five_and_back(granary):
         print(f"three nodes after {granary.change({'nodes.count': 3}):.0f} s")
         assert is_whole(granary)
         wait_until(lambda: granary.pod_ids("node") == old, 60, "the drained pods end, and no others")
+        granary.wait_for_problems()
         # This pod finds the volume of a drained node.
         print(f"four nodes after {granary.change({'nodes.count': 4}):.0f} s")
         assert len(granary.nodes()) == 4

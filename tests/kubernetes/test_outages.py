@@ -40,8 +40,10 @@ def test_start_without_object_store(granary):
         granary.kubectl("delete", "pods", "-l", f"{COMPONENT} in ({', '.join(roles)})")
         for role in roles:
             check_that_pods_wait(granary, role)
+        granary.wait_for_problems("object store")
         granary.start_object_store()
         granary.wait_until_ready()
+        granary.wait_for_problems()
         granary.finish(load)
     assert not load.failures
 
