@@ -190,6 +190,12 @@ def test_large_values_are_refused_before_they_take_the_memory(cluster):
     assert peak_mib(cluster.query) - before < 256
 
 
+def test_a_nested_loop_join_that_does_not_fit_is_refused(cluster):
+    left = "(SELECT repeat('x', 1000 + value % 2) AS s, value AS k FROM range(140000))"
+    sql = f"SELECT count(*), max(s) FROM {left} LEFT JOIN range(2) ON k >= value"
+    assert "NestedLoopJoin" in refusal(cluster.root, sql=sql)
+
+
 def peak_mib(process):
     status = pathlib.Path(f"/proc/{process.process.pid}/status").read_text()
     return int(re.search(r"VmHWM:\s+(\d+)", status)[1]) >> 10

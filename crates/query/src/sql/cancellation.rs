@@ -39,6 +39,7 @@ use tokio::time::Instant;
 use super::value_limits::budget::ValueLimits;
 use super::value_limits::long_calls::IS_CANCELLED;
 use super::value_limits::operators::InputCheck;
+use super::workarounds::nested_loop_spills;
 
 /// A query yields after it has computed for this long.
 const YIELD_INTERVAL: Duration = Duration::from_millis(10);
@@ -187,7 +188,7 @@ impl ExecutionPlan for CancellableExec {
     }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        let inner = self.input.execute(partition, context)?;
+        let inner = self.input.execute(partition, nested_loop_spills::context_for(&self.input, context)?)?;
         let yielded_at = self.runtime.instant();
         Ok(Box::pin(CancellableStream {
             inner,

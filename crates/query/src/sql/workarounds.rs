@@ -51,6 +51,7 @@ mod moments;
 mod named_windows;
 mod narrowing_casts;
 mod negated_integers;
+pub(crate) mod nested_loop_spills;
 mod null_safe_joins;
 mod optimizations;
 mod ordered_aggregates;
