@@ -30,6 +30,7 @@ ENDLESS = "SELECT repeat('x', 1000) FROM range(1000000000)"
 LARGE = "repeat('x', 1000000)"
 # The same, but no constant.
 LARGE_COLUMN = "(SELECT repeat('x', 1000000 + value) AS s, value AS k FROM range(1))"
+TEXTS = "(SELECT repeat('x', 1000) || value AS s, value AS k FROM range({}))"
 TOO_LARGE = [
     "SELECT repeat('x', 500000000)",
     "SELECT TRY(repeat('x', 500000000))",
@@ -55,7 +56,7 @@ TOO_LARGE = [
     f"SELECT s FROM {LARGE_COLUMN} CROSS JOIN range(500)",
     f"SELECT s FROM {LARGE_COLUMN} JOIN range(500) ON k = value / 500",
     "SELECT s FROM (SELECT repeat('x', 140000 + value) AS s, value AS k FROM range(1)) JOIN range(256) ON k <= value",
-    "SELECT length(string_agg(repeat('x', 1000) || value, '')) FROM range(34000)",
+    f"SELECT {', '.join(f'string_agg(s, chr({n}))' for n in range(1, 141))} FROM {LARGE_COLUMN}",
     "SELECT array_agg(value) OVER () FROM range(8000)",
     "SELECT * FROM range(length(repeat('x', 500000000)))",
     "SELECT * FROM users FOR VERSION AS OF length(repeat('x', 500000000))",
@@ -196,6 +197,18 @@ def test_a_nested_loop_join_that_does_not_fit_is_refused(cluster):
     assert "NestedLoopJoin" in refusal(cluster.root, sql=sql)
 
 
+@pytest.mark.parametrize("call", ["string_agg(s, '')", "string_agg(DISTINCT s, '')", "array_agg(s)", "array_agg(s ORDER BY k)"])
+def test_large_groups_are_refused(cluster, call):
+    assert "operation=aggregate" in refusal(cluster.root, sql=f"SELECT {call} IS NULL FROM {TEXTS.format(34000)} GROUP BY k % 7")
+
+
+def test_an_aggregate_without_groups_leaves_memory_for_its_result(cluster):
+    sql = f"SELECT string_agg(s, '') IS NULL FROM {TEXTS.format(34000)}"
+    assert re.search("operation=aggregate|AggregateStream", refusal(cluster.root, sql=sql))
+    sql = f"SELECT array_agg(s) IS NULL FROM {TEXTS.format(100000)}"
+    assert "AggregateStream" in refusal(cluster.root, sql=sql)
+
+
 def peak_mib(process):
     status = pathlib.Path(f"/proc/{process.process.pid}/status").read_text()
     return int(re.search(r"VmHWM:\s+(\d+)", status)[1]) >> 10
@@ -208,6 +221,7 @@ def peak_mib(process):
     ("SELECT sum(octet_length(repeat('x', 2000) || (value % 10))) FROM range(100000)", 200_100_000),
     (f"SELECT sum(length(s) + value) FROM {LARGE_COLUMN} CROSS JOIN range(3)", 3_000_003),
     ("SELECT length(string_agg(repeat('x', 1000), ',' ORDER BY value)) FROM range(1000)", 1_000_999),
+    (f"SELECT sum(cardinality(a)) FROM (SELECT array_agg(s) AS a FROM {TEXTS.format(40000)} GROUP BY k % 20000)", 40_000),
 ])
 def test_values_that_fit_are_computed(cluster, sql, expected):
     [message] = cluster.root.stream("Sql", [{"sql": sql}])

@@ -7,7 +7,8 @@
 //!
 //! A single step of an operator cannot be cancelled, for example sorting a run or building a hash table.
 //!
-//! The wrapper sees every batch, so it also runs the [`InputCheck`] of the operator above it.
+//! The wrapper sees every batch, so it also runs the [`InputCheck`] of the operator above it, and the [`ResultCheck`] of
+//! the operator that it wraps.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -36,6 +37,7 @@ use futures::Stream;
 use granary_runtime::Runtime;
 use tokio::time::Instant;
 
+use super::value_limits::aggregates::ResultCheck;
 use super::value_limits::budget::ValueLimits;
 use super::value_limits::long_calls::IS_CANCELLED;
 use super::value_limits::operators::InputCheck;
@@ -74,13 +76,15 @@ impl PhysicalOptimizerRule for CancellationRule {
     fn optimize(&self, plan: Arc<dyn ExecutionPlan>, config: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
         let wrap = |plan| {
             let input = self.with_cancellable_filter(plan)?;
-            let checks = InputCheck::for_inputs(&input, &self.limits, config.execution.batch_size.get());
+            let batch_rows = config.execution.batch_size.get();
+            let checks = InputCheck::for_inputs(&input, &self.limits, batch_rows);
             for (child, check) in input.children().into_iter().zip(checks) {
                 if let Some(child) = child.downcast_ref::<CancellableExec>() {
                     child.check.get_or_init(|| check);
                 }
             }
             let wrapped = CancellableExec {
+                result_check: ResultCheck::of(&input, &self.limits, batch_rows).map(Arc::new),
                 input,
                 check: Arc::default(),
                 cancellation: self.cancellation.clone(),
@@ -131,6 +135,7 @@ struct CancellableExec {
     cancellation: Cancellation,
     runtime: Runtime,
     check: Arc<OnceLock<InputCheck>>,
+    result_check: Option<Arc<ResultCheck>>,
 }
 
 impl DisplayAs for CancellableExec {
@@ -178,6 +183,7 @@ impl ExecutionPlan for CancellableExec {
         Ok(Arc::new(Self {
             input,
             check: Arc::clone(&self.check),
+            result_check: self.result_check.clone(),
             cancellation: self.cancellation.clone(),
             runtime: self.runtime.clone(),
         }))
@@ -193,6 +199,7 @@ impl ExecutionPlan for CancellableExec {
         Ok(Box::pin(CancellableStream {
             inner,
             check: Arc::clone(&self.check),
+            result_check: self.result_check.clone(),
             cancellation: self.cancellation.clone(),
             runtime: self.runtime.clone(),
             has_yielded: false,
@@ -204,6 +211,7 @@ impl ExecutionPlan for CancellableExec {
 struct CancellableStream {
     inner: SendableRecordBatchStream,
     check: Arc<OnceLock<InputCheck>>,
+    result_check: Option<Arc<ResultCheck>>,
     cancellation: Cancellation,
     runtime: Runtime,
     /// Whether the task has released its thread since the last poll.
@@ -228,8 +236,9 @@ impl Stream for CancellableStream {
         let is_cancelled = Arc::clone(&self.cancellation.0);
         let polled = IS_CANCELLED.sync_scope(is_cancelled, || self.inner.as_mut().poll_next(context));
         self.has_yielded = polled.is_pending();
-        if let (Poll::Ready(Some(Ok(batch))), Some(check)) = (&polled, self.check.get()) {
-            check.check(batch)?;
+        if let Poll::Ready(Some(Ok(batch))) = &polled {
+            self.result_check.as_ref().map_or(Ok(()), |check| check.check(batch))?;
+            self.check.get().map_or(Ok(()), |check| check.check(batch))?;
         }
         polled
     }

@@ -27,6 +27,13 @@ impl MeasuredPool {
     }
 }
 
+/// What the pool counts for `bytes`. An aggregate copies its state to return it, and does not report that copy. If the
+/// aggregate cannot spill, it has no share, and its state could fill the pool.
+fn with_copy(reservation: &MemoryReservation, bytes: usize) -> usize {
+    let consumer = reservation.consumer();
+    if !consumer.can_spill() && consumer.name().contains("AggregateStream") { 2 * bytes } else { bytes }
+}
+
 fn signed(bytes: usize) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
@@ -51,11 +58,13 @@ impl MemoryPool for MeasuredPool {
     }
 
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
+        let additional = with_copy(reservation, additional);
         self.pool.grow(reservation, additional);
         self.reserved.add(signed(additional));
     }
 
     fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
+        let shrink = with_copy(reservation, shrink);
         self.pool.shrink(reservation, shrink);
         self.reserved.sub(signed(shrink));
     }
@@ -65,6 +74,7 @@ impl MemoryPool for MeasuredPool {
             let (used, limit) = (self.process.used_bytes() >> 20, self.process.limit_bytes() >> 20);
             return Err(resources_datafusion_err!("the process uses {used} MiB of its {limit} MiB of memory"));
         }
+        let additional = with_copy(reservation, additional);
         self.pool.try_grow(reservation, additional)?;
         self.reserved.add(signed(additional));
         Ok(())

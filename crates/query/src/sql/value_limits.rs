@@ -6,11 +6,13 @@
 //! * `budget` has the limits, and counts the results of each call in a plan.
 //! * `estimates` predicts the size of a result that can be much larger than its arguments, before it is allocated.
 //! * `functions` and `windows` wrap a function in these checks, and `rules` puts the wrappers into plans.
-//! * `operators` checks the inputs of joins, `unnest` and projections, which can copy a value many times.
+//! * `operators` checks the inputs of joins, aggregates, `unnest` and projections, which can copy a value many times.
+//! * `aggregates` checks the results of aggregates.
 //! * `costs` predicts the steps of a function whose time is not linear, and `long_calls` runs it. `patterns` makes such
 //!   functions of `LIKE` and `~`.
 //! * `sizes` measures values.
 
+pub(crate) mod aggregates;
 pub(crate) mod budget;
 mod costs;
 mod estimates;

@@ -163,12 +163,6 @@ impl Account {
         DataFusionError::Execution(message)
     }
 
-    /// Checks the size of one value that is collected from all batches, and grows by `bytes`.
-    pub(super) fn collect(&self, function: &str, bytes: usize) -> Result<()> {
-        let bytes = self.peak.fetch_add(bytes, Relaxed) + bytes;
-        self.budget.check("a computed value is", function, bytes, self.budget.batch_bytes_max())
-    }
-
     /// Charges a batch of results.
     pub(super) fn charge(&self, function: &str, bytes: usize, rows: usize) -> Result<()> {
         self.check_batch(function, bytes, rows)?;

@@ -155,8 +155,6 @@ pub(super) enum Use {
     WindowArgument,
     /// The value is a list. The further arguments are copied for each element, because a lambda uses them.
     LambdaInput,
-    /// `string_agg` makes one text of the values of all rows.
-    Collected,
 }
 
 /// A function that returns its first argument, unless that is too large for its use.
@@ -176,11 +174,8 @@ impl SizeCheck {
 
     pub(super) fn call(usage: Use, arguments: Vec<Expr>, account: Account) -> Expr {
         // The check of a constant must not be folded into that constant.
-        let volatility = if usage == Use::Collected || matches!(arguments[..], [Expr::Literal(..)]) {
-            Volatility::Volatile
-        } else {
-            Volatility::Immutable
-        };
+        let volatility =
+            if matches!(arguments[..], [Expr::Literal(..)]) { Volatility::Volatile } else { Volatility::Immutable };
         ScalarUDF::from(Self { usage, signature: Signature::variadic_any(volatility), account }).call(arguments)
     }
 }
@@ -207,7 +202,6 @@ impl ScalarUDFImpl for SizeCheck {
         let bytes = total_bytes(arrays[0].as_ref()) * if is_constant(&call.args[0]) { rows } else { 1 };
         match self.usage {
             Use::Column => self.account.charge("expression", bytes, rows),
-            Use::Collected => self.account.collect("string_agg", bytes),
             Use::Argument => self.account.check_copies("function", bytes, rows),
             Use::WindowArgument => {
                 self.account.check_copies("window", largest_above(arrays[0].as_ref(), STORED_BYTES_MAX) * rows, rows)

@@ -1,4 +1,4 @@
-//! Checks the inputs of the operators that copy a value many times: joins, `unnest` and projections.
+//! Checks the inputs of the operators that copy a value many times: joins, aggregates, `unnest` and projections.
 //!
 //! They limit the rows of a batch, but not its bytes.
 
@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use datafusion::error::Result;
-use datafusion::physical_expr::ScalarFunctionExpr;
 use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::aggregates::{AggregateExec, AggregateInputMode};
 use datafusion::physical_plan::joins::{CrossJoinExec, HashJoinExec, NestedLoopJoinExec, SortMergeJoinExec};
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::unnest::{ListUnnest, UnnestExec};
@@ -16,6 +17,9 @@ use parking_lot::Mutex;
 
 use super::budget::{Account, ValueLimits};
 use super::sizes::{SMALL_BYTES, STORED_BYTES_MAX, can_be_large, element_count, largest_above, row_bytes, total_bytes};
+
+/// So few copies of the arguments of aggregates are not checked.
+const UNCHECKED_COPIES: usize = 4;
 
 /// Refuses a batch from which an operator would make too many bytes.
 #[derive(Debug)]
@@ -34,6 +38,11 @@ enum Operator {
         ignored_bytes: usize,
         /// How many batches of copies the join holds at a time.
         batches: usize,
+    },
+    /// Each argument is copied for each grouping set, before the aggregate asks the memory pool.
+    Aggregate {
+        arguments: Vec<Arc<dyn PhysicalExpr>>,
+        sets: usize,
     },
     Unnest(Vec<ListUnnest>),
     /// The indexes of columns, each with the number of its additional copies.
@@ -61,6 +70,8 @@ impl InputCheck {
             vec![check(Operator::Unnest(unnest.list_column_indices().to_vec()))]
         } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
             vec![check(Operator::Projection(repeated_columns(projection)))]
+        } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
+            copied_arguments(aggregate).map(check).into_iter().collect()
         } else if plan.is::<CrossJoinExec>() {
             join(SMALL_BYTES, 1)
         } else if plan.is::<NestedLoopJoinExec>() {
@@ -88,6 +99,13 @@ impl InputCheck {
                 let bytes = columns.iter().map(|(index, copies)| total_bytes(batch.column(*index).as_ref()) * copies);
                 self.account.check_copies("select", bytes.sum(), 1)
             }
+            Operator::Aggregate { arguments, sets } => {
+                // The aggregate reports an error itself, unless its `FILTER` skips the row.
+                let values =
+                    arguments.iter().filter_map(|it| it.evaluate(batch).ok()?.into_array(batch.num_rows()).ok());
+                let bytes: usize = values.map(|values| total_bytes(values.as_ref())).sum();
+                self.account.check_copies("aggregate", bytes.saturating_mul(*sets), 1)
+            }
             Operator::Unnest(lists) => self.account.check_copies("unnest", self.unnested_bytes(batch, lists), 1),
         }
     }
@@ -111,6 +129,20 @@ impl InputCheck {
         }
         total.min(of_batch)
     }
+}
+
+/// The check of an aggregate that may keep many copies of its arguments.
+fn copied_arguments(aggregate: &AggregateExec) -> Option<Operator> {
+    if aggregate.mode().input_mode() != AggregateInputMode::Raw {
+        return None;
+    }
+    let sets = aggregate.group_expr().groups().len().max(1);
+    let calls =
+        aggregate.aggr_expr().iter().filter(|call| call.is_distinct() || can_be_large(call.field().data_type()));
+    let mut arguments: Vec<_> = calls.flat_map(|call| call.expressions()).collect();
+    // Functions check their own results.
+    arguments.retain(|argument| sets > UNCHECKED_COPIES || !argument.is::<ScalarFunctionExpr>());
+    (arguments.len() * sets > UNCHECKED_COPIES).then_some(Operator::Aggregate { arguments, sets })
 }
 
 /// The columns that a projection returns more than once, also through `CASE` or a cast. Functions check their own results.

@@ -52,12 +52,7 @@ impl AnalyzerRule for LimitValues {
             }
             let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
             let calls = CallLimiter { budget: &budget, schema: &schema, batch_rows };
-            let is_total = matches!(&node, LogicalPlan::Aggregate(it) if it.group_expr.is_empty());
-            let limit = |expr: Expr| -> Result<Transformed<Expr>> {
-                let limited = calls.rewrite(expr)?;
-                if is_total { limited.transform_data(|expr| limit_string_agg(expr, &budget)) } else { Ok(limited) }
-            };
-            node.map_expressions(|expr| with_same_name(expr, &names, &limit))
+            node.map_expressions(|expr| with_same_name(expr, &names, &|expr| calls.rewrite(expr)))
         };
         Ok(plan.transform_up_with_subqueries(rewrite)?.data)
     }
@@ -181,19 +176,6 @@ impl CallLimiter<'_> {
         }
         Ok(call)
     }
-}
-
-/// Limits `string_agg` without groups. The memory pool counts its text, but not the copies that merge and return it.
-fn limit_string_agg(expr: Expr, budget: &Arc<Budget>) -> Result<Transformed<Expr>> {
-    expr.transform_up(|part| match part {
-        Expr::AggregateFunction(mut call) if call.func.name() == "string_agg" && !call.params.distinct => {
-            if let Some(value) = call.params.args.first_mut() {
-                *value = SizeCheck::call(Use::Collected, vec![std::mem::take(value)], budget.account());
-            }
-            Ok(Transformed::yes(Expr::AggregateFunction(call)))
-        }
-        other => Ok(Transformed::no(other)),
-    })
 }
 
 /// Whether a call stays as it is.

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use arrow::array::{Array, AsArray, OffsetSizeTrait};
-use arrow::datatypes::DataType;
+use arrow::array::{Array, ArrayRef, AsArray, OffsetSizeTrait};
+use arrow::datatypes::{DataType, Schema};
 use datafusion::common::{Result, ScalarValue};
 
 /// The least size of a value. Functions of lists keep an offset or an index even for an element that takes no bytes.
@@ -16,6 +16,10 @@ pub(super) const STORED_BYTES_MAX: usize = 512 << 10;
 /// Whether a value of this type can be large.
 pub(super) fn can_be_large(kind: &DataType) -> bool {
     !(kind.is_primitive() || matches!(kind, DataType::Boolean | DataType::Null))
+}
+
+pub(super) fn has_large_types(schema: &Schema) -> bool {
+    schema.fields().iter().any(|field| can_be_large(field.data_type()))
 }
 
 /// The length of a text, the size of another value that can be large, or else 0.
@@ -33,6 +37,20 @@ pub(crate) fn total_bytes(array: &dyn Array) -> usize {
 
 pub(super) fn row_bytes(array: &dyn Array, row: usize) -> usize {
     bytes(array, row..row + 1)
+}
+
+/// The size of each row, without the values that cannot be large.
+pub(super) fn row_sizes(columns: &[ArrayRef], rows: usize) -> Vec<usize> {
+    let mut sizes = vec![0_usize; rows];
+    for column in columns.iter().filter(|column| can_be_large(column.data_type())) {
+        // Texts are the common case, and their offsets are much faster to read.
+        if let Some(texts) = column.as_string_opt::<i32>() {
+            sizes.iter_mut().zip(texts.offsets().lengths()).for_each(|(size, len)| *size += len + VALUE_BYTES_MIN);
+        } else {
+            sizes.iter_mut().enumerate().for_each(|(row, size)| *size += row_bytes(column.as_ref(), row));
+        }
+    }
+    sizes
 }
 
 /// The size of the largest value, if that is more than `threshold`, and otherwise 0.
