@@ -30,6 +30,8 @@ ENDLESS = "SELECT repeat('x', 1000) FROM range(1000000000)"
 LARGE = "repeat('x', 1000000)"
 # The same, but no constant.
 LARGE_COLUMN = "(SELECT repeat('x', 1000000 + value) AS s, value AS k FROM range(1))"
+# No larger than a stored record.
+RECORD = "(SELECT repeat('x', 300000 + value) AS s, value AS k FROM range(1))"
 TEXTS = "(SELECT repeat('x', 1000) || value AS s, value AS k FROM range({}))"
 TOO_LARGE = [
     "SELECT repeat('x', 500000000)",
@@ -55,6 +57,8 @@ TOO_LARGE = [
     f"SELECT s, unnest(range(500)) FROM {LARGE_COLUMN}",
     f"SELECT s FROM {LARGE_COLUMN} CROSS JOIN range(500)",
     f"SELECT s FROM {LARGE_COLUMN} JOIN range(500) ON k = value / 500",
+    f"SELECT s FROM {RECORD} JOIN range(256) ON k = value / 256",
+    f"SELECT s FROM range(256) JOIN {RECORD} ON k = value / 256",
     "SELECT s FROM (SELECT repeat('x', 140000 + value) AS s, value AS k FROM range(1)) JOIN range(256) ON k <= value",
     f"SELECT {', '.join(f'string_agg(s, chr({n}))' for n in range(1, 141))} FROM {LARGE_COLUMN}",
     "SELECT array_agg(value) OVER () FROM range(8000)",
@@ -220,6 +224,9 @@ def peak_mib(process):
     (f"SELECT count(*) FROM range(5000) WHERE CAST(value AS text) < {LARGE}", 5_000),
     ("SELECT sum(octet_length(repeat('x', 2000) || (value % 10))) FROM range(100000)", 200_100_000),
     (f"SELECT sum(length(s) + value) FROM {LARGE_COLUMN} CROSS JOIN range(3)", 3_000_003),
+    (f"SELECT sum(length(s) + value) FROM {RECORD} JOIN range(5000) ON k = value", 300_000),
+    (f"SELECT sum(length(s) + value) FROM range(5000) JOIN {RECORD} ON k = value", 300_000),
+    (f"SELECT max(length(s)) FROM {RECORD} WHERE k IN (SELECT value / 5000 FROM range(5000))", 300_000),
     ("SELECT length(string_agg(repeat('x', 1000), ',' ORDER BY value)) FROM range(1000)", 1_000_999),
     (f"SELECT sum(cardinality(a)) FROM (SELECT array_agg(s) AS a FROM {TEXTS.format(40000)} GROUP BY k % 20000)", 40_000),
 ])

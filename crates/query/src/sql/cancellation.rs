@@ -24,6 +24,7 @@ use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
+use datafusion::execution::memory_pool::MemoryPool;
 use datafusion::logical_expr::ColumnarValue;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
@@ -70,6 +71,7 @@ pub(crate) struct CancellationRule {
     cancellation: Cancellation,
     runtime: Runtime,
     limits: ValueLimits,
+    pool: Arc<dyn MemoryPool>,
 }
 
 impl PhysicalOptimizerRule for CancellationRule {
@@ -77,7 +79,7 @@ impl PhysicalOptimizerRule for CancellationRule {
         let wrap = |plan| {
             let input = self.with_cancellable_filter(plan)?;
             let batch_rows = config.execution.batch_size.get();
-            let checks = InputCheck::for_inputs(&input, &self.limits, batch_rows);
+            let checks = InputCheck::for_inputs(&input, &self.limits, batch_rows, &self.pool);
             for (child, check) in input.children().into_iter().zip(checks) {
                 if let Some(child) = child.downcast_ref::<CancellableExec>() {
                     child.check.get_or_init(|| check);
@@ -105,8 +107,13 @@ impl PhysicalOptimizerRule for CancellationRule {
 }
 
 impl CancellationRule {
-    pub(crate) fn new(cancellation: Cancellation, runtime: Runtime, limits: ValueLimits) -> Self {
-        Self { cancellation, runtime, limits }
+    pub(crate) fn new(
+        cancellation: Cancellation,
+        runtime: Runtime,
+        limits: ValueLimits,
+        pool: Arc<dyn MemoryPool>,
+    ) -> Self {
+        Self { cancellation, runtime, limits, pool }
     }
 
     fn with_cancellable_filter(&self, plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
@@ -198,6 +205,7 @@ impl ExecutionPlan for CancellableExec {
         let yielded_at = self.runtime.instant();
         Ok(Box::pin(CancellableStream {
             inner,
+            partition,
             check: Arc::clone(&self.check),
             result_check: self.result_check.clone(),
             cancellation: self.cancellation.clone(),
@@ -210,6 +218,7 @@ impl ExecutionPlan for CancellableExec {
 
 struct CancellableStream {
     inner: SendableRecordBatchStream,
+    partition: usize,
     check: Arc<OnceLock<InputCheck>>,
     result_check: Option<Arc<ResultCheck>>,
     cancellation: Cancellation,
@@ -238,7 +247,7 @@ impl Stream for CancellableStream {
         self.has_yielded = polled.is_pending();
         if let Poll::Ready(Some(Ok(batch))) = &polled {
             self.result_check.as_ref().map_or(Ok(()), |check| check.check(batch))?;
-            self.check.get().map_or(Ok(()), |check| check.check(batch))?;
+            self.check.get().map_or(Ok(()), |check| check.check(self.partition, batch))?;
         }
         polled
     }

@@ -149,6 +149,7 @@ impl Engine {
                 cancellation,
                 self.runtime.clone(),
                 self.value_limits.clone(),
+                Arc::clone(&self.environment.memory_pool),
             )))
             .build();
         function_aliases::restore_names(&mut state, template);

@@ -7,7 +7,7 @@
 //! * `estimates` predicts the size of a result that can be much larger than its arguments, before it is allocated.
 //! * `functions` and `windows` wrap a function in these checks, and `rules` puts the wrappers into plans.
 //! * `operators` checks the inputs of joins, aggregates, `unnest` and projections, which can copy a value many times.
-//! * `aggregates` checks the results of aggregates.
+//! * `aggregates` checks the results of aggregates, and `hash_joins` the matches of joins on an equality.
 //! * `costs` predicts the steps of a function whose time is not linear, and `long_calls` runs it. `patterns` makes such
 //!   functions of `LIKE` and `~`.
 //! * `sizes` measures values.
@@ -17,6 +17,7 @@ pub(crate) mod budget;
 mod costs;
 mod estimates;
 mod functions;
+mod hash_joins;
 pub(crate) mod long_calls;
 pub(crate) mod operators;
 mod patterns;

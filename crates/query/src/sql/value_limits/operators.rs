@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use datafusion::error::Result;
+use datafusion::execution::memory_pool::MemoryPool;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::ExecutionPlan;
@@ -16,6 +17,7 @@ use datafusion::physical_plan::unnest::{ListUnnest, UnnestExec};
 use parking_lot::Mutex;
 
 use super::budget::{Account, ValueLimits};
+use super::hash_joins::MatchCheck;
 use super::sizes::{SMALL_BYTES, STORED_BYTES_MAX, can_be_large, element_count, largest_above, row_bytes, total_bytes};
 
 /// So few copies of the arguments of aggregates are not checked.
@@ -38,6 +40,7 @@ enum Operator {
         ignored_bytes: usize,
         /// How many batches of copies the join holds at a time.
         batches: usize,
+        matches: Option<Arc<MatchCheck>>,
     },
     /// Each argument is copied for each grouping set, before the aggregate asks the memory pool.
     Aggregate {
@@ -58,13 +61,26 @@ struct JoinSide {
 
 impl InputCheck {
     /// A check for each input of an operator, or none at all.
-    pub(crate) fn for_inputs(plan: &Arc<dyn ExecutionPlan>, limits: &ValueLimits, batch_rows: usize) -> Vec<Self> {
+    pub(crate) fn for_inputs(
+        plan: &Arc<dyn ExecutionPlan>,
+        limits: &ValueLimits,
+        batch_rows: usize,
+        pool: &Arc<dyn MemoryPool>,
+    ) -> Vec<Self> {
         let check = |operator| Self { operator, batch_rows, account: limits.budget().account() };
         let join = |ignored_bytes, batches| {
             let sides = Arc::<Mutex<[JoinSide; 2]>>::default();
-            Vec::from(
-                [0, 1].map(|side| check(Operator::Join { side, sides: Arc::clone(&sides), ignored_bytes, batches })),
-            )
+            let matches =
+                plan.downcast_ref::<HashJoinExec>().and_then(|it| MatchCheck::of(it, batch_rows, pool)).map(Arc::new);
+            Vec::from([0, 1].map(|side| {
+                check(Operator::Join {
+                    side,
+                    sides: Arc::clone(&sides),
+                    ignored_bytes,
+                    batches,
+                    matches: matches.clone(),
+                })
+            }))
         };
         if let Some(unnest) = plan.downcast_ref::<UnnestExec>() {
             vec![check(Operator::Unnest(unnest.list_column_indices().to_vec()))]
@@ -78,16 +94,19 @@ impl InputCheck {
             // It copies values for its condition, for the matches, and for the results that it collects and returns.
             join(SMALL_BYTES, 4)
         } else if plan.is::<HashJoinExec>() || plan.is::<SortMergeJoinExec>() {
-            // The number of matches is not known, so the check assumes the worst. That must not refuse stored values.
+            // A further condition may keep only the largest matches. Assuming that must not refuse stored values.
             join(STORED_BYTES_MAX, 1)
         } else {
             Vec::new()
         }
     }
 
-    pub(crate) fn check(&self, batch: &RecordBatch) -> Result<()> {
+    pub(crate) fn check(&self, partition: usize, batch: &RecordBatch) -> Result<()> {
         match &self.operator {
-            Operator::Join { side, sides, ignored_bytes, batches } => {
+            Operator::Join { side, sides, ignored_bytes, batches, matches } => {
+                if let Some(matches) = matches {
+                    matches.check(*side, partition, batch, &self.account)?;
+                }
                 let bytes: usize = batch.columns().iter().map(|it| largest_above(it.as_ref(), *ignored_bytes)).sum();
                 let mut sides = sides.lock();
                 let own = &mut sides[*side];
