@@ -23,6 +23,7 @@ mod definitions;
 mod delta_source;
 mod error;
 mod expressions;
+mod held_bytes;
 pub mod joins;
 mod metrics;
 mod permits;

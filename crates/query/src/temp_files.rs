@@ -7,16 +7,26 @@ use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use datafusion::error::Result;
 use datafusion::execution::{DiskManager, SpillFile, SpillWriter, TempFileFactory, async_try_stream};
 use futures::stream::BoxStream;
+use granary_auth::Caller;
 use granary_catalog::CatalogView;
 use granary_encryption::Cipher;
 use granary_encryption::blocks::{BLOCK_LEN, BlockFile, BlockWriter};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+
+use crate::held_bytes::{Held, HeldBytes};
+
+/// One of this many bytes of the limit is reserved for owners that hold little.
+const RESERVED_ONE_IN: u64 = 8;
+/// The reserve is enough for so many owners.
+const RESERVE_OWNERS: u64 = 4;
 
 /// Creates temporary files. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -24,14 +34,21 @@ pub(crate) struct TempFiles {
     pub(crate) disk: Arc<DiskManager>,
     pub(crate) always_encrypts: bool,
     pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
+    pub(crate) held: HeldBytes,
 }
 
 impl TempFiles {
+    /// The same space for the files of `caller`.
+    pub(crate) fn of(&self, caller: &Caller) -> Self {
+        Self { held: self.held.of(caller), ..self.clone() }
+    }
+
     pub(crate) fn create(&self, purpose: &str) -> Result<TempFile> {
         Ok(TempFile(Arc::new(Shared {
             stored: self.disk.create_tmp_file(purpose)?,
             cipher: self.encrypts().then(Cipher::random),
             writer: Mutex::default(),
+            space: Arc::new(Space { files: self.clone(), bytes: AtomicU64::new(0) }),
         })))
     }
 
@@ -43,7 +60,7 @@ impl TempFiles {
 
 impl TempFileFactory for TempFiles {
     fn create_temp_file(&self, description: &str) -> Result<Arc<dyn SpillFile>> {
-        if self.encrypts() { Ok(Arc::new(self.create(description)?)) } else { self.disk.create_tmp_file(description) }
+        Ok(Arc::new(self.create(description)?))
     }
 }
 
@@ -53,6 +70,7 @@ pub(crate) struct TempFile(Arc<Shared>);
 
 struct Shared {
     stored: Arc<dyn SpillFile>,
+    space: Arc<Space>,
     cipher: Option<Cipher>,
     /// Only for an encrypted file.
     writer: Mutex<Option<BlockWriter<Box<dyn SpillWriter>>>>,
@@ -79,6 +97,9 @@ impl SpillFile for TempFile {
     }
 
     fn read_stream(&self) -> Result<BoxStream<'static, Result<Bytes>>> {
+        if self.0.cipher.is_none() {
+            return self.0.stored.read_stream();
+        }
         let mut reader = self.open()?;
         Ok(Box::pin(async_try_stream(|mut output| async move {
             let mut block = vec![0; BLOCK_LEN as usize];
@@ -90,12 +111,63 @@ impl SpillFile for TempFile {
     }
 
     fn open_writer(&self) -> Result<Box<dyn SpillWriter>> {
-        let out = self.0.stored.open_writer()?;
+        let out: Box<dyn SpillWriter> =
+            Box::new(CountingWriter { out: self.0.stored.open_writer()?, space: Arc::clone(&self.0.space) });
         if self.0.cipher.is_none() {
             return Ok(out);
         }
         self.0.writer.lock().get_or_insert_with(|| BlockWriter::new(out, self.0.cipher.clone(), 0));
         Ok(Box::new(EncryptingWriter(self.clone())))
+    }
+}
+
+/// The bytes of one file, which count for its owner until the file is dropped.
+struct Space {
+    files: TempFiles,
+    bytes: AtomicU64,
+}
+
+impl Space {
+    fn grow(&self, bytes: u64) -> io::Result<()> {
+        let limit = self.files.disk.max_temp_directory_size();
+        let reserved = limit / RESERVED_ONE_IN;
+        let fits = |held: Held| {
+            held.total_bytes <= if held.own_bytes <= reserved / RESERVE_OWNERS { limit } else { limit - reserved }
+        };
+        if !self.files.held.add_if(bytes, fits) {
+            let message = "the temporary files of all queries are too large for query.spill_limit";
+            return Err(io::Error::other(format!("{message}: limit={limit} reserved={reserved}")));
+        }
+        self.bytes.fetch_add(bytes, Relaxed);
+        Ok(())
+    }
+}
+
+impl Drop for Space {
+    fn drop(&mut self) {
+        self.files.held.release(*self.bytes.get_mut());
+    }
+}
+
+struct CountingWriter {
+    out: Box<dyn SpillWriter>,
+    space: Arc<Space>,
+}
+
+impl Write for CountingWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.space.grow(bytes.len() as u64)?;
+        self.out.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+impl SpillWriter for CountingWriter {
+    fn finish(&mut self) -> Result<()> {
+        self.out.finish()
     }
 }
 

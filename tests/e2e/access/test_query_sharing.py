@@ -24,7 +24,7 @@ permit (principal == User::"reader", action == Action::"ReadHistory", resource);
 """
 # Of 4 permits, one is reserved. The first principal gets 2, and the second 1.
 SETTINGS = {"query.max_in_flight": 4, "query.max_jobs": 4, "athena.max_queued": 4, "query.stall_timeout": "2s",
-            "query.memory_limit": "128MiB"}
+            "query.memory_limit": "128MiB", "query.spill_limit": "64MiB"}
 JOIN = {"cut_off_column": "cut", "joins": [{"feature_group": "users"}]}
 ENDLESS = "SELECT repeat('x', 1000) FROM range(1000000000)"
 LARGE = "repeat('x', 1000000)"
@@ -211,6 +211,49 @@ def test_an_aggregate_without_groups_leaves_memory_for_its_result(cluster):
     assert re.search("operation=aggregate|AggregateStream", refusal(cluster.root, sql=sql))
     sql = f"SELECT array_agg(s) IS NULL FROM {TEXTS.format(100000)}"
     assert "AggregateStream" in refusal(cluster.root, sql=sql)
+
+
+def test_memory_is_left_for_other_principals(cluster):
+    wait_for_calls(cluster, 0)
+    rows = "(SELECT repeat(chr(97 + value % 2), 1000) AS s, value AS k FROM range(122000))"
+    endless = by_grpc(cluster.alice, f"SELECT max(s), max(value) FROM {rows} JOIN range(1000000000000) ON k = -value")
+    try:
+        # A sort needs 10 MiB.
+        wait_until(lambda: cluster.query.metric("granary_query_memory_bytes") > 119 << 20, 50, "the pool is full")
+        sort = "SELECT value FROM range(100) ORDER BY value % 7"
+        refusal(cluster.alice, sql=sort)
+        assert [client.status("Sql", sql=sort) for client in (cluster.bob, cluster.root)] == ["OK", "OK"]
+    finally:
+        endless.cancel()
+    wait_until(lambda: cluster.query.metric("granary_query_memory_bytes") == 0, 30, "the memory is released")
+
+
+def test_temporary_files_are_left_for_other_principals(cluster):
+    wait_for_calls(cluster, 0)
+    labels = pa.table({"id": [1] * 1024, "cut": pa.array([0] * 1024, pa.timestamp("us", "UTC")), "pad": ["x" * 1004] * 1024})
+    sink = pa.BufferOutputStream()
+    with pa.ipc.new_stream(sink, labels.schema) as writer:
+        writer.write(labels)
+    options, mebibyte = (encode("TrainingSet", it) for it in ({"options": JOIN}, {"ipc": base64.b64encode(sink.getvalue()).decode()}))
+    method, done = full_name("TrainingSet"), threading.Event()
+    large = cluster.alice.raw(method, itertools.chain([options], [mebibyte] * 55, iter(done.wait, True)))
+    try:
+        wait_until(lambda: largest_open_file(cluster.query) >= 55 << 20, 50, "the labels are written")
+        with pytest.raises(grpc.RpcError, match="query.spill_limit"):
+            list(cluster.alice.raw(method, [options, mebibyte]))
+        assert all(list(client.raw(method, [options, mebibyte])) for client in (cluster.bob, cluster.root))
+    finally:
+        large.cancel()
+        done.set()
+    wait_until(lambda: largest_open_file(cluster.query) < 55 << 20, 30, "the labels are removed")
+
+
+def largest_open_file(process):
+    sizes = []
+    for path in pathlib.Path(f"/proc/{process.process.pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):
+            sizes.append(path.stat().st_size)
+    return max(sizes)
 
 
 def peak_mib(process):

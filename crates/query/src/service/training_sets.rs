@@ -81,7 +81,7 @@ impl Inner {
             trace::current().step("read the labels");
             // The rows are kept, because the query might return others, or another order, the next time.
             let mut rows = join.session.execute(spine)?;
-            let mut file = Spool::create(self.engine.temporary_file()?, rows.schema())?;
+            let mut file = Spool::create(join.session.temporary_file()?, rows.schema())?;
             while let Some(batch) = rows.try_next().await? {
                 file.write(&batch)?;
             }
@@ -225,7 +225,7 @@ impl Inner {
                     // A missing column is reported before the client has sent all rows.
                     let keys = join.groups.iter().flat_map(|group| group.spec.spine_columns());
                     column_indexes("the spine", &schema, keys.chain([join.options.cut_off_column.as_str()]))?;
-                    received.insert(Spool::create(self.engine.temporary_file()?, Arc::clone(&schema))?)
+                    received.insert(Spool::create(join.session.temporary_file()?, Arc::clone(&schema))?)
                 }
             };
             file.check_schema(&schema)?;

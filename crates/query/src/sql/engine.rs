@@ -32,6 +32,7 @@ use super::type_erased::TypeErased;
 use super::value_limits::budget::ValueLimits;
 use super::workarounds::{self, function_aliases};
 use super::{CATALOG, Dialect, SCHEMA};
+use crate::held_bytes::HeldBytes;
 use crate::temp_files::{TempFile, TempFiles};
 use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{self, ArrayPlanner, TrinoCatalog, TrinoQuery};
@@ -56,6 +57,7 @@ const CONSUMERS_LISTED: NonZeroUsize = NonZeroUsize::new(5).expect("not zero");
 pub(crate) struct Engine {
     tables: Arc<OpenTables>,
     environment: Arc<RuntimeEnv>,
+    memory: MeasuredPool,
     /// Functions and settings. A session is a copy of this state with its own catalog.
     template: TypeErased<Arc<SessionState>>,
     /// The same for Trino's SQL.
@@ -80,7 +82,9 @@ impl Engine {
     ) -> Result<Self, Error> {
         let spill_directory = spill_directory(settings);
         let temp_files = temp_files(settings, catalog, spill_directory.as_ref())?;
-        let environment = environment(settings, temp_files.clone(), memory)?;
+        let pool = TrackConsumersPool::new(FairSpillPool::new(settings.memory_bytes_max), CONSUMERS_LISTED);
+        let memory = MeasuredPool::new(Arc::new(pool), settings.memory.clone(), memory);
+        let environment = environment(temp_files.clone(), memory.clone())?;
         let url = ObjectStoreUrl::parse(WAREHOUSE_URL)?;
         environment.register_object_store(url.as_ref(), warehouse.object_store());
         let builder = SessionStateBuilder::new()
@@ -94,6 +98,7 @@ impl Engine {
         Ok(Self {
             tables,
             environment,
+            memory,
             template,
             trino_template,
             extension,
@@ -108,13 +113,14 @@ impl Engine {
     pub(crate) fn session(&self, access: GroupAccess, cancellation: Cancellation) -> Session {
         let catalog = Arc::clone(access.visible());
         let tables = Arc::new(QueryTables::new(Arc::clone(&self.tables), access, self.template.clone()));
-        let context = self.context(&self.template, &catalog, cancellation);
+        let context = self.context(&self.template, tables.access(), cancellation);
         let groups = Arc::new(GroupCatalog::new(catalog, Arc::clone(&tables)));
         // DataFusion converts a name without quotes to lower case.
         for name in [CATALOG.to_owned(), AWS_CATALOG.to_owned(), AWS_CATALOG.to_lowercase()] {
             context.register_catalog(name, Arc::clone(&groups) as _);
         }
-        Session::new(context, tables, Arc::clone(&self.extension), self.temp_files.clone())
+        let temp_files = self.temp_files.of(tables.access().caller());
+        Session::new(context, tables, Arc::clone(&self.extension), temp_files)
     }
 
     /// Creates a session for one query in Trino's SQL. The caller may not read the tables in `forbidden`.
@@ -132,16 +138,20 @@ impl Engine {
         let views = SessionContext::new_with_state(SessionState::clone(&self.trino_template));
         let mut template = SessionState::clone(&self.trino_template);
         template.config_mut().options_mut().catalog.default_schema = query.database.to_lowercase();
-        let context = self.context(&template, &catalog, cancellation);
+        let context = self.context(&template, tables.access(), cancellation);
         let catalog = TrinoCatalog::new(catalog, Arc::clone(&tables), Arc::clone(&query.tables), forbidden, views);
         context.register_catalog(trino::CATALOG, Arc::new(catalog));
         (context, tables)
     }
 
     /// Creates a DataFusion session without tables.
-    fn context(&self, template: &SessionState, catalog: &CatalogView, cancellation: Cancellation) -> SessionContext {
+    fn context(&self, template: &SessionState, access: &GroupAccess, cancellation: Cancellation) -> SessionContext {
+        let mut environment = RuntimeEnv::clone(&self.environment);
+        environment.memory_pool = Arc::new(self.memory.of(access.caller()));
+        let disk = disk_manager(self.temp_files.of(access.caller())).build();
+        environment.disk_manager = Arc::new(disk.expect("a disk manager with a factory creates no directory"));
         let mut rules = template.analyzer().rules.clone();
-        rules.insert(0, Arc::new(OrderEventTimes::new(catalog)));
+        rules.insert(0, Arc::new(OrderEventTimes::new(access.visible())));
         let mut state = SessionStateBuilder::new_from_existing(template.clone())
             .with_catalog_list(Arc::new(datafusion::catalog::MemoryCatalogProviderList::new()))
             .with_analyzer_rules(rules)
@@ -149,8 +159,9 @@ impl Engine {
                 cancellation,
                 self.runtime.clone(),
                 self.value_limits.clone(),
-                Arc::clone(&self.environment.memory_pool),
+                Arc::clone(&environment.memory_pool),
             )))
+            .with_runtime_env(Arc::new(environment))
             .build();
         function_aliases::restore_names(&mut state, template);
         SessionContext::new_with_state(state)
@@ -158,7 +169,7 @@ impl Engine {
 
     /// Creates a temporary file in the space that all queries share. It is removed when it is dropped.
     pub(crate) fn temporary_file(&self) -> Result<TempFile, Error> {
-        Ok(self.temp_files.create("receive a spine")?)
+        Ok(self.temp_files.create("run a job")?)
     }
 
     /// Creates a reservation in the memory that all queries share.
@@ -186,22 +197,29 @@ fn temp_files(
         None => DiskManagerMode::OsTmpDirectory,
     };
     let disk = DiskManagerBuilder::default().with_mode(spill).with_max_temp_directory_size(settings.spill_bytes_max);
-    Ok(TempFiles { disk: Arc::new(disk.build()?), always_encrypts: settings.encrypts_spills, catalog })
+    Ok(TempFiles {
+        disk: Arc::new(disk.build()?),
+        always_encrypts: settings.encrypts_spills,
+        catalog,
+        held: HeldBytes::default(),
+    })
+}
+
+fn disk_manager(temp_files: TempFiles) -> DiskManagerBuilder {
+    DiskManagerBuilder::default()
+        .with_temp_file_factory(Arc::new(temp_files))
+        .with_max_spill_merge_fan_in(SPILL_MERGE_FAN_IN)
 }
 
 /// The limits of memory and temporary files.
-fn environment(settings: &Settings, temp_files: TempFiles, reserved: IntGauge) -> Result<Arc<RuntimeEnv>, Error> {
-    let disk = DiskManagerBuilder::default()
-        .with_temp_file_factory(Arc::new(temp_files))
-        .with_max_spill_merge_fan_in(SPILL_MERGE_FAN_IN);
-    let memory = TrackConsumersPool::new(FairSpillPool::new(settings.memory_bytes_max), CONSUMERS_LISTED);
+fn environment(temp_files: TempFiles, memory: MeasuredPool) -> Result<Arc<RuntimeEnv>, Error> {
     let caches = CacheManagerConfig::default().with_file_metadata_cache(Some(Arc::new(FooterCache::new())));
     let environment = RuntimeEnvBuilder::new()
         .with_cache_manager(caches)
-        .with_memory_pool(Arc::new(MeasuredPool::new(Arc::new(memory), settings.memory.clone(), reserved)))
+        .with_memory_pool(Arc::new(memory))
         // Users can add and remove files of their tables at any time, so lists of files are not cached.
         .with_object_list_cache_limit(0)
-        .with_disk_manager_builder(disk);
+        .with_disk_manager_builder(disk_manager(temp_files));
     Ok(environment.build_arc()?)
 }
 

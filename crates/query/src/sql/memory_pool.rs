@@ -2,6 +2,9 @@
 //!
 //! DataFusion's operators do not report all they allocate, such as batches on their way between them. When the process
 //! runs short of memory, this pool gives them no more, so that they spill to disk.
+//!
+//! Memory cannot be taken back from a query. So each principal is guaranteed a small part of the limit, even if the
+//! queries of other principals have filled the pool.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,21 +12,40 @@ use std::sync::Arc;
 use datafusion::common::resources_datafusion_err;
 use datafusion::error::Result;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation};
+use granary_auth::Caller;
 use granary_runtime::{MemoryPressure, MemoryUse};
 use prometheus::IntGauge;
 
+use crate::held_bytes::HeldBytes;
+
+/// The principals that hold memory divide one of this many bytes of the limit into their guarantees.
+const GUARANTEED_ONE_IN: u64 = 4;
+
 /// `pool`, unless the process is short of memory.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct MeasuredPool {
     pool: Arc<dyn MemoryPool>,
     process: MemoryUse,
     reserved: IntGauge,
+    held: HeldBytes,
 }
 
 impl MeasuredPool {
     /// `reserved` follows the bytes that are reserved in the pool.
     pub(crate) fn new(pool: Arc<dyn MemoryPool>, process: MemoryUse, reserved: IntGauge) -> Self {
-        Self { pool, process, reserved }
+        Self { pool, process, reserved, held: HeldBytes::default() }
+    }
+
+    /// The same pool for the queries of `caller`.
+    pub(crate) fn of(&self, caller: &Caller) -> Self {
+        Self { held: self.held.of(caller), ..self.clone() }
+    }
+
+    fn add_within_guarantee(&self, bytes: usize) -> bool {
+        let MemoryLimit::Finite(limit) = self.pool.memory_limit() else { return false };
+        let guaranteed = limit as u64 / GUARANTEED_ONE_IN;
+        self.held.is_of_principal()
+            && self.held.add_if(bytes as u64, |held| held.own_bytes <= guaranteed / held.owners.max(2))
     }
 }
 
@@ -60,12 +82,14 @@ impl MemoryPool for MeasuredPool {
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
         let additional = with_copy(reservation, additional);
         self.pool.grow(reservation, additional);
+        self.held.add(additional as u64);
         self.reserved.add(signed(additional));
     }
 
     fn shrink(&self, reservation: &MemoryReservation, shrink: usize) {
         let shrink = with_copy(reservation, shrink);
         self.pool.shrink(reservation, shrink);
+        self.held.release(shrink as u64);
         self.reserved.sub(signed(shrink));
     }
 
@@ -75,7 +99,12 @@ impl MemoryPool for MeasuredPool {
             return Err(resources_datafusion_err!("the process uses {used} MiB of its {limit} MiB of memory"));
         }
         let additional = with_copy(reservation, additional);
-        self.pool.try_grow(reservation, additional)?;
+        if self.add_within_guarantee(additional) {
+            self.pool.grow(reservation, additional);
+        } else {
+            self.pool.try_grow(reservation, additional)?;
+            self.held.add(additional as u64);
+        }
         self.reserved.add(signed(additional));
         Ok(())
     }

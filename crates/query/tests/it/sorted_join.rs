@@ -121,7 +121,8 @@ async fn join_whose_temporary_files_fail_must_go_on_in_blocks() {
     const SPILL_BYTES: usize = 16 << 20;
     for free_bytes in [300 << 10, 1_300 << 10, 1_900 << 10] {
         let mut fixture = small_service(SPILL_BYTES as u64).await;
-        let _call = fill_temporary_files(&mut fixture, SPILL_BYTES - free_bytes).await;
+        // The last eighth is reserved for other principals.
+        let _call = fill_temporary_files(&mut fixture, SPILL_BYTES / 8 * 7 - free_bytes).await;
         check_join(&mut fixture, &[("Orders", SPREAD)]).await;
         assert!(passes(&fixture) > 2.0, "free_bytes={free_bytes} passes={}", passes(&fixture));
     }

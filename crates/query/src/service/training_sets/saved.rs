@@ -311,7 +311,7 @@ impl Inner {
             };
             let mut join = self.prepare_join("rebuild_training_set", &caller, options, cancellation).await?;
             join.statement = set.statement.clone();
-            let (store, file) = (self.warehouse.object_store(), self.engine.temporary_file()?);
+            let (store, file) = (self.warehouse.object_store(), join.session.temporary_file()?);
             let labels = SpooledRows::download(file, &*store, &self.labels_path(&set)?).await?;
             self.join_received(join, &labels, response).await
         })
