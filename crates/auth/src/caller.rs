@@ -218,6 +218,14 @@ impl Caller {
         Ok(())
     }
 
+    /// Undoes [`Self::count_query_of`] for a query that has to wait, so that no two queries wait for each other.
+    pub fn release_groups_of_query(&self) {
+        let query = self.0.as_ref().and_then(|caller| caller.query.lock().upgrade());
+        if let Some((guards, principal)) = query.zip(self.meter()) {
+            guards.lock().retain(|guard| guard.is_of(principal));
+        }
+    }
+
     /// The connection that the request came over; `None` for a trusted caller.
     pub fn connection(&self) -> Option<&ConnectionInfo> {
         Some(&self.0.as_ref()?.connection)

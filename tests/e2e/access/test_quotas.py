@@ -14,6 +14,7 @@ import grpc
 import pytest
 from botocore.exceptions import ClientError
 
+import athena_queries
 from running_jobs import open_load
 from secured import TIME, Cluster, create_people, person
 from servers import wait_until
@@ -186,11 +187,8 @@ def test_routers_share_a_quota(cluster, team):
 @SCOPES
 def test_running_queries_and_jobs_are_limited(cluster, team, scope):
     team.limit(scope, running_queries=1, running_jobs=1)
-    assert team.query.call("WaitForOffline", timeout_ms=50_000)["caught_up"]
     short = f"SELECT count(*) FROM {team.name}"
-    with contextlib.closing((reader := cluster.query.client(team.identity)).channel):
-        unread = reader.stream("Sql", [{"sql": f"SELECT id, value FROM {team.name}, generate_series(1, 10000000000)"}])
-        next(unread)
+    with running_query(cluster, team):
         assert "running_queries=1 " in throttled(team.query, "Sql", sql=short)
         assert "running_queries=1 " in throttled(team.query, "Profile", feature_group=team.name)
         assert cluster.query.client(cluster.admin).status("Sql", sql="SELECT 1") == "OK"
@@ -204,6 +202,34 @@ def test_running_queries_and_jobs_are_limited(cluster, team, scope):
         assert "running_jobs=1 " in throttled(team.query, "Optimize", feature_group=team.name)
         team.query.call("CancelJob", id=load["id"])
     wait_until(lambda: team.query.status("Optimize", feature_group=team.name) == "OK", 60, "the load no longer counts")
+
+
+@contextlib.contextmanager
+def running_query(cluster, team):
+    assert team.query.call("WaitForOffline", timeout_ms=50_000)["caught_up"]
+    with contextlib.closing((reader := cluster.query.client(team.identity)).channel):
+        unread = reader.stream("Sql", [{"sql": f"SELECT id, value FROM {team.name}, generate_series(1, 10000000000)"}])
+        next(unread)
+        yield
+
+
+def wait_for_refusals(cluster, team, count):
+    refusals = f'granary_usage_throttled_total{{name="{team.name}"'
+    wait_until(lambda: sum(cluster.query.samples(refusals)) >= count, 60, f"{count} refusals")
+
+
+def test_athena_waits_for_the_quota_of_a_group_and_holds_no_other_group(cluster, team):
+    athena, (first, last) = team.query.aws("athena"), sorted([team, Team(cluster)], key=lambda it: it.name)
+    describe, tables = team.admin.aws("sagemaker").describe_feature_group, []
+    for group in first, last:
+        tables.append(describe(FeatureGroupName=group.name)["OfflineStoreConfig"]["DataCatalogConfig"]["TableName"])
+        group.limit("feature group", running_queries=1)
+    with running_query(cluster, last):
+        execution = athena_queries.start(athena, f"SELECT count(*) FROM {', '.join(tables)}")
+        wait_for_refusals(cluster, last, 2)
+        assert athena.get_query_execution(QueryExecutionId=execution)["QueryExecution"]["Status"]["State"] == "QUEUED"
+        wait_until(lambda: team.query.status("Sql", sql=f"SELECT id FROM {first.name}") == "OK", 30, "the other group")
+    assert athena_queries.ended(athena, execution)["Status"]["State"] == "SUCCEEDED"
 
 
 def test_the_default_quota_applies_to_each_principal_and_outlives_a_router(cluster, team):

@@ -3,7 +3,7 @@
 //! | document | content | written |
 //! |---|---|---|
 //! | `executions/<id>/begun` | the request, and the process that runs it | before the call returns |
-//! | `executions/<id>/started` | the time when it started to run | when it starts |
+//! | `executions/<id>/started` | the time when it started to run | when its query is planned |
 //! | `executions/<id>/ended` | how it ended, and its columns | unless it exists: the first end counts |
 //! | `tokens/<hash of the token>` | the execution's id for a request token | unless it exists |
 //! | `processes/<process>` | the lease of a process | every few seconds while it has executions |
@@ -213,6 +213,11 @@ impl Executions {
 
     pub(super) async fn start(&self, id: &str, started: &ExecutionStart) -> Result<()> {
         self.documents.put(&self.document(id, "started"), started).await
+    }
+
+    /// Undoes [`Self::start`].
+    pub(super) async fn requeue(&self, id: &str) -> Result<()> {
+        self.documents.delete(&self.document(id, "started")).await.map(drop)
     }
 
     /// Ends an execution unless it has ended; returns whether this end counts.

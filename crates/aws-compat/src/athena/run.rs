@@ -8,6 +8,7 @@ mod catalog_statements;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{DataType, Schema};
@@ -41,11 +42,13 @@ const WRITE_BYTES: usize = 1 << 20;
 struct ExecutionError {
     reason: String,
     users_fault: bool,
+    /// Set if the query was throttled. The execution is then queued again.
+    retry_after: Option<Duration>,
 }
 
 impl ExecutionError {
     fn user(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), users_fault: true }
+        Self { reason: reason.into(), users_fault: true, retry_after: None }
     }
 
     fn system(what: &str, error: &dyn std::error::Error) -> Self {
@@ -53,6 +56,7 @@ impl ExecutionError {
         Self {
             reason: format!("GENERIC_INTERNAL_ERROR: {what}: {}", granary_types::with_causes(error)),
             users_fault: false,
+            retry_after: None,
         }
     }
 }
@@ -66,7 +70,7 @@ impl From<AwsError> for ExecutionError {
             "AccessDeniedException" => "PERMISSION_DENIED: ",
             _ => "",
         };
-        Self { reason: format!("{prefix}{}", error.message), users_fault }
+        Self { reason: format!("{prefix}{}", error.message), users_fault, retry_after: None }
     }
 }
 
@@ -118,14 +122,13 @@ fn query_error(error: granary_query::Error) -> ExecutionError {
         ErrorKind::Invalid => "SYNTAX_ERROR",
         ErrorKind::NotFound if folded.contains("version") => "INVALID_ARGUMENTS",
         ErrorKind::Forbidden => "PERMISSION_DENIED",
-        ErrorKind::Overloaded if error.retry_after_ms > 0 => "TOO_MANY_REQUESTS",
         ErrorKind::Overloaded => "EXCEEDED_MEMORY_LIMIT",
         ErrorKind::Unknown => "EXCEEDED_TIME_LIMIT",
         _ => "GENERIC_INTERNAL_ERROR",
     };
     let users_fault = matches!(error.kind, ErrorKind::Invalid | ErrorKind::NotFound | ErrorKind::Forbidden)
         || code == "DIVISION_BY_ZERO";
-    ExecutionError { reason: format!("{code}: {message}"), users_fault }
+    ExecutionError { reason: format!("{code}: {message}"), users_fault, retry_after: error.retry_after() }
 }
 
 /// What an execution has done so far.
@@ -220,8 +223,23 @@ impl Athena {
 
 impl QueryRun<'_> {
     /// Runs the statement. For `CREATE TABLE AS` it writes the files and returns the table, which is still to be
-    /// created.
+    /// created. A throttled query has completed no object, and is queued again.
     async fn execute(&mut self) -> Result<Option<NewTable>, ExecutionError> {
+        loop {
+            let wait = match self.attempt().await {
+                Err(ExecutionError { retry_after: Some(wait), .. }) => wait,
+                result => return result,
+            };
+            self.glue.caller().release_groups_of_query();
+            if std::mem::take(&mut self.progress).planned_ms.is_some() {
+                let queued = self.athena.executions.requeue(self.id).await;
+                queued.map_err(|error| ExecutionError::system("queue the query again", &error))?;
+            }
+            self.athena.runtime.sleep(wait).await;
+        }
+    }
+
+    async fn attempt(&mut self) -> Result<Option<NewTable>, ExecutionError> {
         let permit = self
             .athena
             .query
@@ -229,10 +247,7 @@ impl QueryRun<'_> {
             .acquire_permit()
             .await
             .map_err(|error| ExecutionError::system("wait for its turn", &error))?;
-        let started_ms = self.athena.runtime.now_millis();
-        self.progress.started_ms = Some(started_ms);
-        let started = self.athena.executions.start(self.id, &ExecutionStart { started_ms }).await;
-        started.map_err(|error| ExecutionError::system("keep the start", &error))?;
+        self.progress.started_ms = Some(self.athena.runtime.now_millis());
         let sql =
             parameters::bind(&self.submission.query, &self.submission.parameters).map_err(ExecutionError::user)?;
         match Statement::parse(&sql).map_err(ExecutionError::user)? {
@@ -297,7 +312,12 @@ impl QueryRun<'_> {
         let service = self.athena.query.for_caller(self.glue.caller().clone());
         let query = TrinoQuery { sql, database, tables };
         let rows = service.trino(permit, query).await.map_err(query_error)?;
-        self.progress.planned_ms = Some(self.athena.runtime.now_millis());
+        let now_ms = self.athena.runtime.now_millis();
+        self.progress.planned_ms = Some(now_ms);
+        // Only now have the quotas of its groups admitted the query.
+        let start = ExecutionStart { started_ms: self.progress.started_ms.unwrap_or(now_ms) };
+        let started = self.athena.executions.start(self.id, &start).await;
+        started.map_err(|error| ExecutionError::system("keep the start", &error))?;
         Ok(rows)
     }
 

@@ -184,6 +184,7 @@ impl QueryRun<'_> {
                 self.write_lines(&[]).await
             }
             other => Err(ExecutionError {
+                retry_after: None,
                 reason: format!("GENERIC_INTERNAL_ERROR: no way to run {other:?}"),
                 users_fault: false,
             }),
