@@ -51,7 +51,7 @@ pub(crate) struct Runner {
 
 impl Runner {
     pub(crate) fn new(context: Context, settings: Settings, metrics: Metrics) -> Self {
-        let permits = Permits::new("too many jobs are running", settings.jobs_max);
+        let permits = Permits::new("too many jobs are running", settings.jobs_max).without_preemption();
         let context = Arc::new(context);
         Self {
             runs: Arc::new(Runs::new(Arc::clone(&context))),

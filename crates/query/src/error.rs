@@ -10,6 +10,9 @@ use thiserror::Error as ThisError;
 use crate::joins;
 use crate::sql::error_messages;
 
+/// How long the caller of a preempted query should wait.
+const PREEMPTED_RETRY_AFTER: Duration = Duration::from_secs(1);
+
 /// An error of the query service.
 #[derive(Debug, ThisError)]
 pub enum Error {
@@ -40,6 +43,9 @@ pub enum Error {
         /// How long the client has read nothing.
         timeout: Duration,
     },
+    /// The query's permit has gone to a principal that had none.
+    #[error("the query was preempted, because its principal ran the most queries and another principal could run none")]
+    Preempted,
     /// The query's task panicked.
     #[error("the query ended early, which is a bug")]
     Panicked,
@@ -96,6 +102,7 @@ impl From<Error> for granary_types::Error {
                 Self::new(ErrorKind::Internal, with_causes(&error))
             }
             Error::DeadlinePassed | Error::ReaderStalled { .. } => Self::new(ErrorKind::Unknown, error.to_string()),
+            Error::Preempted => Self::throttled(error.to_string(), PREEMPTED_RETRY_AFTER),
             Error::ShuttingDown => Self::new(ErrorKind::Unavailable, error.to_string()),
         }
     }

@@ -3,6 +3,10 @@
 //! A principal gets a permit only while it holds fewer permits than are free. So one principal holds at most half of the
 //! shared permits, and the last free permit only goes to a principal that has none. Principals that keep asking end up
 //! with equal shares. Network switches share their buffers by this rule, as "dynamic thresholds" (Choudhury and Hahne, 1998).
+//!
+//! A few principals can still hold all shared permits for long. So a principal without a permit gets one as long as
+//! there are fewer holders than shared permits, and the newest permit of the largest holder is preempted. Until such
+//! permits are dropped, the limit is exceeded, but never doubled.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -11,7 +15,7 @@ use std::sync::Arc;
 use granary_auth::Caller;
 use granary_types::{ApiError, ErrorKind};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 /// One of this many permits is reserved for administrators.
 const RESERVED_ONE_IN: usize = 8;
@@ -28,6 +32,8 @@ pub struct Permits {
 pub struct Permit {
     permits: Permits,
     holder: Holder,
+    /// Notified once if the permit is preempted. Work that costs little may go on.
+    pub(crate) preemption: Arc<Notify>,
     guards: Vec<Box<dyn Any + Send + Sync>>,
 }
 
@@ -44,6 +50,9 @@ pub(crate) enum Holder {
 #[derive(Debug)]
 struct State {
     limit: usize,
+    may_preempt: bool,
+    /// The permits of restricted holders that are not preempted, the newest last.
+    preemptible: Vec<(Holder, Arc<Notify>)>,
     /// Has no entries with 0.
     held: HashMap<Holder, usize>,
     /// In the order of arrival. No waiter is entitled to a permit now.
@@ -53,7 +62,16 @@ struct State {
 impl Permits {
     /// `refusal` begins the message for a caller that gets no permit.
     pub fn new(refusal: &'static str, limit: usize) -> Self {
-        Self { refusal, state: Arc::new(Mutex::new(State { limit, held: HashMap::new(), waiters: Vec::new() })) }
+        let state =
+            State { limit, may_preempt: true, preemptible: Vec::new(), held: HashMap::new(), waiters: Vec::new() };
+        Self { refusal, state: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Never exceeds the limit. For expensive work that cannot be stopped.
+    #[must_use]
+    pub fn without_preemption(self) -> Self {
+        self.state.lock().may_preempt = false;
+        self
     }
 
     /// Takes a permit without waiting.
@@ -88,7 +106,12 @@ impl Permits {
 
     fn grant(&self, state: &mut State, holder: Holder) -> Permit {
         *state.held.entry(holder.clone()).or_default() += 1;
-        Permit { permits: self.clone(), holder, guards: Vec::new() }
+        let preemption = Arc::new(Notify::new());
+        if holder != Holder::Unrestricted {
+            state.preempt_if_full();
+            state.preemptible.push((holder.clone(), Arc::clone(&preemption)));
+        }
+        Permit { permits: self.clone(), holder, preemption, guards: Vec::new() }
     }
 
     fn serve_waiters(&self) {
@@ -104,6 +127,10 @@ impl Permits {
 }
 
 impl Permit {
+    pub(crate) fn is_of(&self, permits: &Permits) -> bool {
+        Arc::ptr_eq(&self.permits.state, &permits.state)
+    }
+
     /// Keeps `guard` until the permit is released.
     pub fn attach(&mut self, guard: impl Any + Send + Sync) {
         self.guards.push(Box::new(guard));
@@ -113,7 +140,7 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         self.guards.clear();
-        self.permits.state.lock().release(&self.holder);
+        self.permits.state.lock().release(&self.holder, &self.preemption);
         self.permits.serve_waiters();
     }
 }
@@ -131,20 +158,44 @@ impl State {
     }
 
     fn free(&self) -> usize {
-        self.limit - self.held.values().sum::<usize>()
+        self.limit.saturating_sub(self.held.values().sum())
+    }
+
+    fn reserved(&self) -> usize {
+        // A single permit is not reserved, or only administrators could work.
+        self.limit.div_ceil(RESERVED_ONE_IN).min(self.limit.saturating_sub(1))
+    }
+
+    /// The permits that are neither reserved for administrators nor held by them.
+    fn shared(&self) -> usize {
+        self.limit.saturating_sub(self.reserved().max(self.held_by(&Holder::Unrestricted)))
     }
 
     fn is_entitled(&self, holder: &Holder) -> bool {
-        if *holder == Holder::Unrestricted {
-            return self.free() > 0;
+        let unused_reserve = self.reserved().saturating_sub(self.held_by(&Holder::Unrestricted));
+        match (holder, self.held_by(holder)) {
+            (Holder::Unrestricted, _) => self.free() > 0 || unused_reserve > 0,
+            (Holder::Principal(_), 0) if self.may_preempt => {
+                self.held.keys().filter(|other| **other != Holder::Unrestricted).count() < self.shared()
+            }
+            (_, held) => held + unused_reserve < self.free(),
         }
-        // A single permit is not reserved, or only administrators could work.
-        let reserved = self.limit.div_ceil(RESERVED_ONE_IN).min(self.limit.saturating_sub(1));
-        let unused_reserve = reserved.saturating_sub(self.held_by(&Holder::Unrestricted));
-        self.held_by(holder) + unused_reserve < self.free()
     }
 
-    fn release(&mut self, holder: &Holder) {
+    /// There are fewer holders than shared permits, so no holder loses its only permit.
+    fn preempt_if_full(&mut self) {
+        if self.preemptible.len() < self.shared() {
+            return;
+        }
+        let count = |holder: &Holder| self.preemptible.iter().filter(|(other, _)| other == holder).count();
+        let newest = (0..self.preemptible.len()).max_by_key(|index| count(&self.preemptible[*index].0));
+        if let Some(index) = newest {
+            self.preemptible.remove(index).1.notify_one();
+        }
+    }
+
+    fn release(&mut self, holder: &Holder, preemption: &Arc<Notify>) {
+        self.preemptible.retain(|(_, other)| !Arc::ptr_eq(other, preemption));
         match self.held.get_mut(holder) {
             Some(held) if *held > 1 => *held -= 1,
             _ => {
@@ -178,12 +229,30 @@ mod tests {
     #[test]
     fn greedy_principals_must_leave_permits_for_others_and_for_administrators() {
         for (limit, expected) in [(16, [7, 4, 2, 1, 0, 2]), (2, [1, 0, 0, 0, 0, 1]), (1, [1, 0, 0, 0, 0, 0])] {
-            let permits = Permits::new("too many", limit);
+            let permits = Permits::new("too many", limit).without_preemption();
             let holders = ["a", "b", "c", "d", "e"].map(principal).into_iter().chain([Holder::Unrestricted]);
             let held: Vec<_> = holders.map(|holder| take_all(&permits, &holder)).collect();
             assert_eq!(held.iter().map(Vec::len).collect::<Vec<_>>(), expected);
             drop(held);
             assert_eq!(take_all(&permits, &Holder::Unrestricted).len(), limit);
+        }
+    }
+
+    #[test]
+    fn newcomers_must_preempt_the_largest_holder_until_each_principal_has_one_permit() {
+        let permits = Permits::new("too many", 16);
+        let take = |name: usize| take_all(&permits, &principal(&name.to_string()));
+        let is_preempted = |permit: &Permit| permit.preemption.notified().now_or_never().is_some();
+        let mut held: Vec<_> = (0..5).map(take).collect();
+        assert_eq!(held.iter().map(Vec::len).collect::<Vec<_>>(), [7, 4, 2, 1, 1]);
+        assert!(is_preempted(&held[0].pop().expect("the newest permit")));
+        assert!(!held.iter().flatten().any(is_preempted));
+
+        held.extend((5..14).map(take));
+        assert!(take(14).is_empty());
+        assert_eq!(take_all(&permits, &Holder::Unrestricted).len(), 2);
+        for own in &held {
+            assert!(!is_preempted(&own[0]) && own[1..].iter().all(is_preempted));
         }
     }
 

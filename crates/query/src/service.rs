@@ -1,8 +1,8 @@
 //! The gRPC service `granary.v1.Query`, with the limits, deadlines and metrics of all queries.
 //!
 //! Each call needs one of a limited number of [`Permits`], and is refused as overloaded if it gets none. Queries run on
-//! their own threads. They are cancelled when their deadline passes, when the client disconnects or stops reading, or
-//! when the process shuts down, even while they compute without waiting for anything.
+//! their own threads. They are cancelled when their deadline passes, when the client disconnects or stops reading, when
+//! their permit is preempted, or when the process shuts down, even while they compute without waiting for anything.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -378,6 +378,7 @@ impl Inner {
     ) {
         let QueryContext { method, permit, timeout, cancellation, sender } = context;
         let (result_sender, result) = oneshot::channel();
+        let (preemption, is_query) = (Arc::clone(&permit.preemption), permit.is_of(&self.query_permits));
         let call = ActiveCall::new(&self.metrics.running, permit);
         let query = async move {
             let result = query.await;
@@ -395,6 +396,7 @@ impl Inner {
                 result = result => result.unwrap_or(Err(Error::Panicked)),
                 () = sender.closed() => Ok(Outcome::Disconnected),
                 () = inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed),
+                () = preemption.notified(), if is_query => Err(Error::Preempted),
                 () = inner.runtime.shutdown_begun() => Err(Error::ShuttingDown),
             };
             cancellation.cancel();
@@ -647,6 +649,7 @@ fn outcome_label(result: &Result<Outcome, Error>) -> &'static str {
         Ok(Outcome::Disconnected) => "cancelled",
         Err(Error::DeadlinePassed) => "timed_out",
         Err(Error::ReaderStalled { .. }) => "stalled",
+        Err(Error::Preempted) => "preempted",
         Err(_) => "error",
     }
 }

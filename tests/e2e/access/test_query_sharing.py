@@ -71,7 +71,7 @@ TOO_LARGE = [
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("sharing")) as cluster:
-        roles = {"alice": "staff", "bob": "staff", "carol": "staff", "monitor": "", "reader": ""}
+        roles = {"alice": "staff", "bob": "staff", "carol": "staff", "dave": "staff", "monitor": "", "reader": ""}
         keys = {name: cluster.add_key(name, role) for name, role in roles.items()} | {"root": cluster.admin}
         cluster.start(cluster.authentication | SETTINGS)
         for name, key in keys.items():
@@ -88,15 +88,15 @@ def wait_for_calls(cluster, count):
 
 
 @contextlib.contextmanager
-def holding(cluster, *clients):
+def holding(cluster, *clients, running=0):
     """Each client holds a permit, by a training set whose labels do not arrive."""
-    wait_for_calls(cluster, 0)
+    wait_for_calls(cluster, running)
     done, calls = threading.Event(), []
     try:
         for client in clients:
             calls.append(client.raw(full_name("TrainingSet"), iter(done.wait, True)))
-            wait_for_calls(cluster, len(calls))
-        yield
+            wait_for_calls(cluster, running + len(calls))
+        yield calls
     finally:
         done.set()
 
@@ -132,10 +132,40 @@ def test_permits_are_left_for_other_principals_and_for_administrators(cluster):
     with holding(cluster, cluster.alice, cluster.alice):
         assert "fair share" in refusal(cluster.alice)
         assert cluster.bob.status("Sql", sql="SELECT 1") == "OK"
-    with holding(cluster, cluster.alice, cluster.alice, cluster.bob):
+    with holding(cluster, cluster.alice, cluster.dave, cluster.bob):
         assert "reserved for administrators" in refusal(cluster.carol)
         assert cluster.root.status("Sql", sql="SELECT 1") == "OK"
         assert cluster.carol.status("OfflineStatus") == "OK"
+
+
+def test_a_principal_without_a_permit_preempts_the_newest_query_of_the_largest_holder(cluster):
+    with holding(cluster, cluster.alice, cluster.alice, cluster.bob) as calls:
+        assert cluster.carol.status("Sql", sql="SELECT 1") == "OK"
+        with pytest.raises(grpc.RpcError, match="preempted") as ended:
+            next(calls[1])
+        assert ended.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
+        assert "grpc-retry-pushback-ms" in dict(ended.value.trailing_metadata())
+        wait_for_calls(cluster, 2)
+
+
+def test_athena_queues_a_preempted_execution_again(cluster):
+    athena = cluster.alice.aws("athena")
+    numbers = "(SELECT a * b AS n FROM UNNEST(sequence(1, 60)) x(a), UNNEST(sequence(1, 8000)) y(b))"
+
+    def wait_for(state):
+        def has_state():
+            return athena.get_query_execution(QueryExecutionId=long)["QueryExecution"]["Status"]["State"] == state
+
+        wait_until(has_state, 30, state)
+
+    with holding(cluster, cluster.alice):
+        long = athena_queries.start(athena, f"SELECT max(l.n + r.n) FROM {numbers} l, {numbers} r")
+        wait_for("RUNNING")
+        with holding(cluster, cluster.bob, running=2):
+            athena_queries.run(cluster.carol.aws("athena"), cluster.carol.aws("s3"), "SELECT 1")
+            wait_for("QUEUED")
+    wait_for("RUNNING")
+    athena.stop_query_execution(QueryExecutionId=long)
 
 
 def test_athenas_queue_is_shared_and_lets_other_principals_pass(cluster):
