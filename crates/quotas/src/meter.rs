@@ -96,6 +96,11 @@ impl Meter {
         &self.name
     }
 
+    /// One of the limits of the present quota.
+    pub fn limit(&self, select: fn(&Quota) -> Option<u64>) -> Option<u64> {
+        self.state.lock().quota.as_ref().and_then(select)
+    }
+
     /// The records that were asked for, also in vain. The count halves every second.
     pub fn recent_demand(&self) -> usize {
         self.recent_demand.load(Ordering::Relaxed)

@@ -15,7 +15,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 import athena_queries
-from running_jobs import open_load
+from running_jobs import open_load, rows as csv_rows
 from secured import TIME, Cluster, create_people, person
 from servers import wait_until
 from users import record
@@ -230,6 +230,19 @@ def test_athena_waits_for_the_quota_of_a_group_and_holds_no_other_group(cluster,
         assert athena.get_query_execution(QueryExecutionId=execution)["QueryExecution"]["Status"]["State"] == "QUEUED"
         wait_until(lambda: team.query.status("Sql", sql=f"SELECT id FROM {first.name}") == "OK", 30, "the other group")
     assert athena_queries.ended(athena, execution)["Status"]["State"] == "SUCCEEDED"
+
+
+@pytest.mark.parametrize("scope, limit", [("principal", "writes_per_second"), ("feature group", "bytes_per_second")])
+def test_an_online_load_keeps_to_the_quota(cluster, team, tmp_path, scope, limit):
+    team.limit(scope, **{limit: 1})
+    (file := tmp_path / "rows.csv").write_text(csv_rows(range(300), 1))
+    team.query.granary("load", team.name, file, "--online", "--detach")
+    wait_for_refusals(cluster, team, 1)
+    (job,) = team.query.call("ListJobs", feature_group=team.name, only_running=True)["jobs"]
+    assert len(team.admin.call("BatchGetRecord", **team.keys(300))["records"]) < 150
+    team.limit(scope)
+    assert team.query.ended(job)["state"] == "JOB_STATE_SUCCEEDED"
+    assert len(team.admin.call("BatchGetRecord", **team.keys(300))["records"]) == 300
 
 
 def test_the_default_quota_applies_to_each_principal_and_outlives_a_router(cluster, team):

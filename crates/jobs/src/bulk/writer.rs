@@ -17,8 +17,9 @@ use granary_placement::SLOT_COUNT;
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{LoadPiece, LoadReply, LoadedRow, ShardLoadRequest, shard_load_response};
-use granary_proto::v1::{JobState, LoadOptions};
+use granary_proto::v1::{JobState, LoadOptions, Quota};
 use granary_query::MemoryReservation;
+use granary_quotas::{Meter, Rate};
 use granary_router::{is_read_only, read_only_error};
 use granary_row::RowView;
 use granary_runtime::Backoff;
@@ -40,6 +41,8 @@ const PIECE_BYTES: usize = 256 << 10;
 const THROTTLED_PIECES: usize = 25;
 /// How much of the time that it has lost a throttled load makes up for.
 const CATCH_UP: Duration = Duration::from_millis(100);
+/// A load that waits for a quota notices a change of the quota after this time.
+const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A stage has at least this many bytes, or the rows of a second of a throttled load.
 const STAGE_BYTES: usize = 16 << 20;
 const STAGES_MAX: usize = 64;
@@ -152,7 +155,7 @@ impl<'a> BulkWriter<'a> {
 
     /// The number of slots that a load writes before it notes its progress.
     pub(crate) fn stage_slots(&self, rows: &SortedRows) -> u16 {
-        let seconds = self.records_per_second.map_or(0, |rate| rows.records_max() / rate);
+        let seconds = (rows.records_max() / self.record_rate()).max(rows.bytes() / self.byte_rate());
         SLOT_COUNT.div_ceil((rows.bytes() / STAGE_BYTES).max(seconds).clamp(1, STAGES_MAX) as u16)
     }
 
@@ -244,7 +247,8 @@ impl<'a> BulkWriter<'a> {
         rows: &SortedRows,
         newer: [Option<&SortedRows>; 2],
     ) -> Result<u64, Error> {
-        let rows_max = self.records_per_second.map_or(usize::MAX, |rate| rate / THROTTLED_PIECES);
+        let rows_max = self.record_rate() / THROTTLED_PIECES;
+        let bytes_max = PIECE_BYTES.min(self.byte_rate() / THROTTLED_PIECES);
         let (mut piece, mut bytes, mut records) = (Vec::new(), 0, 0);
         for (slot, Epoch(epoch)) in slots {
             let mut newer = newer.iter().flatten().map(|newer| newer.of_slot(slot)).collect::<Result<Vec<_>, _>>()?;
@@ -258,7 +262,7 @@ impl<'a> BulkWriter<'a> {
                 }
                 bytes += row.record.len() + row.row.len();
                 piece.push(LoadedRow { epoch, ..row });
-                if bytes >= PIECE_BYTES || piece.len() >= rows_max {
+                if bytes >= bytes_max || piece.len() >= rows_max {
                     self.send(shard, take(&mut piece)).await?;
                     bytes = 0;
                 }
@@ -275,6 +279,7 @@ impl<'a> BulkWriter<'a> {
         let (runtime, group) = (&self.context.runtime, &self.job.groups[0]);
         self.check_retention(&rows)?;
         self.job.unless_stopped(self.throttle(rows.len())).await?;
+        self.job.unless_stopped(self.charge_quotas(&rows)).await?;
         let mut piece = LoadPiece { feature_group: group.id.0, rows, is_merge: self.is_merge, ..LoadPiece::default() };
         piece.checked_until = self.checked_until.lock().get(&shard).copied().unwrap_or(0);
         let mut deadline = Deadline(runtime.instant() + SHARD_TIMEOUT);
@@ -317,6 +322,43 @@ impl<'a> BulkWriter<'a> {
         };
         self.context.runtime.sleep(pause).await;
         Ok(())
+    }
+
+    /// Waits until the quotas of the caller and of the group admit a piece, and charges its rows as a batch of puts.
+    async fn charge_quotas(&self, rows: &[LoadedRow]) -> Result<(), Error> {
+        let Some(principal) = self.job.caller.meter().filter(|_| !rows.is_empty()) else { return Ok(()) };
+        let (runtime, bytes) = (&self.context.runtime, rows.iter().map(|row| row.row.len()).sum::<usize>());
+        while !self.has_failed.load(Ordering::Relaxed) {
+            let (now, group, payer) = (runtime.instant(), self.group_meter(), principal.name());
+            let admitted = principal
+                .admit(Rate::Writes, 0, now)
+                .and_then(|()| group.iter().try_for_each(|group| group.admit_for(payer, Rate::Writes, 0, now)));
+            let Err(refusal) = admitted else {
+                principal.charge(Rate::Writes, rows.len(), bytes, now);
+                group.iter().for_each(|group| group.charge_for(payer, Rate::Writes, rows.len(), bytes, now));
+                break;
+            };
+            runtime.sleep(refusal.retry_after().map_or(QUOTA_PAUSE_MAX, |wait| wait.min(QUOTA_PAUSE_MAX))).await;
+        }
+        Ok(())
+    }
+
+    fn group_meter(&self) -> Option<Arc<Meter>> {
+        self.job.caller.group_meter(self.job.groups[0].id)
+    }
+
+    /// The most records in a second that the options and the quotas allow.
+    fn record_rate(&self) -> usize {
+        self.lowest_limit(|quota| quota.writes_per_second).min(self.records_per_second.unwrap_or(usize::MAX))
+    }
+
+    fn byte_rate(&self) -> usize {
+        self.lowest_limit(|quota| quota.bytes_per_second)
+    }
+
+    fn lowest_limit(&self, select: fn(&Quota) -> Option<u64>) -> usize {
+        let meters = self.job.caller.meter().cloned().into_iter().chain(self.group_meter());
+        meters.filter_map(|meter| meter.limit(select)).min().map_or(usize::MAX, |limit| limit as usize)
     }
 
     async fn attempt(&self, shard: ShardId, piece: &LoadPiece, deadline: Deadline) -> Result<LoadReply, ApiError> {
