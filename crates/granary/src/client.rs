@@ -12,6 +12,7 @@ use granary_proto::v1::jobs_client::JobsClient;
 use granary_proto::v1::query_client::QueryClient;
 use granary_proto::v1::quotas_client::QuotasClient;
 use granary_proto::{MESSAGE_LEN_MAX, v1};
+use granary_runtime::Runtime;
 use granary_transport::{Credentials, GrpcChannel, RetryingChannel};
 use granary_types::Error;
 use tonic::Status;
@@ -30,6 +31,7 @@ const THROTTLED_WAIT_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     endpoint: String,
+    throttled_wait_max: Duration,
     /// For feature groups and the online store.
     pub(crate) store: FeatureStoreClient<RetryingChannel>,
     /// For policies.
@@ -48,9 +50,9 @@ impl Client {
     /// # Errors
     /// `Invalid` for an endpoint that is not a URL.
     pub(crate) fn new(endpoint: &str, options: &Options) -> anyhow::Result<Self> {
-        let channel = RetryingChannel::new(channel(endpoint, options)?, THROTTLED_WAIT_MAX.min(options.timeout / 2));
-        let router =
-            RetryingChannel::new(router_channel(endpoint, options)?, THROTTLED_WAIT_MAX.min(options.timeout / 2));
+        let throttled_wait_max = THROTTLED_WAIT_MAX.min(options.timeout / 2);
+        let channel = RetryingChannel::new(channel(endpoint, options)?, throttled_wait_max);
+        let router = RetryingChannel::new(router_channel(endpoint, options)?, throttled_wait_max);
         let store = FeatureStoreClient::new(router.clone())
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(MESSAGE_LEN_MAX);
@@ -58,7 +60,7 @@ impl Client {
         let access = AccessClient::new(router).max_decoding_message_size(MESSAGE_LEN_MAX);
         let jobs = JobsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
         let query = QueryClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
-        Ok(Self { endpoint: endpoint.to_owned(), store, access, quotas, query, jobs })
+        Ok(Self { endpoint: endpoint.to_owned(), throttled_wait_max, store, access, quotas, query, jobs })
     }
 
     /// Sends queries and jobs through another client.
@@ -69,6 +71,25 @@ impl Client {
     /// Converts a status to an error.
     pub(crate) fn error(&self, status: &Status) -> Error {
         errors::of_status(&self.endpoint, status)
+    }
+
+    /// Repeats a throttled call that the channel cannot repeat: an upload, or a call whose response has begun.
+    ///
+    /// # Errors
+    /// The error of the last attempt.
+    pub(crate) async fn repeat_throttled<T>(
+        &self,
+        mut call: impl AsyncFnMut() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let (runtime, mut deadline) = (Runtime::system(), None);
+        loop {
+            let result = call().await;
+            let wait = result.as_ref().err().and_then(|error| error.downcast_ref::<Error>()?.retry_after());
+            let now = runtime.instant();
+            let end = *deadline.get_or_insert(now + self.throttled_wait_max);
+            let Some(wait) = wait.filter(|wait| now + *wait < end) else { return result };
+            runtime.sleep(wait).await;
+        }
     }
 
     /// Collects the batches of a streamed response.

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use granary_proto::convert::{kind_code, kind_of_status};
+use granary_proto::convert::{kind_code, kind_of_status, retry_after_of};
 use granary_types::{Error, ErrorKind, outage, with_causes};
 use tonic::{Code, Status, TimeoutExpired};
 
@@ -93,7 +93,10 @@ pub(crate) fn of_status(endpoint: &str, status: &Status) -> Error {
         }
         _ => status.message().to_owned(),
     };
-    Error::new(kind_of_status(status), message)
+    match retry_after_of(status) {
+        Some(wait) => Error::throttled(message, wait),
+        None => Error::new(kind_of_status(status), message),
+    }
 }
 
 /// Like [`of_status`], for a call that only nodes serve.

@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use granary_proto::convert::retry_after_of;
+use granary_proto::convert::{RETRY_PUSHBACK, retry_after_of};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use tokio::time::{Instant, sleep};
@@ -40,9 +40,13 @@ impl RetryingChannel {
         let message = body.collect().await?.to_bytes();
         loop {
             let request = Request::from_parts(parts.clone(), Body::new(Full::new(message.clone())));
-            let response = self.channel.clone().oneshot(request).await.map_err(to_status)?;
+            let mut response = self.channel.clone().oneshot(request).await.map_err(to_status)?;
             let wait = Status::from_header_map(response.headers()).as_ref().and_then(retry_after_of);
-            let Some(wait) = wait.filter(|wait| Instant::now() + *wait < deadline) else { return Ok(response) };
+            let Some(wait) = wait.filter(|wait| Instant::now() + *wait < deadline) else {
+                // Or else a caller that repeats streams would wait a second time.
+                response.headers_mut().remove(RETRY_PUSHBACK);
+                return Ok(response);
+            };
             sleep(wait).await;
         }
     }

@@ -245,6 +245,25 @@ def test_an_online_load_keeps_to_the_quota(cluster, team, tmp_path, scope, limit
     assert len(team.admin.call("BatchGetRecord", **team.keys(300))["records"]) == 300
 
 
+@SCOPES
+def test_the_command_line_repeats_a_training_set_with_piped_labels(cluster, team, scope):
+    team.limit(scope, running_queries=1)
+    command = ["training-set", "--spine-file=-", "--cut-off=cut", f"--with={team.name}:city", "--output=csv"]
+    with ThreadPoolExecutor(1) as pool, running_query(cluster, team):
+        output = pool.submit(team.query.granary, *command, text=f"id,cut\n1,{TIME}\n")
+        wait_for_refusals(cluster, team, 1)
+    assert output.result().count("Lisbon") == 1
+
+
+def test_the_command_line_repeats_a_load(cluster, team):
+    team.limit(running_jobs=1)
+    with ThreadPoolExecutor(1) as pool, open_load(team.query, team.query, team.name) as load:
+        output = pool.submit(team.query.granary, "load", team.name, "-", text=csv_rows(range(77), 1))
+        wait_for_refusals(cluster, team, 1)
+        team.query.call("CancelJob", id=load["id"])
+    assert "77 rows" in output.result()
+
+
 def test_the_default_quota_applies_to_each_principal_and_outlives_a_router(cluster, team):
     team.admin.granary("quota", "set", "--principal=*", "--reads-per-second=1", "--bytes-per-second=1MiB")
     try:

@@ -12,12 +12,13 @@ use clap::Args;
 use granary_ingest::CsvOptions;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::load_request::Part;
-use granary_proto::v1::{KnownFileState, LoadOptions, LoadRequest, LoadResponse};
+use granary_proto::v1::{Job, KnownFileState, LoadOptions, LoadRequest, LoadResponse};
 use granary_runtime::Runtime;
 use granary_types::Error;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::Response;
 
 use self::distinct::{DistinctArgs, LatestRows};
 use self::input::Input;
@@ -153,6 +154,11 @@ impl Loader<'_> {
 
     /// Loads the files with these indexes.
     async fn load(&self, id: &str, indexes: &[usize], job: DetachArgs) -> anyhow::Result<Option<Outcome>> {
+        let started = self.context.client.repeat_throttled(async || self.upload(id, indexes).await).await?;
+        outcome_of(self.context, Ok(started), job).await
+    }
+
+    async fn upload(&self, id: &str, indexes: &[usize]) -> anyhow::Result<Response<Job>> {
         let files = indexes.iter().map(|index| self.options.files[*index].clone()).collect();
         let options = LoadOptions { load_id: id.to_owned(), files, ..self.options.clone() };
         let (sender, messages) = mpsc::channel(2);
@@ -167,7 +173,7 @@ impl Loader<'_> {
         let mut jobs = self.context.client.jobs.clone();
         let (read, started) = tokio::join!(reader, jobs.load(ReceiverStream::new(messages)));
         drop(read??);
-        outcome_of(self.context, started, job).await
+        Ok(started.map_err(|status| self.context.client.error(&status))?)
     }
 }
 

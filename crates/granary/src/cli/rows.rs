@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use arrow::array::RecordBatch;
 use clap::Args;
 use granary_proto::v1::ArrowBatch;
+use granary_types::Error;
 use serde_json::json;
 use tonic::{Response, Status, Streaming};
 
@@ -19,7 +20,7 @@ use crate::client::{Client, arrow_batches};
 use crate::config::Config;
 use crate::output::preview::Preview;
 use crate::output::{Output, counted};
-use crate::progress::Progress;
+use crate::progress::{Progress, Step};
 pub(super) use convert::for_text;
 use convert::{for_json, with_interval_texts, with_unique_names};
 use result_file::ResultFile;
@@ -56,17 +57,34 @@ pub(super) enum Origin<'a> {
 }
 
 /// Prints rows, or writes them to files. `start` is called once it is certain that the files can be created, and
-/// returns the response and, if known, the number of rows.
+/// returns the response and, if known, the number of rows. `start` is called again if the query is throttled.
 pub(super) async fn write(
     context: &Context,
     args: &ResultArgs,
     config: &Config,
     origin: Origin<'_>,
-    start: impl AsyncFnOnce() -> anyhow::Result<(RowStream, Option<usize>)>,
+    start: impl AsyncFn() -> anyhow::Result<(RowStream, Option<usize>)>,
 ) -> anyhow::Result<()> {
-    let Some(path) = &args.to else { return print(context, args, origin, start().await?.0).await };
+    let Some(path) = &args.to else {
+        let attempt = async || print(context, args, origin, start().await?.0).await;
+        return context.client.repeat_throttled(attempt).await;
+    };
     let mut file = ResultFile::create(path, args.rows_per_file, config).await?;
-    let ((stream, expected), progress) = (start().await?, Progress::new());
+    let attempt = async || write_to_file(context, &mut file, origin, start().await?).await;
+    let (rows, step) = context.client.repeat_throttled(attempt).await?;
+    let files = file.finish().await?;
+    step.finish("done");
+    report(context.output, path, rows, args.rows_per_file.map(|_| files))
+}
+
+/// Returns the number of rows, and the step that shows the progress.
+async fn write_to_file(
+    context: &Context,
+    file: &mut ResultFile<'_>,
+    origin: Origin<'_>,
+    (stream, expected): (RowStream, Option<usize>),
+) -> anyhow::Result<(usize, Step)> {
+    let progress = Progress::new();
     let name = if matches!(origin, Origin::Query(_)) { "query" } else { "join" };
     let step = expected.map_or_else(|| progress.wait(name), |rows| progress.count(name, rows, "rows"));
     let mut rows = 0;
@@ -80,9 +98,7 @@ pub(super) async fn write(
         Ok(true)
     };
     read_while(&context.client, stream, add).await?;
-    let files = file.finish().await?;
-    step.finish("done");
-    report(context.output, path, rows, args.rows_per_file.map(|_| files))
+    Ok((rows, step))
 }
 
 fn report(output: Output, path: &Path, rows: usize, files: Option<usize>) -> anyhow::Result<()> {
@@ -151,7 +167,8 @@ async fn read_while(
     mut consume: impl FnMut(&RecordBatch) -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
     let mut messages = stream.map_err(|status| client.error(&status))?.into_inner();
-    while let Some(message) = messages.message().await.map_err(|status| client.error(&status))? {
+    let mut next = messages.message().await.map_err(|status| client.error(&status))?;
+    while let Some(message) = next {
         for batch in arrow_batches(&message.ipc)? {
             if !consume(&batch)? {
                 return Ok(());
@@ -159,6 +176,8 @@ async fn read_while(
         }
         // If the next message is always ready, Ctrl-C and the timeout would otherwise never be noticed.
         tokio::task::yield_now().await;
+        // A retry would now write some rows twice.
+        next = messages.message().await.map_err(|status| Error { retry_after_ms: 0, ..client.error(&status) })?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@ pub(super) mod args;
 mod saved;
 mod spine_file;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use granary_ingest::{LabelFiles, find_files};
@@ -15,7 +16,7 @@ use granary_proto::v1::{
 };
 use granary_runtime::Runtime;
 use granary_types::{Error, EventTime};
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::assignment::Assignment;
@@ -35,12 +36,25 @@ pub(super) async fn run(
     match args.saved.take() {
         None => {
             let origin = Origin::Join(args.spine.as_deref().unwrap_or_default());
-            let start = async || build(context, &args, config, wait_timeout).await;
+            // A pipe cannot be read again for a retry.
+            let prepared = OnceCell::new();
+            let start = async || {
+                let (options, spine) =
+                    prepared.get_or_try_init(|| prepare(context, &args, config, wait_timeout)).await?;
+                match spine {
+                    Spine::Query(sql) => Ok((join_to_query(context, options.clone(), sql.clone()).await, None)),
+                    Spine::Files(labels) => join_to_files(context, options.clone(), Arc::clone(labels)).await,
+                }
+            };
             rows::write(context, &args.result, config, origin, start).await
         }
         Some(SavedCommand::Rebuild { name, result }) => {
-            let rebuild =
-                async || Ok((context.client.query.clone().rebuild_training_set(TrainingSetName { name }).await, None));
+            let rebuild = async || {
+                Ok((
+                    context.client.query.clone().rebuild_training_set(TrainingSetName { name: name.clone() }).await,
+                    None,
+                ))
+            };
             rows::write(context, &result, config, Origin::Join(""), rebuild).await
         }
         Some(SavedCommand::List) => saved::list(context).await,
@@ -50,13 +64,19 @@ pub(super) async fn run(
     }
 }
 
-/// Starts the join. Returns the response, and the number of rows if it is known.
-async fn build(
+/// The source of the rows to which the features are joined.
+enum Spine {
+    Query(String),
+    Files(Arc<LabelFiles>),
+}
+
+/// Reads the arguments of the join, and waits for the offline store.
+async fn prepare(
     context: &Context,
     args: &TrainingSetArgs,
     config: &Config,
     wait_timeout: Duration,
-) -> anyhow::Result<(RowStream, Option<usize>)> {
+) -> anyhow::Result<(TrainingSetOptions, Spine)> {
     let labels = args.spine_file.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
     let options = TrainingSetOptions {
         joins: joins(args)?,
@@ -76,13 +96,13 @@ async fn build(
         sql::wait_for_offline(context, &reads, wait_timeout).await?;
     }
     match (spine, &args.spine_file) {
-        (Some(spine), _) => Ok((join_to_query(context, options, spine).await, None)),
+        (Some(spine), _) => Ok((options, Spine::Query(spine))),
         (None, Some(path)) => {
             let files = find_files(std::slice::from_ref(path), &bucket_opener(config)).await?;
             let keys =
                 options.joins.iter().flat_map(|join| join.spine_key_column.split('+')).map(str::to_owned).collect();
             let labels = LabelFiles::open(files, &options.cut_off_column, keys, args.read.csv(), args.read.zone()?)?;
-            join_to_files(context, options, labels).await.map(|(joined, rows)| (joined, Some(rows)))
+            Ok((options, Spine::Files(Arc::new(labels))))
         }
         (None, None) => unreachable!("clap requires one of them"),
     }
@@ -113,14 +133,14 @@ async fn join_to_query(context: &Context, options: TrainingSetOptions, spine_sql
 async fn join_to_files(
     context: &Context,
     options: TrainingSetOptions,
-    labels: LabelFiles,
-) -> anyhow::Result<(RowStream, usize)> {
+    labels: Arc<LabelFiles>,
+) -> anyhow::Result<(RowStream, Option<usize>)> {
     let (sender, messages) = mpsc::channel(1);
     sender.try_send(TrainingSetRequest { part: Some(Part::Options(options)) }).expect("the channel is empty");
     let (mut client, runtime) = (context.client.query.clone(), Runtime::system());
     let reader = runtime.blocking(move || spine_file::send(&labels, &sender));
     let (joined, rows) = tokio::join!(client.training_set(ReceiverStream::new(messages)), reader);
-    Ok((joined, rows??))
+    Ok((joined, Some(rows??)))
 }
 
 fn joins(args: &TrainingSetArgs) -> Result<Vec<JoinedFeatureGroup>, Error> {
