@@ -38,6 +38,19 @@ pub trait Program: Debug + Send + Sync {
     /// # Errors
     /// `Internal` if the inputs do not fit the variables. An error in a row only makes its result null.
     fn evaluate(&self, inputs: Vec<Column>, rows: usize) -> Result<Evaluated, Error>;
+
+    /// As [`Self::evaluate`]. A slow program asks `is_late` between parts of the rows, and gives up with `None`.
+    ///
+    /// # Errors
+    /// As [`Self::evaluate`].
+    fn evaluate_until(
+        &self,
+        inputs: Vec<Column>,
+        rows: usize,
+        _is_late: &dyn Fn() -> bool,
+    ) -> Result<Option<Evaluated>, Error> {
+        self.evaluate(inputs, rows).map(Some)
+    }
 }
 
 /// The results of a [`Program`].

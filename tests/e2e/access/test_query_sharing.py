@@ -344,3 +344,19 @@ def test_steps_are_limited_while_a_query_is_planned(cluster):
 def test_the_limit_of_steps_applies_to_each_row(cluster, call, expected):
     [message] = cluster.root.stream("Sql", [{"sql": f"SELECT {call} FROM range(3) ORDER BY value"}])
     assert pa.ipc.open_stream(base64.b64decode(message["ipc"])).read_all()[0].to_pylist() == expected
+
+
+def test_a_router_stops_computing_at_the_deadline_of_a_read(cluster):
+    create_people(cluster.writer, "texts")
+    cluster.writer.call("PutRecord", **person("texts", id=2, city="a" * 400))
+    distances = ", ".join(f"levenshtein(t.city, t.city || '{n}') AS d{n}" for n in range(20))
+    cluster.writer.call("Define", sql=f"CREATE FEATURE SERVICE slow AS SELECT {distances} FROM texts AS t KEY (id)")
+    request = {"feature_service": "slow", "keys": [{"name": "id", "record_identifiers": ["2"] * 1_000}]}
+    read = cluster.writer.channel.unary_unary(f"/{full_name('GetFeatures')}")
+
+    def has_given_up():
+        with contextlib.suppress(grpc.RpcError):
+            read(encode("GetFeatures", request), timeout=1, metadata=list(cluster.admin.headers().items()))
+        return any(cluster.router.samples('granary_router_requests_total{operation="get_features",outcome="unknown"}'))
+
+    wait_until(has_given_up, 60, "the router ends the read")

@@ -1,11 +1,13 @@
 //! Evaluates planned expressions by column. If a batch fails, its halves are evaluated, so an error costs only its own
 //! row.
 
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt64Array};
 use arrow::compute::{CastOptions, cast, cast_with_options, take_record_batch};
-use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, Schema};
+use datafusion::physical_expr::PhysicalExpr;
 use granary_expressions::{Evaluated, Program, variables_of};
 use granary_ingest::columns::{arrow_type, scalar_at, to_array};
 use granary_row::ValueRef;
@@ -15,6 +17,11 @@ use granary_types::{ApiError, Feature, FeatureOrdinal, Packed};
 
 use super::planner::{Planned, Planner};
 use crate::error::Error;
+
+/// With a deadline, rows are evaluated in parts with inputs of about this size, because large values take long.
+const PART_BYTES: usize = 64 << 10;
+const PART_ROWS_MIN: usize = 16;
+const PART_ROWS_MAX: usize = 256;
 
 /// Expressions over common variables.
 #[derive(Debug)]
@@ -31,6 +38,8 @@ struct Step {
     inputs: Vec<usize>,
     result: Feature,
     result_type: DataType,
+    /// Whether the expression has only numbers, times and booleans.
+    is_quick: bool,
 }
 
 impl SqlProgram {
@@ -51,28 +60,18 @@ impl SqlProgram {
             }
             let inputs =
                 expression.variables.iter().filter_map(|own| variables.iter().position(|it| it == own)).collect();
-            Ok(Step { planned, inputs, result_type: arrow_type(&result), result })
+            let is_quick = has_fixed_sizes(&*planned.physical, &planned.input);
+            Ok(Step { planned, inputs, is_quick, result_type: arrow_type(&result), result })
         };
         Ok(Self { steps: expressions.iter().zip(0..).map(step).collect::<Result<_, _>>()?, variables })
     }
 
     /// As [`Program::evaluate`], for the columns of a table.
     pub(crate) fn evaluate_arrays(&self, inputs: &[ArrayRef], rows: usize) -> Result<Evaluated, Error> {
-        let (mut evaluated, options) = (Evaluated::default(), RecordBatchOptions::new().with_row_count(Some(rows)));
+        let mut evaluated = Evaluated::default();
         for step in &self.steps {
-            let schema = &step.planned.input;
-            let columns = step.inputs.iter().map(|index| &inputs[*index]).zip(schema.fields());
-            let columns = columns.map(|(it, field)| {
-                if it.data_type() == field.data_type() { Ok(it.clone()) } else { cast(it, field.data_type()) }
-            });
-            let batch =
-                RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_, _>>()?, &options)?;
-            let results = step.evaluate(&batch);
-            let column = results.as_ref().and_then(|results| step.copy_whole(results)).unwrap_or_else(|| {
-                let mut column = Column::new(&step.result, rows);
-                evaluated.errors += step.append(&batch, results, &mut column);
-                column
-            });
+            let batch = step.input(inputs, rows)?;
+            let column = step.to_column(&batch, step.evaluate(&batch), &mut evaluated.errors);
             evaluated.columns.push(column);
         }
         Ok(evaluated)
@@ -84,9 +83,64 @@ impl Program for SqlProgram {
         let arrays = inputs.into_iter().map(to_array).collect::<Result<Vec<_>, _>>().map_err(Error::from)?;
         Ok(self.evaluate_arrays(&arrays, rows)?)
     }
+
+    fn evaluate_until(
+        &self,
+        inputs: Vec<Column>,
+        rows: usize,
+        is_late: &dyn Fn() -> bool,
+    ) -> Result<Option<Evaluated>, ApiError> {
+        let arrays = inputs.into_iter().map(to_array).collect::<Result<Vec<_>, _>>().map_err(Error::from)?;
+        let mut evaluated = Evaluated::default();
+        for step in &self.steps {
+            let batch = step.input(&arrays, rows)?;
+            let Some(column) = step.evaluate_in_parts(&batch, is_late, &mut evaluated.errors) else { return Ok(None) };
+            evaluated.columns.push(column);
+        }
+        Ok(Some(evaluated))
+    }
 }
 
 impl Step {
+    fn input(&self, inputs: &[ArrayRef], rows: usize) -> Result<RecordBatch, Error> {
+        let (schema, options) = (&self.planned.input, RecordBatchOptions::new().with_row_count(Some(rows)));
+        let columns = self.inputs.iter().map(|index| &inputs[*index]).zip(schema.fields());
+        let columns =
+            columns.map(
+                |(it, field)| {
+                    if it.data_type() == field.data_type() { Ok(it.clone()) } else { cast(it, field.data_type()) }
+                },
+            );
+        Ok(RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_, _>>()?, &options)?)
+    }
+
+    /// `None` if it is too late for a part.
+    fn evaluate_in_parts(&self, rows: &RecordBatch, is_late: &dyn Fn() -> bool, errors: &mut u64) -> Option<Column> {
+        let count = rows.num_rows();
+        let part_rows = (count * PART_BYTES / rows.get_array_memory_size().max(1)).clamp(PART_ROWS_MIN, PART_ROWS_MAX);
+        if count <= part_rows || self.is_quick {
+            return (!is_late()).then(|| self.to_column(rows, self.evaluate(rows), errors));
+        }
+        let mut column = Column::new(&self.result, count);
+        for start in (0..count).step_by(part_rows) {
+            if is_late() {
+                return None;
+            }
+            let part = copy_rows(rows, start..count.min(start + part_rows));
+            *errors += self.append(&part, self.evaluate(&part), &mut column);
+        }
+        Some(column)
+    }
+
+    /// Converts what [`Self::evaluate`] has returned.
+    fn to_column(&self, rows: &RecordBatch, results: Option<ArrayRef>, errors: &mut u64) -> Column {
+        results.as_ref().and_then(|results| self.copy_whole(results)).unwrap_or_else(|| {
+            let mut column = Column::new(&self.result, rows.num_rows());
+            *errors += self.append(rows, results, &mut column);
+            column
+        })
+    }
+
     /// The fast way for the usual types. `None` for other types, and if a number is not finite.
     fn copy_whole(&self, results: &dyn Array) -> Option<Column> {
         let values = match results.data_type() {
@@ -107,13 +161,7 @@ impl Step {
     fn append(&self, rows: &RecordBatch, results: Option<ArrayRef>, column: &mut Column) -> u64 {
         let count = rows.num_rows();
         if results.is_none() && count > 1 {
-            // Copies, because some functions of lists also look at the elements outside of a slice.
-            let half = |range: std::ops::Range<usize>| match rows.num_columns() {
-                0 => rows.slice(range.start, range.len()),
-                _ => take_record_batch(rows, &range.map(|row| row as u64).collect::<UInt64Array>())
-                    .expect("the rows exist"),
-            };
-            let halves = [0..count / 2, count / 2..count].into_iter().map(half);
+            let halves = [0..count / 2, count / 2..count].into_iter().map(|half| copy_rows(rows, half));
             return halves.map(|half| self.append(&half, self.evaluate(&half), column)).sum();
         }
         let mut errors = 0;
@@ -153,6 +201,19 @@ impl Step {
         let packed =
             elements.filter(|_| results.is_valid(row)).map(|elements| Packed::collection(self.result.kind, elements));
         packed.is_some_and(|packed| column.push(ValueRef::Packed(packed.view())))
+    }
+}
+
+fn has_fixed_sizes(expression: &dyn PhysicalExpr, input: &Schema) -> bool {
+    expression.data_type(input).is_ok_and(|kind| kind.is_primitive() || kind == DataType::Boolean)
+        && expression.children().into_iter().all(|child| has_fixed_sizes(child.as_ref(), input))
+}
+
+/// Copies, because some functions of lists also look at the elements outside of a slice.
+fn copy_rows(rows: &RecordBatch, range: Range<usize>) -> RecordBatch {
+    match rows.num_columns() {
+        0 => rows.slice(range.start, range.len()),
+        _ => take_record_batch(rows, &range.map(|row| row as u64).collect::<UInt64Array>()).expect("the rows exist"),
     }
 }
 

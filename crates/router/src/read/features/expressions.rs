@@ -2,16 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use granary_expressions::Source;
 use granary_proto::signature::Output;
 use granary_row::columns::{Column, Validity, Values};
-use granary_types::{Error, EventTime, FeatureOrdinal};
+use granary_shard_client::Deadline;
+use granary_types::{Error, ErrorKind, EventTime, FeatureOrdinal};
 
 use super::{EntityStatus, FeatureColumns, Features, ReadOptions, ResolvedSelection};
 use crate::Router;
 use crate::read::computed::{PlannedService, ServiceRead};
 use crate::read::tensor::{Tensor, TensorBuilder, TensorSelection, TensorType};
+
+/// A shard that does not respond uses up the time of a read. The entities of the other shards must still be computed.
+const COMPUTE_TIME_MIN: Duration = Duration::from_millis(500);
 
 /// The index of a selection, and of a column in it.
 type Place = (usize, usize);
@@ -42,7 +47,7 @@ impl Router {
                 .enumerate()
                 .find_map(|(index, (it, _))| Some((index, it.selected(&it.role, &[]).column_of(variable)?)))
         })?;
-        let tensor = options.tensor.take();
+        let (tensor, deadline) = (options.tensor.take(), self.context.deadline(options.timeout));
         let (mut features, cut_off) = self.read_selected(keys, selected, options).await?;
         if !service.features.is_empty() {
             let computed = self.evaluate(
@@ -50,6 +55,7 @@ impl Router {
                 &sources,
                 (&inputs, &features.selections),
                 EventTime::from_nanos(cut_off.nanos.into())?,
+                deadline,
             )?;
             features.selections.push(computed);
         }
@@ -71,6 +77,7 @@ impl Router {
         sources: &[Source<Place>],
         (inputs, read): (&[Column], &[FeatureColumns]),
         cut_off: EventTime,
+        deadline: Deadline,
     ) -> Result<FeatureColumns, Error> {
         let (rows, mut failures) = (read.first().map_or(0, |first| first.statuses.len()), BTreeMap::new());
         let column = |source: &Source<Place>| match *source {
@@ -85,7 +92,13 @@ impl Router {
                 read[selection].columns[column].clone()
             }
         };
-        let mut evaluated = plan.program.evaluate(sources.iter().map(column).collect(), rows)?;
+        let end = deadline.0.max(self.context.runtime.instant() + COMPUTE_TIME_MIN);
+        let is_late = || self.context.runtime.instant() >= end;
+        let evaluated = plan.program.evaluate_until(sources.iter().map(column).collect(), rows, &is_late)?;
+        let mut evaluated = evaluated.ok_or_else(|| {
+            let message = "the expressions of a feature service took longer than the deadline allows";
+            Error::new(ErrorKind::Unknown, format!("{message}: service={:?} entities={rows}", plan.group.name))
+        })?;
         self.context.metrics.expression_errors.inc_by(evaluated.errors);
         let are_read = || (0..rows).map(|row| !failures.contains_key(&row));
         for column in evaluated.columns.iter_mut().filter(|_| !failures.is_empty()) {
