@@ -130,6 +130,7 @@ pub(crate) async fn node(config: Config, runtime: Runtime) -> anyhow::Result<()>
     };
     security.access.follow(node.catalog());
     key_uses::start(&runtime, &security.access, &security.reporter, node.catalog());
+    security.reporter.add_views(&node);
     security.reporter.start("node", &runtime, node.catalog());
     let node = started.get_or_init(|| node);
     let stopped = wait_for_stop(&runtime).await;

@@ -13,6 +13,7 @@ use granary_auth::AccessControl;
 use granary_catalog::CatalogView;
 use granary_consensus::{ConsensusService, Group, PeerPool, Role, SharedLog};
 use granary_online_store::CheckpointerThread;
+use granary_proto::internal::ProcessProblem;
 use granary_proto::internal::usage_ledger_server::UsageLedgerServer;
 use granary_proto::internal::{
     admin_server::AdminServer, backup_server::BackupServer, change_log_server::ChangeLogServer,
@@ -32,6 +33,7 @@ use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
 use crate::engine::NodeEngine;
+use crate::leader_tasks::forwarder::lag::{self, ComputeTimes};
 use crate::leader_tasks::segment_sealer::CONCURRENT_SEALS;
 use crate::leader_tasks::{deleted_groups, forwarder};
 use crate::local_catalog::LocalCatalog;
@@ -127,6 +129,7 @@ pub struct Node {
     meta_service: MetaService,
     cluster: ClusterId,
     pub(crate) node: NodeId,
+    view_times: Arc<Mutex<ComputeTimes>>,
     /// The tasks of the supervisor and the peer port, until [`Self::stop`] waits for them.
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -212,10 +215,16 @@ impl Node {
             scrubber::start(&runtime, Arc::clone(&replicas), start.meta.settings.scrub_interval);
             let background = runtime.background();
             deleted_groups::start(&background, Arc::clone(&replicas), catalog.clone());
-            forwarder::start(&runtime, Arc::clone(&replicas), catalog.clone(), &start.meta.settings, &start.metrics);
+            let view_times = forwarder::start(
+                &runtime,
+                Arc::clone(&replicas),
+                catalog.clone(),
+                &start.meta.settings,
+                &start.metrics,
+            );
             background.spawn_until_shutdown("reclaimer", reclaimer.run(catalog.clone(), Arc::clone(&start.metrics)));
             let tasks = Mutex::new(vec![supervisor, server]);
-            Ok(Self { runtime, catalog, replicas, meta_service: start.meta, cluster, node, tasks })
+            Ok(Self { runtime, catalog, replicas, meta_service: start.meta, cluster, node, view_times, tasks })
         })
     }
 
@@ -238,6 +247,13 @@ impl Node {
     /// The newest catalog that this node knows.
     pub fn catalog(&self) -> watch::Receiver<Arc<CatalogView>> {
         self.catalog.clone()
+    }
+
+    /// Names the views that lag on this node, and the cause in the time since the last call.
+    pub fn diagnose_views(&self) -> Option<ProcessProblem> {
+        let slowest = self.view_times.lock().take_slowest(self.runtime.instant());
+        let catalog = Arc::clone(&self.catalog.borrow());
+        lag::diagnose(&catalog, &self.replicas, slowest)
     }
 
     /// The replicas on this node.

@@ -178,6 +178,7 @@ impl Cluster {
             }
         });
         let nodes = futures::future::try_join_all(starts).await?;
+        nodes.iter().for_each(|node| security.reporter.add_views(node));
 
         let with_meta = nodes.iter().find(|node| node.has_meta()).or_else(|| nodes.first()).context("--nodes")?;
         let with_meta = Arc::clone(with_meta);

@@ -70,6 +70,12 @@ impl Reporter {
         });
     }
 
+    /// Reports a problem while views lag on `node`.
+    pub(super) fn add_views(&self, node: &Arc<granary_node::Node>) {
+        let node = Arc::downgrade(node);
+        self.add(move |report| report.problems.extend(node.upgrade().and_then(|node| node.diagnose_views())));
+    }
+
     /// Reports a problem while the process refuses work for lack of memory.
     pub(super) fn add_memory(&self, memory: MemoryUse) {
         self.add(move |report| {

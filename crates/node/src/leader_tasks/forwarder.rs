@@ -5,6 +5,7 @@
 //! and arguments, so replicas cannot diverge by their builds. A new leader begins where the outbox is trimmed, and the
 //! targets' cursors drop what it repeats.
 
+pub(crate) mod lag;
 mod queues;
 
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -26,8 +27,10 @@ use granary_shard_client::ReplicaClient;
 use granary_types::{Error, ErrorKind, FeatureGroupId, ShardId};
 use granary_views::{EventColumns, ViewClient, ViewProgram};
 use granary_windows::{Event, EventOrder};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use self::lag::ComputeTimes;
 use self::queues::{ByTarget, Queues};
 use crate::metrics::Metrics;
 use crate::metrics::views::ViewMetrics;
@@ -60,6 +63,7 @@ struct Forwarder {
     targets: ReplicaClient,
     engine: Arc<dyn Engine>,
     metrics: ViewMetrics,
+    times: Arc<Mutex<ComputeTimes>>,
     /// Notified when an outbox has new events.
     wake: Arc<Notify>,
 }
@@ -84,15 +88,19 @@ pub(crate) fn start(
     mut catalog: watch::Receiver<Arc<CatalogView>>,
     settings: &Settings,
     metrics: &Metrics,
-) {
+) -> Arc<Mutex<ComputeTimes>> {
+    let shared_times = Arc::new(Mutex::new(ComputeTimes::new(runtime.instant())));
+    let times = Arc::clone(&shared_times);
     let (runtime, engine, metrics) = (runtime.background(), Arc::clone(&settings.expressions), metrics.views.clone());
     runtime.clone().spawn_until_shutdown("view-forwarder", async move {
         if catalog.wait_for(|catalog| catalog.views().next().is_some()).await.is_ok() {
             let targets = ReplicaClient::new(&runtime, catalog.clone(), Default::default(), Default::default());
-            let forwarder = Forwarder { runtime, replicas, catalog, targets, engine, metrics, wake: Arc::default() };
+            let forwarder =
+                Forwarder { runtime, replicas, catalog, targets, engine, metrics, times, wake: Arc::default() };
             tokio::join!(forwarder.forward(), forwarder.trim_and_measure(), forwarder.end_lost_shards());
         }
     });
+    shared_times
 }
 
 impl Forwarder {
@@ -162,6 +170,7 @@ impl Forwarder {
         let shards = || client.catalog.shards().iter().map(|shard| shard.id);
         queues.drop_until(shard, &dropped, shards());
         programs.retain(|id, _| views.contains_key(id) || client.catalog.views().any(|view| view.id.0 == *id));
+        self.times.lock().retain(|id| programs.contains_key(&id));
         let (mut by_target, mut gaps) = (ByTarget::new(), Vec::new());
         for (&id, view) in views.iter() {
             let of_source: Vec<_> = events.iter().filter(|it| it.feature_group == view.definition.source.0).collect();
@@ -208,7 +217,10 @@ impl Forwarder {
         events: &[&SourceEvent],
         by_target: &mut ByTarget,
     ) -> Result<(), Error> {
-        let evaluated = program.evaluate(events.iter().map(|event| &event.row[..]))?;
+        self.times.lock().switch_to(Some(id), self.runtime.instant());
+        let evaluated = program.evaluate(events.iter().map(|event| &event.row[..]));
+        self.times.lock().switch_to(None, self.runtime.instant());
+        let evaluated = evaluated?;
         let columns = EventColumns::new(&view.definition, &view.layout, &evaluated);
         let (mut entity, mut values, mut bytes) = (String::new(), Vec::new(), Vec::new());
         for (row, &&SourceEvent { sequence, time, stamp, record_hash, .. }) in events.iter().enumerate() {
