@@ -486,7 +486,9 @@ impl Inner {
             };
             trace::current().step("execute");
             while let Some(batch) = rows.next().await {
-                if response.send(&batch?).await?.is_err() {
+                let batch = batch?;
+                // An idle partition of a join returns an empty batch, which would race with the error of another partition.
+                if batch.num_rows() > 0 && response.send(&batch).await?.is_err() {
                     return Ok(Outcome::Disconnected);
                 }
             }

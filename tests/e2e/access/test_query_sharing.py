@@ -225,6 +225,12 @@ def test_large_values_are_refused_before_they_take_the_memory(cluster):
     assert peak_mib(cluster.query) - before < 256
 
 
+def test_a_join_sends_an_empty_message_only_for_an_empty_result(cluster):
+    for condition, rows in ("<=", [2]), (">", [0]):
+        messages = cluster.root.stream("Sql", [{"sql": f"SELECT b.value FROM range(1) a JOIN range(2) b ON a.value {condition} b.value"}])
+        assert [len(pa.ipc.open_stream(base64.b64decode(it["ipc"])).read_all()) for it in messages] == rows
+
+
 def test_a_nested_loop_join_that_does_not_fit_is_refused(cluster):
     left = "(SELECT repeat('x', 1000 + value % 2) AS s, value AS k FROM range(140000))"
     sql = f"SELECT count(*), max(s) FROM {left} LEFT JOIN range(2) ON k >= value"
