@@ -1,5 +1,6 @@
 """`granary status`, errors and logs name the real cause of a fault."""
 
+import concurrent.futures
 import itertools
 import os
 import re
@@ -85,7 +86,9 @@ def test_a_follower_without_memory_is_named(tmp_path):
         follower.stop()
         follower.start("--set=memory.limit=128MiB", "--set=node.storage_engine=memory")
         assert not put()
-        wait_until(lambda: put(TargetStores=["OnlineStore"]) or follower.memory_mib() > 150, 180, "full memory", pause=0)
+        with concurrent.futures.ThreadPoolExecutor(8) as threads:
+            fill = lambda _: follower.memory_mib() > 150 or put(TargetStores=["OnlineStore"])
+            assert any(threads.map(fill, range(2_000))), "the memory is not full"
 
         assert f"short of memory: node={number}" in wait_until(put, 60, "a refusal")
         problems = wait_for_problem(cluster, "put_record requests failed.*short of memory", put)
