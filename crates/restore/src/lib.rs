@@ -11,6 +11,7 @@
 //! 6. The new shards are backed up, and then accept writes.
 
 mod definitions;
+mod kms_keys;
 mod plan;
 mod proof;
 mod request;

@@ -11,7 +11,7 @@ use granary_types::{Error, ErrorKind, with_causes};
 
 use crate::plan::{Plan, Summary};
 use crate::source::typed;
-use crate::{Mode, Request, Source, tables, unfinished_jobs};
+use crate::{Mode, Request, Source, kms_keys, tables, unfinished_jobs};
 
 pub(crate) const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -34,7 +34,7 @@ impl Restore {
     /// # Errors
     /// `InUse` if the cluster or a clone's warehouse has data; `NotFound` if the backup lacks the moment, with the last
     /// good time; `Conflict` if a clone would have a part of a job; `Corrupt`;
-    /// `Unavailable` if the meta group or the object store does not respond.
+    /// `Unavailable` if the meta group or the object store does not respond, or if S3 refuses the KMS key of a table.
     pub fn plan(client: ClusterClient, request: Request) -> BoxFuture<'static, Result<Option<Self>, Error>> {
         Box::pin(async move {
             let catalog = client.current_catalog(CATALOG_TIMEOUT).await?;
@@ -50,6 +50,7 @@ impl Restore {
                     check_target(&request, &catalog, owner)?;
                     unfinished_jobs::wait_for_ended(&request, client.runtime()).await?;
                     let plan = Plan::new(&request, &catalog, None).await?;
+                    Box::pin(kms_keys::check(&request, &plan)).await?;
                     if !request.mode.is_clone() {
                         tables::check_before_fence(&request, &plan).await?;
                     }

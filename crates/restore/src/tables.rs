@@ -307,7 +307,7 @@ async fn check_no_tables(warehouse: &Warehouse, catalog: &CatalogView) -> Result
     Ok(())
 }
 
-fn groups_with_tables(catalog: &CatalogView) -> Vec<&Arc<FeatureGroup>> {
+pub(crate) fn groups_with_tables(catalog: &CatalogView) -> Vec<&Arc<FeatureGroup>> {
     let has_table =
         |group: &&Arc<FeatureGroup>| group.offline.is_some() && group.view.is_none() && !catalog.is_dropped(group.id);
     let mut groups: Vec<_> = catalog.groups_with_deleted().filter(has_table).collect();

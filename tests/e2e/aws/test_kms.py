@@ -1,59 +1,20 @@
 """KMS keys: those of groups, which reach S3 with every object of their tables, and the cluster's wrapping key."""
 
-import http.client
-import http.server
 import io
 import json
-import threading
 
 import boto3
 import pytest
 from botocore.exceptions import ClientError
 
 import secured
-from object_stores import BUCKET, KEYS, Moto, put
-from restores import CACHE, PEOPLE, Ledger, Sites, kill, start
+from kms_faults import new_site, proxy, store, with_groups  # noqa: F401 (fixtures)
+from object_stores import BUCKET, KEYS, put
+from restores import CACHE, PEOPLE, Ledger, kill, start
 from servers import Server, wait_until
 from users import create_users, record
 
 ONLINE_KEY = {"EnableOnlineStore": True, "SecurityConfig": {"KmsKeyId": "alias/online"}}
-
-
-class RefusingHandler(http.server.BaseHTTPRequestHandler):
-    """Passes requests to moto, which accepts any key, unless they name the key that the server refuses."""
-
-    def respond(self):
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        status, headers, content = 400, [], b'{"__type": "KMS.DisabledException"}'
-        if self.server.refused not in (body.decode() if "X-Amz-Target" in self.headers else str(self.headers)):
-            moto = http.client.HTTPConnection("127.0.0.1", self.server.moto_port)
-            moto.request(self.command, self.path, body, dict(self.headers))
-            response = moto.getresponse()
-            status, headers, content = response.status, response.getheaders(), response.read()
-        self.send_response_only(status)
-        for header in headers:
-            self.send_header(*header)
-        self.end_headers()
-        self.wfile.write(content)
-
-    do_GET = do_PUT = do_POST = do_HEAD = do_DELETE = respond
-
-
-@pytest.fixture
-def proxy(store):
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), RefusingHandler) as server:
-        server.socket.listen(128)
-        server.moto_port, server.refused, server.url = store.port, "nothing", f"http://127.0.0.1:{server.server_port}"
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield server
-        server.shutdown()
-
-
-@pytest.fixture(scope="module")
-def store(tmp_path_factory):
-    store = Moto(tmp_path_factory.mktemp("store"))
-    yield store
-    store.kill()
 
 
 @pytest.fixture(scope="module")
@@ -156,29 +117,6 @@ def test_a_refused_key_stops_only_its_own_group_and_loses_no_event(store, proxy,
         proxy.refused = "nothing"
         assert (users("refused"), users("working")) == (accepted, list(range(1, 60)))
         assert is_accepted("refused", 60)
-
-
-@pytest.fixture
-def new_site(store, proxy, tmp_path, monkeypatch, name):
-    """Makes clusters of separate processes, whose warehouse is behind the proxy."""
-    def new(label, nodes, settings=None):
-        site = sites(label, nodes=nodes, shards=1, settings={"object_store.url": url} | (settings or {}))
-        site.lake_flag = f"--object-store={url}"
-        return site
-
-    url = f"s3://{BUCKET}/{name}"
-    shared = store.settings() | {"object_store.url": url, "object_store.s3_endpoint": proxy.url, "backup.kms_key_id": "alias/backup"}
-    for variable, value in (KEYS | {f"GRANARY__{key.replace('.', '__').upper()}": it for key, it in shared.items()}).items():
-        monkeypatch.setenv(variable, value)
-    with Sites(tmp_path) as sites:
-        yield new
-
-
-def with_groups(site):
-    site.start().connect()
-    site.call("CreateFeatureGroup", **secured.definition(PEOPLE) | {"offline": {"kms_key_id": "alias/people"}})
-    site.call("CreateFeatureGroup", **secured.definition(CACHE))
-    return site
 
 
 def test_held_events_arrive_once_despite_two_compactors_a_killed_node_and_a_restore(new_site, proxy):

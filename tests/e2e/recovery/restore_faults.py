@@ -17,8 +17,10 @@ import time
 import pytest
 
 from file_search import files_with
-from restores import (CACHE, CONFLICT, CORRUPT, IN_USE, NOT_FOUND, PATIENCE, PEOPLE, Ledger, Sites, flip_bit, kill, seconds_of, start, time_text,
-                      trips_of)
+from kms_faults import new_site, proxy, store, with_groups  # noqa: F401 (fixtures)
+from object_stores import BUCKET
+from restores import (CACHE, CONFLICT, CORRUPT, IN_USE, NOT_FOUND, PATIENCE, PEOPLE, UNAVAILABLE, Ledger, Sites, flip_bit, kill, seconds_of,
+                      start, time_text, trips_of)
 from secured import definition, person
 from servers import paused, wait_until
 
@@ -534,3 +536,48 @@ def test_silent_seeds_do_not_delay_a_restore(sites, lost):
         began = time.time()
         new.restore("--dry-run", "--timeout=20s")
         assert time.time() - began < 20
+
+
+@pytest.mark.parametrize("access", ["written", "read"])
+def test_a_refused_kms_key_is_found_before_the_fence_and_the_advice_works(new_site, proxy, store, name, access):
+    def objects():
+        return {it["Key"]: it["ETag"] for it in store.s3.list_objects_v2(Bucket=BUCKET, Prefix=f"{name}/")["Contents"]}
+
+    old, ledger = with_groups(new_site("old", 1)), Ledger(keys=4)
+    ledger.write_all(old)
+    ledger.check(old)
+    proxy.refused = "alias/people"
+    ledger.write_all(old)
+    old.wait_for_backup()
+    values = {group: old.values(group, ledger.keys) for group in (PEOPLE, CACHE)}
+    kill(*old.processes)
+    new, before = new_site("new", 1).await_restore(), objects()
+    attempts = [["--yes"], ["--dry-run"], ["--yes", "--accept-table-loss"]]
+    if access == "read":
+        proxy.unreadable = "alias/people"
+        attempts.append(["--yes", f"--set=object_store.kms_exempt_groups={PEOPLE}"])
+    for flags in attempts:
+        error = new.restore(*flags, code=UNAVAILABLE)
+        assert objects() == before
+        assert f"the table of people cannot be {access} (KMS key alias/people)" in error
+    advice = error.split("`")[1].split()
+
+    restored = new
+    if access == "read":
+        restored = new_site("clone", 1, {"object_store.url": f"s3://{BUCKET}/{name}-clone"}).await_restore()
+    restored.restore("--yes", *advice)
+    restored.serve()
+    assert {group: restored.values(group, ledger.keys) for group in values} == values
+    if restored is new:
+        ledger.write_all(new)
+        assert len(new.events(CACHE)) == 3 * len(ledger.keys)
+    else:
+        ledger.copy().write_all(restored)
+
+    proxy.refused = proxy.unreadable = "nothing"
+    if restored is not new:
+        assert objects() == before
+        new.restore("--yes")
+        new.serve()
+    assert_works(new, ledger)
+    assert not any("_granary_probe" in path for path in objects())

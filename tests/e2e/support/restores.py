@@ -21,7 +21,7 @@ PATIENCE = 180
 # The groups of a ledger. The second has no table.
 PEOPLE, CACHE = "people", "cache"
 # Exit codes.
-CORRUPT, INVALID, NOT_FOUND, IN_USE, CONFLICT = 1, 2, 3, 5, 8
+CORRUPT, INVALID, NOT_FOUND, UNAVAILABLE, IN_USE, CONFLICT = 1, 2, 3, 4, 5, 8
 
 
 def time_text(seconds):

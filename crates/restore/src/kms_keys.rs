@@ -1,0 +1,96 @@
+//! Tries the KMS keys of the tables before a restore changes anything.
+//!
+//! A restore commits to every table after it has fenced the old cluster. If S3 refused a key only then, neither cluster
+//! would accept writes.
+
+use std::collections::BTreeSet;
+
+use granary_offline_store::{Error as TableError, Warehouse};
+use granary_types::{Error, ErrorKind, FeatureGroup, TableWitness, with_causes};
+use object_store::path::Path;
+use object_store::{ObjectStoreExt, PutPayload};
+
+use crate::Request;
+use crate::plan::{Plan, source_warehouse};
+use crate::source::typed;
+use crate::tables::groups_with_tables;
+
+/// Readers and imports ignore this name. The name is fixed, so that an attempt deletes the probe of a killed attempt.
+const PROBE_NAME: &str = "_granary_probe";
+
+/// A table with a KMS key that the restore cannot use.
+struct RefusedTable<'a> {
+    group: &'a FeatureGroup,
+    key: &'a str,
+    /// False if only writes have failed.
+    is_unreadable: bool,
+    cause: String,
+}
+
+/// Refuses the restore if S3 refuses the key of a table. The error names all these tables, and the ways out.
+pub(crate) async fn check(request: &Request, plan: &Plan) -> Result<(), Error> {
+    let (source, target, mut refused) = (source_warehouse(request), &request.warehouse, Vec::new());
+    let exempt_groups = &target.settings().kms_exempt_groups;
+    for group in groups_with_tables(&plan.catalog) {
+        let Some(key) = group.offline.as_ref().and_then(|offline| offline.kms_key_id.as_deref()) else { continue };
+        let probed = match (target.has_kms(), request.mode.is_clone()) {
+            (false, _) => Ok(()),
+            (true, false) => probe(target, group).await,
+            (true, true) => probe(target, &target.relocate_for_clone(source, group).map_err(typed)?).await,
+        };
+        let is_key_proven = target.has_kms() && probed.is_ok() && !exempt_groups.contains(&group.name);
+        let must_read = !is_key_proven && source.has_kms() && request.mode.has_tables();
+        let read = if must_read { read_table(source, group).await } else { Ok(()) };
+        // Damage is left to the checks of the tables.
+        let read_error = read.err().filter(|error| error.kind() == ErrorKind::Unavailable);
+        let is_unreadable = read_error.is_some();
+        if let Some(error) = read_error.or(probed.err()) {
+            refused.push(RefusedTable { group, key, is_unreadable, cause: with_causes(&error) });
+        }
+    }
+    if refused.is_empty() { Ok(()) } else { Err(refusal(&refused, exempt_groups, source.location())) }
+}
+
+/// Writes and reads an object in the table's directory, because the policy of a key may depend on the path.
+async fn probe(warehouse: &Warehouse, group: &FeatureGroup) -> Result<(), TableError> {
+    let directory = Path::from_url_path(warehouse.table_url(group)?.path()).map_err(object_store::Error::from)?;
+    let (store, path) = (warehouse.group_store(group)?, directory.join(PROBE_NAME));
+    store.put(&path, PutPayload::from_static(b"probe")).await?;
+    let read = store.get(&path).await.map(drop);
+    // A missing permission to delete must not stop a restore.
+    store.delete(&path).await.ok();
+    match read {
+        // Another restore may have deleted the probe.
+        Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Also reads the footers: after an exemption, only the older files need the key.
+async fn read_table(warehouse: &Warehouse, group: &FeatureGroup) -> Result<(), TableError> {
+    let table = Box::pin(warehouse.read_intact_table(group, TableWitness::default())).await?;
+    let Some(mut table) = table else { return Ok(()) };
+    table.damaged_files().await.map(drop)
+}
+
+fn refusal(refused: &[RefusedTable<'_>], exempt_groups: &[String], source: &str) -> Error {
+    let (mut tables, mut exempt) = (Vec::new(), BTreeSet::from_iter(exempt_groups.iter().map(String::as_str)));
+    for table in refused {
+        let access = if table.is_unreadable { "read" } else { "written" };
+        tables.push(format!("the table of {} cannot be {access} (KMS key {})", table.group.reference(), table.key));
+        exempt.insert(table.group.name.as_str());
+    }
+    let setting = format!("--set object_store.kms_exempt_groups={}", Vec::from_iter(exempt).join(","));
+    let unreadable = refused.iter().find(|table| table.is_unreadable);
+    let way_out = if unreadable.is_some() {
+        format!(
+            "restore only the online stores, into an unused warehouse, with `--clone {source} --no-tables {setting}`"
+        )
+    } else {
+        format!("let the restore write with the bucket's default encryption, with `{setting}`")
+    };
+    let (tables, cause) = (tables.join(", "), &unreadable.unwrap_or(&refused[0]).cause);
+    let message =
+        format!("{tables}, so this attempt has changed nothing: repair the access, or {way_out}: cause={cause}");
+    Error::new(ErrorKind::Unavailable, message)
+}
