@@ -208,6 +208,8 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
     let catalog = follow_catalog("query", &runtime, &config.cluster.seeds, &security, &registry)?;
+    let running_tasks = Arc::clone(security.access.meters()).follow_running_tasks();
+    runtime.background().spawn_until_shutdown("running-tasks", running_tasks);
     let store = OfflineStore::new(StoreHealth::register(&security.reporter, &registry)?);
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let probes = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());

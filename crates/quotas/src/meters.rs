@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ahash::RandomState;
 use granary_catalog::{CatalogView, Quotas};
-use granary_proto::internal::UsageReport;
-use granary_proto::v1::{QuotaScope, Usage};
+use granary_proto::internal::{QuotaShare, UsageReport};
+use granary_proto::v1::{Quota, QuotaScope, Usage};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroupId};
 use parking_lot::RwLock;
@@ -41,6 +41,8 @@ struct State {
     groups: HashMap<String, Arc<Meter>, RandomState>,
     /// The versions of a view share a meter.
     groups_by_id: HashMap<FeatureGroupId, Arc<Meter>, RandomState>,
+    /// What the principals run in the cluster. A new meter begins with these counts.
+    first_shares: HashMap<String, QuotaShare, RandomState>,
 }
 
 impl Meters {
@@ -73,15 +75,44 @@ impl Meters {
         Ok(())
     }
 
+    /// Follows the running queries and jobs of all principals, for a process that admits such work. The response to a report
+    /// covers only the principals that have already called this process. Never ends.
+    pub async fn follow_running_tasks(self: Arc<Self>) {
+        let limits_tasks = |quota: &Quota| {
+            quota.scope() == QuotaScope::Principal && quota.running_queries.or(quota.running_jobs).is_some()
+        };
+        loop {
+            let is_needed = self.state.read().quotas.all().any(limits_tasks);
+            let usage = if is_needed { self.cluster_usage().await.unwrap_or_default() } else { Vec::new() };
+            self.set_first_shares(usage);
+            self.runtime.sleep(INTERVAL).await;
+        }
+    }
+
+    fn set_first_shares(&self, cluster_usage: Vec<Usage>) {
+        let mut shares = HashMap::default();
+        for usage in cluster_usage {
+            let (other_queries, other_jobs) = (usage.running_queries, usage.running_jobs);
+            if usage.scope() == QuotaScope::Principal && other_queries + other_jobs > 0 {
+                shares.insert(usage.name, QuotaShare { fractions: Vec::new(), other_queries, other_jobs });
+            }
+        }
+        self.state.write().first_shares = shares;
+    }
+
     /// The meter of a principal.
     pub fn of_principal(&self, name: &str) -> Arc<Meter> {
         if let Some(meter) = self.state.read().principals.get(name) {
             return Arc::clone(meter);
         }
-        let State { principals, quotas, .. } = &mut *self.state.write();
+        let State { principals, quotas, first_shares, .. } = &mut *self.state.write();
         let has_room = principals.len() < PRINCIPALS_MAX || quotas.get(QuotaScope::Principal, name).is_some();
         let name = if has_room { name } else { OTHERS };
-        let meter = principals.entry(name.to_owned()).or_insert_with(|| Meter::new(QuotaScope::Principal, name));
+        let meter = principals.entry(name.to_owned()).or_insert_with(|| {
+            let meter = Meter::new(QuotaScope::Principal, name);
+            meter.set_share(&first_shares.remove(name).unwrap_or_default());
+            meter
+        });
         meter.set_quota(quotas.of_principal(name), self.runtime.instant());
         Arc::clone(meter)
     }
@@ -93,7 +124,7 @@ impl Meters {
 
     /// Gives the meters the quotas of a catalog, unless they have newer quotas.
     pub fn apply(&self, view: &CatalogView) {
-        let State { catalog_version, quotas, principals, groups, groups_by_id } = &mut *self.state.write();
+        let State { catalog_version, quotas, principals, groups, groups_by_id, .. } = &mut *self.state.write();
         if view.version <= *catalog_version {
             return;
         }
@@ -153,5 +184,29 @@ impl Meters {
         let State { principals, groups, .. } = &mut *self.state.write();
         principals.extract_if(is_idle).chain(groups.extract_if(is_idle)).for_each(|(_, meter)| metrics.remove(&meter));
         principals.values().chain(groups.values()).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meter::Task;
+
+    #[tokio::test]
+    async fn the_first_task_of_a_principal_counts_the_tasks_of_other_processes() {
+        let meters = Meters::new(&Runtime::system());
+        let usage = |name: &str, running_queries, running_jobs| Usage {
+            name: name.to_owned(),
+            running_queries,
+            running_jobs,
+            ..Usage::default()
+        };
+        meters.set_first_shares(vec![usage("reader", 1, 0), usage("loader", 0, 1)]);
+        let quota = Quota { running_queries: Some(1), running_jobs: Some(1), ..Quota::default() };
+        for (name, admitted) in [("reader", [false, true]), ("loader", [true, false]), ("idle", [true, true])] {
+            let meter = meters.of_principal(name);
+            meter.set_quota(Some(&quota), meters.runtime.instant());
+            assert_eq!([Task::Query, Task::Job].map(|task| meter.start(task).is_ok()), admitted, "{name}");
+        }
     }
 }
