@@ -14,7 +14,7 @@ use granary_runtime::{MemoryPressure, MemoryUse, Runtime};
 use granary_store::disk::disk_space;
 use granary_transport::{Channel, ChannelPool};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::host::hostname;
@@ -23,6 +23,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A report has the requests of so many intervals.
 const COUNTED_INTERVALS: usize = 3;
+/// A router is overloaded if it has shed requests in half of so many seconds. One slow moment causes three seconds of shedding.
+const SHEDDING_SECONDS: usize = 10;
 /// A disk is almost full if less than this, and less than a tenth, is free. The alert warns earlier.
 const DISK_FREE_BYTES_MIN: i64 = 1 << 30;
 
@@ -30,12 +32,16 @@ type Source = Box<dyn FnMut(&mut ProcessReport) + Send>;
 
 /// The sources of the reports of a process. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Reporter(Arc<Mutex<Vec<Source>>>);
+pub(crate) struct Reporter {
+    sources: Arc<Mutex<Vec<Source>>>,
+    /// Ends the pause before the next report.
+    report_now: Arc<Notify>,
+}
 
 impl Reporter {
     /// Adds a function that fills its part of each report. The function must not block.
     pub(crate) fn add(&self, source: impl FnMut(&mut ProcessReport) + Send + 'static) {
-        self.0.lock().push(Box::new(source));
+        self.sources.lock().push(Box::new(source));
     }
 
     /// Reports the recent requests of a router.
@@ -56,13 +62,22 @@ impl Reporter {
         });
     }
 
-    /// Reports a problem if the router has shed requests in each of the last intervals.
+    /// Reports a problem while the router keeps shedding requests.
     fn add_load_shedding(&self, router: granary_router::Router) {
-        let (mut total, mut intervals) = (0, 0);
+        let (history, runtime) = (Arc::new(Mutex::new(SheddingHistory::default())), router.runtime().clone());
+        let (sampled, report_now) = (Arc::clone(&history), Arc::clone(&self.report_now));
+        runtime.spawn_until_shutdown("shedding-history", async move {
+            while !router.runtime().sleep_or_shutdown(Duration::from_secs(1)).await {
+                let mut history = sampled.lock();
+                let was_overloaded = history.is_overloaded();
+                history.end_second(router.shed_requests());
+                if history.is_overloaded() && !was_overloaded {
+                    report_now.notify_one();
+                }
+            }
+        });
         self.add(move |report| {
-            let before = std::mem::replace(&mut total, router.shed_requests());
-            intervals = if total > before { intervals + 1 } else { 0 };
-            report.problems.extend((intervals >= COUNTED_INTERVALS).then(|| ProcessProblem {
+            report.problems.extend(history.lock().is_overloaded().then(|| ProcessProblem {
                 what: "overloaded, so bulk work and the heaviest callers are throttled".to_owned(),
                 action:
                     "find the heaviest callers with `granary quota usage`, and set quotas or add capacity".to_owned(),
@@ -125,17 +140,54 @@ impl Reporter {
         let channels = ChannelPool::new(&runtime, granary_transport::Settings::default(), own_cluster(&catalog));
         while catalog.wait_for(|view| !view.nodes().is_empty()).await.is_ok() {
             let (view, mut report) = (Arc::clone(&catalog.borrow()), empty.clone());
-            self.0.lock().iter_mut().for_each(|source| source(&mut report));
+            self.sources.lock().iter_mut().for_each(|source| source(&mut report));
             let mut calls = Vec::new();
             for node in view.nodes() {
                 calls.extend(channels.get(&node.address).ok().map(|channel| send(channel, report.clone())));
             }
-            tokio::join!(join_all(calls), runtime.sleep(INTERVAL));
+            let _ = tokio::join!(join_all(calls), timeout(INTERVAL, self.report_now.notified()));
         }
+    }
+}
+
+/// In which of the last seconds a router has shed requests.
+#[derive(Default)]
+struct SheddingHistory {
+    total: u64,
+    has_shed: [bool; SHEDDING_SECONDS],
+}
+
+impl SheddingHistory {
+    fn end_second(&mut self, total: u64) {
+        self.has_shed.rotate_right(1);
+        self.has_shed[0] = total > std::mem::replace(&mut self.total, total);
+    }
+
+    fn is_overloaded(&self) -> bool {
+        self.has_shed.iter().filter(|has_shed| **has_shed).count() >= SHEDDING_SECONDS / 2
     }
 }
 
 async fn send(node: Channel, report: ProcessReport) {
     // The next report replaces a report that is lost.
     let _ = timeout(TIMEOUT, NodeHealthClient::new(node).report_process(report)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn five_seconds_of_shedding_are_an_overload_and_a_busy_moment_is_not() {
+        let mut history = SheddingHistory::default();
+        let mut after = |totals: &[u64]| {
+            for total in totals {
+                history.end_second(*total);
+            }
+            history.is_overloaded()
+        };
+        assert!(!after(&[1_000, 2_000, 3_000, 4_000, 4_000]));
+        assert!(after(&[4_001]));
+        assert!(!after(&[4_001; 5]));
+    }
 }
