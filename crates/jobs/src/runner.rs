@@ -102,11 +102,7 @@ impl Runner {
             JobInput { caller: caller.to_stored(), feature_group_ids, request: Some(operation.request.clone()) };
         let audit = begin_audit(&caller, &job, &operation)?;
         let leased_at = runtime.instant();
-        store.create(&job, &input).await.map_err(|error| {
-            let message =
-                format!("job {} may have been stored, and then runs within a minute: {}", job.id, error.message);
-            Error::new(ErrorKind::Unknown, message)
-        })?;
+        store.create(&job, &input).await?;
         Ok(self.run(Attempt { job, decision: None, caller, store, audit, permit, leased_at }, operation))
     }
 

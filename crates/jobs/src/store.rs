@@ -24,7 +24,7 @@ use granary_proto::internal::job_input::Request;
 use granary_proto::internal::{JobDecision, JobInput};
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::{Job, JobKind, JobState};
-use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId};
+use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, outage};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use prost::Message;
@@ -84,11 +84,17 @@ impl JobStore {
     }
 
     /// Stores a new job. Its input comes first, so that every job that is listed can be taken over.
+    ///
+    /// Only a job with a state runs, so only a failed put of the state has the kind `Unknown`.
     pub(crate) async fn create(&self, job: &Job, input: &JobInput) -> Result<(), Error> {
         // After a restore, the ids of the input must not mean other groups.
-        self.warehouse.store_current_catalog().await.map_err(crate::Error::from)?;
-        self.put(&self.path(&job.id, "input"), input).await?;
-        self.put_state(job).await
+        self.warehouse.store_current_catalog().await.map_err(|error| not_started(crate::Error::from(error).into()))?;
+        self.put(&self.path(&job.id, "input"), input).await.map_err(not_started)?;
+        self.put_state(job).await.map_err(|error| {
+            let message =
+                format!("job {} may have been stored, and then runs within a minute: {}", job.id, error.message);
+            Error::new(ErrorKind::Unknown, message)
+        })
     }
 
     pub(crate) async fn put_state(&self, job: &Job) -> Result<(), Error> {
@@ -324,6 +330,11 @@ fn without_records(mut job: Job, mentions: Option<&Mentions>) -> Job {
         ERASED.clone_into(text);
     }
     job
+}
+
+fn not_started(error: Error) -> Error {
+    let cause = outage::refusal(&error.message).unwrap_or(error.message);
+    Error::new(error.kind, format!("job was not started: {cause}"))
 }
 
 fn typed(error: object_store::Error) -> Error {
