@@ -43,7 +43,8 @@ def wait(feature_group: str, timeout: float, reads: str = "") -> Call[None]:
 def _check_caught_up(response: wire.WaitForOfflineResponse) -> None:
     if not response.caught_up:
         raise errors.DeadlineExceeded(
-            f"the offline store is behind; wait=False reads what is there pending_events={response.pending_events}"
+            "the offline store is behind; wait=False reads what is there "
+            f"pending_events_of_all_groups={response.pending_events}"
         )
 
 

@@ -109,7 +109,8 @@ def test_a_refused_key_stops_only_its_own_group_and_loses_no_event(store, proxy,
                 assert users("working") == list(range(user + 1))
         assert 0 < len(accepted) <= 10
         assert "KMS.DisabledException" in server.run("status").stdout
-        assert server.run("sql", "--wait", "SELECT * FROM Refused, working", seconds=2).returncode != 0
+        wait = lambda: server.run("sql", "--wait", "SELECT * FROM Refused, working", seconds=2)
+        wait_until(lambda: (it := wait()).returncode != 0 and "feature_groups=refused" in it.stderr, 60, "the table in the error")
         server.output("purge", "working", "--record=0")
         server.kill()
         server.start()

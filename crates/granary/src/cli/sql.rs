@@ -105,8 +105,8 @@ pub(super) async fn wait_for_offline(context: &Context, reads: &str, timeout: Du
     let shards = waited.pending_shards.iter().map(|pending| format!("shard {}: {}", pending.shard, pending.events));
     let (events, shards) = (waited.pending_events, shards.collect::<Vec<_>>().join(", "));
     let message = format!(
-        "the offline store has not caught up within {time:?}: {events} events are pending ({shards}); set a longer \
-         --timeout, or check `granary status` for failing tables"
+        "the offline store has not caught up within {time:?}: {events} events are pending ({shards}) in all \
+         feature groups; set a longer --timeout, or check `granary status` for failing tables"
     );
     Err(Error::new(ErrorKind::Unavailable, message).into())
 }

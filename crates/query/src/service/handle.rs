@@ -66,7 +66,9 @@ impl QueryHandle {
     /// Waits until the table of a group has every event that was acknowledged.
     pub async fn wait_until_flushed(&self, group: FeatureGroupId) -> Result<(), ApiError> {
         let waited = self.0.offline_waiter.wait_for(group).await?;
-        let message = || format!("the offline store is behind, see `granary status`: events={}", waited.pending_events);
+        let message = || {
+            format!("the offline store is behind, see `granary status`: events_of_all_groups={}", waited.pending_events)
+        };
         if waited.caught_up { Ok(()) } else { Err(ApiError::new(ErrorKind::Unavailable, message())) }
     }
 

@@ -9,12 +9,12 @@
 //! A change log has the events of all feature groups, so waiting for one group means waiting for all, except for
 //! those whose tables refuse their events.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use granary_auth::{Action, Caller};
+use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogSync, CatalogView};
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::shard_read_response::Result as Barrier;
@@ -34,6 +34,8 @@ use crate::{GroupAccess, Settings};
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 /// A longer text is not searched for names, and stands for all groups.
 const READS_LEN_MAX: usize = 64 << 10;
+/// The most failing tables that an error names.
+const NAMED_TABLES_MAX: usize = 10;
 
 /// Waits for the offline store by polling the shards' replicas.
 #[derive(Debug)]
@@ -49,11 +51,13 @@ pub(crate) struct OfflineWaiter {
 }
 
 /// The progress of one shard, as sequence numbers.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 struct Progress {
     /// The last event that was acknowledged before the call. `None` until a replica has reported it.
     target: Option<u64>,
     trimmed: u64,
+    /// The awaited groups whose events the shard holds, because their tables refuse the events.
+    held_groups: Vec<u32>,
 }
 
 impl Progress {
@@ -85,6 +89,24 @@ fn response(shards: &[(ShardId, Progress)], caught_up: bool) -> Result<WaitForOf
     Ok(WaitForOfflineResponse { caught_up, pending_events, pending_shards })
 }
 
+/// Fails if a shard is not done and holds the events of a failing table. Names only groups that `caller` may describe.
+fn check_tables(shards: &[(ShardId, Progress)], catalog: &CatalogView, caller: Option<&Caller>) -> Result<(), Error> {
+    let pending = shards.iter().filter(|(_, progress)| !progress.is_done());
+    let held: HashSet<u32> = pending.flat_map(|(_, progress)| progress.held_groups.iter().copied()).collect();
+    let mut names = BTreeSet::new();
+    for group in catalog.groups_with_deleted().filter(|group| held.contains(&group.id.0)) {
+        if caller.map_or(Ok(true), |caller| caller.may(Action::DescribeFeatureGroup, Resource::Group(group)))? {
+            names.insert(group.name.as_str());
+        }
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    let names = names.into_iter().take(NAMED_TABLES_MAX).collect::<Vec<_>>().join(",");
+    let what = "the offline store is behind, because the compactor cannot write a table";
+    Err(Error::new(ErrorKind::Unavailable, format!("{what}; `granary status` shows the cause: feature_groups={names}")))
+}
+
 impl OfflineWaiter {
     pub(crate) fn new(
         runtime: Runtime,
@@ -110,7 +132,7 @@ impl OfflineWaiter {
     ///
     /// # Errors
     /// `NotFound` or `Forbidden` for the feature group; `Unavailable` if a shard has not reported its last event before
-    /// the timeout, so that the number of pending events is not known.
+    /// the timeout, so that the number of pending events is not known, or if an awaited table fails at the timeout.
     pub(crate) async fn wait(
         &self,
         caller: &Caller,
@@ -130,17 +152,23 @@ impl OfflineWaiter {
         if !group.is_empty() {
             GroupAccess::new(caller, Arc::clone(&catalog))?.group(Action::DescribeFeatureGroup, group)?;
         }
-        self.wait_until(&mentioned_groups(&catalog, if uses_reads { &request.reads } else { group }), until).await
+        let groups = mentioned_groups(&catalog, if uses_reads { &request.reads } else { group });
+        self.wait_until(Some(caller), &groups, until).await
     }
 
     /// Waits for a group, or for the source of a window view, for the default time at most. Nobody is authorized.
     pub(crate) async fn wait_for(&self, group: FeatureGroupId) -> Result<WaitForOfflineResponse, Error> {
         let source = self.catalog.borrow().group_by_id(group).and_then(|it| Some(it.view.as_ref()?.source));
-        self.wait_until(&[source.unwrap_or(group).0], self.runtime.instant() + self.wait_default).await
+        self.wait_until(None, &[source.unwrap_or(group).0], self.runtime.instant() + self.wait_default).await
     }
 
     /// No groups stands for all groups.
-    async fn wait_until(&self, groups: &[u32], until: Instant) -> Result<WaitForOfflineResponse, Error> {
+    async fn wait_until(
+        &self,
+        caller: Option<&Caller>,
+        groups: &[u32],
+        until: Instant,
+    ) -> Result<WaitForOfflineResponse, Error> {
         let catalog = Arc::clone(&self.catalog.borrow());
         // The change logs of new shards are empty, while the tables may lack the last events of the lost shards.
         if catalog.recovery().phase() == RestorePhase::Filling {
@@ -157,6 +185,7 @@ impl OfflineWaiter {
             }
             let caught_up = shards.iter().all(|(_, progress)| progress.is_done());
             if caught_up || self.runtime.instant() + self.poll_interval >= until || self.runtime.is_shutting_down() {
+                check_tables(&shards, &catalog, caller)?;
                 return response(&shards, caught_up);
             }
             self.flush_requests.notify_one();
@@ -195,6 +224,8 @@ impl OfflineWaiter {
             Ok(response) => {
                 progress.trimmed = progress.trimmed.max(response.response.trimmed_for(groups));
                 progress.target = progress.target.or(Some(response.response.last_sequence));
+                progress.held_groups = response.response.held.map(|held| held.groups).unwrap_or_default();
+                progress.held_groups.retain(|group| groups.is_empty() || groups.contains(group));
             }
             Err(failed) => tracing::debug!(%shard, error = ?failed.error, "cannot read the change log of the shard"),
         }
