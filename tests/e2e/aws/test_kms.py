@@ -108,7 +108,7 @@ def test_a_refused_key_stops_only_its_own_group_and_loses_no_event(store, proxy,
             if user % 10 == 9:
                 assert users("working") == list(range(user + 1))
         assert 0 < len(accepted) <= 10
-        assert "KMS.DisabledException" in server.run("status").stdout
+        assert "refused: S3 refuses the KMS key: code=KMS.DisabledException" in server.run("status").stdout
         wait = lambda: server.run("sql", "--wait", "SELECT * FROM Refused, working", seconds=2)
         wait_until(lambda: (it := wait()).returncode != 0 and "feature_groups=refused" in it.stderr, 60, "the table in the error")
         server.output("purge", "working", "--record=0")

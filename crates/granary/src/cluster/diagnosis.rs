@@ -21,6 +21,8 @@ const LOST_SHARDS: &str = "start the missing nodes with their data directories; 
                            `granary restore --lost-shards`: see docs/operations/lost-cluster.md";
 const STORE_UNAVAILABLE: &str = "repair the object store or the network; until then queries fail, the backup and the tables \
                                  fall behind, and the change logs grow";
+const STORE_REFUSES: &str = "check the credentials of the compactors and query services, and the bucket's policy";
+const KMS_KEY_REFUSED: &str = "repair the key or its policy: see docs/operations/security.md#if-s3-refuses-a-kms-key";
 const BACKUP_IS_OLD: &str = "it may lack the writes of the last";
 /// The backup is usually 5 s old.
 const BACKUP_AGE_MS_MAX: u64 = 30_000;
@@ -129,10 +131,7 @@ impl ClusterState {
         });
         let refusal = unreadable.as_ref().and_then(|problem| outage::refusal(&problem.what));
         let mut problems: Vec<_> = unreadable.into_iter().chain(self.backup_problems()).collect();
-        let action = "the compactor tries again; see docs/operations/offline-store.md if the table lost history";
-        problems.extend(
-            self.failing_tables().into_iter().map(|table| Problem::new(format!("offline table: {table}"), action)),
-        );
+        problems.extend(self.failing_tables().into_iter().map(table_problem));
         if let Some(what) = problems.iter().find_map(|problem| outage::find(&problem.what)).map(str::to_owned) {
             problems.retain(|problem| outage::find(&problem.what).is_none() && !problem.what.contains(BACKUP_IS_OLD));
             problems.insert(0, Problem::new(what, STORE_UNAVAILABLE));
@@ -140,13 +139,7 @@ impl ClusterState {
         if let Some(what) = refusal {
             problems
                 .retain(|problem| outage::refusal(&problem.what).is_none() && !problem.what.contains(BACKUP_IS_OLD));
-            problems.insert(
-                0,
-                Problem::new(
-                    what,
-                    "check the credentials of the compactors and query services, and the bucket's policy",
-                ),
-            );
+            problems.insert(0, Problem::new(what, STORE_REFUSES));
         }
         problems
     }
@@ -412,6 +405,25 @@ fn node_problem(node: &NodeStatus) -> Option<Problem> {
     }
 }
 
+/// The problem for a line of the compactor, which has the name of a group and an error.
+fn table_problem(line: &str) -> Problem {
+    if let Some(((group, _), code)) = line.split_once(": ").zip(kms_error_code(line)) {
+        return Problem::new(format!("offline table: {group}: S3 refuses the KMS key: code={code}"), KMS_KEY_REFUSED);
+    }
+    let action = match outage::refusal(line) {
+        Some(_) => STORE_REFUSES,
+        None => "the compactor tries again; see docs/operations/offline-store.md if the table lost history",
+    };
+    Problem::new(format!("offline table: {line}"), action)
+}
+
+/// The error code of KMS, or the denied action of KMS, in the response that an error of S3 quotes.
+fn kms_error_code(error: &str) -> Option<&str> {
+    let response = error.split_once("status code: 4")?.1;
+    let mut words = response.split(|it: char| !it.is_ascii_alphanumeric() && !".:/-_".contains(it));
+    words.find(|word| word.starts_with("KMS.") || word.starts_with("kms:"))
+}
+
 #[cfg(test)]
 mod tests {
     use granary_proto::internal::{BackupReport, Catalog, ProcessReport, ReplicaInfo, ShardInfo};
@@ -512,6 +524,18 @@ mod tests {
         assert_eq!(problems(&state), ["no compactor reports to the nodes, so the offline store falls behind"]);
         state.processes.push(ProcessReport { role: "compactor".to_owned(), ..ProcessReport::default() });
         assert_eq!(problems(&state), Vec::<String>::new());
+    }
+
+    #[test]
+    fn a_refused_kms_key_is_one_sentence() {
+        let of = |body: &str| {
+            let request = "Error performing PUT http://s3/KMS.a in 1ms";
+            table_problem(&format!("users: {request} - Server returned non-2xx status code: 403 Forbidden: {body}"))
+        };
+        let denied = of("<Code>AccessDenied</Code><Message>not authorized to perform: kms:Decrypt</Message>");
+        assert_eq!(denied.what, "offline table: users: S3 refuses the KMS key: code=kms:Decrypt");
+        assert_eq!(of("<Code>KMS.DisabledException</Code>").action, KMS_KEY_REFUSED);
+        assert_eq!(of("<Code>AccessDenied</Code>").action, STORE_REFUSES);
     }
 
     #[test]
