@@ -70,6 +70,11 @@ impl Metrics {
             )?,
         })
     }
+
+    /// How many attempts to back up the logs have failed.
+    pub fn log_failures(&self) -> u64 {
+        self.failures.with_label_values(&["log"]).get()
+    }
 }
 
 fn added<C: Collector + Clone + 'static>(registry: &Registry, collector: C) -> prometheus::Result<C> {

@@ -62,6 +62,7 @@ pub struct Compactor {
     catalog: watch::Receiver<Arc<CatalogView>>,
     settings: Settings,
     metrics: Metrics,
+    backup_metrics: Option<granary_backup::Metrics>,
     reader: ChangeLogReader,
     consumers: BTreeMap<StreamId, ChangeLogConsumer>,
     tables: Tables,
@@ -122,10 +123,11 @@ impl Compactor {
         };
         let mut tasks = table_tasks(&catalog, &tables, &writer, publisher);
         tasks.push(("store-catalog", copier.run().boxed()));
-        let coverage = Coverage::default();
+        let (coverage, mut backup_metrics) = (Coverage::default(), None);
         if let Some(settings) = settings.backup.clone() {
             coverage.reset(settings.is_enabled);
             let metrics = granary_backup::Metrics::register(registry, &runtime, settings.is_enabled)?;
+            backup_metrics = Some(metrics.clone());
             let (client, warehouse) = (ClusterClient::new(&runtime, catalog.clone()), writer.warehouse.clone());
             tasks.push((
                 "backup",
@@ -143,9 +145,19 @@ impl Compactor {
             read_warnings: WarningLimiter::default(),
             acknowledge_warnings: WarningLimiter::default(),
             metrics,
+            backup_metrics,
             runtime,
             catalog,
             settings,
+        })
+    }
+
+    /// A function that returns whether a table fails, or the backup has failed since the last call.
+    pub fn watch_failures(&self) -> Box<dyn FnMut() -> bool + Send> {
+        let (tables, backup, mut seen) = (self.metrics.failing_tables.clone(), self.backup_metrics.clone(), 0);
+        Box::new(move || {
+            let failures = backup.as_ref().map_or(0, granary_backup::Metrics::log_failures);
+            std::mem::replace(&mut seen, failures) < failures || tables.get() > 0
         })
     }
 

@@ -178,14 +178,16 @@ pub(crate) async fn compactor(config: Config, runtime: Runtime) -> anyhow::Resul
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
     let catalog = follow_catalog("compactor", &runtime, &config.cluster.seeds, &security, &registry)?;
-    let store = OfflineStore::new(StoreHealth::register(&security.reporter, &registry)?);
+    let health = StoreHealth::register(&security.reporter, &registry)?;
+    let store = OfflineStore::new(health.clone());
     let readiness = signals.readiness(offline_readiness(&store, &catalog, &security.access));
     let server = serve(&runtime, probes, Probes::new(registry.clone(), readiness).into_service());
     let warehouse = tokio::select! {
         warehouse = store.open(&parts, &config.node.data_dir, &runtime, &catalog, &registry) => warehouse?,
         stopped = wait_for_stop(&runtime) => return stopped,
     };
-    let compactor = Compactor::new(runtime.clone(), catalog, warehouse, parts.compactor(), &registry)?;
+    let compactor = Compactor::new(runtime.clone(), catalog, Arc::clone(&warehouse), parts.compactor(), &registry)?;
+    health.watch_writes(&runtime, &compactor, warehouse);
     tracing::info!("the compactor is running");
     let stop = runtime.clone();
     let (stopped, ()) = tokio::join!(

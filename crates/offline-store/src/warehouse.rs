@@ -286,7 +286,10 @@ impl Warehouse {
 
     /// Refuses a store that accepts two conditional puts of one key, because two racing commits could then both
     /// succeed.
-    async fn probe(&self) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// [`Error::NoConditionalPut`]; [`Error::ObjectStore`] if the store cannot be written.
+    pub async fn probe(&self) -> Result<(), Error> {
         let wrong = |error: object_store::path::Error| Error::Location {
             location: self.root.to_string(),
             reason: error.to_string(),

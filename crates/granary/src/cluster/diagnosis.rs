@@ -125,12 +125,12 @@ impl ClusterState {
 
     /// The problems of the object store, the backup and the tables. An outage is one problem, whatever fails because of it.
     fn offline_problems(&self) -> Vec<Problem> {
-        let unreadable = self.processes.iter().find(|process| !process.object_store_failure.is_empty()).map(|it| {
-            let what = format!("{} {} cannot read the warehouse: {}", it.role, it.name, it.object_store_failure);
+        let unusable = self.processes.iter().find(|process| !process.object_store_failure.is_empty()).map(|it| {
+            let what = format!("{} {} cannot use the warehouse: {}", it.role, it.name, it.object_store_failure);
             Problem::new(what, "check the object store, and the credentials for it")
         });
-        let refusal = unreadable.as_ref().and_then(|problem| outage::refusal(&problem.what));
-        let mut problems: Vec<_> = unreadable.into_iter().chain(self.backup_problems()).collect();
+        let refusal = unusable.as_ref().and_then(|problem| outage::refusal(&problem.what));
+        let mut problems: Vec<_> = unusable.into_iter().chain(self.backup_problems()).collect();
         problems.extend(self.failing_tables().into_iter().map(table_problem));
         if let Some(what) = problems.iter().find_map(|problem| outage::find(&problem.what)).map(str::to_owned) {
             problems.retain(|problem| outage::find(&problem.what).is_none() && !problem.what.contains(BACKUP_IS_OLD));

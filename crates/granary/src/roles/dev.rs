@@ -195,13 +195,14 @@ impl Cluster {
         }
         let catalog = follow_catalog("dev", &runtime, &addresses, &security, &registry)?;
         let health = StoreHealth::register(&security.reporter, &registry)?;
-        let monitor = OwnerMonitor::new(&runtime, &catalog, &warehouse, health, &registry)?;
+        let monitor = OwnerMonitor::new(&runtime, &catalog, &warehouse, health.clone(), &registry)?;
         monitor.in_data_directory(config.object_store.url.is_none()).start().await;
         let background = runtime.background();
         let settings = parts.with_part_of_memory(COMPACTOR_MEMORY_PERCENT).compactor();
         let flush_requests = Arc::clone(&settings.flush_requests);
         let compactor =
             Compactor::new(background.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
+        health.watch_writes(&background, &compactor, Arc::clone(&warehouse));
         let compactor = background.spawn(TaskKind::Service, "compactor", compactor.run());
         let queries = QueryThreads(Some(query_runtime()?));
         let mut settings = parts.with_part_of_memory(QUERY_MEMORY_PERCENT).query(queries.handle());
