@@ -34,7 +34,7 @@ pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
 pub use key_states::{KEY_STATES_VERSION, KeyStates};
 pub use membership::{
     BACKUP_VERSION, BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, ENCRYPTION_VERSION, Membership,
-    QUOTAS_VERSION, RaftGroup, ReplicaMove,
+    QUOTAS_VERSION, REVERTS_VERSION, RaftGroup, ReplicaMove,
 };
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};

@@ -11,7 +11,7 @@ use crate::{Error, ReplicaEntry};
 /// be written only once [`Membership::cluster_version`] has reached it.
 ///
 /// A cluster has version 0 while it is being created. Version 4 is the first that any cluster of this format has had.
-pub const CLUSTER_VERSION: u32 = 9;
+pub const CLUSTER_VERSION: u32 = 10;
 
 /// The first cluster version with batches of definitions and versions of views.
 pub const COMPUTED_FEATURES_VERSION: u32 = 6;
@@ -25,6 +25,8 @@ pub const BULK_LOADS_VERSION: u32 = 7;
 pub const BACKUP_VERSION: u32 = 8;
 /// The first cluster version with quotas.
 pub const QUOTAS_VERSION: u32 = 9;
+/// The first cluster version in which the online write of a revert says which hard deletes stay.
+pub const REVERTS_VERSION: u32 = 10;
 
 /// The changes of a cluster that are requested or in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

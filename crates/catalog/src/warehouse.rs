@@ -54,22 +54,20 @@ impl WarehouseEntry {
         summary.load = None;
         summary.newest_event_us = summary.newest_event_us.max(oldest.newest_event_us);
         summary.written_at_us = summary.written_at_us.max(oldest.written_at_us);
-        if oldest.features.is_empty() || summary.features.is_empty() {
-            summary.features.clear();
-        } else {
-            summary.features.extend(oldest.features);
-            summary.features.sort_unstable();
-            summary.features.dedup();
-        }
     }
 
-    /// The newest event time of the offline-only rows that have one of `features` and were written after `after_us`.
-    pub fn newest_offline_only_us(&self, group: FeatureGroupId, features: &[u32], after_us: i64) -> Option<i64> {
+    /// Whether an entry that stays for good already refuses all writes that an entry for `rows` would refuse.
+    pub fn covers(&self, rows: &OfflineOnlyRows) -> bool {
+        let entries = self.offline_only_rows.get(&FeatureGroupId(rows.feature_group)).into_iter().flatten();
+        entries
+            .filter(|entry| entry.load.is_none())
+            .any(|entry| entry.newest_event_us >= rows.newest_event_us && entry.written_at_us >= rows.written_at_us)
+    }
+
+    /// The newest event time of the offline-only rows that were written after `after_us`.
+    pub fn newest_offline_only_us(&self, group: FeatureGroupId, after_us: i64) -> Option<i64> {
         let later = self.offline_only_rows.get(&group)?.iter().filter(|rows| rows.written_at_us > after_us);
-        later
-            .filter(|rows| rows.features.is_empty() || rows.features.iter().any(|it| features.contains(it)))
-            .map(|rows| rows.newest_event_us)
-            .max()
+        later.map(|rows| rows.newest_event_us).max()
     }
 
     /// Whether a training set with this name was saved after the set of `created_at_ms`.

@@ -357,7 +357,8 @@ impl Replica {
             let projection = request.key_projection.get(position).and_then(|index| projections.get(*index as usize));
             (key, projection.map_or(&[][..], Vec::as_slice))
         });
-        self.store.read_all(&wanted.collect::<Vec<_>>(), tree_reads_max, rows);
+        let row_bytes_max = usize::try_from(request.row_bytes_max).ok().filter(|max| *max > 0).unwrap_or(usize::MAX);
+        self.store.read_up_to(&wanted.collect::<Vec<_>>(), tree_reads_max, row_bytes_max, rows);
     }
 
     /// Lists records of the current state; the caller has waited for the index that the listing needs. Reads the disk.

@@ -61,6 +61,18 @@ impl Values {
         }
     }
 
+    /// The bytes that the values take in memory.
+    pub fn byte_len(&self) -> usize {
+        match self {
+            Self::Doubles(_) | Self::Integers(_) | Self::Timestamps(_) => 8 * self.len(),
+            Self::Floats(_) => 4 * self.len(),
+            Self::Booleans(_) => self.len(),
+            Self::Texts(texts) => 4 * self.len() + texts.data.len(),
+            Self::Blobs(blobs) => 4 * self.len() + blobs.data.len(),
+            Self::Lists(_, elements) => 4 * self.len() + elements.byte_len(),
+        }
+    }
+
     /// Whether there are no values.
     pub fn is_empty(&self) -> bool {
         self.len() == 0

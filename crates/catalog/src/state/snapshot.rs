@@ -77,7 +77,7 @@ impl CatalogState {
             offline_only_rows: BTreeMap::new(),
         });
         if let Some(warehouse) = &mut state.warehouse {
-            wire.offline_only_rows.iter().for_each(|rows| warehouse.add_offline_only_rows(rows.clone()));
+            wire.offline_only_rows.iter().for_each(|rows| warehouse.add_offline_only_rows(*rows));
         }
         state.definitions = DefinitionsVersion {
             index: wire.definitions_version,
@@ -157,7 +157,7 @@ impl CatalogView {
                 .iter()
                 .flat_map(|it| it.offline_only_rows.values())
                 .flatten()
-                .cloned()
+                .copied()
                 .collect(),
             training_sets: self.warehouse.as_ref().map(|it| it.training_sets.clone()).unwrap_or_default(),
         }

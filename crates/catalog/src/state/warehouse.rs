@@ -28,10 +28,10 @@ impl CatalogState {
                 warehouse.witnesses.entry(group).and_modify(|known| *known = witness.max(*known)).or_insert(witness);
             }
         }
-        if let Some(rows) = &command.offline_only_rows
+        if let Some(rows) = command.offline_only_rows
             && self.groups.contains_key(&FeatureGroupId(rows.feature_group))
         {
-            warehouse.add_offline_only_rows(rows.clone());
+            warehouse.add_offline_only_rows(rows);
         }
         if command.settled_load.is_some() {
             warehouse.offline_only_rows.retain(|_, entries| {

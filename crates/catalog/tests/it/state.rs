@@ -163,7 +163,7 @@ fn offline_only_rows_stay_covered_by_few_entries_until_their_load_is_settled() {
     meta.create(create_at(online("a"), NOW_MS)).expect("the name is free");
     for n in 1..=40_u32 {
         let (load, newest_event_us, written_at_us) = (Some(u64::from(n)), i64::from(100 - n), i64::from(n));
-        let rows = OfflineOnlyRows { feature_group: id.0, load, features: vec![n], newest_event_us, written_at_us };
+        let rows = OfflineOnlyRows { feature_group: id.0, load, newest_event_us, written_at_us };
         meta.apply(set(SetWarehouse { offline_only_rows: Some(rows), ..SetWarehouse::default() })).expect("is valid");
     }
     for load in [25, 40] {
@@ -172,9 +172,8 @@ fn offline_only_rows_stay_covered_by_few_entries_until_their_load_is_settled() {
     let restarted = CatalogState::from_wire(&meta.state.to_wire()).expect("a snapshot");
     let warehouse = restarted.view().warehouse.expect("a warehouse");
     assert_eq!(warehouse.offline_only_rows[&id].len(), 15);
-    let newest = [(1, 0), (39, 38), (39, 39), (40, 0)]
-        .map(|(feature, after_us)| warehouse.newest_offline_only_us(id, &[feature], after_us));
-    assert_eq!(newest, [Some(99), Some(61), None, None]);
+    let newest = [0, 24, 38, 39].map(|after_us| warehouse.newest_offline_only_us(id, after_us));
+    assert_eq!(newest, [Some(99), Some(99), Some(61), None]);
 }
 
 #[test]

@@ -172,7 +172,8 @@ impl Inner {
         expired_at: u64,
         horizon: Option<Horizon>,
     ) -> Result<(), Error> {
-        let (latest, changed_at) = (StoredCell::decode(key, stored)?.cell.latest, cell::changed_at(stored));
+        let (decoded, changed_at) = (StoredCell::decode(key, stored)?, cell::changed_at(stored));
+        let (deleted_at, latest) = (decoded.newest_possible_delete_time(), decoded.cell.latest);
         let is_current = || self.rows.memory.read().get(key).is_none_or(|newest| newest == *stored);
         if let Some(Versioned { version, value: Some(row) }) = &latest {
             let expiry = expiry_of(version.event_time, row);
@@ -184,6 +185,7 @@ impl Inner {
             && !(horizon.keeps_online_only_deletes && cell::is_online_only_delete(stored))
             && seconds(changed_at) < horizon.change
             && latest.is_none_or(|latest| latest.version.event_time.seconds() < horizon.event)
+            && deleted_at.is_none_or(|time| time.seconds() < horizon.event)
             && is_current()
         {
             page.dead.push(DeadCell { key: Bytes::copy_from_slice(key), changed_at: changed_at.0 });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use granary_proto::internal::{RecordKey, RowResult, row_result::Status};
+use granary_proto::internal::{EarlierDelete, RecordKey, RowResult, row_result::Status};
 use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 
 use crate::inner::Inner;
@@ -32,7 +32,19 @@ impl ShardStore {
     /// Like [`Self::read`], for several records. Appends their results. Lookups below the row cache may wait for the disk, so
     /// it ends before a record that would need more than `tree_reads_max` of them.
     pub fn read_all(&self, wanted: &[RequestedKey<'_>], tree_reads_max: usize, results: &mut Vec<RowResult>) {
-        let mut tree_reads_left = tree_reads_max;
+        self.read_up_to(wanted, tree_reads_max, usize::MAX, results);
+    }
+
+    /// Like [`Self::read_all`]. Once the rows in `results` have `row_bytes_max` bytes, the further records get the status `DEFERRED`.
+    pub fn read_up_to(
+        &self,
+        wanted: &[RequestedKey<'_>],
+        tree_reads_max: usize,
+        row_bytes_max: usize,
+        results: &mut Vec<RowResult>,
+    ) {
+        let (mut tree_reads_left, end) = (tree_reads_max, results.len() + wanted.len());
+        let mut row_bytes: usize = results.iter().map(|result| result.row.len()).sum();
         for wanted in wanted.chunks(LOOKUP_BATCH_KEYS) {
             let before = results.len();
             loop {
@@ -45,6 +57,14 @@ impl ShardStore {
                     break;
                 }
                 results.truncate(before);
+            }
+            let fills = |result: &RowResult| {
+                row_bytes += result.row.len();
+                row_bytes >= row_bytes_max
+            };
+            if let Some(last) = results[before..].iter().position(fills) {
+                results.truncate(before + last + 1);
+                return results.resize(end, status(Status::Deferred));
             }
             if results.len() < before + wanted.len() {
                 return;
@@ -112,7 +132,16 @@ fn complete_from(views: &[Option<Arc<OpenViews>>; 2], view: u32) -> Option<i64> 
 
 /// The result of reading a stored cell.
 fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Result<RowResult, Error> {
-    let StoredCell { cell, is_expired, is_reverted, origin, delete_time, .. } = StoredCell::decode(key, stored)?;
+    let stored = StoredCell::decode(key, stored)?;
+    let newest_delete_stamp = stored.hard_deletes().next().map_or(0, |delete| delete.stamp.0);
+    let last_delete = stored.hard_deletes().last();
+    let earlier = stored.hard_deletes().filter(|delete| Some(*delete) != last_delete).map(|delete| EarlierDelete {
+        event_seconds: delete.event_time.seconds(),
+        event_nanos: delete.event_time.subsec_nanos(),
+        stamp: delete.stamp.0,
+    });
+    let earlier_deletes = earlier.collect();
+    let StoredCell { cell, is_expired, is_reverted, origin, .. } = stored;
     let version = cell.latest.as_ref().map(|latest| latest.version);
     let without_row = RowResult {
         event_seconds: version.map_or(0, |version| version.event_time.seconds()),
@@ -122,8 +151,11 @@ fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Resu
         origin: origin.map(|origin| origin.0),
         reset: cell.reset.map_or(0, |reset| reset.0),
         reverted: is_reverted,
-        reset_seconds: delete_time.map_or(0, |time| time.seconds()),
-        reset_nanos: delete_time.map_or(0, |time| time.subsec_nanos()),
+        last_delete_seconds: last_delete.map_or(0, |delete| delete.event_time.seconds()),
+        last_delete_nanos: last_delete.map_or(0, |delete| delete.event_time.subsec_nanos()),
+        last_delete_stamp: last_delete.map_or(0, |delete| delete.stamp.0),
+        newest_delete_stamp,
+        earlier_deletes,
         ..status(Status::NotFound)
     };
     let Some(row) = cell.latest.and_then(|latest| latest.value) else { return Ok(without_row) };

@@ -211,13 +211,14 @@ impl Apply<'_> {
         now: WriteStamp,
     ) -> Result<(Status, Option<EventTime>), Error> {
         let stamp = self.control.last_stamp;
-        let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?.unwrap_or_default();
+        let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?;
+        let old = old.unwrap_or_else(|| self.control.groups.empty_cell(write.group));
         let version = Version { event_time: write.event_time, stamp };
         let (watermark, old_deletes) = (self.control.groups.watermark(write.group), Vec::from_iter(old.hard_deletes()));
         let mut new = match (write.kind, revert) {
             (WriteKind::Expiry { .. }, _) if old.cell.live().is_none() => return Ok((Status::Applied, None)),
             (WriteKind::Expiry { .. }, _) => old.expire(stamp),
-            (_, Some(revert)) => old.revert(stamp, reverted_to(write, revert)),
+            (_, Some(revert)) => self.reverted_cell(old, write, revert)?,
             (WriteKind::HardDelete, None) => match newer_event_time(&old, write) {
                 None => old.delete(version),
                 newer => return Ok((Status::StaleHardDelete, newer)),
@@ -234,18 +235,33 @@ impl Apply<'_> {
             (WriteKind::Put | WriteKind::Update { .. }, None) => old.write(version, Some(write.row.clone())),
             (WriteKind::SoftDelete, None) => old.write(version, None),
         };
-        // The event time of an expiry is no version of its record.
-        let is_stored = matches!(write.kind, WriteKind::Expiry { .. }) || !new.cell.accepts(&version);
+        // The event time of an expiry or of a dropped delete is no version of its record.
+        let is_stored = matches!(write.kind, WriteKind::Expiry { .. })
+            || revert.is_some_and(|revert| revert.dropped_delete_stamp > 0)
+            || !new.cell.accepts(&version);
         check(Invariant::NothingSupersedesOnline, is_stored, || {
             format!("{version:?} supersedes what was stored for it at index {}", self.index)
         });
         new.is_online_only |= !write.targets.offline && revert.is_none();
         // A revert or many older hard deletes have displaced a hard delete, which a running load may still need.
-        for delete in old_deletes.into_iter().filter(|delete| Some(delete.event_time) > new.newest_delete_time()) {
+        let is_displaced = |delete: &Version| revert.is_some() || Some(delete.event_time) > new.newest_delete_time();
+        for delete in old_deletes.into_iter().filter(is_displaced) {
             self.control.groups.forget_hard_delete(write.group, delete);
         }
         self.control.put_cell(self.rows, key, stored.as_ref(), &new);
         Ok((Status::Applied, None))
+    }
+
+    /// The cell after the online write of a revert.
+    fn reverted_cell(&self, old: StoredCell, write: &Write, revert: wire::OnlineRevert) -> Result<StoredCell, Error> {
+        let event_time = EventTime::from_parts(revert.delete_seconds, revert.delete_nanos)
+            .map_err(|error| self.entry_error(error.message))?;
+        let staying =
+            (revert.delete_stamp > 0).then_some(Version { event_time, stamp: WriteStamp(revert.delete_stamp) });
+        Ok(match revert.dropped_delete_stamp {
+            0 => old.revert(self.control.last_stamp, reverted_to(write, revert), staying),
+            dropped => old.drop_delete(self.control.last_stamp, WriteStamp(dropped), staying),
+        })
     }
 
     /// Removes cells. All earlier writes have earlier stamps than the outcome.

@@ -71,6 +71,7 @@ impl CellsByGroup {
             let group = self.of(FeatureGroupId(old.feature_group));
             (group.watermark, group.watermark_nanos) =
                 (group.watermark, group.watermark_nanos).max((old.watermark, old.watermark_nanos));
+            raise_delete_watermark(group, delete_watermark_of(old));
             group.online_only_watermark = group.online_only_watermark.max(old.online_only_watermark);
             group.one_store_event_us = group.one_store_event_us.max(old.one_store_event_us);
             group.one_store_stamp = group.one_store_stamp.max(old.one_store_stamp);
@@ -92,10 +93,19 @@ impl CellsByGroup {
         let time = version.map(|version| version.event_time).max(dead.newest_delete_time());
         group.forgotten_stamp = group.forgotten_stamp.max(changed_at.0);
         group.forgotten_time = group.forgotten_time.max(time.map_or(0, EventTime::seconds));
+        raise_delete_watermark(group, dead.newest_possible_delete_time());
         if dead.is_online_only {
             group.online_only_watermark = group.online_only_watermark.max(time.map(EventTime::seconds));
             let event_time = time.unwrap_or(EventTime::MIN);
             self.add_one_store_write(cell::group_id(key), Version { event_time, stamp: changed_at });
+        }
+    }
+
+    /// What a write starts from if its record has no cell. The record may have had any of the forgotten hard deletes.
+    pub(crate) fn empty_cell(&self, group: FeatureGroupId) -> StoredCell {
+        StoredCell {
+            forgotten_delete_time: self.0.get(&group.0).and_then(delete_watermark_of),
+            ..StoredCell::default()
         }
     }
 
@@ -115,7 +125,9 @@ impl CellsByGroup {
         let event_time = version.map(|version| version.event_time).or(deleted_at);
         let changed_at = version.map(|version| version.stamp).max(stored.cell.reset).unwrap_or_default();
         // After a hard delete, the online store takes an event that is older than those of the history.
-        if (stored.is_online_only || deleted_at > event_time) && !is_accepted(changed_at) {
+        let may_be_hidden =
+            deleted_at > event_time || stored.forgotten_delete_time.is_some() && stored.cell.live().is_some();
+        if (stored.is_online_only || may_be_hidden) && !is_accepted(changed_at) {
             return true;
         }
         let group = self.0.get(&group.0).filter(|group| !is_accepted(WriteStamp(group.one_store_stamp)));
@@ -131,7 +143,8 @@ impl CellsByGroup {
         // A record has expired before the stamp at which its row was freed.
         let freed = EventTime::from_nanos(group.forgotten_stamp.into()).ok();
         let deleted = EventTime::from_parts(group.forgotten_time + 1, 0).ok();
-        watermark_of(group).max(freed).max(deleted.filter(|time| time.nanos() <= i128::from(now_nanos)))
+        let deleted = deleted.into_iter().chain(delete_watermark_of(group));
+        watermark_of(group).max(freed).max(deleted.filter(|time| time.nanos() <= i128::from(now_nanos)).max())
     }
 
     /// Makes the loads that a hard delete may outrank look for it in the history.
@@ -165,6 +178,16 @@ impl CellsByGroup {
 
 fn watermark_of(group: &GroupCells) -> Option<EventTime> {
     EventTime::from_parts(group.watermark?, group.watermark_nanos).ok()
+}
+
+fn delete_watermark_of(group: &GroupCells) -> Option<EventTime> {
+    EventTime::from_parts(group.delete_watermark?, group.delete_watermark_nanos).ok()
+}
+
+fn raise_delete_watermark(group: &mut GroupCells, time: Option<EventTime>) {
+    if let Some(time) = delete_watermark_of(group).max(time) {
+        (group.delete_watermark, group.delete_watermark_nanos) = (Some(time.seconds()), time.subsec_nanos());
+    }
 }
 
 pub(crate) fn seconds(stamp: WriteStamp) -> u64 {

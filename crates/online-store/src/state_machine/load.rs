@@ -97,7 +97,10 @@ impl Apply<'_> {
             slot_and_version(&row).map_err(|error| Error::Entry { index: self.index, detail: error.message })?;
         let key = cell::key(slot, group, &row.record);
         let stored = self.rows.get_uncached(&key, last_block)?;
-        let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?.unwrap_or_default();
+        let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?;
+        // A merge has left out the rows that forgotten hard deletes outrank.
+        let old =
+            old.unwrap_or_else(|| if is_merge { StoredCell::default() } else { self.control.groups.empty_cell(group) });
         if !replaces(&version, &old, is_merge) {
             return Ok(());
         }

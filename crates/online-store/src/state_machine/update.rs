@@ -135,7 +135,8 @@ impl Inner {
             None if kept.are_required => return Ok(settled(Status::KeptFeaturesMissing, 0, 0)),
             None => Ok(write.row.clone()),
         };
-        let merged_stamp = live.map(|(stamp, _)| stamp.0);
+        // With 0, a revert looks in the history for the event that has ended the record. The cell may be forgotten.
+        let merged_stamp = Some(live.map_or(0, |(stamp, _)| stamp.0));
         Ok(match merged.and_then(|row| check_len(row, Some(kept))) {
             Ok(Ok(row)) => MergeResult::Write(wire::Write { row, merged_stamp, ..without_merge_options(put) }),
             Ok(Err(refused)) => settled(refused, 0, 0),

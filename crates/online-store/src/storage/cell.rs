@@ -7,13 +7,14 @@
 //! | bytes | what |
 //! |---|---|
 //! | 16 | digest: xxh3-128 of everything that follows, seeded with xxh3-64 of the key |
-//! | 1 | format version, 4; plus 16 for each earlier hard delete; plus 128 if the newest event went only to the online store |
+//! | 1 | format version, 4; plus 8 if it has the time of forgotten hard deletes; plus 16 for each earlier hard delete; plus 128 if the newest event went only to the online store |
 //! | 1 | flags: 1 has a reset, 2 has a latest version, 4 that version has no row, 8 the version came from a bulk load, 16 the version has expired, 32 the reset is a revert's, 64 has an origin, 128 has the event time of a hard delete |
 //! | 8 | the reset's stamp, if there is one |
 //! | 20 | the latest version, if there is one: event time seconds (i64), nanoseconds (u32), stamp (u64) |
 //! | 8 | the origin, if there is one: the stamp of the version's event |
 //! | 12 | the event time of the hard delete, if the reset is one |
 //! | 20 each | the versions of earlier hard deletes |
+//! | 12 | the time of forgotten hard deletes, if there is one |
 //! | rest | the row of a live record, or the state of a view's entity |
 //!
 //! The digest is both a checksum and an identity. It verifies that the cell is intact and stored under its own key. And
@@ -36,6 +37,7 @@ pub(crate) const PREFIX_LEN: usize = 6;
 const EARLIER_DELETES_MAX: usize = 7;
 
 const FORMAT: u8 = 4;
+const FORGOTTEN_DELETE: u8 = 8;
 const EARLIER_DELETE: u8 = 16;
 const ONLINE_ONLY: u8 = 128;
 const DIGEST_LEN: usize = 16;
@@ -174,9 +176,13 @@ pub(crate) struct StoredCell {
     /// The event time of the reset, if that is a hard delete. Only the rows of loads are compared with it.
     pub(crate) delete_time: Option<EventTime>,
     /// The hard deletes that came before that hard delete and have a newer event time, in the order of their stamps.
+    /// After a revert, the hard deletes that stay.
     pub(crate) earlier_deletes: Vec<Version>,
     /// Whether the history may lack the latest version, or a hard delete with a newer event time.
     pub(crate) is_online_only: bool,
+    /// The newest event time that a forgotten hard delete of the record may have, until a write reaches that time. Such a
+    /// delete would hide the latest version in the history.
+    pub(crate) forgotten_delete_time: Option<EventTime>,
 }
 
 impl StoredCell {
@@ -195,6 +201,7 @@ impl StoredCell {
     pub(crate) fn write(self, version: Version, row: Option<Bytes>) -> Self {
         Self {
             is_online_only: self.is_online_only && self.newest_delete_time() > Some(version.event_time),
+            forgotten_delete_time: self.forgotten_delete_time.filter(|time| *time > version.event_time),
             cell: self.cell.merge(Cell::of(version, row)).drop_shadowed(),
             is_expired: false,
             is_loaded: false,
@@ -217,22 +224,57 @@ impl StoredCell {
     }
 
     /// Replaces the latest version by `event`, however old that is, or by none. No write may have the stamp just before
-    /// `stamp`.
-    pub(crate) fn revert(self, stamp: WriteStamp, event: Option<Versioned<Bytes>>) -> Self {
-        let Some(Versioned { version, value }) = event else { return Self { is_reverted: true, ..self.reset(stamp) } };
+    /// `stamp`. `hard_delete` replaces the cell's hard deletes.
+    pub(crate) fn revert(
+        self,
+        stamp: WriteStamp,
+        event: Option<Versioned<Bytes>>,
+        hard_delete: Option<Version>,
+    ) -> Self {
+        let earlier_deletes = Vec::from_iter(hard_delete);
+        let Some(Versioned { version, value }) = event else {
+            return Self { is_reverted: true, earlier_deletes, ..self.reset(stamp) };
+        };
         let reverted = self.reset(WriteStamp(stamp.0 - 1)).write(Version { stamp, ..version }, value);
-        Self { is_reverted: true, origin: Some(version.stamp), ..reverted }
+        Self { is_reverted: true, origin: Some(version.stamp), earlier_deletes, ..reverted }
+    }
+
+    /// As [`Self::revert`], but keeps the latest version and all hard deletes except `dropped`. Adds the hard delete
+    /// `staying`, which `dropped` may have displaced.
+    pub(crate) fn drop_delete(self, stamp: WriteStamp, dropped: WriteStamp, staying: Option<Version>) -> Self {
+        let mut deletes: Vec<_> = self.hard_deletes().filter(|delete| delete.stamp != dropped).chain(staying).collect();
+        deletes.sort_by_key(|delete| delete.stamp);
+        let deleted = deletes.into_iter().fold(Self::default(), Self::delete);
+        let (earlier_deletes, displaced) = keep_last_deletes(deleted.hard_deletes().collect());
+        let Self { cell, origin, .. } = Self::default().revert(stamp, self.cell.latest.clone(), None);
+        Self {
+            cell,
+            origin: self.origin.or(origin),
+            earlier_deletes,
+            forgotten_delete_time: self.forgotten_delete_time.max(displaced),
+            delete_time: None,
+            is_reverted: true,
+            is_loaded: false,
+            ..self
+        }
     }
 
     /// Merges a hard delete.
     pub(crate) fn delete(self, Version { event_time, stamp }: Version) -> Self {
-        let mut earlier_deletes: Vec<_> = self.hard_deletes().filter(|delete| delete.event_time > event_time).collect();
-        earlier_deletes.drain(..earlier_deletes.len().saturating_sub(EARLIER_DELETES_MAX));
+        let newer = self.hard_deletes().filter(|delete| delete.event_time > event_time);
+        let (earlier_deletes, displaced) = keep_last_deletes(newer.collect());
+        let forgotten_delete_time = self.forgotten_delete_time.max(displaced).filter(|time| *time > event_time);
         let is_online_only = self.is_online_only && !earlier_deletes.is_empty();
-        Self { delete_time: Some(event_time), earlier_deletes, is_online_only, ..self.reset(stamp) }
+        Self {
+            delete_time: Some(event_time),
+            earlier_deletes,
+            is_online_only,
+            forgotten_delete_time,
+            ..self.reset(stamp)
+        }
     }
 
-    /// The hard deletes since the last revert. Their stamps ascend, and their event times descend.
+    /// The hard deletes that the cell remembers. Their stamps ascend, and their event times descend.
     pub(crate) fn hard_deletes(&self) -> impl Iterator<Item = Version> {
         let last = self.delete_time.zip(self.cell.reset).map(|(event_time, stamp)| Version { event_time, stamp });
         self.earlier_deletes.iter().copied().chain(last)
@@ -243,6 +285,11 @@ impl StoredCell {
         self.hard_deletes().next().map(|delete| delete.event_time)
     }
 
+    /// The same, with the forgotten hard deletes that the record may have.
+    pub(crate) fn newest_possible_delete_time(&self) -> Option<EventTime> {
+        self.newest_delete_time().max(self.forgotten_delete_time)
+    }
+
     fn reset(self, stamp: WriteStamp) -> Self {
         Self { cell: self.cell.merge(Cell::reset_at(stamp)).drop_shadowed(), ..Self::default() }
     }
@@ -251,11 +298,13 @@ impl StoredCell {
     pub(crate) fn encode(&self, key: &[u8]) -> Bytes {
         let row = self.cell.live();
         let stamps = self.cell.reset.iter().chain(&self.origin).count();
-        let times = VERSION_LEN * (1 + self.earlier_deletes.len()) + self.delete_time.map_or(0, |_| TIME_LEN);
+        let delete_times = self.delete_time.iter().chain(&self.forgotten_delete_time).count();
+        let times = VERSION_LEN * (1 + self.earlier_deletes.len()) + TIME_LEN * delete_times;
         let mut out = Vec::with_capacity(HEADER_LEN + 8 * stamps + times + row.map_or(0, Bytes::len));
         out.put_bytes(0, DIGEST_LEN);
         let online_only = if self.is_online_only { ONLINE_ONLY } else { 0 };
-        out.put_u8(FORMAT + EARLIER_DELETE * self.earlier_deletes.len() as u8 + online_only);
+        let forgotten_delete = self.forgotten_delete_time.map_or(0, |_| FORGOTTEN_DELETE);
+        out.put_u8(FORMAT + forgotten_delete + EARLIER_DELETE * self.earlier_deletes.len() as u8 + online_only);
         out.put_u8(self.flags());
         if let Some(reset) = self.cell.reset {
             out.put_u64_le(reset.0);
@@ -270,6 +319,9 @@ impl StoredCell {
             put_time(&mut out, time);
         }
         self.earlier_deletes.iter().for_each(|delete| put_version(&mut out, delete));
+        if let Some(time) = self.forgotten_delete_time {
+            put_time(&mut out, time);
+        }
         if let Some(row) = row {
             out.put_slice(row);
         }
@@ -305,7 +357,7 @@ impl StoredCell {
     fn decode_body(mut body: Bytes) -> Option<Self> {
         let format = body.try_get_u8().ok()?;
         let flags = body.try_get_u8().ok()?;
-        if format % EARLIER_DELETE != FORMAT {
+        if format % FORGOTTEN_DELETE != FORMAT {
             return None;
         }
         let has = |flag| flags & flag != 0;
@@ -316,6 +368,7 @@ impl StoredCell {
         let delete_time = if has(HAS_DELETE_TIME) { Some(get_time(&mut body)?) } else { None };
         let earlier_deletes = (0..format % ONLINE_ONLY / EARLIER_DELETE).map(|_| get_version(&mut body));
         let earlier_deletes = earlier_deletes.collect::<Option<_>>()?;
+        let forgotten_delete_time = if format & FORGOTTEN_DELETE == 0 { None } else { Some(get_time(&mut body)?) };
         let latest = version.map(|version| Versioned { version, value: (!has(NO_ROW)).then_some(body) });
         Some(Self {
             cell: Cell { reset, latest, shadowed: Vec::new() },
@@ -326,8 +379,16 @@ impl StoredCell {
             delete_time,
             earlier_deletes,
             is_online_only: format & ONLINE_ONLY != 0,
+            forgotten_delete_time,
         })
     }
+}
+
+/// The hard deletes that fit into [`StoredCell::earlier_deletes`], and the newest event time of the other deletes.
+fn keep_last_deletes(mut deletes: Vec<Version>) -> (Vec<Version>, Option<EventTime>) {
+    let excess = deletes.len().saturating_sub(EARLIER_DELETES_MAX);
+    let displaced = deletes.drain(..excess).map(|delete| delete.event_time).max();
+    (deletes, displaced)
 }
 
 fn put_version(out: &mut Vec<u8>, version: &Version) {
@@ -370,16 +431,26 @@ mod tests {
         let live = put(StoredCell::default().reset(WriteStamp(1)).delete(delete), -5, 3);
         let deleted =
             live.clone().write(Version { event_time: time(9), stamp: WriteStamp(4) }, None).reset(WriteStamp(5));
-        let loaded = StoredCell { is_loaded: true, ..live.clone() };
+        let loaded = StoredCell { is_loaded: true, forgotten_delete_time: Some(time(8)), ..live.clone() };
         let earlier =
             Versioned { version: Version { event_time: time(-9), stamp: WriteStamp(1) }, value: Some("x".into()) };
-        let reverted = live.clone().revert(WriteStamp(9), Some(earlier));
-        let (expired, emptied) = (reverted.clone().expire(WriteStamp(10)), live.clone().revert(WriteStamp(9), None));
+        let reverted = live.clone().revert(WriteStamp(9), Some(earlier), None);
+        let (expired, emptied) =
+            (reverted.clone().expire(WriteStamp(10)), live.clone().revert(WriteStamp(9), None, None));
         assert_eq!((expired.origin, changed_at(&expired.encode(&key))), (Some(WriteStamp(1)), WriteStamp(10)));
         for cell in [StoredCell::default(), live, deleted, loaded, reverted, expired, emptied] {
             assert_eq!(is_loaded(&cell.encode(&key)), cell.is_loaded);
             assert_eq!(StoredCell::decode(&key, &cell.encode(&key)).expect("own bytes"), cell);
         }
+    }
+
+    #[test]
+    fn a_full_cell_keeps_its_last_hard_delete_when_a_revert_exchanges_the_first() {
+        let delete = |stamp: u8| Version { event_time: time(20 - i64::from(stamp)), stamp: WriteStamp(stamp.into()) };
+        let full = (2..10).map(delete).fold(StoredCell::default(), StoredCell::delete);
+        let cell = full.drop_delete(WriteStamp(30), WriteStamp(2), Some(delete(1)));
+        assert_eq!(cell.hard_deletes().last(), Some(delete(9)));
+        assert_eq!(cell.newest_possible_delete_time(), Some(time(19)));
     }
 
     #[test]

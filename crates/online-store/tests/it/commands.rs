@@ -125,8 +125,13 @@ fn any_write() -> impl Strategy<Value = Write> {
     let targets = prop_oneof![6 => Just((true, true)), 1 => Just((true, false)), 1 => Just((false, true)),
         1 => Just((false, false))];
     let epoch = prop_oneof![15 => Just(EPOCH), 1 => Just(EPOCH + 1)];
-    let revert =
-        proptest::option::weighted(0.15, (0_u64..100).prop_map(|origin| OnlineRevert { changed_at: 0, origin }));
+    let revert = (0_u64..100, 0_i64..8, 0_u64..2).prop_map(|(origin, delete_seconds, delete_stamp)| OnlineRevert {
+        origin,
+        delete_seconds,
+        delete_stamp,
+        ..OnlineRevert::default()
+    });
+    let revert = proptest::option::weighted(0.15, revert);
     ((0_u128..120, 0_u64..2), 0..RECORDS, 0_i64..8, kind, targets, epoch, based_on, revert).prop_map(
         |((id, content_hash), record, seconds, kind, targets, epoch, based_on, revert)| {
             let (online, offline) = targets;

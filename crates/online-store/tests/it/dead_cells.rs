@@ -6,7 +6,8 @@ use granary_online_store::{MergeResult, ShardStore, SweepSettings, SweptGroup};
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
-    DeadCell, ForgetDeadCells, HistoryCheck, LoadPiece, LoadedRow, ShardReply, Write, WriteBatch, WriteKind,
+    DeadCell, ForgetDeadCells, HistoryCheck, LoadPiece, LoadedRow, OnlineRevert, ShardReply, Write, WriteBatch,
+    WriteKind,
 };
 use granary_row::RowView;
 use proptest::prelude::*;
@@ -167,6 +168,35 @@ fn a_load_must_look_for_a_hard_delete_that_a_revert_or_eight_older_deletes_have_
 }
 
 #[test]
+fn a_revert_drops_a_hard_delete_and_keeps_the_online_only_write_after_it() {
+    for kind in [WriteKind::Put, WriteKind::SoftDelete, WriteKind::HardDelete] {
+        // Without and with a hard delete for the time 8 that stays.
+        for (delete_stamp, newest) in [(0, 5), (SECOND, 8)] {
+            let store = opened();
+            let online_only = |write: Write| {
+                let writes = vec![Write { offline: false, ..write }];
+                let batch = WriteBatch { stamp: 22 * SECOND, writes, change_log_budget: 0 };
+                assert_eq!(run(&store, Command::Write(batch)), Some(Status::Applied));
+                read(&store, "a")
+            };
+            run(&store, write(21, "a", WriteKind::HardDelete, 15, None));
+            let old = online_only(Write { row: put_row(0, 5, &[(0, "x")], None).row, ..delete(1, "a", 5, kind) });
+            let dropped_delete_stamp = old.newest_delete_stamp;
+            let revert =
+                OnlineRevert { dropped_delete_stamp, delete_seconds: 8, delete_stamp, ..OnlineRevert::default() };
+            let new = online_only(Write { revert: Some(revert), ..delete(2, "a", 15, WriteKind::HardDelete) });
+            assert_eq!((&new.row, new.origin.unwrap_or_default()), (&old.row, old.stamp));
+            assert_eq!(new.last_delete_stamp, if kind == WriteKind::HardDelete { old.reset } else { delete_stamp });
+            for time in [newest - 1, newest + 1] {
+                let merge = LoadPiece { is_merge: true, checked_until: 23 * SECOND, ..piece(24, "a", 23, time, None) };
+                assert_eq!(run(&store, Command::Load(merge)), Some(Status::Applied));
+                assert_eq!(read(&store, "a").event_seconds == time, time > newest, "{kind:?} {time}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_delete_that_the_history_lacks_is_not_forgotten() {
     let store = opened();
     let due = || [true, false].map(|has_history| due_in(&store, DAY, SweptGroup { ttl_seconds: None, has_history }));
@@ -245,4 +275,54 @@ fn a_put_that_keeps_features_does_not_take_a_forgotten_record_for_a_new_record()
         };
         assert_eq!([7, 12].map(keep), [Some(Status::KeptFeaturesUnknown), Some(after_expiry)]);
     }
+}
+
+/// The status of a put at `now` that has copied features from its record.
+fn put_copies(store: &ShardStore, now: u64, record: &'static str) -> Option<Status> {
+    let put = put_row(now.into(), now.cast_signed(), &[(0, "x")], None);
+    let writes = vec![Write { record: record.into(), history_check: Some(HistoryCheck::default()), ..put }];
+    run(store, Command::Write(WriteBatch { stamp: now * SECOND, writes, change_log_budget: 0 }))
+}
+
+#[test]
+fn values_that_a_forgotten_hard_delete_may_hide_are_not_copied() {
+    let put = |now, time| write(now, "a", WriteKind::Put, time, None);
+    let cases = [
+        (vec![put(30, 10)], Status::HistoryMayDiffer),
+        (vec![put(30, 10), put(31, 19)], Status::HistoryMayDiffer),
+        (vec![write(30, "a", WriteKind::HardDelete, 5, None), put(31, 10)], Status::HistoryMayDiffer),
+        (vec![write(30, "a", WriteKind::SoftDelete, 5, None), put(31, 10)], Status::HistoryMayDiffer),
+        (vec![Command::Load(piece(31, "a", 30, 10, None))], Status::HistoryMayDiffer),
+        (vec![put(30, 10), put(31, 20)], Status::Applied),
+        (vec![put(30, 10), write(31, "a", WriteKind::HardDelete, 10, None)], Status::Applied),
+    ];
+    for (case, (commands, expected)) in cases.into_iter().enumerate() {
+        let store = opened();
+        run(&store, write(5, "b", WriteKind::Put, 5, None));
+        run(&store, write(20, "a", WriteKind::HardDelete, 20, None));
+        run(&store, forget(&store, "a"));
+        for command in commands {
+            assert_eq!(run(&store, command), Some(Status::Applied), "case {case}");
+        }
+        assert_eq!(put_copies(&store, 40, "a"), Some(expected), "case {case}");
+        assert_eq!(put_copies(&store, 41, "b"), Some(Status::Applied), "it has had its cell all along");
+    }
+}
+
+#[test]
+fn values_that_a_displaced_hard_delete_hides_are_not_copied() {
+    let store = opened();
+    for (now, time) in (20..).zip((1..=9).rev()) {
+        run(&store, write(now, "a", WriteKind::HardDelete, time, None));
+    }
+    run(&store, write(30, "a", WriteKind::Put, 8, None));
+    assert_eq!(put_copies(&store, 40, "a"), Some(Status::HistoryMayDiffer));
+}
+
+#[test]
+fn a_hard_delete_stays_until_its_event_time_is_old() {
+    let store = opened();
+    run(&store, write(10, "a", WriteKind::HardDelete, 10, None));
+    run(&store, write(11, "b", WriteKind::HardDelete, 1_000, None));
+    assert_eq!([500, 1_200].map(|now| due(&store, now, None)), [1, 2]);
 }

@@ -263,4 +263,10 @@ fn batch_read_equals_single_reads_and_ends_at_the_limit_of_tree_reads() {
     store.read_all(&wanted[results.len()..], usize::MAX, &mut results);
     assert_eq!(results, singly);
     assert!(singly.iter().all(|result| result.status() != row_result::Status::NotFound));
+
+    let (bytes_of_99, mut results) = (singly[..99].iter().map(|result| result.row.len()).sum(), Vec::new());
+    store.read_up_to(&wanted, 50, bytes_of_99, &mut results);
+    store.read_up_to(&wanted[results.len()..], usize::MAX, bytes_of_99, &mut results);
+    assert_eq!((&results[..99], results.len()), (&singly[..99], 200));
+    assert!(results[99..].iter().all(|result| result.status() == row_result::Status::Deferred));
 }

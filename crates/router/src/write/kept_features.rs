@@ -69,7 +69,6 @@ pub(crate) fn history_check(catalog: &CatalogView, write: &internal::Write) -> H
     let tag = catalog.group_by_id(group).and_then(|group| group.tags.get(TRUST_ONLINE_TAG));
     let accepted_until_us = tag.and_then(|text| EventTime::parse_iso(text).ok()).map_or(0, EventTime::micros);
     let warehouse = catalog.warehouse.as_ref();
-    let newest_offline_only_us =
-        warehouse.and_then(|it| it.newest_offline_only_us(group, &write.kept_features, accepted_until_us));
+    let newest_offline_only_us = warehouse.and_then(|it| it.newest_offline_only_us(group, accepted_until_us));
     HistoryCheck { newest_offline_only_us, accepted_until_us }
 }

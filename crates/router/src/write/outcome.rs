@@ -161,12 +161,13 @@ fn cannot_keep_features(status: Status, newer_event_time: &str) -> AttemptError 
     let reason = match status {
         Status::KeptFeaturesUnknown => format!(
             "the online store does not have their values from before the record's last change{newer_event_time}: use a \
-             later event time, or `granary load --merge`"
+             later event time, or `granary load --merge --online`"
         ),
         Status::HistoryMayDiffer => format!(
-            "the history may have other values for them than the online store, after an import, an unfinished load, or \
-             a load or write to only one store: use `granary load --merge`, or ask an owner of the group to load the \
-             current values with `--online` and then to set the tag {TRUST_ONLINE_TAG} to the present time"
+            "the history may have other values for them than the online store, after an import, an unfinished load, \
+             a write that may be older than a hard delete, or \
+             a load, merge or write to only one store: use `granary load --merge`, or ask an owner of the group to load \
+             the current values with `--online` and then to set the tag {TRUST_ONLINE_TAG} to the present time"
         ),
         Status::KeptFeaturesMissing => {
             "the record does not exist, and an expectation refuses it without them".to_owned()

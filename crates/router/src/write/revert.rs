@@ -45,18 +45,33 @@ pub enum RevertTarget {
         changed_at: WriteStamp,
         /// The stamp of the event whose version the record gets.
         origin: WriteStamp,
+        /// The record's newest hard delete that stays.
+        hard_delete: Option<Version>,
+    },
+    /// Removes a hard delete from the online record, which keeps its version. Adds nothing to the history.
+    DropDelete {
+        /// [`OnlineState::changed_at`], which must still hold.
+        changed_at: WriteStamp,
+        /// The stamp of the hard delete to remove.
+        dropped: WriteStamp,
+        /// The record's newest hard delete that stays.
+        hard_delete: Option<Version>,
     },
 }
 
 /// Where the online value of a record has come from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct OnlineState {
     /// The version of the put or soft delete that the record has, even if it has expired.
     pub version: Option<Version>,
     /// Whether reads return the record: it is neither deleted nor has expired.
     pub is_served: bool,
-    /// The last hard delete, unless a revert has changed the record since.
+    /// The last hard delete that the record remembers.
     pub hard_delete: Option<Version>,
+    /// The hard deletes before the last one, which still count because they have newer event times.
+    pub earlier_deletes: Vec<Version>,
+    /// The stamp of the hard delete with the newest event time, which outranks the older rows of merges.
+    pub newest_delete_stamp: Option<WriteStamp>,
     /// When a revert has last changed the record, unless there was a hard delete since.
     pub reverted_at: Option<WriteStamp>,
     /// The stamp of the last change; zero if the online store has never had the record.
@@ -64,17 +79,34 @@ pub struct OnlineState {
 }
 
 impl OnlineState {
+    /// All hard deletes that the record remembers. Any of them may have gone to the online store alone.
+    pub fn hard_deletes(&self) -> impl Iterator<Item = Version> {
+        self.earlier_deletes.iter().copied().chain(self.hard_delete)
+    }
+
     fn of(read: &RowResult, now_us: i64) -> Result<Self, Error> {
         let event_time = EventTime::from_parts(read.event_seconds, read.event_nanos)?;
         let stamp = WriteStamp(read.origin.unwrap_or(read.stamp));
         let reset = WriteStamp(read.reset);
-        let delete = Version { event_time: EventTime::from_parts(read.reset_seconds, read.reset_nanos)?, stamp: reset };
+        // A node from before cluster version 10 sends only the reset.
+        let delete_stamp = if read.reverted { read.last_delete_stamp } else { read.reset };
+        let delete = Version {
+            event_time: EventTime::from_parts(read.last_delete_seconds, read.last_delete_nanos)?,
+            stamp: WriteStamp(delete_stamp),
+        };
+        let mut earlier_deletes = Vec::new();
+        for earlier in &read.earlier_deletes {
+            let event_time = EventTime::from_parts(earlier.event_seconds, earlier.event_nanos)?;
+            earlier_deletes.push(Version { event_time, stamp: WriteStamp(earlier.stamp) });
+        }
         let is_served = read.status() == row_result::Status::Found
             && expiry_of(&RowView::open(&read.row)?, event_time).is_none_or(|expiry| expiry.micros() >= now_us);
         Ok(Self {
             version: (read.stamp > 0).then_some(Version { event_time, stamp }),
             is_served,
-            hard_delete: (read.reset > 0 && !read.reverted).then_some(delete),
+            hard_delete: (delete_stamp > 0).then_some(delete),
+            earlier_deletes,
+            newest_delete_stamp: (read.newest_delete_stamp > 0).then_some(WriteStamp(read.newest_delete_stamp)),
             reverted_at: read.reverted.then_some(reset),
             changed_at: WriteStamp(read.stamp.max(read.reset)),
         })
@@ -99,12 +131,12 @@ impl Router {
         for (index, key) in RequestedKey::all(identifiers, Some(group)).enumerate() {
             batch.add(0, index, key);
         }
-        batch.run(self, None).await;
+        batch.run(self, None).await?;
         let now_us = self.context.runtime.now_micros();
         batch.results().map(|(.., read)| OnlineState::of(&read?, now_us)).collect()
     }
 
-    /// Makes a write of a revert. Expectations do not apply to it.
+    /// Makes a write of a revert. Expectations do not apply to it. Quotas are charged, but refuse nothing.
     ///
     /// # Errors
     /// As [`Router::put`]; `Conflict` if the online record was changed.
@@ -115,16 +147,35 @@ impl Router {
         self.caller.authorize(action, Resource::Group(&group))?;
         let record =
             EncodedRecord { kind, ..EncodedRecord::from_named(&group, values, ttl_seconds.map(Ttl::at_least))? };
-        let targets = Targets { online: matches!(target, RevertTarget::Online { .. }), offline: true };
+        let targets = Targets {
+            online: !matches!(target, RevertTarget::History { .. }),
+            offline: !matches!(target, RevertTarget::DropDelete { .. }),
+        };
         let write = self.complete_unchecked(&group, record, targets, Some(write_id));
         let mut message = write_to_wire(&write);
         match target {
             RevertTarget::History { reverted } => message.reverted_stamp = Some(reverted.0),
-            RevertTarget::Online { changed_at, origin } => {
-                message.revert = Some(OnlineRevert { changed_at: changed_at.0, origin: origin.0 });
+            RevertTarget::Online { changed_at, origin, hard_delete } => {
+                message.revert = Some(OnlineRevert { origin: origin.0, ..online_revert(changed_at, hard_delete) });
+            }
+            RevertTarget::DropDelete { changed_at, dropped, hard_delete } => {
+                message.revert =
+                    Some(OnlineRevert { dropped_delete_stamp: dropped.0, ..online_revert(changed_at, hard_delete) });
             }
         }
         let class = if targets.online { WriteClass::Updates } else { WriteClass::Plain };
-        self.write(class, write.slot, message, self.context.deadline(None)).await.map(drop)
+        self.write(class, write.slot, message, self.context.deadline(None)).await?;
+        self.charge_paced_write(&write, self.context.runtime.instant());
+        Ok(())
+    }
+}
+
+fn online_revert(changed_at: WriteStamp, hard_delete: Option<Version>) -> OnlineRevert {
+    OnlineRevert {
+        changed_at: changed_at.0,
+        delete_seconds: hard_delete.map_or(0, |delete| delete.event_time.seconds()),
+        delete_nanos: hard_delete.map_or(0, |delete| delete.event_time.subsec_nanos()),
+        delete_stamp: hard_delete.map_or(0, |delete| delete.stamp.0),
+        ..OnlineRevert::default()
     }
 }
