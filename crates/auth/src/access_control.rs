@@ -444,6 +444,11 @@ impl AccessControl {
             keys.remove_cluster_keys();
         }
         let mut current = self.0.keys.write();
+        if current.cluster_key().is_some() && keys.cluster_key().is_none() {
+            return Err(Error::invalid(
+                "there is no key of `cluster`, without which Granary's processes refuse each other",
+            ));
+        }
         keys.replace(&current);
         self.apply_key_states_to(&keys);
         *current = Arc::new(keys);

@@ -4,8 +4,9 @@ mod protected_features;
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
-use granary_quotas::{Meter, Meters, RunningGuard, Task};
+use granary_quotas::{Meter, Meters, ResponseMemory, RunningGuard, Task};
 use granary_tls::ConnectionInfo;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureOrdinal, Subject};
 use parking_lot::Mutex;
@@ -21,6 +22,8 @@ use crate::principal::{CLUSTER, Credential, METRICS_SCRAPER, Principal};
 
 /// The name under which callers without credentials are metered.
 const ANONYMOUS: &str = "anonymous";
+/// How often running work looks whether its caller's credentials were revoked.
+const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub use protected_features::ProtectedFeatures;
 
@@ -38,6 +41,7 @@ struct Authenticated {
     meter: OnceLock<Option<Arc<Meter>>>,
     /// The guards of the query that this request has started, while the query runs.
     query: Mutex<Weak<Mutex<Vec<RunningGuard>>>>,
+    response: Mutex<Option<ResponseMemory>>,
 }
 
 /// The caller of a job, as it is stored for another process. It has no secret, and proves nothing.
@@ -126,6 +130,7 @@ impl Caller {
             connection,
             meter: OnceLock::new(),
             query: Mutex::default(),
+            response: Mutex::default(),
         })))
     }
 
@@ -153,9 +158,25 @@ impl Caller {
     /// # Errors
     /// `Forbidden`.
     pub fn check_valid(&self) -> Result<(), Error> {
-        let name = self.principal().map_or("", |principal| principal.name());
-        let message = || format!("User::{name:?} is not authorized: {}", Decision::InvalidCredential.reason());
-        if self.is_valid() { Ok(()) } else { Err(Error::new(ErrorKind::Forbidden, message())) }
+        if self.is_valid() { Ok(()) } else { Err(self.invalid_credential()) }
+    }
+
+    /// Waits until the credentials are revoked or their access key expires, and returns the error for the running work.
+    /// As for a job, a token that runs out ends nothing.
+    pub async fn revoked(&self) -> Error {
+        let Some(Authenticated { authorizer, credential: Some(credential), .. }) = self.0.as_deref() else {
+            return std::future::pending().await;
+        };
+        let credential = credential.without_expiry();
+        while credential.is_valid(&authorizer.runtime) {
+            authorizer.runtime.sleep(REVOCATION_CHECK_INTERVAL).await;
+        }
+        self.invalid_credential()
+    }
+
+    fn invalid_credential(&self) -> Error {
+        let (name, reason) = (self.principal().map_or("", |it| it.name()), Decision::InvalidCredential.reason());
+        Error::new(ErrorKind::Forbidden, format!("User::{name:?} is not authorized: {reason}"))
     }
 
     /// A text without secrets, from which [`crate::AccessControl::restore_caller`] makes this caller in another process.
@@ -224,6 +245,21 @@ impl Caller {
         if let Some((guards, principal)) = query.zip(self.meter()) {
             guards.lock().retain(|guard| guard.is_of(principal));
         }
+    }
+
+    /// Reserves bytes of the process's `budget` for the response to this request, in place of an earlier reservation. Returns false if the
+    /// principal holds too much. Granary's own work needs no reservation.
+    pub fn reserve_response(&self, bytes: usize, budget: usize) -> bool {
+        let (Some(caller), Some(principal)) = (&self.0, self.meter()) else { return true };
+        let mut reserved = caller.response.lock();
+        *reserved = None;
+        *reserved = caller.authorizer.meters.reserve_response(principal, bytes, budget);
+        reserved.is_some()
+    }
+
+    /// Takes the reservation of [`Self::reserve_response`], which must be kept until the response is sent.
+    pub fn take_response_memory(&self) -> Option<ResponseMemory> {
+        self.0.as_ref()?.response.lock().take()
     }
 
     /// The connection that the request came over; `None` for a trusted caller.
@@ -409,15 +445,18 @@ impl Caller {
                 })?;
                 Ok::<_, Error>(policies.decide(&credential.principal, action, Resource::Group(&input), context))
             };
-            if let Some(view) = &group.view
-                && let Err(refusal) = hidden.inherit(view, decide_input(view.source)?)
-            {
-                return plain(Decision::BySource(refusal));
+            if let Some(view) = &group.view {
+                let inherited = match decide_input(view.source)? {
+                    (Verdict::Permitted(_), of_source) => hidden.inherit(view, &of_source),
+                    (refusal, _) => Err(refusal),
+                };
+                if let Err(refusal) = inherited {
+                    return plain(Decision::BySource(refusal));
+                }
             }
             for input in group.schedule.iter().flat_map(|view| &view.inputs) {
                 let (of_input, hidden) = decide_input(input.group)?;
-                let of_feature =
-                    input.features.iter().find_map(|it| hidden.forbidden_by(*it)).cloned().map(Verdict::Forbidden);
+                let of_feature = hidden.refusal_of(&input.features);
                 if let refusal @ (Verdict::Forbidden(_) | Verdict::NotPermitted) = of_feature.unwrap_or(of_input) {
                     return plain(Decision::BySource(refusal));
                 }

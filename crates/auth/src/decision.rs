@@ -54,10 +54,9 @@ impl HiddenFeatures {
         self.0.iter().flat_map(|features| features.keys().copied())
     }
 
-    /// Hides the features of a view that are computed from a hidden feature, given the decision about its source. Fails
-    /// if the source is refused, or if a hidden feature decides to which entity an event belongs.
-    pub(crate) fn inherit(&mut self, view: &WindowView, (verdict, hidden): (Verdict, Self)) -> Result<(), Verdict> {
-        let Verdict::Permitted(_) = verdict else { return Err(verdict) };
+    /// Hides the features of a view that are computed from the `hidden` features of its source. Fails if a hidden
+    /// feature decides to which entity an event belongs.
+    pub(crate) fn inherit(&mut self, view: &WindowView, hidden: &Self) -> Result<(), Verdict> {
         let refusal = |it: &Expression| {
             it.variables.iter().find_map(|it| hidden.forbidden_by(it.ordinal)).cloned().map(Verdict::Forbidden)
         };
@@ -67,6 +66,31 @@ impl HiddenFeatures {
             }
         }
         view.keys.iter().find_map(refusal).map_or(Ok(()), Err)
+    }
+
+    /// The features of a view that are computed from the hidden features of its inputs. A hidden key hides all features, and so does
+    /// any hidden input of a scheduled view. Empty for a group that is no view.
+    pub(crate) fn of_view(group: &FeatureGroup, hidden_in: impl Fn(FeatureGroupId) -> Self) -> Self {
+        let mut inherited = Self::default();
+        let of_key = group.view.as_ref().and_then(|view| inherited.inherit(view, &hidden_in(view.source)).err());
+        let inputs = group.schedule.iter().flat_map(|view| &view.inputs);
+        let mut of_inputs = inputs.filter_map(|input| hidden_in(input.group).refusal_of(&input.features));
+        if let Some(verdict) = of_key.or_else(|| of_inputs.next()) {
+            let features = group.schema.features().iter().map(|feature| feature.ordinal);
+            inherited.add(&features.filter(|it| !group.is_key_or_event_time(*it)).collect::<Vec<_>>(), &verdict);
+        }
+        inherited
+    }
+
+    /// The verdict of the statement that hides one of these features, if there is such a statement.
+    pub(crate) fn refusal_of(&self, features: &[FeatureOrdinal]) -> Option<Verdict> {
+        features.iter().find_map(|feature| self.forbidden_by(*feature)).cloned().map(Verdict::Forbidden)
+    }
+
+    pub(crate) fn extend(&mut self, other: &Self) {
+        if let Some(features) = &other.0 {
+            Arc::make_mut(self.0.get_or_insert_default()).extend(BTreeMap::clone(features));
+        }
     }
 
     fn add(&mut self, features: &[FeatureOrdinal], verdict: &Verdict) {

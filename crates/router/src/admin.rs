@@ -11,3 +11,4 @@ mod feature_views;
 mod indirect_access;
 pub(crate) mod policies;
 mod quotas;
+mod reserved_tags;

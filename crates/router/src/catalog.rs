@@ -87,7 +87,7 @@ impl Router {
     /// Waits until the catalog has every change that was acknowledged before this call.
     pub(crate) async fn sync_catalog(&self, timeout: Option<Duration>) -> Result<(), Error> {
         if self.context.view().version == 0 {
-            return Err(catalog_missing());
+            return Err(catalog_missing(&self.context.view()));
         }
         let context = &self.context;
         let deadline = context.deadline(timeout);
@@ -98,7 +98,10 @@ impl Router {
     }
 
     /// Refuses a change that not all nodes know yet. `subject` is a noun in the plural.
-    pub(crate) async fn check_cluster_version(&self, needed: u32, subject: &str) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub async fn check_cluster_version(&self, needed: u32, subject: &str) -> Result<(), Error> {
         let is_reached = || self.context.view().membership().cluster_version >= needed;
         if !is_reached() {
             self.sync_catalog(None).await?;
@@ -144,6 +147,11 @@ pub(crate) fn find_group(view: &CatalogView, name: &str) -> Result<Arc<FeatureGr
     view.group(name).cloned().ok_or_else(|| view.unknown_group(name))
 }
 
-pub(crate) fn catalog_missing() -> Error {
-    Error::new(ErrorKind::Unavailable, "the router has not received the catalog yet")
+/// The error while `view` is the empty catalog of a new process, with the nodes' reason if they refuse the process.
+pub(crate) fn catalog_missing(view: &CatalogView) -> Error {
+    let cause = view.refusal.as_ref().map(|reason| format!(": the nodes refuse this process: {reason}"));
+    Error::new(
+        ErrorKind::Unavailable,
+        format!("the router has not received the catalog yet{}", cause.unwrap_or_default()),
+    )
 }

@@ -40,9 +40,7 @@ impl StatisticsStore {
     /// # Errors
     /// [`Error::Table`] if the warehouse has no place for them.
     pub fn new(warehouse: &Warehouse, group: &FeatureGroup) -> Result<Self, Error> {
-        // Another cluster that is given this warehouse uses the same ids again.
-        let directory =
-            warehouse.private_directory()?.join("statistics").join(format!("{}-{}", group.id, group.created_at_ms));
+        let directory = warehouse.statistics_directory(group)?;
         Ok(Self { runtime: warehouse.runtime().clone(), store: warehouse.group_store(group)?, directory })
     }
 

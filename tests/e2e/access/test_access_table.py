@@ -434,12 +434,21 @@ def test_expired_and_foreign_certificates_get_no_connection(cluster):
             client.http("GET", "/livez")
 
 
+def request_route(client, path, body):
+    """The status and the text. A node is not ready during an election, as when shards go to their preferred leaders."""
+    def settled():
+        status, text = client.http("POST" if body else "GET", path, body)
+        return None if (path, status) == ("/readyz", 503) and "has no leader" in text else (status, text)
+
+    return wait_until(settled, 10, "the election ends")
+
+
 def test_routes_refuse_strangers_and_deny_what_no_statement_permits(cluster, unchanged):
     mistakes, known = [], guests(cluster)
     for kind, who, client in clients(cluster, strangers(cluster) | known):
         # The internal port speaks only gRPC.
         for path, (needs, body) in ROUTES.items() if kind != "node" else ():
-            status, text = client.http("POST" if body else "GET", path, body)
+            status, text = request_route(client, path, body)
             if not re.search(SERVES[kind], path):
                 is_right = 400 <= status < 500
             elif needs == NOTHING:
@@ -559,7 +568,7 @@ def test_the_same_requests_succeed_for_those_who_may(cluster):
         admin, peer = (cluster.router.client(identity, port) for identity in (cluster.admin, cluster.peer))
         for path, (_, body) in ROUTES.items():
             if re.search(SERVES[kind], path):
-                status, text = admin.http("POST" if body else "GET", path, body)
+                status, text = request_route(admin, path, body)
                 # Whether a node can stop depends on the moment.
                 if status != 200 and (path, status) != ("/can-stop", 503):
                     mistakes.append((kind, path, status, text))

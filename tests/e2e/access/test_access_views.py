@@ -8,6 +8,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from secured import SALARY, Cluster, definition, person
+from servers import wait_until
 
 EVERYTHING = "permit (principal, action, resource);"
 VIEW = "CREATE FEATURE VIEW {} AS SELECT city, {} FROM users GROUP BY city;"
@@ -120,6 +121,38 @@ def test_a_scheduled_view_is_no_way_around_a_hidden_feature(cluster):
 def test_a_scheduled_view_needs_the_permission_on_all_its_inputs(cluster, resource):
     forbid(cluster, resource)
     assert_all_have(feature_reads(cluster.alice, "top", "copied"), "not authorized")
+
+
+def test_a_view_of_a_hidden_feature_is_protected_like_that_feature(cluster):
+    forbid(cluster, 'Feature::"users/salary"')
+    alice, hour = cluster.alice, {"ttl": {"ttl": {"unit": "TTL_UNIT_HOURS", "value": 1}}}
+    refusals = [alice.outcome("UpdateFeatureGroup", name="copied", online=hour)[1],
+                alice.outcome("Purge", feature_group="copied", records=["Lisbon"])[1],
+                *(alice.outcome("DeleteFeatureGroup", name=view)[1] for view in ("copied", "cities")),
+                alice.granary("define", VIEW.format("cities", "max(trips) OVER last ('1h') AS top").replace("CREATE", "CREATE OR REPLACE"), code=None)]
+    assert_all_have(refusals, "WriteFeature")
+    alice.granary("define", VIEW.format("removable", "max(trips) OVER last ('1h') AS top"))
+    alice.call("DeleteFeatureGroup", name="removable")
+
+
+def test_the_use_of_a_quota_does_not_show_the_size_of_a_hidden_value(cluster):
+    root, now = cluster.root, time.strftime("%FT%TZ", time.gmtime())
+    root.call("CreateFeatureGroup", **definition("homes"))
+    for id in (1, 2):
+        root.call("PutRecord", **person("homes", id=id, at=now, city="x" * 100 * id))
+    root.granary("define", """CREATE FEATURE VIEW moves AS
+        SELECT id, count(*) OVER last ('1h') AS n, last(city) OVER last ('1h') AS city FROM homes GROUP BY id""")
+    forbid(cluster, 'Feature::"homes/city"')
+
+    def bytes_of_read(group, id):
+        name = f"{group}{id}"
+        read = cluster.router.client(cluster.add_key(name)).call(
+            "GetFeatures", keys=[{"record_identifiers": [str(id)]}], selections=[{"feature_group": group}])
+        assert read["selections"][0]["statuses"] == ["ENTITY_STATUS_FOUND"]
+        return wait_until(lambda: sum(root.samples(f'granary_usage_bytes_total{{name="{name}"')), 30, "the read is counted")
+
+    for group in ("homes", "moves"):
+        assert bytes_of_read(group, 1) == bytes_of_read(group, 2)
 
 
 def test_a_read_at_another_cut_off_needs_the_right_to_the_history(cluster):

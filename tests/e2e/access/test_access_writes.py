@@ -3,9 +3,11 @@
 import base64
 import datetime
 import json
+import queue
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 
+import deltalake
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -226,12 +228,83 @@ def test_no_write_hides_a_value_that_only_the_history_has(cluster, group, tmp_pa
     assert not is_in_doubt(alice, group, id=2, at=LATER)
 
 
-def test_puts_go_on_after_a_load_into_both_stores_and_a_merge_of_other_features(cluster, group, tmp_path):
+def test_no_put_hides_the_update_of_another_delta_writer_that_a_job_has_followed(cluster, group):
+    hana, alice = cluster.hana, cluster.alice
+    assert salaries(cluster, group) == [int(SALARY)]
+    (log,) = [log for log in cluster.directory.rglob("_delta_log") if f"offline-store/{group}-" in str(log)]
+    deltalake.DeltaTable(log.parent).update({"salary": "5"})
+    # Unless a scan comes first, this commit is the first to see the update.
+    hana.granary("offline", "retention", group, "36500d")
+    wait_until(lambda: is_in_doubt(alice, group, id=2), 60, "a scan")
+    assert is_in_doubt(alice, group, at=LATER) and salaries(cluster, group) == [5]
+    trust_online(cluster, group)
+    assert not is_in_doubt(alice, group, at=LATER)
+
+
+def test_a_revert_leaves_exactly_the_hard_deletes_that_stay(cluster, group, tmp_path):
+    hana, wes, file = cluster.hana, cluster.wes, tmp_path / "rows.csv"
+
+    def at(second):
+        return f"2024-01-01T00:00:{second:02}Z"
+
+    def delete(client, id, second):
+        client.call("DeleteRecord", feature_group=group, record_identifier=str(id), event_time=at(second), mode="DELETION_MODE_HARD")
+
+    # The writes of wes are reverted.
+    for id in (6, 7, 8, 9):
+        delete(hana, id, 40)
+    for id in (2, 3, 4, 5, 6, 10):
+        delete(wes, id, 50)
+    hana.call("PutRecord", **put(group, id=10, at=at(5), salary=1), target_stores=["TARGET_STORE_ONLINE"])
+    delete(hana, 3, 5)
+    for id in (4, 7):
+        hana.call("PutRecord", **put(group, id=id, at=at(5), salary=1))
+    for id in (7, 8, 9):
+        wes.call("PutRecord", **put(group, id=id, at=at(55), salary=2))
+    revert = hana.job("Revert", feature_group=group, written_until_us=2**62, principal="wes", apply=True)
+    assert revert["state"] == "JOB_STATE_SUCCEEDED"
+    for id in (5, 6, 8):
+        hana.call("PutRecord", **put(group, id=id, at=at(10), salary=7))
+    assert online(cluster, group, 10)["salary"] == "1"
+    hana.call("PutRecord", **put(group, id=10, at=at(7), salary=3))
+    file.write_text("id,at,salary\n" + "".join(f"{id},{at(10)},7\n" for id in (2, 3, 4, 9, 10)))
+    hana.granary("load", group, file, "--merge", "salary", "--online")
+    assert [id for id in range(2, 11) if is_in_doubt(cluster.alice, group, id=id, at=from_now(1))] == [6, 7, 8]
+    assert [online(cluster, group, id).get("salary") for id in (2, 3, 4, 5, 7, 9, 10)] == ["7", "7", "7", "7", "1", None, "7"]
+
+
+@pytest.mark.parametrize("value", ["yes", "2999-01-01T00:00:00Z"])
+def test_the_online_store_is_trusted_only_as_of_a_past_time(cluster, group, value):
+    hana = cluster.hana
+    hana.call("UpdateTags", feature_group=group, set={TRUST: TIME})
+    [file] = [it for it in hana.call("ExportDefinitions")["files"] if group in it["path"]]
+    plan = {"files": [file | {"sql": file["sql"].replace(TIME, value)}]}
+    requests = {"UpdateTags": {"feature_group": group, "set": {TRUST: value}}, "PlanDefinitions": plan, "ApplyDefinitions": plan,
+                "CreateFeatureGroup": definition(f"{group}_new", **{TRUST: value})}
+    for method, request in requests.items():
+        assert "not in the future" in refusal(hana, method, "INVALID_ARGUMENT", **request)
+
+
+@pytest.mark.parametrize("way", ["put", "delete"])
+def test_no_put_hides_a_value_that_an_offline_merge_has_copied(cluster, group, tmp_path, way):
+    file, between = tmp_path / "rows.csv", "2024-01-20T00:00:00Z"
+    assert TIME < between < LATER
+    file.write_text(f"id,at,city\n1,{LATER},Porto\n")
+    cluster.hana.granary("load", group, file, "--merge", "city")
+    if way == "put":
+        cluster.hana.call("PutRecord", **put(group, at=between, salary=2))
+    else:
+        cluster.hana.call("DeleteRecord", **key(group), event_time=between)
+    assert is_in_doubt(cluster.alice, group, at=from_now(0))
+    assert salaries(cluster, group) == [int(SALARY), int(SALARY), 2 if way == "put" else None]
+
+
+def test_puts_go_on_after_a_load_and_a_merge_into_both_stores(cluster, group, tmp_path):
     file = tmp_path / "rows.csv"
     file.write_text(f"id,at,salary\n1,{TIME},5\n2,{LATER},6\n")
     cluster.hana.granary("load", group, file, "--online")
-    file.write_text(f"id,at,city\n1,{LATER},Porto\n")
-    cluster.alice.granary("load", group, file, "--merge", "city")
+    file.write_text(f"id,at,city\n1,{TIME},Porto\n")
+    cluster.alice.granary("load", group, file, "--merge", "city", "--online")
     assert not any(is_in_doubt(cluster.alice, group, id=id, at=LATER) for id in (1, 2, 3))
     assert salaries(cluster, group) == [int(SALARY), 5, 5, 5]
 
@@ -276,27 +349,65 @@ def test_a_revert_finds_the_copies_of_a_bad_value(cluster, group):
     assert not is_in_doubt(cluster.alice, group)
 
 
+@pytest.mark.parametrize("way", ["soft", "hard", "expired"])
+def test_a_revert_finds_the_put_that_had_nothing_to_keep(cluster, group, way):
+    if way == "expired":
+        cluster.wes.call("PutRecord", **put(group, at=LATER, salary=1), ttl=HOUR)
+    else:
+        cluster.wes.call("DeleteRecord", **key(group), event_time=LATER, mode=f"DELETION_MODE_{way.upper()}")
+    is_accepted = lambda: cluster.alice.status("PutRecord", **put(group, at=from_now(0), trips=1)) == "OK"
+    wait_until(is_accepted, 30, "a put after the removal of the record")
+    revert = {"feature_group": group, "written_until_us": 2**62, "principal": "wes", "apply": True, "with_updates": True}
+    assert cluster.hana.job("Revert", **revert)["state"] == "JOB_STATE_SUCCEEDED"
+    assert online(cluster, group)["salary"] == SALARY
+
+
 def test_only_a_merge_of_other_features_writes_the_history(cluster, group, tmp_path):
     file, alice = tmp_path / "rows.csv", cluster.alice
     file.write_text(f"id,at,city\n1,{LATER},Porto\n")
     assert "unless it is a merge" in alice.granary("load", group, file, code=6)
     assert "WriteFeature" in refusal(alice, "PlanLoad", feature_group=group, load_id="a", merged_features=["salary"])
+    # The owner's next update would have the earlier event time.
+    for options in ([], ["--online"]):
+        assert "newer than their online records" in alice.granary("load", group, file, "--merge", "city", *options, code=None)
+    file.write_text(f"id,at,city\n1,{TIME},Porto\n")
     alice.granary("load", group, file, "--merge", "city", "--online")
     assert online(cluster, group) == {"city": "Porto", "trips": "7", "salary": SALARY}
-    file.write_text(f"id,at,city\n1,{LATER},{'x' * 180_000}\n")
+    file.write_text(f"id,at,city\n1,{TIME},{'x' * 180_000}\n")
     assert "179200" in alice.granary("load", group, file, "--merge", "city", "--again", code=None)
     bucket, path = alice.call("DescribeFeatureGroup", name=group)["offline"]["resolved_uri"][5:].split("/", 1)
     with pytest.raises(ClientError, match="WriteFeature"):
         cluster.rita.aws("s3").put_object(Bucket=bucket, Key=f"{path}/rows.parquet", Body=b"")
 
 
+@pytest.mark.parametrize("merged", [[], ["city"]])
+def test_an_open_load_writes_no_feature_that_has_become_protected(cluster, merged):
+    hana, alice, messages, group = cluster.hana, cluster.alice, queue.SimpleQueue(), f"g{secrets.token_hex(4)}"
+    request = definition(group)
+    salary = request["features"].pop()
+    hana.call("CreateFeatureGroup", **request)
+    messages.put({"options": {"feature_group": group, "load_id": "open", "online": True, "merged_features": merged}})
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(lambda: list(alice.stream("Jobs/Load", iter(messages.get, None))))
+        try:
+            (job,) = wait_until(lambda: alice.call("ListJobs", feature_group=group).get("jobs"), 60, "the load")
+            hana.call("UpdateFeatureGroup", name=group, additions={"features": [salary]})
+            hana.call("PutRecord", **put(group, salary=5))
+            messages.put({"text": base64.b64encode(f"id,at,city\n1,{LATER},Porto\n".encode()).decode()})
+        finally:
+            messages.put({"commit": True})
+            messages.put(None)
+    assert f'{group}/salary' in alice.ended(job)["error"]["message"]
+    assert online(cluster, group) == {"salary": "5"} and salaries(cluster, group) == [5]
+
+
 def test_a_merge_changes_no_protected_feature_of_an_online_record(cluster, group, tmp_path):
     hana, file, offline = cluster.hana, tmp_path / "rows.csv", {"target_stores": ["TARGET_STORE_OFFLINE"]}
-    hana.call("DeleteRecord", **key(group), event_time=LATER, **offline)
+    hana.call("DeleteRecord", **key(group), event_time=TIME, **offline)
     hana.call("PutRecord", **put(group, id=2, salary=SALARY))
-    hana.call("PutRecord", **put(group, id=2, at=LATER), **offline)
+    hana.call("PutRecord", **put(group, id=2), **offline)
     for id in (1, 2):
-        file.write_text(f"id,at,city\n{id},{LATER},Porto\n")
+        file.write_text(f"id,at,city\n{id},{TIME},Porto\n")
         assert "history differs" in cluster.alice.granary("load", group, file, "--merge", "city", "--online", code=None)
         assert online(cluster, group, id)["salary"] == SALARY
     # A record that is deleted, has expired or is new has nothing to lose.
@@ -305,6 +416,24 @@ def test_a_merge_changes_no_protected_feature_of_an_online_record(cluster, group
     file.write_text("id,at,city\n" + "".join(f"{id},{LATER},Porto\n" for id in (1, 3, 4)))
     cluster.alice.granary("load", group, file, "--merge", "city", "--online")
     assert [online(cluster, group, id) for id in (1, 3, 4)] == [{"city": "Porto"}] * 3
+
+
+def test_a_merge_undoes_no_online_only_hard_delete_that_an_older_one_has_followed(cluster, group, tmp_path):
+    hana, file = cluster.hana, tmp_path / "rows.csv"
+
+    def delete(id, at, **options):
+        hana.call("DeleteRecord", feature_group=group, record_identifier=str(id), event_time=at, mode="DELETION_MODE_HARD", **options)
+
+    # The delete that removes this put is neither the newest nor the last one of its record.
+    delete(2, "2024-01-20T00:00:00Z", target_stores=["TARGET_STORE_ONLINE"])
+    hana.call("PutRecord", **put(group, id=2, salary=5))
+    for id in (1, 2):
+        delete(id, TIME, target_stores=["TARGET_STORE_ONLINE"])
+        delete(id, EARLIER)
+        file.write_text(f"id,at,city\n{id},{LATER},Porto\n")
+        assert "would undo" in cluster.alice.granary("load", group, file, "--merge", "city", "--online", code=None)
+    hana.call("PutRecord", **put(group, id=2, at=EARLIER))
+    assert "would undo" in hana.granary("load", group, file, "--merge", "city", "--online", code=None)
 
 
 def test_expectations_need_the_rights_on_their_features(cluster, group):
@@ -337,6 +466,9 @@ def test_a_change_of_a_group_neither_opens_nor_erases_a_feature(cluster, group):
     alice.call("CreateFeatureGroup", **definition("copy"))
     assert "ReadFeature" in refusal(alice, "UpdateTags", feature_group="copy", set={"feast_push_source": group})
     cluster.hana.call("UpdateTags", feature_group="copy", set={"feast_push_source": group})
+    additions = {"features": [{"name": "bonus", "type": "FEATURE_TYPE_INTEGRAL"}]}
+    assert "ReadFeature" in refusal(alice, "UpdateFeatureGroup", name="copy", additions=additions)
+    cluster.hana.call("UpdateFeatureGroup", name="copy", additions=additions)
 
 
 def test_removing_whole_records_needs_the_right_to_write_every_feature(cluster, group):

@@ -65,6 +65,8 @@ def test_a_key_ends_in_every_process_and_in_open_streams(cluster, admin, command
     replies = carol.stream("Ingest", iter(requests.get, None))
     requests.put({"items": [{"number": 1, "put": person("users", id=2)}]})
     assert "revoked" not in str(next(replies))
+    rows = cluster.query.client(key).stream("Sql", [{"sql": "SELECT * FROM generate_series(1, 1000000000000)"}])
+    next(rows)
 
     admin.granary("access", command, key.key[0], *time_)
     status, message = cluster.router.client(key).outcome("WhoAmI")
@@ -79,6 +81,9 @@ def test_a_key_ends_in_every_process_and_in_open_streams(cluster, admin, command
     except grpc.RpcError as error:
         end = error.details()
     assert "expired or were revoked" in end
+    with pytest.raises(grpc.RpcError, match="expired or were revoked"):
+        for _ in rows:
+            pass
     assert cluster.router.client(second).status("WhoAmI") == "OK"
     assert re.search(f'"admin".*"ChangeAccessKeys".*{key.key[0]}.*"ok"', (cluster.directory / "audit").read_text())
 
@@ -114,6 +119,14 @@ def test_status_shows_files_that_fail_to_load_until_they_are_repaired(cluster, a
         replace(cluster.keys, good)
         subprocess.run(["sh", "-ec", ISSUE], cwd=cluster.directory, check=True)
     wait_until(lambda: "cannot load" not in status(), 30, "the keys and the renewed certificate are loaded")
+
+
+def test_a_key_file_without_a_key_of_the_cluster_is_refused(tmp_path):
+    with Cluster(tmp_path, ["node", "router"]) as own:
+        admin = own.start(own.authentication | {"cluster.shards": 1, "cluster.replicas": 1}).router.client(own.admin)
+        replace(own.keys, f"{' '.join(own.admin.key)} admin\n")
+        wait_until(lambda: "no key of `cluster`" in admin.granary("status", f"--seeds={own.nodes[0].address}", code=None), 30, "the problem")
+        create_people(admin, "users")
 
 
 def test_a_revocation_and_a_last_use_outlive_all_processes(tmp_path):

@@ -20,7 +20,8 @@ pub struct ProtectedFeatures<'a> {
 }
 
 impl Caller {
-    /// The features of a group on which a statement forbids this caller `ReadFeature` or `WriteFeature`.
+    /// The features of a group on which a statement forbids this caller `ReadFeature` or `WriteFeature`. The features of a view
+    /// that are computed from a hidden feature may be neither read nor written.
     ///
     /// # Errors
     /// `Unavailable` before the policies are loaded.
@@ -34,6 +35,13 @@ impl Caller {
             if policies.may_forbid_features {
                 hidden = policies.forbidden_features(principal, Action::ReadFeature, group, context);
                 unwritable = policies.forbidden_features(principal, Action::WriteFeature, group, context);
+                let hidden_in = |input| {
+                    let input = caller.authorizer.catalog.get()?.borrow().group_by_id(input).cloned()?;
+                    Some(policies.forbidden_features(principal, Action::ReadFeature, &input, context))
+                };
+                let inherited = HiddenFeatures::of_view(group, |input| hidden_in(input).unwrap_or_default());
+                hidden.extend(&inherited);
+                unwritable.extend(&inherited);
             }
         }
         Ok(ProtectedFeatures { caller: self, group, hidden, unwritable })

@@ -176,8 +176,13 @@ impl<'a> BatchAccess<'a> {
         for wire in &define.views {
             let view = feature_group_from_wire(wire)?;
             self.check_inputs(&view)?;
+            if view.schedule.is_some() {
+                caller.authorize(Action::RunQuery, Resource::Cluster)?;
+            }
             if let Some(existing) = catalog.group(&view.name) {
                 caller.authorize(Action::UpdateFeatureGroup, Resource::Group(existing))?;
+                // Readers get the features of the new version in place of the present features.
+                caller.authorize_removal(existing)?;
             }
             self.on_group(Action::CreateFeatureGroup, &wire.name, json!({ "sql": view.view_sql() }));
             self.new_groups.insert(view.name, view.tags);

@@ -19,6 +19,7 @@ use granary_types::{Error, ErrorKind, FeatureGroup};
 
 use super::definition_access::CallerAccess;
 use super::feature_services::done;
+use super::reserved_tags;
 use crate::Router;
 use crate::catalog::find_group;
 
@@ -104,7 +105,9 @@ impl Router {
     }
 
     async fn plan(&self, files: Vec<v1::DefinitionFile>, scope: Scope) -> Result<(Arc<CatalogView>, Plan), Error> {
-        self.with_engine(move |engine, store| engine.plan(store, &files, scope)).await
+        let (catalog, plan) = self.with_engine(move |engine, store| engine.plan(store, &files, scope)).await?;
+        reserved_tags::check_all(&plan.commands, self.context.runtime.now_micros())?;
+        Ok((catalog, plan))
     }
 
     /// Calls the engine on a blocking thread, with a catalog that is up to date. Also returns that catalog.
@@ -128,9 +131,12 @@ impl Router {
         called.await.map_err(|error| Error::new(ErrorKind::Internal, format!("plan definitions: {error}")))?
     }
 
-    async fn propose_batch(&self, catalog: &CatalogView, commands: Vec<MetaCommand>) -> Result<(), Error> {
+    async fn propose_batch(&self, catalog: &CatalogView, mut commands: Vec<MetaCommand>) -> Result<(), Error> {
         if commands.is_empty() {
             return Ok(());
+        }
+        if let Some(principal) = self.caller.principal() {
+            set_creator(&mut commands, principal.name());
         }
         let (audits, runtime) = (self.authorize_batch(catalog, &commands)?, &self.context.runtime);
         let batch =
@@ -150,5 +156,15 @@ impl Router {
         }
         self.context.metrics.observe_request("apply_definitions", began.elapsed().as_secs_f64(), &result);
         audits.into_iter().fold(result, |result, audit| audit.finish(result))
+    }
+}
+
+/// Names the principal for whom the runs of new scheduled views count.
+fn set_creator(commands: &mut [MetaCommand], principal: &str) {
+    for command in commands {
+        let Some(Command::Define(define)) = &mut command.command else { continue };
+        for schedule in define.views.iter_mut().filter_map(|view| view.schedule.as_mut()) {
+            principal.clone_into(&mut schedule.created_by);
+        }
     }
 }

@@ -18,7 +18,7 @@ use granary_types::{Error, ErrorKind, FeatureGroup, Subject};
 use serde_json::{Value, json};
 
 use crate::Router;
-use crate::admin::indirect_access;
+use crate::admin::{indirect_access, reserved_tags};
 use crate::attempts::Attempts;
 use crate::catalog::catalog_missing;
 use crate::write::outcome::final_error;
@@ -192,7 +192,7 @@ impl Router {
         let view = self.context.view();
         crate::catalog::check_serving(&view)?;
         if view.version == 0 {
-            return Err(catalog_missing());
+            return Err(catalog_missing(&view));
         }
         self.caller.authorize(Action::ListFeatureGroups, Resource::Cluster)?;
         self.visible_groups(&view)
@@ -200,12 +200,13 @@ impl Router {
 
     /// Sends a command to the meta group, by way of any node.
     pub(crate) async fn propose(&self, command: Command, deadline: Deadline) -> Result<MetaResponse, Error> {
+        reserved_tags::check(&command, self.context.runtime.now_micros())?;
         let request = ProposeRequest { command: Some(MetaCommand { command: Some(command) }) };
         let (runtime, settings) = (&self.context.runtime, &self.context.settings);
         let mut attempts = Attempts::new(settings);
         let mut may_have_run = false;
         let mut is_retry = false;
-        let mut last = catalog_missing();
+        let mut last = catalog_missing(&self.context.view());
         loop {
             let view = self.context.view();
             let mut is_paid = true;

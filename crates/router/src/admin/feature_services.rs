@@ -90,7 +90,7 @@ impl Router {
         let view = self.context.view();
         crate::catalog::check_serving(&view)?;
         if view.version == 0 {
-            return Err(catalog_missing());
+            return Err(catalog_missing(&view));
         }
         self.caller.authorize(Action::ListFeatureServices, Resource::Cluster)?;
         let mut visible = Vec::new();

@@ -28,6 +28,10 @@ pub(super) fn authorize(caller: &Caller, catalog: &CatalogView, command: &Comman
         Command::UpdateFeatureGroup(UpdateGroup { request: Some(it), .. }) => {
             match (catalog.group(&it.name), &it.change) {
                 (Some(group), Some(Change::Expectations(asked))) => check_expectations(caller, group, &asked.rules),
+                (Some(group), Some(Change::Additions(_))) => match group.tags.get(PUSH_SOURCE_TAG) {
+                    Some(source) => check_pushed_features(caller, catalog, source, &group.name),
+                    None => Ok(()),
+                },
                 (Some(group), Some(Change::Drops(drops))) => {
                     check_unprotected(caller, group, &drops.names, "a drop erases its values")
                 }
@@ -63,11 +67,17 @@ pub(super) fn authorize_push_source(
     new_tags: &HashMap<String, String>,
 ) -> Result<(), Error> {
     let Some(source) = new_tags.get(PUSH_SOURCE_TAG) else { return Ok(()) };
-    let is_fed = |group: &FeatureGroup| group.tags.get(PUSH_SOURCE_TAG) == Some(source);
-    if catalog.group(name).is_some_and(|group| is_fed(group)) {
+    if catalog.group(name).is_some_and(|group| group.tags.get(PUSH_SOURCE_TAG) == Some(source)) {
         return Ok(());
     }
-    for other in catalog.groups().filter(|group| is_fed(group)) {
+    check_pushed_features(caller, catalog, source, name)
+}
+
+/// Checks that the caller may read all features of the groups of a push source, besides the group with this `name`.
+fn check_pushed_features(caller: &Caller, catalog: &CatalogView, source: &str, name: &str) -> Result<(), Error> {
+    for other in
+        catalog.groups().filter(|it| it.tags.get(PUSH_SOURCE_TAG).is_some_and(|tag| tag == source) && it.name != name)
+    {
         let hidden = caller.authorize_read(Action::GetRecord, other)?;
         caller.authorize_features(other, &hidden, other.value_features().map(|feature| feature.ordinal))?;
     }
