@@ -6,9 +6,10 @@
 //! It also keeps browsers safe: it refuses the requests of foreign pages, and sandboxes every response.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -18,15 +19,18 @@ use granary_runtime::trace::{self, Origin, TraceParent};
 use granary_tls::ConnectionInfo;
 use granary_types::{Error, ErrorKind};
 use http::header::{
-    AUTHORIZATION, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+    AUTHORIZATION, CONTENT_LENGTH, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, WWW_AUTHENTICATE,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use http::request::Parts;
 use http::{Extensions, HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::BodyExt;
 use tower::ServiceExt;
 
 use crate::aws::error::AwsError;
 use crate::aws::signature::{self, SignatureError};
 use crate::aws::{self, Call, Service};
+use crate::flood::FloodDetector;
 use crate::grpc::parse_timeout;
 use crate::request_id::{REQUEST_ID, request_id};
 use crate::routes::is_grpc;
@@ -47,19 +51,25 @@ type ErrorResponse = Box<Response<Body>>;
 pub struct Authenticated<S> {
     access: AccessControl,
     connection: ConnectionInfo,
+    flood: Arc<FloodDetector>,
     service: S,
 }
 
 impl<S: Clone> Authenticated<S> {
     /// Puts `service` behind authentication.
     pub fn new(access: AccessControl, service: S) -> Self {
-        Self { access, connection: ConnectionInfo::default(), service }
+        Self { access, connection: ConnectionInfo::default(), flood: Arc::default(), service }
     }
 
     /// The same service for the requests of one connection.
     #[must_use]
     pub fn for_connection(&self, connection: ConnectionInfo) -> Self {
-        Self { connection, ..self.clone() }
+        Self { connection, flood: Arc::default(), ..self.clone() }
+    }
+
+    /// Says when the connection is part of a flood.
+    pub fn flood_detector(&self) -> Arc<FloodDetector> {
+        Arc::clone(&self.flood)
     }
 }
 
@@ -88,7 +98,7 @@ where
 {
     /// Begins the trace of a request, authenticates the request, and passes it on.
     pub fn handle(self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        let Self { access, connection, service } = self;
+        let Self { access, connection, flood, service } = self;
         let parent = request.headers().get(TRACE_PARENT).and_then(|header| TraceParent::parse(header.as_bytes()));
         let trace = access.runtime().trace(Origin::new(parent));
         Box::pin(trace.context().scope(async move {
@@ -97,13 +107,23 @@ where
             let mut response = match authenticate(&access, &connection, &mut parts, &mut body).await {
                 Ok(()) => {
                     let caller = parts.extensions.get::<Caller>().cloned();
+                    if let Some(caller) = &caller {
+                        flood.note_request(caller.principal().map_or("", |principal| principal.name()));
+                    }
                     let timeout = parts.headers.get(GRPC_TIMEOUT).and_then(|it| parse_timeout(it.to_str().ok()?));
-                    let response = service.oneshot(Request::from_parts(parts, body)).await?;
-                    // The delay of a refusal does not make a slow request, and must not become a timeout.
+                    let mut response = service.oneshot(Request::from_parts(parts, body)).await?;
+                    // A refusal has no body, or a short one, and must not hold the memory during its delay.
+                    let memory = caller.as_ref().and_then(Caller::take_response_memory);
+                    if let Some(memory) = memory.filter(|_| !throttling::is_refusal(response.headers())) {
+                        response = keep_until_sent(response, memory);
+                    }
+                    // The delay of a refusal does not make a slow request.
                     drop(trace);
-                    let delay = caller.and_then(|it| throttling::delay_of(response.headers(), &it, access.runtime()));
+                    let (runtime, max) = (access.runtime(), throttling::delay_max(is_grpc, timeout));
+                    let delay = caller.and_then(|it| throttling::delay_of(response.headers(), &it, runtime, max));
                     if let Some(delay) = delay {
-                        access.runtime().sleep(timeout.map_or(delay, |timeout| delay.min(timeout / 2))).await;
+                        flood.note_refusal(delay, max, runtime.instant());
+                        runtime.sleep_or_shutdown(delay).await;
                     }
                     response
                 }
@@ -118,6 +138,29 @@ where
             Ok(response)
         }))
     }
+}
+
+/// Keeps `guard` until the connection has sent the whole body, or has dropped it. A connection keeps the bytes of a body for as long
+/// as its client does not read them.
+fn keep_until_sent(mut response: Response<Body>, guard: impl Send + Sync + 'static) -> Response<Body> {
+    struct GuardedBytes<T> {
+        bytes: Bytes,
+        _guard: Arc<T>,
+    }
+
+    impl<T> AsRef<[u8]> for GuardedBytes<T> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+
+    // A mapped body does not know its length.
+    if let Some(length) = response.body().size_hint().exact().filter(|length| *length > 0) {
+        response.headers_mut().insert(CONTENT_LENGTH, length.into());
+    }
+    let guard = Arc::new(guard);
+    let guarded = move |bytes| Bytes::from_owner(GuardedBytes { bytes, _guard: Arc::clone(&guard) });
+    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(&guarded))))
 }
 
 /// A response may contain anything that a user has stored. With these headers a browser runs no script in it, gives it

@@ -19,6 +19,7 @@
 mod authentication;
 pub mod aws;
 mod feast;
+mod flood;
 pub mod grpc;
 mod json;
 mod metrics;
@@ -55,6 +56,7 @@ use metrics::Metrics;
 use server::{RequestHandler, Services};
 
 pub use authentication::{Authenticated, CONSOLE_PATH, authorize_route};
+pub use flood::FloodDetector;
 pub use grpc::access::explain_decision;
 pub use oversized::ExplainOversized;
 pub use request_id::with_request_id;

@@ -10,8 +10,10 @@ mod ledger_client;
 mod meter;
 mod meters;
 mod metrics;
+mod response_memory;
 mod token_bucket;
 
 pub use ledger::Ledger;
 pub use meter::{Meter, Rate, RunningGuard, Task};
 pub use meters::Meters;
+pub use response_memory::ResponseMemory;

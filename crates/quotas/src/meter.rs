@@ -18,9 +18,8 @@ use crate::token_bucket::{TokenBucket, UNNAMED};
 const INTERVALS: usize = 10;
 /// Nobody knows when a query or a job ends, so a refused caller asks again after this time.
 const TASK_RETRY_AFTER: Duration = Duration::from_secs(1);
-/// The time between two refusals to one principal, and the longest delay of a refusal.
+/// The time between two refusals to one principal.
 const REFUSAL_GAP: Duration = Duration::from_millis(2);
-const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The number of rates, and the indexes of the counters that follow those of [`Rate`].
 const RATES: usize = 3;
@@ -57,6 +56,8 @@ pub struct Meter {
     refusal: String,
     /// The records of the requests in flight, which an overloaded router limits.
     pub records_in_flight: AtomicUsize,
+    /// The sum of the principal's [`crate::ResponseMemory`].
+    pub(crate) response_bytes: AtomicUsize,
     recent_demand: AtomicUsize,
     state: Mutex<State>,
 }
@@ -86,6 +87,7 @@ impl Meter {
             name: name.to_owned(),
             refusal,
             records_in_flight: 0.into(),
+            response_bytes: 0.into(),
             recent_demand: 0.into(),
             state: Mutex::default(),
         })
@@ -182,12 +184,12 @@ impl Meter {
 
     /// How long the response to a throttled request should be delayed. Even a refusal costs processor time. A client
     /// that does not back off is slowed down by the delay, because its connections carry a limited number of requests.
-    pub fn refusal_delay(&self, runtime: &Runtime) -> Duration {
-        let (now, mut state) = (runtime.instant(), self.state.lock());
+    pub fn refusal_delay(&self, runtime: &Runtime, delay_max: Duration, now: Instant) -> Duration {
+        let mut state = self.state.lock();
         let delay = state.next_refusal_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
-        if delay > REFUSAL_DELAY_MAX {
+        if delay > delay_max {
             // With equal delays, the requests would come back in bursts.
-            return REFUSAL_DELAY_MAX * (500 + (runtime.random_id() % 500) as u32) / 1_000;
+            return delay_max * (500 + (runtime.random_id() % 500) as u32) / 1_000;
         }
         state.next_refusal_at = Some(now + delay + REFUSAL_GAP);
         delay
@@ -290,5 +292,21 @@ impl RunningGuard {
 impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.meter.state.lock().running[self.task as usize] -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn refusals_are_evenly_spaced_up_to_the_longest_delay_of_each_request() {
+        let (runtime, meter) = (Runtime::system(), Meter::new(QuotaScope::Principal, "flood"));
+        let (short, long, now) = (Duration::from_millis(100), Duration::from_secs(8), runtime.instant());
+        for number in 0..4_000 {
+            assert_eq!(meter.refusal_delay(&runtime, long, now), REFUSAL_GAP * number);
+        }
+        assert!((short / 2..short).contains(&meter.refusal_delay(&runtime, short, now)));
+        assert_eq!(meter.refusal_delay(&runtime, long, now), long);
     }
 }

@@ -1,6 +1,7 @@
 //! The meters of a process, and the tasks that give them their quotas and their shares.
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 use crate::ledger_client::LedgerClient;
 use crate::meter::Meter;
 use crate::metrics::Metrics;
+use crate::response_memory::ResponseMemory;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A meter is removed after so many idle intervals.
@@ -31,6 +33,7 @@ pub struct Meters {
     runtime: Runtime,
     state: RwLock<State>,
     ledger: OnceLock<Arc<LedgerClient>>,
+    response_bytes: Arc<AtomicUsize>,
 }
 
 #[derive(Debug, Default)]
@@ -48,7 +51,12 @@ struct State {
 impl Meters {
     /// Meters that limit nothing until they are started.
     pub fn new(runtime: &Runtime) -> Arc<Self> {
-        Arc::new(Self { runtime: runtime.clone(), state: RwLock::default(), ledger: OnceLock::new() })
+        Arc::new(Self {
+            runtime: runtime.clone(),
+            state: RwLock::default(),
+            ledger: OnceLock::new(),
+            response_bytes: Arc::default(),
+        })
     }
 
     /// Follows the quotas of `catalog`, and reports to its nodes over the connections of `runtime`.
@@ -98,6 +106,11 @@ impl Meters {
             }
         }
         self.state.write().first_shares = shares;
+    }
+
+    /// Reserves bytes for a response to a principal. `None` if the principal would then hold more than is left of `budget` bytes.
+    pub fn reserve_response(&self, principal: &Arc<Meter>, bytes: usize, budget: usize) -> Option<ResponseMemory> {
+        ResponseMemory::reserve(principal, &self.response_bytes, bytes, budget)
     }
 
     /// The meter of a principal.

@@ -37,6 +37,9 @@ impl TokenBucket {
     /// The time until the debt of `payer` is paid, if there is a debt. Assumes the whole limit, because a process with
     /// a debt gets a larger fraction soon.
     pub(crate) fn wait(&mut self, payer: &str, now: Instant) -> Option<Duration> {
+        if self.debts.is_empty() {
+            return None;
+        }
         self.fill(now);
         let missing = self.debts[self.find_debt(payer)?].1 - self.tokens;
         let seconds = || (missing / self.limit as f64).clamp(WAIT_SECONDS_MIN, WAIT_SECONDS_MAX);
@@ -51,7 +54,14 @@ impl TokenBucket {
 
     /// Takes tokens out, and `payer` owes those that are missing. A negative amount puts tokens back.
     pub(crate) fn charge(&mut self, payer: &str, amount: f64, now: Instant) {
+        if amount == 0.0 && self.debts.is_empty() {
+            return;
+        }
         self.fill(now);
+        if self.debts.is_empty() && amount <= self.tokens {
+            self.tokens -= amount;
+            return;
+        }
         let (debtor, debt) = self.find_debt(payer).map(|index| self.debts.remove(index)).unzip();
         let missing = debt.unwrap_or(0.0) + amount - self.tokens;
         self.tokens = (-missing).max(0.0);
@@ -73,6 +83,10 @@ impl TokenBucket {
         }
         let (rate, debtors) = (self.limit as f64 * self.fraction, self.debts.len());
         let mut left = rate * (now - std::mem::replace(&mut self.filled_at, now)).as_secs_f64();
+        if debtors == 0 {
+            self.tokens = rate.min(self.tokens + left);
+            return;
+        }
         let saved = (left / (debtors + 1) as f64).min(rate - self.tokens).max(0.0);
         left -= saved;
         self.debts.sort_by(|one, other| one.1.total_cmp(&other.1));

@@ -137,20 +137,19 @@ impl Context {
     }
 
     /// Runs an admitted read of so many keys. `None` if it was stopped, because too many reads are slow or stuck.
-    pub(crate) async fn limit_slow_read(
+    pub(crate) async fn limit_slow_read<T>(
         &self,
         keys: usize,
-        mut read: Pin<&mut impl Future<Output = ()>>,
-    ) -> Option<()> {
+        mut read: Pin<&mut impl Future<Output = T>>,
+    ) -> Option<T> {
         let (admission, mut held) = (&self.admission, None);
         for (wait, share) in [(SLOW_AFTER, &admission.slow_reads), (STUCK_AFTER, &admission.stuck_reads)] {
-            if tokio::time::timeout(wait, &mut read).await.is_ok() {
-                return Some(());
+            if let Ok(result) = tokio::time::timeout(wait, &mut read).await {
+                return Some(result);
             }
             held.replace(admission.add_to_share(share, keys.div_ceil(KEYS_PER_PERMIT))?);
         }
-        read.await;
-        Some(())
+        Some(read.await)
     }
 
     /// Lets admitted writes go to their shard, which is `None` before there are shards.

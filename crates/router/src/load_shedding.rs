@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use granary_quotas::Meter;
+use granary_runtime::has_low_priority;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -140,6 +141,10 @@ impl LoadShedder {
 
     /// Records how long the nodes took for a small read.
     pub(crate) fn observe_read(&self, began: Instant, now: Instant) {
+        // The reads of a flood wait behind its refusals, however fast the other reads are.
+        if has_low_priority() {
+            return;
+        }
         let mut state = self.state.lock();
         state.reads += 1;
         state.slow_reads += usize::from(now - began > self.slow_after);
@@ -165,6 +170,7 @@ impl LoadShedder {
 mod tests {
     use granary_proto::v1::QuotaScope;
     use granary_quotas::Rate;
+    use granary_runtime::background_runtime;
 
     use super::*;
 
@@ -191,6 +197,19 @@ mod tests {
             assert_eq!(decide(now), expected);
         }
         assert_eq!(decide(now + MEMORY), [None; 3]);
+    }
+
+    #[test]
+    fn slow_reads_of_a_flood_are_no_overload() {
+        let began = Instant::now();
+        let sheds_after_slow_reads = move || {
+            let shedder = LoadShedder::new(1_000, WINDOW / 2, began);
+            (0..10).for_each(|_| shedder.observe_read(began, began + WINDOW));
+            shedder.sheds_bulk(1_000, began + WINDOW)
+        };
+        let threads = background_runtime(&mut tokio::runtime::Builder::new_current_thread()).expect("started");
+        assert!(!threads.block_on(threads.spawn_blocking(sheds_after_slow_reads)).expect("no panic"));
+        assert!(sheds_after_slow_reads());
     }
 
     #[test]

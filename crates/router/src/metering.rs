@@ -109,6 +109,14 @@ impl Router {
         Ok(())
     }
 
+    /// Charges a write whose caller waits for the quotas by itself.
+    pub(crate) fn charge_paced_write(&self, write: &Write, now: Instant) {
+        if let Some(principal) = self.caller.meter() {
+            principal.charge(Rate::Writes, 1, 0, now);
+        }
+        self.charge_write(self.caller.group_meter(write.group).as_deref(), write, now);
+    }
+
     fn charge_write(&self, group: Option<&Meter>, write: &Write, now: Instant) {
         if let Some(principal) = self.caller.meter() {
             principal.charge(Rate::Writes, 0, write.row.len(), now);

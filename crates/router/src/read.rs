@@ -7,6 +7,7 @@ pub(crate) mod features;
 mod key_names;
 pub(crate) mod list;
 pub(crate) mod record;
+mod response_size;
 pub(crate) mod session;
 pub(crate) mod tensor;
 mod views;
@@ -30,6 +31,7 @@ use granary_types::{
     ClusterId, Epoch, Error, ErrorKind, FeatureGroup, FeatureOrdinal, FeatureType, RecordIdentifier, ShardId, Slot,
 };
 
+use self::response_size::ResponseSize;
 use self::views::{CutOff, ViewReader};
 use crate::access::refuse_if_all_forbidden;
 use crate::attempts::Attempts;
@@ -43,6 +45,9 @@ use crate::{Consistency, OnlineRecord, Router, Session};
 
 /// The latency of reads with at most so many keys shows whether the router is overloaded.
 const SMALL_READ_KEYS_MAX: usize = 100;
+/// The cell of a view is read as a whole. If it has hidden windows, its size counts as the next power of two, and at least as
+/// this many bytes. The exact size would reveal the length of a hidden value.
+const HIDDEN_CELL_BYTES_MIN: usize = 4 << 10;
 
 /// Reads one record.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -134,7 +139,7 @@ impl Router {
     /// Reads many records. Each key succeeds or fails independently, and a batch is not a consistent snapshot.
     ///
     /// # Errors
-    /// `Invalid` for no keys or too many; `Overloaded`.
+    /// `Invalid` for no keys or too many, and for a response that is too large; `Overloaded`.
     pub async fn batch_get(&self, command: BatchGetCommand) -> Result<BatchGetResponse, Error> {
         let began = self.context.runtime.instant();
         let result = self.read(Action::BatchGetRecord, command).await;
@@ -146,7 +151,7 @@ impl Router {
     async fn read(&self, action: Action, command: BatchGetCommand) -> Result<BatchGetResponse, Error> {
         let count = command.keys.iter().map(|entry| entry.identifiers.len()).sum();
         let _admitted = (self.context.admit_keys(count)?, self.admit_reader(count)?);
-        let mut batch = BatchRead::of_batch(self, action, &command).await;
+        let mut batch = BatchRead::of_batch(self, action, &command).await?;
         batch.run_metered(self, command.timeout).await?;
         let response = batch.into_response(self.context.runtime.now_nanos(), &self.context.metrics);
         refuse_if_all_forbidden(count, response.failures.iter().map(|failure| &failure.error))?;
@@ -160,6 +165,18 @@ pub(crate) struct GroupProjection {
     pub(crate) group: Arc<FeatureGroup>,
     /// `None` for all features.
     pub(crate) projection: Option<Arc<Projection>>,
+}
+
+impl GroupProjection {
+    /// For a read of all features: leaves out the hidden features, so that not even their size reaches the router.
+    fn select_visible(&mut self, hidden: &HiddenFeatures) {
+        if hidden.is_empty() {
+            return;
+        }
+        // Never empty, which would mean all: the record identifier cannot be hidden.
+        let visible = self.group.schema.features().iter().filter(|feature| !hidden.contains(feature.ordinal));
+        self.projection = Some(Arc::new(Projection { ordinals: visible.map(|it| it.ordinal.0.into()).collect() }));
+    }
 }
 
 /// A record to read: its identifier as it is stored, and its slot.
@@ -207,6 +224,12 @@ struct KeyState {
     error: Option<Error>,
 }
 
+/// Whether a feature is hidden from a caller who reads a group by key.
+fn hides_features(caller: &Caller, group: &Arc<FeatureGroup>) -> bool {
+    let hidden = |action| caller.may_read(action, group).ok().flatten();
+    hidden(Action::GetRecord).or_else(|| hidden(Action::BatchGetRecord)).is_none_or(|hidden| !hidden.is_empty())
+}
+
 /// Why keys are read again.
 struct RetryCause {
     reason: &'static str,
@@ -226,6 +249,8 @@ pub(crate) struct BatchRead {
     pending: Vec<usize>,
     /// The most keys in one request. It is lowered after a response was too large.
     request_keys_max: usize,
+    /// What the response takes besides the rows; `None` if the rows are not read for a response.
+    response_size: Option<ResponseSize>,
     /// What the shards had applied when they answered.
     pub(crate) session: Session,
 }
@@ -240,17 +265,23 @@ impl BatchRead {
             keys: Vec::new(),
             pending: Vec::new(),
             request_keys_max: router.context.settings.read_request_keys_max.max(1),
+            response_size: None,
             session: Session::default(),
         }
     }
 
     /// Validates each entry. The keys of an invalid entry get its error and are not read.
-    async fn of_batch(router: &Router, action: Action, command: &BatchGetCommand) -> Self {
-        let mut batch = Self::new(router, command.consistency.clone());
+    async fn of_batch(router: &Router, action: Action, command: &BatchGetCommand) -> Result<Self, Error> {
+        let (mut batch, mut size) = (Self::new(router, command.consistency.clone()), ResponseSize::default());
         for (entry, keys) in command.keys.iter().enumerate() {
             let resolve = |group, hidden| resolve_projection(&router.caller, group, &hidden, &keys.features);
             let projection = router.resolve(action, &keys.group, resolve).await;
             let error = projection.as_ref().err().cloned();
+            if let Some(error) = &error {
+                // The message quotes names from the request, which may have any length.
+                size.copies += error.message.len() * keys.identifiers.len();
+                router.reserve_response(size, 0)?;
+            }
             let group = projection.as_ref().ok().map(|it| Arc::clone(&it.group));
             batch.add_entry(projection.ok());
             batch.reserve(keys.identifiers.len());
@@ -258,7 +289,7 @@ impl BatchRead {
                 batch.add(entry, index, error.clone().map_or(key, Err));
             }
         }
-        batch
+        Ok(Self { response_size: Some(size), ..batch })
     }
 
     /// Adds the next entry; `None` for an invalid one.
@@ -293,7 +324,7 @@ impl BatchRead {
     /// As [`Self::run`], under the quotas of the groups. The principal has admitted the keys.
     ///
     /// # Errors
-    /// Throttled as a whole if the quota of any group is used up.
+    /// Throttled as a whole if the quota of any group is used up; those of [`Self::run`].
     pub(crate) async fn run_metered(&mut self, router: &Router, timeout: Option<Duration>) -> Result<(), Error> {
         let began = router.context.runtime.instant();
         let meter_of = |keys: &[KeyState]| router.caller.group_meter(self.entries[keys[0].entry].as_ref()?.group.id);
@@ -305,31 +336,49 @@ impl BatchRead {
         }
         router.admit_to_groups(Rate::Reads, self.keys.len(), groups.iter().map(|(meter, _)| meter), began)?;
         groups.iter().for_each(|(meter, keys)| meter.charge_for(router.payer(), Rate::Reads, keys.len(), 0, began));
-        self.run(router, timeout).await;
-        let Some(principal) = router.caller.meter() else { return Ok(()) };
+        let result = self.run(router, timeout).await;
+        let Some(principal) = router.caller.meter() else { return result };
         let now = router.context.runtime.instant();
-        let bytes = |keys: &[KeyState]| keys.iter().flat_map(|key| &key.found).map(|it| it.row.len()).sum::<usize>();
-        principal.charge(Rate::Reads, 0, bytes(&self.keys), now);
-        groups
-            .into_iter()
-            .for_each(|(meter, keys)| meter.charge_for(router.payer(), Rate::Reads, 0, bytes(&self.keys[keys]), now));
+        principal.charge(Rate::Reads, 0, self.row_bytes(router, &self.keys), now);
+        for (meter, keys) in groups {
+            meter.charge_for(router.payer(), Rate::Reads, 0, self.row_bytes(router, &self.keys[keys]), now);
+        }
         // A read that has failed says nothing about the load.
         if self.keys.len() <= SMALL_READ_KEYS_MAX && self.keys.iter().any(|key| key.found.is_some()) {
             router.context.shedder.observe_read(began, now);
         }
-        Ok(())
+        result
+    }
+
+    /// The bytes of the rows that were found, as quotas and limits count them.
+    fn row_bytes(&self, router: &Router, keys: &[KeyState]) -> usize {
+        let mut bytes = 0;
+        for keys in keys.chunk_by(|one, other| one.entry == other.entry) {
+            let Some(GroupProjection { group, .. }) = &self.entries[keys[0].entry] else { continue };
+            let lengths = keys.iter().flat_map(|key| &key.found).map(|found| found.row.len());
+            bytes += if group.view.is_some() && hides_features(&router.caller, group) {
+                lengths.map(|length| length.next_power_of_two().max(HIDDEN_CELL_BYTES_MIN)).sum::<usize>()
+            } else {
+                lengths.sum()
+            };
+        }
+        bytes
     }
 
     /// Calls the shards until every key has a result or the deadline passes. If too many reads are slow, the
     /// keys without a result are refused earlier.
-    pub(crate) async fn run(&mut self, router: &Router, timeout: Option<Duration>) {
+    ///
+    /// # Errors
+    /// Those of [`Router::reserve_response`].
+    pub(crate) async fn run(&mut self, router: &Router, timeout: Option<Duration>) -> Result<(), Error> {
         if let Err(error) = self.consistency.check_cluster(router) {
             self.pending.drain(..).for_each(|key| self.keys[key].error = Some(error.clone()));
-            return;
+            return Ok(());
         }
-        if router.context.limit_slow_read(self.keys.len(), pin!(self.run_with_retries(router, timeout))).await.is_some()
+        let count = self.keys.len();
+        if let Some(result) = router.context.limit_slow_read(count, pin!(self.run_with_retries(router, timeout))).await
         {
-            return;
+            return result;
         }
         let full = Error::new(ErrorKind::Overloaded, "too many slow reads are in flight in the router");
         // An invalid key keeps its own error.
@@ -339,22 +388,26 @@ impl BatchRead {
                 key.error = Some(full.clone());
             }
         }
+        Ok(())
     }
 
     /// Repeats attempts until every key has a result or the deadline passes.
-    async fn run_with_retries(&mut self, router: &Router, timeout: Option<Duration>) {
+    async fn run_with_retries(&mut self, router: &Router, timeout: Option<Duration>) -> Result<(), Error> {
         let context = &router.context;
         let deadline = context.deadline(timeout);
         let mut attempts = Attempts::new(&context.settings);
         let mut is_first = true;
         while !self.pending.is_empty() {
-            let Some(retry) = self.attempt_reads(router, std::mem::take(&mut is_first), deadline).await else {
-                continue;
-            };
+            let retry = self.attempt_reads(router, std::mem::take(&mut is_first), deadline).await;
+            if let Some(size) = self.response_size {
+                router.reserve_response(size, self.row_bytes(router, &self.keys))?;
+            }
+            let Some(retry) = retry else { continue };
             let Some(pause) = attempts.next_pause(&context.runtime, deadline) else { break };
             context.metrics.retries.with_label_values(&["read", retry.reason]).inc();
             context.wait_before_retry(pause, retry.stale, retry.reason == TIMED_OUT, deadline).await;
         }
+        Ok(())
     }
 
     /// Reads every pending key once: from nodes if `by_node`, and else from each shard. `None` if no key is left, or the next attempt
@@ -478,6 +531,10 @@ impl BatchRead {
                     self.pending.push(*index);
                     *retry = Some(RetryCause { reason: WRONG_SHARD, stale: Some((key.slot, *epoch)) });
                 }
+                Status::Deferred => {
+                    key.error = Some(Error::new(ErrorKind::Unavailable, "the large records were not all read in time"));
+                    self.pending.push(*index);
+                }
                 Status::ViewNotReady => {
                     key.error = self.entries[key.entry].as_ref().map(|entry| views::not_ready(&entry.group))
                 }
@@ -568,11 +625,8 @@ pub(crate) fn resolve_projection(
 ) -> Result<GroupProjection, Error> {
     let (mut entry, named) = resolve_features(group, features)?;
     caller.authorize_features(&entry.group, hidden, named)?;
-    if features.is_empty() && !hidden.is_empty() {
-        // Never empty, which would mean all: the record identifier cannot be hidden.
-        let visible = entry.group.schema.features().iter().filter(|feature| !hidden.contains(feature.ordinal));
-        entry.projection =
-            Some(Arc::new(Projection { ordinals: visible.map(|feature| feature.ordinal.0.into()).collect() }));
+    if features.is_empty() {
+        entry.select_visible(hidden);
     }
     Ok(entry)
 }

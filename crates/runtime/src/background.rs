@@ -4,6 +4,7 @@
 //! They have a lower priority, so that on a busy machine the threads that serve reads get the processors first (ADR
 //! 20).
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -111,9 +112,19 @@ pub fn background_runtime(builder: &mut Builder) -> io::Result<Runtime> {
     builder.on_thread_start(lower_priority).enable_all().build()
 }
 
+thread_local! {
+    static HAS_LOW_PRIORITY: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the calling thread belongs to a [`background_runtime`].
+pub fn has_low_priority() -> bool {
+    HAS_LOW_PRIORITY.get()
+}
+
 /// Lowers the priority of this thread and of those that it starts.
 #[expect(unsafe_code, reason = "the standard library has no wrapper for the system calls")]
 fn lower_priority() {
+    HAS_LOW_PRIORITY.set(true);
     // Only on Linux does each thread have a niceness of its own. 0 is this thread, the process id the main thread.
     // SAFETY: the calls take and return only numbers.
     let lower = || unsafe {

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use background::BackgroundHandles;
-pub use background::{Background, background_runtime};
+pub use background::{Background, background_runtime, has_low_priority};
 pub use backoff::Backoff;
 pub use batcher::{BatchLimits, Batcher, QueueFull};
 pub use deferred_wakes::{wake_deferred, with_deferred_wakes};

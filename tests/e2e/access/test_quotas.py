@@ -4,6 +4,7 @@ A batch puts a slow quota into debt for many minutes, so a refusal does not depe
 """
 
 import contextlib
+import http.client
 import json
 import re
 import time
@@ -245,6 +246,20 @@ def test_an_online_load_keeps_to_the_quota(cluster, team, tmp_path, scope, limit
     assert len(team.admin.call("BatchGetRecord", **team.keys(300))["records"]) == 300
 
 
+@pytest.mark.parametrize("scope, limit", [("principal", "writes_per_second"), ("feature group", "bytes_per_second")])
+def test_a_revert_keeps_to_the_quota(cluster, team, scope, limit):
+    online = lambda: len(team.admin.call("BatchGetRecord", **team.keys(60)).get("records", []))
+    for put in team.puts(60):
+        team.admin.call("PutRecord", **put)
+    team.limit(scope, **{limit: 1})
+    job = team.query.call("Revert", feature_group=team.name, written_until_us=1 << 62, apply=True)
+    wait_for_refusals(cluster, team, 1)
+    assert 30 < online() < 60
+    team.limit(scope)
+    assert team.query.ended(job)["state"] == "JOB_STATE_SUCCEEDED"
+    assert online() == 0
+
+
 @SCOPES
 def test_the_command_line_repeats_a_training_set_with_piped_labels(cluster, team, scope):
     team.limit(scope, running_queries=1)
@@ -253,6 +268,29 @@ def test_the_command_line_repeats_a_training_set_with_piped_labels(cluster, team
         output = pool.submit(team.query.granary, *command, text=f"id,cut\n1,{TIME}\n")
         wait_for_refusals(cluster, team, 1)
     assert output.result().count("Lisbon") == 1
+
+
+def test_the_runs_of_a_view_count_for_its_creator_and_delay_no_other_principal(cluster, team):
+    define = "CREATE FEATURE VIEW {} EVERY '1d' AS SELECT id, sum(n % 7) AS total FROM {}, generate_series(1, {}) AS g (n) GROUP BY id"
+    slow = [f"{team.name}_{number}" for number in range(5)]
+    team.limit(running_queries=1)
+    team.admin.call("PutPolicy", name=team.name, text=f'forbid (principal == User::"{team.name}", action == Action::"RunQuery", resource);')
+    assert "RunQuery" in team.client.granary("define", define.format(slow[0], team.name, 1), code=6)
+    team.admin.call("DeletePolicy", name=team.name)
+    team.client.call("Define", sql=";".join(define.format(view, team.name, 10**13) for view in slow))
+    try:
+        running = lambda: [it for it in cluster.query.client(cluster.admin).call("ListJobs", only_running=True).get("jobs", [])
+                           if it["feature_group"] in slow]
+        wait_until(running, 60, "a run")
+        throttled(team.query, "Sql", sql="SELECT 1")
+        team.admin.call("Define", sql=define.format(f"{team.name}_quick", team.name, 3))
+        key = {**team.key, "feature_group": f"{team.name}_quick"}
+        wait_until(lambda: team.admin.status("GetRecord", **key) == "OK", 60, "the run of another principal")
+        assert len(running()) == 1
+    finally:
+        for view in slow:
+            team.admin.call("DeleteFeatureGroup", name=view)
+    wait_until(lambda: not running(), 60, "the run of a deleted view ends")
 
 
 def test_the_command_line_repeats_a_load(cluster, team):
@@ -286,6 +324,52 @@ def test_wrong_quotas_are_refused(team):
     assert team.admin.status("SetQuota", name="missing", scope=OF_GROUP) == "NOT_FOUND"
     assert team.admin.status("DeleteQuota", name="missing") == "NOT_FOUND"
     assert team.client.status("SetQuota", name=team.name) == "PERMISSION_DENIED"
+
+
+@pytest.fixture(scope="module")
+def small_router(cluster):
+    """Takes reads of up to 51 MiB."""
+    router = cluster.add("router")
+    router.settings["memory.limit"] = "512MiB"
+    return router.start()
+
+
+def features_of(team, keys, **selection):
+    selections = [{"feature_group": team.name, "feature_names": ["city"], **selection}]
+    return {"keys": [{"name": "id", "record_identifiers": list(map(str, keys))}], "selections": selections}
+
+
+def test_large_records_are_read_in_rounds_and_no_read_outgrows_the_router(small_router, team):
+    client, cities = small_router.client(team.identity), [str(id) * 300_000 for id in range(10)] * 4
+    for id, city in enumerate(cities):
+        client.call("PutRecord", **person(team.name, id=id, city=city))
+    with grpc.insecure_channel(client.endpoint.removeprefix("http://"), [("grpc.max_receive_message_length", -1)]) as channel:
+        client.channel = channel
+        (read,) = client.call("GetFeatures", **features_of(team, range(40)))["selections"]
+        assert read["columns"][0]["texts"]["data"] == "".join(cities)
+    client = small_router.client(team.identity)
+    reads = [("GetFeatures", features_of(team, [1] * 10_000)),
+             ("GetFeatures", features_of(team, range(100, 10_100), outputs=[{"default_value": {"text": cities[0]}}])),
+             ("BatchGetRecord", {"keys": [{"feature_group": team.name, "record_identifiers": ["1"] * 10_000}]}),
+             ("BatchGetRecord", {"keys": [{**team.keys(10_000)["keys"][0], "feature_names": [cities[0]]}]})]
+    for method, request in reads:
+        status, message = client.outcome(method, **request)
+        assert status == "INVALID_ARGUMENT" and "too large for the router" in message, (method, message[:200])
+
+
+def test_unread_responses_throttle_only_their_principal(cluster, small_router, team):
+    team.admin.call("PutRecord", **person(team.name, city="x" * 300_000))
+    client, admin = map(small_router.client, (team.identity, cluster.admin))
+    read = lambda client: client.outcome("GetFeatures", **features_of(team, [1] * 13))
+    unread = http.client.HTTPConnection("127.0.0.1", client.port, timeout=60)
+    with contextlib.closing(unread):
+        body = json.dumps({"features": [f"{team.name}:city"], "entities": {"id": [1] * 175}})
+        unread.request("POST", "/get-online-features", body, team.identity.headers())
+        response = unread.getresponse()
+        assert response.status == 200 and response.length > 175 * 300_000
+        assert "wait for their clients" in read(client)[1]
+        assert read(admin)[0] == client.status("GetRecord", **team.key, feature_names=["trips"]) == "OK"
+    wait_until(lambda: read(client)[0] == "OK", 30, "the memory of the response is free")
 
 
 def test_an_overloaded_router_sheds_bulk_work_and_the_heaviest_caller(cluster, team):

@@ -11,6 +11,11 @@ use granary_types::ShardId;
 use crate::Consistency;
 use crate::leader_check::LogicalTime;
 
+/// A shard returns about so many bytes of rows for each requested key, but at least [`PART_BYTES_MIN`]. It defers the further keys, so that
+/// a read that is too large is refused before it fills the memory of the nodes or the router.
+const BYTES_PER_KEY: usize = 4 << 10;
+const PART_BYTES_MIN: usize = 2 << 20;
+
 /// A record to read from a shard.
 #[derive(Debug)]
 pub(crate) struct ShardKey {
@@ -69,6 +74,9 @@ impl MergedReads {
                 let add = || add_key(&mut merged.parts[part], key, (!are_whole).then_some(ordinals));
                 merged.places.0.push((part, *index_by_key.entry(same_key).or_insert_with(add)));
             }
+        }
+        for part in &mut merged.parts {
+            part.row_bytes_max = PART_BYTES_MIN.max(BYTES_PER_KEY * part.keys.len()) as u64;
         }
         merged
     }

@@ -21,6 +21,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::load_shedding::LoadGuard;
 use crate::read::computed::ServiceRead;
 use crate::read::record::expiry_of;
+use crate::read::response_size::ResponseSize;
 use crate::read::tensor::{Tensor, TensorBuilder, TensorSelection, TensorType};
 use crate::read::views::{CutOff, ViewReader};
 use crate::read::{BatchRead, GroupProjection, KeyResult, RequestedKey, resolve_features};
@@ -52,6 +53,8 @@ struct ReadOptions {
     timeout: Option<Duration>,
     tensor: Option<TensorType>,
     at: Option<CutOff>,
+    /// The size of the request inputs, when each entity has its copy.
+    input_bytes: usize,
 }
 
 /// Selects features of one group.
@@ -130,7 +133,7 @@ impl Router {
     ///
     /// # Errors
     /// `Invalid` for no entities or too many, an unknown feature, a feature named twice, or a group without online
-    /// store; `NotFound` for an unknown group; `Overloaded`. For a tensor also `Invalid` for lists of keys with
+    /// store, and for a response that is too large; `NotFound` for an unknown group; `Overloaded`. For a tensor also `Invalid` for lists of keys with
     /// different lengths, for features that are no numbers, booleans or vectors, and for a value that the tensor's type cannot represent.
     pub async fn get_features(&self, command: FeaturesCommand) -> Result<Features, Error> {
         let began = self.context.runtime.instant();
@@ -157,6 +160,7 @@ impl Router {
                 // A tensor is refused instead, because its columns would shift.
                 if features.is_empty() && tensor.is_none() {
                     resolved.ordinals.retain(|ordinal| !hidden.contains(*ordinal));
+                    resolved.projection.select_visible(&hidden);
                 }
                 Ok(resolved)
             };
@@ -169,7 +173,7 @@ impl Router {
         }
         let lists = selections.iter().map(|selection| selection.keys);
         let selected: Vec<_> = selected.iter().zip(lists).collect();
-        let options = ReadOptions { consistency, timeout, tensor, at: at.map(CutOff::at).transpose()? };
+        let options = ReadOptions { consistency, timeout, tensor, at: at.map(CutOff::at).transpose()?, input_bytes: 0 };
         self.read_and_compute(&keys, &selected, options, computed).await
     }
 
@@ -212,7 +216,7 @@ impl Router {
         &self,
         keys: &[Vec<String>],
         selected: &[(&ResolvedSelection, usize)],
-        ReadOptions { consistency, timeout, tensor, at }: ReadOptions,
+        ReadOptions { consistency, timeout, tensor, at, input_bytes }: ReadOptions,
     ) -> Result<(Features, CutOff), Error> {
         for (ResolvedSelection { projection, ordinals, .. }, _) in selected {
             // Reads of a view at several cut-offs reveal its single events.
@@ -224,7 +228,9 @@ impl Router {
         }
         let mut tensor = tensor.map(|number_type| new_tensor(number_type, keys, selected)).transpose()?;
         consistency.check_cluster(self)?;
-        let mut batch = BatchRead::new(self, consistency);
+        let size = response_size(keys, selected, tensor.as_ref(), input_bytes);
+        self.reserve_response(size, 0)?;
+        let mut batch = BatchRead { response_size: Some(size), ..BatchRead::new(self, consistency) };
         add_keys(&mut batch, keys, selected)?;
         batch.run_metered(self, timeout).await?;
         let (now_nanos, session) = (self.context.runtime.now_nanos(), std::mem::take(&mut batch.session));
@@ -250,6 +256,22 @@ impl Router {
         let tensor = tensor.map(TensorBuilder::finish).transpose()?;
         Ok((Features { selections, session, tensor }, cut_off))
     }
+}
+
+/// Counts eight bytes for each value of a column, and assumes that each entity needs all defaults.
+fn response_size(
+    keys: &[Vec<String>],
+    selected: &[(&ResolvedSelection, usize)],
+    tensor: Option<&TensorBuilder>,
+    input_bytes: usize,
+) -> ResponseSize {
+    let (mut values, mut copies) = (0, input_bytes);
+    for (selection, list) in selected {
+        let entities = keys.get(*list).map_or(0, Vec::len);
+        values += entities * selection.ordinals.len();
+        copies += entities * selection.defaults.as_ref().map_or(0, |defaults| defaults.row.len());
+    }
+    ResponseSize { empty_columns: tensor.map_or(8 * values, TensorBuilder::byte_len), copies }
 }
 
 /// Adds the entities of one selection after the other.

@@ -128,6 +128,11 @@ impl TensorBuilder {
         Ok(Self { rows, names, selections, numbers: Numbers::new(number_type, rows * columns) })
     }
 
+    /// The size of the matrix.
+    pub(super) fn byte_len(&self) -> usize {
+        self.numbers.values.len()
+    }
+
     /// Copies the values in the row of an entity.
     ///
     /// # Errors

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use granary_expressions::Source;
 use granary_proto::signature::Output;
-use granary_row::columns::{Column, Validity, Values};
+use granary_row::columns::{Column, PutColumn, Validity, Values};
 use granary_shard_client::Deadline;
 use granary_types::{Error, ErrorKind, EventTime, FeatureOrdinal};
 
 use super::{EntityStatus, FeatureColumns, Features, ReadOptions, ResolvedSelection};
 use crate::Router;
 use crate::read::computed::{PlannedService, ServiceRead};
+use crate::read::response_size::ResponseSize;
 use crate::read::tensor::{Tensor, TensorBuilder, TensorSelection, TensorType};
 
 /// A shard that does not respond uses up the time of a read. The entities of the other shards must still be computed.
@@ -40,6 +41,9 @@ impl Router {
                 plan.group.name
             )));
         }
+        let copies = |input: &PutColumn| if input.values.len() == 1 { rows } else { 1 };
+        options.input_bytes = inputs.iter().map(|input| copies(input) * input.values.byte_len()).sum();
+        self.reserve_response(ResponseSize { empty_columns: 0, copies: options.input_bytes }, 0)?;
         let inputs = service.convert_inputs(inputs, rows)?;
         let sources = service.sources(|variable| {
             selected
