@@ -85,6 +85,11 @@ impl From<granary_statistics::Error> for Error {
 impl From<Error> for granary_types::Error {
     /// The error for callers. For a bad query it keeps DataFusion's message, which has the line and column.
     fn from(error: Error) -> Self {
+        if let Error::Join(_) | Error::Table(_) = error
+            && let Some(failure) = of_object_store(&error)
+        {
+            return failure;
+        }
         match error {
             Error::Refused(error) => error,
             Error::Query(error) => of_datafusion(&error),
@@ -117,8 +122,8 @@ pub(crate) fn of_datafusion(error: &DataFusionError) -> granary_types::Error {
         return ours.clone();
     }
     // The reader of Parquet files would call the file damaged.
-    if let Some(sentence) = outage::find(&with_causes(error)) {
-        return granary_types::Error::new(ErrorKind::Unavailable, sentence);
+    if let Some(failure) = of_object_store(error) {
+        return failure;
     }
     let kind = match root {
         DataFusionError::SQL(..)
@@ -145,6 +150,13 @@ pub(crate) fn of_datafusion(error: &DataFusionError) -> granary_types::Error {
         kind
     };
     granary_types::Error::new(kind, error_messages::for_users(&message))
+}
+
+/// One sentence, if the cause of an error is an object store that is unavailable or refuses access.
+fn of_object_store(error: &dyn std::error::Error) -> Option<granary_types::Error> {
+    let text = with_causes(error);
+    let sentence = outage::find(&text).map(str::to_owned).or_else(|| outage::refusal_with_path(&text))?;
+    Some(granary_types::Error::new(ErrorKind::Unavailable, sentence))
 }
 
 /// Whether the Parquet reader failed because a value has not the type that the query asks for.

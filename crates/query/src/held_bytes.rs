@@ -6,7 +6,8 @@ use std::sync::Arc;
 use granary_auth::Caller;
 use parking_lot::Mutex;
 
-/// The name of a principal. `None` stands for jobs, Granary's own work and callers without authentication.
+/// The name of a principal. `None` stands for the queries and files of jobs, Granary's own work and callers without
+/// authentication.
 type Owner = Option<Arc<str>>;
 
 /// The counter of one owner. Clones share the counters of all owners.
@@ -32,6 +33,15 @@ impl HeldBytes {
 
     pub(crate) fn is_of_principal(&self) -> bool {
         self.owner.is_some()
+    }
+
+    pub(crate) fn holds_any(&self) -> bool {
+        self.by_owner.lock().contains_key(&self.owner)
+    }
+
+    /// The bytes of all owners.
+    pub(crate) fn total_bytes(&self) -> u64 {
+        self.by_owner.lock().values().sum()
     }
 
     pub(crate) fn add(&self, bytes: u64) {

@@ -24,6 +24,7 @@ mod delta_source;
 mod error;
 mod expressions;
 mod held_bytes;
+mod job_memory;
 pub mod joins;
 mod metrics;
 mod permits;

@@ -6,7 +6,7 @@
 //!
 //! A few principals can still hold all shared permits for long. So a principal without a permit gets one as long as
 //! there are fewer holders than shared permits, and the newest permit of the largest holder is preempted. Until such
-//! permits are dropped, the limit is exceeded, but never doubled.
+//! permits are dropped, the limit is exceeded, and at most doubled.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -32,7 +32,7 @@ pub struct Permits {
 pub struct Permit {
     permits: Permits,
     holder: Holder,
-    /// Notified once if the permit is preempted. Work that costs little may go on.
+    /// Notified once if the permit is preempted. Work that costs little or cannot be stopped may go on.
     pub(crate) preemption: Arc<Notify>,
     guards: Vec<Box<dyn Any + Send + Sync>>,
 }
@@ -45,12 +45,14 @@ pub(crate) enum Holder {
     Principal(Arc<str>),
     /// The parts of distributed joins. Any principal can cause them, so they must not take the reserved permits.
     DistributedJoins,
+    /// Scheduled runs and takeovers. They get any free permit. Any principal can cause them, so they have a reserve of
+    /// their own, beyond the limit, and do not use up the reserve of administrators.
+    BackgroundJobs,
 }
 
 #[derive(Debug)]
 struct State {
     limit: usize,
-    may_preempt: bool,
     /// The permits of restricted holders that are not preempted, the newest last.
     preemptible: Vec<(Holder, Arc<Notify>)>,
     /// Has no entries with 0.
@@ -62,16 +64,8 @@ struct State {
 impl Permits {
     /// `refusal` begins the message for a caller that gets no permit.
     pub fn new(refusal: &'static str, limit: usize) -> Self {
-        let state =
-            State { limit, may_preempt: true, preemptible: Vec::new(), held: HashMap::new(), waiters: Vec::new() };
+        let state = State { limit, preemptible: Vec::new(), held: HashMap::new(), waiters: Vec::new() };
         Self { refusal, state: Arc::new(Mutex::new(state)) }
-    }
-
-    /// Never exceeds the limit. For expensive work that cannot be stopped.
-    #[must_use]
-    pub fn without_preemption(self) -> Self {
-        self.state.lock().may_preempt = false;
-        self
     }
 
     /// Takes a permit without waiting.
@@ -80,6 +74,23 @@ impl Permits {
     /// `Overloaded` if no permit is free, or the caller has its share.
     pub fn try_acquire(&self, caller: &Caller) -> Result<Permit, ApiError> {
         self.try_acquire_for(Holder::of(caller))
+    }
+
+    /// Takes a permit for a takeover, or for a scheduled run of a view without a creator, without waiting.
+    ///
+    /// # Errors
+    /// `Overloaded` if no permit is free, and such jobs have used up their reserve.
+    pub fn try_acquire_for_background_job(&self) -> Result<Permit, ApiError> {
+        self.try_acquire_for(Holder::BackgroundJobs)
+    }
+
+    /// Takes a permit for a scheduled run of a view that this principal has created, without waiting. These runs have a share of
+    /// their own, because the principal's backfills wait for runs.
+    ///
+    /// # Errors
+    /// As [`Self::try_acquire`].
+    pub fn try_acquire_for_run(&self, creator: &str) -> Result<Permit, ApiError> {
+        self.try_acquire_for(Holder::Principal(format!("runs of {creator}").into()))
     }
 
     pub(crate) fn try_acquire_for(&self, holder: Holder) -> Result<Permit, ApiError> {
@@ -107,7 +118,7 @@ impl Permits {
     fn grant(&self, state: &mut State, holder: Holder) -> Permit {
         *state.held.entry(holder.clone()).or_default() += 1;
         let preemption = Arc::new(Notify::new());
-        if holder != Holder::Unrestricted {
+        if holder.is_restricted() {
             state.preempt_if_full();
             state.preemptible.push((holder.clone(), Arc::clone(&preemption)));
         }
@@ -150,6 +161,10 @@ impl Holder {
         let restricted = caller.principal().filter(|_| !caller.is_unrestricted());
         restricted.map_or(Self::Unrestricted, |principal| Self::Principal(Arc::clone(principal.name())))
     }
+
+    fn is_restricted(&self) -> bool {
+        !matches!(self, Self::Unrestricted | Self::BackgroundJobs)
+    }
 }
 
 impl State {
@@ -174,10 +189,8 @@ impl State {
     fn is_entitled(&self, holder: &Holder) -> bool {
         let unused_reserve = self.reserved().saturating_sub(self.held_by(&Holder::Unrestricted));
         match (holder, self.held_by(holder)) {
-            (Holder::Unrestricted, _) => self.free() > 0 || unused_reserve > 0,
-            (Holder::Principal(_), 0) if self.may_preempt => {
-                self.held.keys().filter(|other| **other != Holder::Unrestricted).count() < self.shared()
-            }
+            (Holder::Unrestricted | Holder::BackgroundJobs, held) => self.free() > 0 || held < self.reserved(),
+            (Holder::Principal(_), 0) => self.held.keys().filter(|other| other.is_restricted()).count() < self.shared(),
             (_, held) => held + unused_reserve < self.free(),
         }
     }
@@ -228,13 +241,25 @@ mod tests {
 
     #[test]
     fn greedy_principals_must_leave_permits_for_others_and_for_administrators() {
-        for (limit, expected) in [(16, [7, 4, 2, 1, 0, 2]), (2, [1, 0, 0, 0, 0, 1]), (1, [1, 0, 0, 0, 0, 0])] {
-            let permits = Permits::new("too many", limit).without_preemption();
+        for (limit, expected) in [(16, [7, 4, 2, 1, 1, 2]), (2, [1, 0, 0, 0, 0, 1]), (1, [1, 0, 0, 0, 0, 0])] {
+            let permits = Permits::new("too many", limit);
             let holders = ["a", "b", "c", "d", "e"].map(principal).into_iter().chain([Holder::Unrestricted]);
             let held: Vec<_> = holders.map(|holder| take_all(&permits, &holder)).collect();
             assert_eq!(held.iter().map(Vec::len).collect::<Vec<_>>(), expected);
             drop(held);
             assert_eq!(take_all(&permits, &Holder::Unrestricted).len(), limit);
+        }
+    }
+
+    #[test]
+    fn background_jobs_and_other_holders_must_not_lock_each_other_out() {
+        for (holders, expected) in [
+            ([Holder::BackgroundJobs, Holder::Unrestricted, principal("a")], [16, 2, 1]),
+            ([principal("a"), Holder::Unrestricted, Holder::BackgroundJobs], [7, 9, 2]),
+        ] {
+            let permits = Permits::new("too many", 16);
+            let held = holders.map(|holder| take_all(&permits, &holder));
+            assert_eq!(held.each_ref().map(Vec::len), expected);
         }
     }
 

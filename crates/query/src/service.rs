@@ -2,7 +2,8 @@
 //!
 //! Each call needs one of a limited number of [`Permits`], and is refused as overloaded if it gets none. Queries run on
 //! their own threads. They are cancelled when their deadline passes, when the client disconnects or stops reading, when
-//! their permit is preempted, or when the process shuts down, even while they compute without waiting for anything.
+//! their permit is preempted, when their caller's key is revoked, or when the process shuts down, even while they compute
+//! without waiting for anything.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::joins::{JoinEnvironment, JoinFunction};
 use crate::metrics::Metrics;
 use crate::permits::{Holder, Permit, Permits};
+use crate::sql::value_limits::long_calls;
 use crate::sql::{Cancellation, Engine, Session};
 use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{TrinoQuery, TrinoRows};
@@ -129,6 +131,7 @@ impl Method {
 /// The context of a query that has a permit.
 struct QueryContext<M> {
     method: &'static str,
+    caller: Caller,
     permit: Permit,
     timeout: Duration,
     cancellation: Cancellation,
@@ -240,7 +243,8 @@ impl QueryService {
             sender.clone(),
         );
         let timeout = self.inner.settings.query_time_max;
-        let context = QueryContext { method: "trino", permit, timeout, cancellation, sender };
+        let context =
+            QueryContext { method: "trino", caller: self.caller.clone(), permit, timeout, cancellation, sender };
         self.inner.spawn_query(context, query, Err);
         match schema.await {
             Ok(schema) => Ok(TrinoRows { batches, schema }),
@@ -327,10 +331,10 @@ impl Inner {
         let (sender, detector, stream) = response_queue::open(self.settings.messages_waiting_max.max(1), of_response);
         let cancellation = Cancellation::default();
         let response = ResponseSender::new(sender.clone(), self.settings.message_bytes_max);
-        let query = query(Arc::clone(self), caller, cancellation.clone(), response);
+        let query = query(Arc::clone(self), caller.clone(), cancellation.clone(), response);
         let query = Box::pin(detector.watch(self.runtime.clone(), self.settings.stall_timeout, query));
         let to_item = |error| Err(status_of(&granary_types::Error::from(error)));
-        self.spawn_query(QueryContext { method, permit, timeout, cancellation, sender }, query, to_item);
+        self.spawn_query(QueryContext { method, caller, permit, timeout, cancellation, sender }, query, to_item);
         Ok(stream)
     }
 
@@ -345,9 +349,8 @@ impl Inner {
         let (permit, method) = (self.admit(method, &caller)?, method.name());
         let timeout = self.settings.query_time_max.min(call_timeout(metadata).unwrap_or(Duration::MAX));
         let (sender, mut receiver) = mpsc::channel(1);
-        let context =
-            QueryContext { method, permit, timeout, cancellation: Cancellation::default(), sender: sender.clone() };
-        let call = call(Arc::clone(self), caller);
+        let (call, cancellation) = (call(Arc::clone(self), caller.clone()), Cancellation::default());
+        let context = QueryContext { method, caller, permit, timeout, cancellation, sender: sender.clone() };
         let call = Box::pin(async move {
             // It fails if the client has disconnected.
             let _ = sender.send(Ok(call.await?)).await;
@@ -376,7 +379,7 @@ impl Inner {
         query: QueryFuture,
         to_item: fn(Error) -> M,
     ) {
-        let QueryContext { method, permit, timeout, cancellation, sender } = context;
+        let QueryContext { method, caller, permit, timeout, cancellation, sender } = context;
         let (result_sender, result) = oneshot::channel();
         let (preemption, is_query) = (Arc::clone(&permit.preemption), permit.is_of(&self.query_permits));
         let call = ActiveCall::new(&self.metrics.running, permit);
@@ -397,6 +400,7 @@ impl Inner {
                 () = sender.closed() => Ok(Outcome::Disconnected),
                 () = inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed),
                 () = preemption.notified(), if is_query => Err(Error::Preempted),
+                error = caller.revoked() => Err(error.into()),
                 () = inner.runtime.shutdown_begun() => Err(Error::ShuttingDown),
             };
             cancellation.cancel();
@@ -433,7 +437,8 @@ impl Inner {
                 let catalog = Arc::clone(&self.catalog.borrow());
                 let access = GroupAccess::new(&caller, catalog)?;
                 let (context, tables) = self.engine.trino_session(access, cancellation, &query, forbidden);
-                let rows = trino::run(&context, &query.sql, &|plan| tables.check_plan(plan)).await;
+                let rows =
+                    long_calls::plan(Box::pin(trino::run(&context, &query.sql, &|plan| tables.check_plan(plan)))).await;
                 rows.map_err(|error| tables.explain_error(error))
             };
             let version = self.catalog.borrow().version;

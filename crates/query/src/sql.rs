@@ -24,7 +24,7 @@ mod footer_cache;
 pub(crate) mod functions;
 pub(crate) mod limits;
 pub(crate) mod local_times;
-mod memory_pool;
+pub(crate) mod memory_pool;
 pub(crate) mod parser_dialect;
 pub(crate) mod rewrite;
 mod scan_conditions;

@@ -22,6 +22,8 @@ pub struct ScheduledView {
     pub since: Option<i64>,
     /// What the query reads, and then all that these inputs read.
     pub inputs: Vec<ViewInput>,
+    /// The principal that has created this version, for whom the runs count; empty without authentication.
+    pub created_by: String,
 }
 
 /// A feature group or a version of a scheduled view that a scheduled view reads.

@@ -1284,20 +1284,22 @@ class ViewVersion(_message.Message):
     def __init__(self, number: _Optional[int] = ..., is_ready: bool = ..., is_current: bool = ...) -> None: ...
 
 class ScheduledView(_message.Message):
-    __slots__ = ("sql", "query", "period_seconds", "delay_seconds", "since_s", "inputs")
+    __slots__ = ("sql", "query", "period_seconds", "delay_seconds", "since_s", "inputs", "created_by")
     SQL_FIELD_NUMBER: _ClassVar[int]
     QUERY_FIELD_NUMBER: _ClassVar[int]
     PERIOD_SECONDS_FIELD_NUMBER: _ClassVar[int]
     DELAY_SECONDS_FIELD_NUMBER: _ClassVar[int]
     SINCE_S_FIELD_NUMBER: _ClassVar[int]
     INPUTS_FIELD_NUMBER: _ClassVar[int]
+    CREATED_BY_FIELD_NUMBER: _ClassVar[int]
     sql: str
     query: str
     period_seconds: int
     delay_seconds: int
     since_s: int
     inputs: _containers.RepeatedCompositeFieldContainer[ViewInput]
-    def __init__(self, sql: _Optional[str] = ..., query: _Optional[str] = ..., period_seconds: _Optional[int] = ..., delay_seconds: _Optional[int] = ..., since_s: _Optional[int] = ..., inputs: _Optional[_Iterable[_Union[ViewInput, _Mapping]]] = ...) -> None: ...
+    created_by: str
+    def __init__(self, sql: _Optional[str] = ..., query: _Optional[str] = ..., period_seconds: _Optional[int] = ..., delay_seconds: _Optional[int] = ..., since_s: _Optional[int] = ..., inputs: _Optional[_Iterable[_Union[ViewInput, _Mapping]]] = ..., created_by: _Optional[str] = ...) -> None: ...
 
 class ViewInput(_message.Message):
     __slots__ = ("feature_group_id", "feature_group", "features", "is_direct")

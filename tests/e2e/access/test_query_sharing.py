@@ -6,6 +6,7 @@ import itertools
 import pathlib
 import re
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pyarrow as pa
@@ -14,7 +15,8 @@ from botocore.exceptions import ClientError
 
 import athena_queries
 from flight_messages import FLIGHT, field, sql_command
-from secured import Cluster, create_people, encode, full_name, person
+from running_jobs import rows as csv_rows
+from secured import Cluster, create_people, definition, encode, full_name, person
 from servers import paused, wait_until
 
 POLICY = """
@@ -186,10 +188,48 @@ def test_jobs_are_shared_like_queries(cluster):
         cluster.writer.call("PutRecord", **person("users", id=2))
         jobs = [cluster.alice.call("Revert", **revert) for _ in range(2)]
         assert "fair share" in refusal(cluster.alice, "Revert", **revert)
-        jobs.append(cluster.bob.call("Revert", **revert))
-        assert "reserved for administrators" in refusal(cluster.carol, "Revert", **revert)
+        jobs += [client.call("Revert", **revert) for client in (cluster.bob, cluster.carol)]
+        assert "too many jobs" in refusal(cluster.dave, "Revert", **revert)
         jobs.append(cluster.root.call("Revert", **revert))
     assert {cluster.root.ended(job)["state"] for job in jobs} == {"JOB_STATE_SUCCEEDED"}
+
+
+def test_the_slow_loads_of_a_principal_leave_memory_for_the_jobs_of_others(cluster):
+    cluster.writer.call("CreateFeatureGroup", **definition("slow"))
+    hang_up = threading.Event()
+
+    def upload(load_id):
+        yield {"options": {"feature_group": "slow", "load_id": load_id}}
+        hang_up.wait()
+
+    def wait_for_steps(*expected):
+        def are_reached():
+            jobs = cluster.root.call("ListJobs", feature_group="slow", only_running=True).get("jobs", [])
+            steps = sorted(job.get("progress", {}).get("step", "") for job in jobs)
+            return steps == sorted(expected) and cluster.query.metric("granary_jobs_running") == len(expected)
+
+        wait_until(are_reached, 20, f"jobs in the steps {expected}")
+
+    def load(client, load_id, records, **options):
+        messages = [{"options": {"feature_group": "slow", "load_id": load_id, "online": True, **options}},
+                    {"text": base64.b64encode(csv_rows(range(records), 1).encode()).decode()}, {"commit": True}]
+        return next(client.stream("Jobs/Load", messages))
+
+    wait_for_steps()
+    with ThreadPoolExecutor(2) as pool, contextlib.ExitStack() as cleanup:
+        cleanup.callback(hang_up.set)
+        for load_id in ("one", "two"):
+            pool.submit(list, cluster.alice.stream("Jobs/Load", upload(load_id)))
+        wait_for_steps("receive rows", "receive rows")
+        assert cluster.root.job("Optimize", feature_group="slow")["state"] == "JOB_STATE_SUCCEEDED"
+        # The optimization has not waited until the uploads timed out.
+        wait_for_steps("receive rows", "receive rows")
+        paced = load(cluster.bob, "paced", 900, records_per_second=1)
+        cleanup.callback(cluster.bob.call, "CancelJob", id=paced["id"])
+        wait_for_steps("receive rows", "receive rows", "fill the online store")
+        assert cluster.carol.ended(load(cluster.carol, "small", 1))["state"] == "JOB_STATE_SUCCEEDED"
+        wait_for_steps("receive rows", "receive rows", "fill the online store")
+    wait_for_steps()
 
 
 def test_a_reader_that_stalls_loses_its_permit_and_gets_an_error(cluster):
@@ -240,6 +280,20 @@ def test_a_nested_loop_join_that_does_not_fit_is_refused(cluster):
 @pytest.mark.parametrize("call", ["string_agg(s, '')", "string_agg(DISTINCT s, '')", "array_agg(s)", "array_agg(s ORDER BY k)"])
 def test_large_groups_are_refused(cluster, call):
     assert "operation=aggregate" in refusal(cluster.root, sql=f"SELECT {call} IS NULL FROM {TEXTS.format(34000)} GROUP BY k % 7")
+
+
+def test_keys_count_for_each_grouping_set(cluster):
+    rows = f"(SELECT s, {', '.join(f'k + {n} AS {name}' for n, name in enumerate('abcdefgh', 1))} FROM {LARGE_COLUMN})"
+    cube = f"SELECT count(*) FROM {rows} GROUP BY CUBE"
+    assert cluster.root.status("Sql", sql=f"{cube} (s, a, b)") == "OK"
+    message = refusal(cluster.root, sql=f"{cube} (s, a, b, c, d, e, f, g, h)")
+    assert re.search("the copies of a value .* operation=aggregate", message), message
+
+
+def test_a_wide_cube_of_small_keys_counts_every_row(cluster):
+    keys = ", ".join(f"value % 2 + {n} AS {name}" for n, name in enumerate("abcdefgh"))
+    cube = f"SELECT count(*) AS n FROM (SELECT {keys} FROM range(8200)) GROUP BY CUBE (a, b, c, d, e, f, g, h)"
+    assert str(8200 * 256) in cluster.root.granary("sql", f"SELECT sum(n) FROM ({cube})", "--output=json")
 
 
 def test_an_aggregate_without_groups_leaves_memory_for_its_result(cluster):

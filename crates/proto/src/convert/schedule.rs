@@ -21,6 +21,7 @@ pub fn schedule_to_wire(view: &ScheduledView) -> wire::ScheduledView {
         delay_seconds: view.delay_seconds,
         since_s: view.since,
         inputs: view.inputs.iter().map(input).collect(),
+        created_by: view.created_by.clone(),
     }
 }
 
@@ -44,6 +45,7 @@ pub(super) fn schedule_from_wire(view: &wire::ScheduledView) -> Result<Scheduled
         delay_seconds: view.delay_seconds,
         since: view.since_s,
         inputs: view.inputs.iter().map(input).collect::<Result<_, Error>>()?,
+        created_by: view.created_by.clone(),
     })
 }
 

@@ -149,6 +149,7 @@ fn schedule(
         delay_seconds: delays.chain(own_delay).max().unwrap_or(0),
         since: None,
         inputs,
+        created_by: String::new(),
     };
     if let Some(since) = statement.clause("SINCE") {
         let text = since.string()?.replace(' ', "T").replace("+00:00", "Z");

@@ -153,6 +153,16 @@ impl QueryHandle {
         self.0.engine.reserve_memory(consumer)
     }
 
+    /// The most memory that one job may ask for, in bytes.
+    pub fn job_memory_bytes_max(&self) -> usize {
+        self.0.engine.job_memory.job_bytes_max
+    }
+
+    /// Reserves the largest of `sizes`, in bytes, that leaves room for other principals' jobs; `None` if the job has to wait.
+    pub fn try_reserve_for_job(&self, caller: &Caller, sizes: &RangeInclusive<usize>) -> Option<MemoryReservation> {
+        self.0.engine.job_memory.try_reserve(caller, sizes)
+    }
+
     /// An empty temporary file for rows.
     pub fn spool(&self, schema: SchemaRef) -> Result<Spool, Error> {
         Spool::create(self.0.engine.temporary_file()?, schema)

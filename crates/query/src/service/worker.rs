@@ -56,6 +56,7 @@ impl PartialJoinRunner for QueryHandle {
         let timeout = inner.settings.query_time_max;
         let context = QueryContext {
             method: METHOD,
+            caller: Caller::trusted(),
             permit,
             timeout,
             cancellation: cancellation.clone(),

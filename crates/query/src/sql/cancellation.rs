@@ -205,6 +205,7 @@ impl ExecutionPlan for CancellableExec {
         let yielded_at = self.runtime.instant();
         Ok(Box::pin(CancellableStream {
             inner,
+            remaining: None,
             partition,
             check: Arc::clone(&self.check),
             result_check: self.result_check.clone(),
@@ -218,6 +219,8 @@ impl ExecutionPlan for CancellableExec {
 
 struct CancellableStream {
     inner: SendableRecordBatchStream,
+    /// The rows of the last batch that the operator above has not got yet.
+    remaining: Option<RecordBatch>,
     partition: usize,
     check: Arc<OnceLock<InputCheck>>,
     result_check: Option<Arc<ResultCheck>>,
@@ -227,6 +230,17 @@ struct CancellableStream {
     has_yielded: bool,
     /// The time of the first poll after that.
     yielded_at: Instant,
+}
+
+impl CancellableStream {
+    /// As much of a batch as the operator above can take.
+    fn checked_input(&mut self, mut batch: RecordBatch) -> Result<RecordBatch> {
+        if let Some(check) = self.check.get() {
+            self.remaining = check.split_off(&mut batch);
+            check.check(self.partition, &batch)?;
+        }
+        Ok(batch)
+    }
 }
 
 impl Stream for CancellableStream {
@@ -242,18 +256,15 @@ impl Stream for CancellableStream {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
+        if let Some(batch) = self.remaining.take() {
+            return Poll::Ready(Some(self.checked_input(batch)));
+        }
         let is_cancelled = Arc::clone(&self.cancellation.0);
         let polled = IS_CANCELLED.sync_scope(is_cancelled, || self.inner.as_mut().poll_next(context));
         self.has_yielded = polled.is_pending();
-        if let Poll::Ready(Some(Ok(batch))) = &polled {
-            self.result_check.as_ref().map_or(Ok(()), |check| check.check(batch))?;
-            self.check.get().map_or(Ok(()), |check| check.check(self.partition, batch))?;
-        }
-        polled
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        self.inner.size_hint()
+        let Poll::Ready(Some(Ok(batch))) = polled else { return polled };
+        self.result_check.as_ref().map_or(Ok(()), |check| check.check(&batch))?;
+        Poll::Ready(Some(self.checked_input(batch)))
     }
 }
 

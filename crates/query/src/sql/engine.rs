@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use super::cancellation::{Cancellation, CancellationRule};
 use super::footer_cache::FooterCache;
 use super::functions::arithmetic::ArithmeticPlanner;
+use super::limits::PlanningMemory;
 use super::memory_pool::MeasuredPool;
 use super::rewrite::event_time_order::OrderEventTimes;
 use super::scan_conditions::DistinctScanConditions;
@@ -33,6 +34,7 @@ use super::value_limits::budget::ValueLimits;
 use super::workarounds::{self, function_aliases};
 use super::{CATALOG, Dialect, SCHEMA};
 use crate::held_bytes::HeldBytes;
+use crate::job_memory::JobMemory;
 use crate::temp_files::{TempFile, TempFiles};
 use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{self, ArrayPlanner, TrinoCatalog, TrinoQuery};
@@ -58,6 +60,7 @@ pub(crate) struct Engine {
     tables: Arc<OpenTables>,
     environment: Arc<RuntimeEnv>,
     memory: MeasuredPool,
+    pub(crate) job_memory: JobMemory,
     /// Functions and settings. A session is a copy of this state with its own catalog.
     template: TypeErased<Arc<SessionState>>,
     /// The same for Trino's SQL.
@@ -65,6 +68,7 @@ pub(crate) struct Engine {
     extension: Arc<dyn SqlExtension>,
     runtime: Runtime,
     value_limits: ValueLimits,
+    planning: PlanningMemory,
     temp_files: TempFiles,
     _spill_directory: Option<SpillDirectory>,
 }
@@ -98,12 +102,14 @@ impl Engine {
         Ok(Self {
             tables,
             environment,
+            job_memory: JobMemory::new(memory.clone(), settings.memory_bytes_max),
             memory,
             template,
             trino_template,
             extension,
             runtime,
             value_limits,
+            planning: PlanningMemory::new(settings.memory_bytes_max, settings.memory.limit_bytes()),
             temp_files,
             _spill_directory: spill_directory,
         })
@@ -120,7 +126,7 @@ impl Engine {
             context.register_catalog(name, Arc::clone(&groups) as _);
         }
         let temp_files = self.temp_files.of(tables.access().caller());
-        Session::new(context, tables, Arc::clone(&self.extension), temp_files)
+        Session::new(context, tables, Arc::clone(&self.extension), temp_files, self.planning)
     }
 
     /// Creates a session for one query in Trino's SQL. The caller may not read the tables in `forbidden`.

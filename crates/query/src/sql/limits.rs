@@ -3,10 +3,14 @@
 //! Parser and planner recurse over the syntax tree of a statement, and a stack overflow would end the process. The
 //! parser limits the depth of parentheses, but chains such as `a OR b OR c` are also as deep as they are long.
 
+use std::sync::Arc;
+
+use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use granary_proto::MESSAGE_LEN_MAX;
+use granary_types::{ApiError, ErrorKind};
 
 use crate::Error;
 
@@ -15,6 +19,10 @@ use crate::Error;
 pub(crate) const SQL_BYTES_MAX: usize = MESSAGE_LEN_MAX / 2;
 /// The most operators on a path through the syntax tree. Planning and dropping a statement recurse once for each.
 const OPERATORS_MAX: usize = 5_000;
+/// The memory that the tokens, the syntax tree and the plan of a long list of values take, for each token.
+const PLANNING_BYTES_PER_TOKEN: usize = 384;
+/// A statement whose planning takes less memory needs no reservation.
+const PLANNING_BYTES_MIN: usize = 16 << 20;
 /// Keywords that are operators: between two expressions, queries or tables, or after an expression.
 const OPERATOR_WORDS: [&str; 21] = [
     "and",
@@ -59,6 +67,54 @@ pub(crate) fn check_size(sql: &str) -> Result<(), Error> {
         .into());
     }
     Ok(())
+}
+
+/// The limits on the memory that planning a long statement takes, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PlanningMemory {
+    bytes_max: u64,
+    reserved_max: usize,
+}
+
+impl PlanningMemory {
+    /// For a pool of queries with `pool_bytes`, in a process that may use `process_bytes`, or any amount if that is 0.
+    pub(crate) fn new(pool_bytes: usize, process_bytes: u64) -> Self {
+        Self { bytes_max: if process_bytes == 0 { u64::MAX } else { process_bytes / 2 }, reserved_max: pool_bytes / 2 }
+    }
+
+    /// Reserves the memory for planning a statement. At most half of the pool is reserved, because a process without a container has
+    /// far more memory than its pool.
+    ///
+    /// # Errors
+    /// `Invalid` if the statement needs more than half of the process's memory; `Overloaded` while the pool has too little.
+    pub(crate) fn reserve(self, sql: &str, pool: &Arc<dyn MemoryPool>) -> Result<Option<MemoryReservation>, ApiError> {
+        let bytes = count_tokens(sql) * PLANNING_BYTES_PER_TOKEN;
+        if bytes < PLANNING_BYTES_MIN {
+            return Ok(None);
+        }
+        let refusal = |kind, problem| ApiError::new(kind, format!("{problem}: needed_mib={}", bytes >> 20));
+        if bytes as u64 > self.bytes_max {
+            let problem = "the statement is too long for the memory of the query service: upload or load long lists";
+            return Err(refusal(ErrorKind::Invalid, problem));
+        }
+        let memory = MemoryConsumer::new("planning").register(pool);
+        match memory.try_grow(bytes.min(self.reserved_max)) {
+            Ok(()) => Ok(Some(memory)),
+            Err(_) => Err(refusal(ErrorKind::Overloaded, "too little memory is free to plan such a long statement")),
+        }
+    }
+}
+
+/// An upper bound of the number of tokens, with each space as a token. Unlike the tokenizer, it allocates nothing.
+pub(crate) fn count_tokens(sql: &str) -> usize {
+    let mut tokens = 0;
+    // After these signs, a single quote may neither begin nor end a text.
+    let skips_texts = !["--", "/*", "\\", "$", "\"", "`", "q'", "Q'"].iter().any(|sign| sql.contains(sign));
+    for code in sql.split('\'').step_by(if skips_texts { 2 } else { 1 }) {
+        let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+        tokens += 1 + code.as_bytes().chunk_by(|one, next| is_word(one) && is_word(next)).count();
+    }
+    tokens
 }
 
 /// Whether a token can make the tree deeper without a parenthesis. True for all signs except those of lists and names.
@@ -150,7 +206,19 @@ pub(crate) fn nested_operators(tokens: &[Token]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use datafusion::execution::memory_pool::GreedyMemoryPool;
+
     use super::*;
+
+    #[test]
+    fn a_long_statement_needs_memory_of_the_process_and_of_the_pool() {
+        let pool: Arc<dyn MemoryPool> = Arc::new(GreedyMemoryPool::new(64 << 20));
+        let reserve = |values| PlanningMemory::new(64 << 20, 128 << 20).reserve(&"1,".repeat(values), &pool);
+        assert_eq!(reserve(100_000).err().map(|error| error.kind), Some(ErrorKind::Invalid));
+        let held = [reserve(50_000), reserve(50_000)];
+        assert!(held.iter().all(Result::is_ok) && reserve(1_000).is_ok());
+        assert_eq!(reserve(50_000).err().map(|error| error.kind), Some(ErrorKind::Overloaded));
+    }
 
     #[test]
     fn deeply_nested_statements_must_be_refused() {
@@ -160,6 +228,12 @@ mod tests {
         for more in ["+1", "=1", "<1", "::int", "[1]", "||'a'", " is null", " union select 1", " not in (1)"] {
             assert!(check_size(&format!("SELECT 1{}", more.repeat(5_001))).is_err(), "{more}");
         }
+    }
+
+    #[test]
+    fn a_text_is_one_token_unless_its_quote_may_be_in_a_comment() {
+        assert_eq!(count_tokens("VALUES (12, 'a - b')"), 9);
+        assert_eq!(count_tokens("--'\n1,2"), 8);
     }
 
     #[test]

@@ -28,17 +28,31 @@ pub(crate) struct MeasuredPool {
     process: MemoryUse,
     reserved: IntGauge,
     held: HeldBytes,
+    /// In the pool of a job: what the jobs of its principal hold. That memory has no guarantee.
+    held_by_jobs: Option<HeldBytes>,
 }
 
 impl MeasuredPool {
     /// `reserved` follows the bytes that are reserved in the pool.
     pub(crate) fn new(pool: Arc<dyn MemoryPool>, process: MemoryUse, reserved: IntGauge) -> Self {
-        Self { pool, process, reserved, held: HeldBytes::default() }
+        Self { pool, process, reserved, held: HeldBytes::default(), held_by_jobs: None }
     }
 
     /// The same pool for the queries of `caller`.
     pub(crate) fn of(&self, caller: &Caller) -> Self {
         Self { held: self.held.of(caller), ..self.clone() }
+    }
+
+    /// The same pool for the reservation of a job. `held` counts the reservation, also after it was split.
+    pub(crate) fn of_job(&self, held: HeldBytes) -> Self {
+        Self { held: self.held.of(&Caller::trusted()), held_by_jobs: Some(held), ..self.clone() }
+    }
+
+    fn add_held(&self, bytes: usize) {
+        self.held.add(bytes as u64);
+        if let Some(held) = &self.held_by_jobs {
+            held.add(bytes as u64);
+        }
     }
 
     fn add_within_guarantee(&self, bytes: usize) -> bool {
@@ -82,7 +96,7 @@ impl MemoryPool for MeasuredPool {
     fn grow(&self, reservation: &MemoryReservation, additional: usize) {
         let additional = with_copy(reservation, additional);
         self.pool.grow(reservation, additional);
-        self.held.add(additional as u64);
+        self.add_held(additional);
         self.reserved.add(signed(additional));
     }
 
@@ -90,6 +104,9 @@ impl MemoryPool for MeasuredPool {
         let shrink = with_copy(reservation, shrink);
         self.pool.shrink(reservation, shrink);
         self.held.release(shrink as u64);
+        if let Some(held) = &self.held_by_jobs {
+            held.release(shrink as u64);
+        }
         self.reserved.sub(signed(shrink));
     }
 
@@ -103,7 +120,7 @@ impl MemoryPool for MeasuredPool {
             self.pool.grow(reservation, additional);
         } else {
             self.pool.try_grow(reservation, additional)?;
-            self.held.add(additional as u64);
+            self.add_held(additional);
         }
         self.reserved.add(signed(additional));
         Ok(())

@@ -11,6 +11,7 @@
 //! * [`duplicate_columns`] allows several columns with the same name.
 //! * [`wide_selects`] avoids slow planning of SELECTs with hundreds of columns.
 //! * [`interval_literals`] gives intervals one of SQL's two types.
+//! * [`expanded_size`] refuses a statement whose plan would be far larger than its text.
 //!
 //! On the logical plan:
 //! * [`comparison_check`] refuses comparisons of texts with numbers or dates, and of structs.
@@ -36,6 +37,7 @@ pub(crate) mod describe;
 pub(crate) mod duplicate_columns;
 pub(crate) mod event_functions;
 pub(crate) mod event_time_order;
+pub(crate) mod expanded_size;
 pub(crate) mod expressions;
 mod interval_literals;
 pub(crate) mod nan_texts;
@@ -55,11 +57,12 @@ use wide_selects::remove_pipe_traces;
 /// Plans a statement whose columns have unique names ([`duplicate_columns::make_unique`]).
 ///
 /// # Errors
-/// When the planner refuses the statement, or when [`comparison_check`] does.
+/// When the planner refuses the statement, or when [`expanded_size`] or [`comparison_check`] does.
 pub(crate) async fn plan(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
     let _ = rewrite_statement(&mut statement, &mut IntervalRewriter);
     let _ = rewrite_statement(&mut statement, &mut SignedResults);
     let _ = rewrite_statement(&mut statement, &mut ArrayLiterals);
+    expanded_size::check_statement(&mut statement)?;
     let plan = remove_pipe_traces(state.statement_to_plan(statement).await?)?;
     comparison_check::check(&plan)?;
     Ok(plan)

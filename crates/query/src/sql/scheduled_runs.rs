@@ -20,6 +20,7 @@ use super::Session;
 use super::scheduled_query::{Input, RunPlan, Scan, plan_run, scans};
 use super::tables::event_table::{EventTable, Reading, SECOND};
 use super::type_erased::TypeErased;
+use super::value_limits::long_calls;
 use crate::Error;
 
 type Batches = BoxStream<'static, Result<RecordBatch, Error>>;
@@ -105,8 +106,10 @@ impl RunQueries {
     }
 
     fn optimized(&self, end: i64) -> Result<RunPlan, Error> {
-        let run = plan_run(&self.state, &self.view.query, [end - self.view.period(), end], &self.inputs)?;
-        Ok(RunPlan { plan: self.state.optimize(&run.plan)?, ..run })
+        long_calls::block(|| {
+            let run = plan_run(&self.state, &self.view.query, [end - self.view.period(), end], &self.inputs)?;
+            Ok(RunPlan { plan: self.state.optimize(&run.plan)?, ..run })
+        })
     }
 }
 

@@ -27,11 +27,12 @@ use granary_auth::{Action, Resource};
 use granary_offline_store::{AsOf, OfflineTable};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, suggest};
 
-use super::limits::check_size;
+use super::limits::{PlanningMemory, check_size};
 use super::local_times::{self, InputZone};
 use super::rewrite::{self, nan_texts, time_travel, with_names};
 use super::tables::open_tables::{QueryTables, Scannable};
 use super::tables::table_name::TableName;
+use super::value_limits::long_calls;
 use super::{CATALOG, SCHEMA, statements, workarounds};
 use crate::temp_files::{TempFile, TempFiles};
 use crate::{Error, GroupAccess};
@@ -47,6 +48,7 @@ pub(crate) struct Session {
     tables: Arc<QueryTables>,
     extension: Arc<dyn SqlExtension>,
     temp_files: TempFiles,
+    planning: PlanningMemory,
 }
 
 /// A part of the SQL dialect that has an operator of its own.
@@ -70,8 +72,9 @@ impl Session {
         tables: Arc<QueryTables>,
         extension: Arc<dyn SqlExtension>,
         temp_files: TempFiles,
+        planning: PlanningMemory,
     ) -> Self {
-        Self { context, tables, extension, temp_files }
+        Self { context, tables, extension, temp_files, planning }
     }
 
     pub(crate) fn access(&self) -> &GroupAccess {
@@ -92,7 +95,7 @@ impl Session {
     pub(crate) async fn physical_plan(&self, sql: &str) -> Result<Arc<dyn ExecutionPlan>, Error> {
         // Some unknown columns are only noticed when the plan is optimized.
         let plan = async { Ok(self.plan(sql).await?.create_physical_plan().await?) };
-        plan.await.map_err(|error| self.tables.explain_error(error))
+        long_calls::plan(Box::pin(plan)).await.map_err(|error| self.tables.explain_error(error))
     }
 
     /// Starts a plan.
@@ -113,7 +116,8 @@ impl Session {
         // Several partitions would change the order.
         let one_partition = self.context.copied_config().with_target_partitions(1);
         *self.context.state_ref().write().config_mut() = one_partition;
-        let query = self.plan(&format!("SELECT {list}\nFROM {INPUT}.{INPUT}.{INPUT} AS {INPUT}")).await?;
+        let sql = format!("SELECT {list}\nFROM {INPUT}.{INPUT}.{INPUT} AS {INPUT}");
+        let query = long_calls::plan(Box::pin(self.plan(&sql))).await?;
         let ending = query.logical_plan().apply_with_subqueries(|node| {
             Ok(match node {
                 LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) => TreeNodeRecursion::Continue,
@@ -128,12 +132,14 @@ impl Session {
         }
         local_times::check(&self.context, query.logical_plan(), zone).await?;
         let (state, plan) = query.into_parts();
-        let batches = DataFrame::new(state, nan_texts::to_nulls(plan)?).execute_stream().await?;
+        let batches = DataFrame::new(state, nan_texts::to_nulls(plan)?).execute_stream();
+        let batches = long_calls::plan(Box::pin(batches)).await?;
         let schema = batches.schema();
         Ok(concat_batches(&schema, &batches.try_collect::<Vec<_>>().await?)?)
     }
 
     async fn plan(&self, sql: &str) -> Result<DataFrame, Error> {
+        let _memory = self.planning.reserve(sql, &self.context.runtime_env().memory_pool)?;
         check_size(sql)?;
         self.tables.prepare_for(sql);
         let mut state = self.context.state();

@@ -14,6 +14,7 @@ use datafusion::optimizer::{Analyzer, AnalyzerRule, ApplyOrder, Optimizer, Optim
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::sql::parser::Statement;
 
+use super::rewrite::expanded_size::LimitConditions;
 use super::rewrite::visitor::rewrite_statement;
 use super::value_limits::budget::ValueLimits;
 use super::value_limits::rules::{CheckTableArguments, LimitValues};
@@ -166,6 +167,7 @@ fn analyzer_rules(limits: &ValueLimits) -> Vec<Arc<dyn AnalyzerRule + Send + Syn
     rules.push(Arc::new(LimitValues(limits.clone())));
     rules.push(Arc::new(lambdas::HideLambdas(limits.clone())));
     rules.push(Arc::new(set_comparison_names::NameSetComparisons));
+    rules.push(Arc::new(LimitConditions));
     rules
 }
 

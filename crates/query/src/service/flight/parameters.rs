@@ -12,11 +12,13 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
 use granary_types::Error;
 
-use crate::sql::limits::SQL_BYTES_MAX;
+use crate::sql::limits::{SQL_BYTES_MAX, count_tokens};
 use crate::type_name;
 
 /// The most parameters of a statement.
 const PARAMETERS_MAX: usize = 1_000;
+/// The most tokens of a statement that may have parameters. They are read before the statement has reserved its memory.
+const TOKENS_MAX: usize = 500_000;
 
 /// A place in a statement where a parameter is used.
 struct Placeholder {
@@ -74,6 +76,9 @@ fn placeholders(sql: &str) -> Result<Vec<Placeholder>, Error> {
         return Ok(Vec::new());
     }
     check_len(sql)?;
+    if count_tokens(sql) > TOKENS_MAX {
+        return Err(Error::invalid(format!("a statement with ? or $ has at most {TOKENS_MAX} tokens")));
+    }
     // If the text cannot be tokenized, the parser returns a better error.
     let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize_with_location().unwrap_or_default();
     let (mut found, mut offsets, mut marks) = (Vec::new(), offsets(sql), 0);

@@ -1,5 +1,6 @@
 //! Runs a call with many steps in parts that can be cancelled, and moves other tasks off its thread.
 
+use std::future::poll_fn;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,6 +9,7 @@ use arrow::array::{ArrayRef, UInt64Array};
 use arrow::compute::{concat, take};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs};
+use futures::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::costs::STEPS_MAX;
@@ -23,8 +25,19 @@ type Invoke<'a> = &'a dyn Fn(ScalarFunctionArgs) -> Result<ColumnarValue>;
 
 /// Runs `work`. If it has many steps, another thread takes over the other tasks of this thread.
 pub(super) fn run<T>(steps: usize, work: impl FnOnce() -> T) -> T {
-    let has_threads = || Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if steps > STEPS_MAX / 10 && has_threads() { tokio::task::block_in_place(work) } else { work() }
+    if steps > STEPS_MAX / 10 { block(work) } else { work() }
+}
+
+/// Runs `work` while another thread takes over the other tasks of this thread.
+pub(crate) fn block<T>(work: impl FnOnce() -> T) -> T {
+    let has_threads = Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_threads { tokio::task::block_in_place(work) } else { work() }
+}
+
+/// Awaits the planning of a statement, whose steps neither yield nor can be cancelled. Another thread takes over the other tasks of this
+/// thread during each step, so a slow plan holds only its own permit.
+pub(crate) async fn plan<T>(mut planning: BoxFuture<'_, T>) -> T {
+    poll_fn(|context| block(|| planning.as_mut().poll(context))).await
 }
 
 /// Invokes a function for each half of the rows, unless the query is cancelled.
@@ -63,5 +76,26 @@ pub(crate) fn invoke_lambda(call: &ScalarFunctionArgs, invoke: Invoke<'_>) -> Re
         Err(error) if is_long(&error) && call.number_rows > 1 => in_halves(call, &|half| invoke_lambda(&half, invoke)),
         Err(error) if is_long(&error) => Err(DataFusionError::Execution(format!("{LONG_LAMBDA}: limit={STEPS_MAX}"))),
         result => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_go_on_while_a_statement_is_planned() {
+        let planning = async {
+            let (sender, receiver) = mpsc::channel();
+            let mut others = tokio::task::JoinSet::new();
+            others.spawn(async move { sender.send(()) });
+            receiver.recv_timeout(Duration::from_secs(60))
+        };
+        let mut queries = tokio::task::JoinSet::new();
+        queries.spawn(plan(Box::pin(planning)));
+        assert_eq!(queries.join_all().await, [Ok(())]);
     }
 }

@@ -20,8 +20,10 @@ use super::budget::{Account, ValueLimits};
 use super::hash_joins::MatchCheck;
 use super::sizes::{SMALL_BYTES, STORED_BYTES_MAX, can_be_large, element_count, largest_above, row_bytes, total_bytes};
 
-/// So few copies of the arguments of aggregates are not checked.
+/// So few copies of the keys and arguments of aggregates are not checked.
 const UNCHECKED_COPIES: usize = 4;
+/// An aggregate with more grouping sets gets smaller batches, so that it asks the memory pool in time.
+const SETS_FOR_FULL_BATCHES: usize = 16;
 
 /// Refuses a batch from which an operator would make too many bytes.
 #[derive(Debug)]
@@ -42,9 +44,9 @@ enum Operator {
         batches: usize,
         matches: Option<Arc<MatchCheck>>,
     },
-    /// Each argument is copied for each grouping set, before the aggregate asks the memory pool.
+    /// Each key and argument is copied for each grouping set, before the aggregate asks the memory pool.
     Aggregate {
-        arguments: Vec<Arc<dyn PhysicalExpr>>,
+        copied: Vec<Arc<dyn PhysicalExpr>>,
         sets: usize,
     },
     Unnest(Vec<ListUnnest>),
@@ -87,7 +89,7 @@ impl InputCheck {
         } else if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
             vec![check(Operator::Projection(repeated_columns(projection)))]
         } else if let Some(aggregate) = plan.downcast_ref::<AggregateExec>() {
-            copied_arguments(aggregate).map(check).into_iter().collect()
+            aggregate_copies(aggregate).map(check).into_iter().collect()
         } else if plan.is::<CrossJoinExec>() {
             join(SMALL_BYTES, 1)
         } else if plan.is::<NestedLoopJoinExec>() {
@@ -99,6 +101,15 @@ impl InputCheck {
         } else {
             Vec::new()
         }
+    }
+
+    /// Shortens a batch that is too long for the operator, and returns the remaining rows.
+    pub(crate) fn split_off(&self, batch: &mut RecordBatch) -> Option<RecordBatch> {
+        let Operator::Aggregate { sets, .. } = self.operator else { return None };
+        let rows = (self.batch_rows * SETS_FOR_FULL_BATCHES).div_ceil(sets);
+        let remaining = (batch.num_rows() > rows).then(|| batch.slice(rows, batch.num_rows() - rows))?;
+        *batch = batch.slice(0, rows);
+        Some(remaining)
     }
 
     pub(crate) fn check(&self, partition: usize, batch: &RecordBatch) -> Result<()> {
@@ -118,12 +129,13 @@ impl InputCheck {
                 let bytes = columns.iter().map(|(index, copies)| total_bytes(batch.column(*index).as_ref()) * copies);
                 self.account.check_copies("select", bytes.sum(), 1)
             }
-            Operator::Aggregate { arguments, sets } => {
+            Operator::Aggregate { copied, sets } => {
                 // The aggregate reports an error itself, unless its `FILTER` skips the row.
-                let values =
-                    arguments.iter().filter_map(|it| it.evaluate(batch).ok()?.into_array(batch.num_rows()).ok());
+                let values = copied.iter().filter_map(|it| it.evaluate(batch).ok()?.into_array(batch.num_rows()).ok());
                 let bytes: usize = values.map(|values| total_bytes(values.as_ref())).sum();
-                self.account.check_copies("aggregate", bytes.saturating_mul(*sets), 1)
+                // All partitions fill their grouping sets at the same time.
+                let rows = if *sets > 1 { batch.num_rows() } else { 1 };
+                self.account.check_copies("aggregate", bytes.saturating_mul(*sets), rows)
             }
             Operator::Unnest(lists) => self.account.check_copies("unnest", self.unnested_bytes(batch, lists), 1),
         }
@@ -150,18 +162,23 @@ impl InputCheck {
     }
 }
 
-/// The check of an aggregate that may keep many copies of its arguments.
-fn copied_arguments(aggregate: &AggregateExec) -> Option<Operator> {
+/// The check of an aggregate that may keep many copies of its keys or arguments.
+fn aggregate_copies(aggregate: &AggregateExec) -> Option<Operator> {
     if aggregate.mode().input_mode() != AggregateInputMode::Raw {
         return None;
     }
     let sets = aggregate.group_expr().groups().len().max(1);
     let calls =
         aggregate.aggr_expr().iter().filter(|call| call.is_distinct() || can_be_large(call.field().data_type()));
-    let mut arguments: Vec<_> = calls.flat_map(|call| call.expressions()).collect();
-    // Functions check their own results.
-    arguments.retain(|argument| sets > UNCHECKED_COPIES || !argument.is::<ScalarFunctionExpr>());
-    (arguments.len() * sets > UNCHECKED_COPIES).then_some(Operator::Aggregate { arguments, sets })
+    let mut copied: Vec<_> = calls.flat_map(|call| call.expressions()).collect();
+    if sets > UNCHECKED_COPIES {
+        // A key also counts for the sets that leave it out, because a null of a fixed size is as large as a value.
+        copied.extend(aggregate.group_expr().expr().iter().map(|(key, _)| Arc::clone(key)));
+    } else {
+        // Functions check their own results.
+        copied.retain(|argument| !argument.is::<ScalarFunctionExpr>());
+    }
+    (copied.len() * sets > UNCHECKED_COPIES).then_some(Operator::Aggregate { copied, sets })
 }
 
 /// The columns that a projection returns more than once, also through `CASE` or a cast. Functions check their own results.
