@@ -60,7 +60,8 @@ fn is_writing(job: &Job) -> bool {
 }
 
 /// Copies the running purges, drops and online loads that have begun their change, so that a query service of the clone
-/// takes them over. Loads that were started after `time_ms` are left out. Call it before the tables are copied.
+/// takes them over. Loads that were started after `time_ms` are left out, and so are those into the groups
+/// `without_tables`, because a load is completed from its table. Call it before the tables are copied.
 ///
 /// # Errors
 /// Those of the object stores.
@@ -68,6 +69,7 @@ pub fn copy_running_jobs<'a>(
     source: &'a Warehouse,
     clone: &'a Warehouse,
     time_ms: u64,
+    without_tables: &'a BTreeSet<String>,
 ) -> BoxFuture<'a, Result<(), Error>> {
     Box::pin(async move {
         let (source, clone) = (JobStore::new(&Arc::new(source.clone()))?, JobStore::new(&Arc::new(clone.clone()))?);
@@ -80,7 +82,10 @@ pub fn copy_running_jobs<'a>(
             let is_wanted = match &input.request {
                 Some(Request::Purge(_) | Request::Drop(_)) => true,
                 Some(Request::Load(options)) => {
-                    options.online && job.created_at_ms <= time_ms && !objects.has_late_stop()
+                    options.online
+                        && job.created_at_ms <= time_ms
+                        && !objects.has_late_stop()
+                        && !without_tables.contains(&job.feature_group)
                 }
                 _ => false,
             };

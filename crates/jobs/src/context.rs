@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,15 +47,25 @@ pub struct Context {
 }
 
 impl Context {
-    /// Reserves some of the memory that jobs share with queries, and waits while they have it.
+    /// Reserves `bytes`, or as little as an eighth of them while other jobs hold memory.
     pub(crate) async fn reserve_memory(&self, job: &RunningJob, bytes: usize) -> Result<MemoryReservation, ApiError> {
-        let memory = self.query.reserve_memory("job");
-        while memory.try_resize(bytes).is_err() {
+        self.reserve_memory_within(job, bytes / 8..=bytes).await
+    }
+
+    /// Reserves some of the memory that jobs share with queries, and waits while they have it.
+    pub(crate) async fn reserve_memory_within(
+        &self,
+        job: &RunningJob,
+        sizes: RangeInclusive<usize>,
+    ) -> Result<MemoryReservation, ApiError> {
+        loop {
+            if let Some(memory) = self.query.try_reserve_for_job(&job.caller, &sizes) {
+                return Ok(memory);
+            }
             job.step("wait for memory");
             job.check_not_stopped()?;
             self.runtime.sleep(MEMORY_POLL_INTERVAL).await;
         }
-        Ok(memory)
     }
 
     /// Checks that the warehouse is still that of the cluster. Returns its entry in the catalog, and its token.

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use granary_auth::{Action, Caller, Resource};
+use granary_auth::Caller;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::v1::{Job, JobProgress, LoadResponse};
 use granary_runtime::{Runtime, trace};
@@ -12,6 +12,7 @@ use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use tokio::sync::watch;
 
 use crate::Error;
+use crate::permissions::Permissions;
 use crate::store::JobStore;
 
 /// Follows the name of a step that cannot go on.
@@ -24,8 +25,8 @@ pub(crate) struct RunningJob {
     pub(crate) id: String,
     pub(crate) caller: Caller,
     pub(crate) store: JobStore,
-    /// The permission that the job needs, and the groups for which it needs it.
-    pub(crate) action: Action,
+    /// The permissions that the job needs, and the groups for which it needs them.
+    pub(crate) permissions: Permissions,
     pub(crate) groups: Vec<Arc<FeatureGroup>>,
     pub(crate) state: watch::Sender<Job>,
     /// Whether the job can be cancelled after it has begun its change.
@@ -92,7 +93,7 @@ impl RunningJob {
     }
 
     pub(crate) fn check_permission(&self) -> Result<(), ApiError> {
-        self.groups.iter().try_for_each(|group| self.caller.authorize(self.action, Resource::Group(group)))
+        self.groups.iter().try_for_each(|group| self.permissions.check(&self.caller, group))
     }
 
     /// Stores a decision, unless the job has one.

@@ -107,9 +107,8 @@ impl Context {
         Ok(LoadResponse { known_files: call.plan.known_files, ..response })
     }
 
-    /// Two loads leave some memory for queries.
     async fn reserve_for_load(&self, job: &RunningJob) -> Result<MemoryReservation, ApiError> {
-        self.reserve_memory(job, MEMORY_BYTES_MAX.min(self.query.memory_bytes_max() / 8 * 3)).await
+        self.reserve_memory(job, MEMORY_BYTES_MAX.min(self.query.job_memory_bytes_max())).await
     }
 
     /// Receives and checks all rows, and passes them on unless some are invalid. The rows of a merge are completed first.
@@ -132,6 +131,7 @@ impl Context {
             let merged = async {
                 let mut merged = rows.merge(self, job, merge_stamp(merged_at_us, &received.files)).await?;
                 while let Some(rows) = job.unless_stopped(merged.try_next()).await? {
+                    self.check_not_ahead_of_online(&call.checker, &rows).await?;
                     job.advance(rows.event_times.len());
                     destination.add(rows).await?;
                 }
@@ -217,7 +217,7 @@ impl Context {
         };
         let (state, files) = (LoadState::CompleteOffline, received.files.clone());
         let record = LoadRecord { state, files, fingerprint: None, again: call.loads_again() };
-        match Box::pin(self.commit_load(load, &call.checker, record)).await? {
+        match Box::pin(self.commit_load(load, &call.checker.group, record)).await? {
             LoadOutcome::Committed => Ok(received.response),
             LoadOutcome::Overtaken => call.overtaken(&received).await,
         }
@@ -225,7 +225,8 @@ impl Context {
 
     async fn load_online(&self, job: &RunningJob, call: &mut Call, messages: Messages) -> Result<LoadResponse, Error> {
         let (memory, writer) = (self.reserve_for_load(job).await?, BulkWriter::new(self, job, &call.options));
-        let mut rows = OnlineRows::new(self, job, &call.checker, memory.split(Sorter::memory_bytes(&self.query)));
+        let sort_memory = memory.split(Sorter::memory_bytes(&self.query).min(memory.size() / 3));
+        let mut rows = OnlineRows::new(self, job, &call.checker, sort_memory);
         let stamps = writer.valid_stamps().await?;
         let mut load = call.begin_load(job, &memory, *stamps.start()).await?;
         if load.first_write_us() > stamps.end().micros() {
@@ -256,7 +257,7 @@ impl Context {
         };
         let (state, files) = (LoadState::OnlinePending, received.files.clone());
         let record = LoadRecord { state, files, fingerprint, again: call.loads_again() };
-        if Box::pin(self.commit_load(load, &call.checker, record)).await? == LoadOutcome::Overtaken {
+        if Box::pin(self.commit_load(load, &call.checker.group, record)).await? == LoadOutcome::Overtaken {
             return call.overtaken(&received).await;
         }
         drop(memory);

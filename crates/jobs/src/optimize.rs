@@ -26,8 +26,8 @@ impl Context {
         let group = self.query.current_group(caller, action, &request.feature_group).await?;
         let groups = vec![Arc::clone(&group)];
         let work = work(move |job| async move {
-            let bytes = self.warehouse.settings().optimize_memory_bytes.min(self.query.memory_bytes_max() / 8 * 3);
-            let _memory = self.reserve_memory(&job, if dry_run { 0 } else { bytes }).await?;
+            let bytes = self.warehouse.settings().optimize_memory_bytes.min(self.query.job_memory_bytes_max());
+            let _memory = self.reserve_memory_within(&job, if dry_run { 0..=0 } else { bytes..=bytes }).await?;
             job.watch_purges().await?;
             let table = self.table_to_maintain(&group).await?;
             match self.optimize_table(&job, table, dry_run).await {

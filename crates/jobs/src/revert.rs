@@ -12,8 +12,10 @@ use std::sync::Arc;
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, Int64Type, TimestampMicrosecondType};
-use futures::TryStreamExt;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use granary_auth::{Action, Caller, Resource};
+use granary_catalog::REVERTS_VERSION;
 use granary_ingest::LocalZone;
 use granary_ingest::columns::values_of;
 use granary_offline_store::{
@@ -35,6 +37,9 @@ use crate::Error;
 use crate::error::unfinished;
 use crate::job::RunningJob;
 use crate::operation::{self, work};
+use crate::retry::with_retries;
+
+type Batches = BoxStream<'static, Result<RecordBatch, granary_query::Error>>;
 
 /// The most rounds that write. Records that are written to all the time may be left after them.
 const ROUNDS_MAX: usize = 3;
@@ -87,6 +92,10 @@ impl Context {
         group: &Arc<FeatureGroup>,
         request: &RevertRequest,
     ) -> Result<RevertResponse, Error> {
+        if group.online.is_some() {
+            let router = self.router.for_caller(job.caller.clone());
+            with_retries(router.runtime(), || router.check_cluster_version(REVERTS_VERSION, "reverts")).await?;
+        }
         if !job.has_begun_change() {
             check_no_load(job).await?;
         }
@@ -143,6 +152,9 @@ impl Context {
             }
         }
         let mut batches = history.of_selected_records(request).await?;
+        if writes {
+            batches = Box::pin(self.spooled(batches)).await?;
+        }
         let mut round = Round::new(job, group, &router, request, removed, writes);
         let mut record: Option<(String, Vec<(Event, RawValue)>)> = None;
         while let Some(batch) = batches.try_next().await? {
@@ -170,6 +182,23 @@ impl Context {
         let ever_removed = table.as_ref().map(OfflineTable::ever_removed_history).transpose()?.flatten();
         let may_miss_removed_events = ever_removed.is_some_and(|it| it.last_write_us >= request.written_from_us);
         Ok(RevertResponse { may_miss_removed_events, ..response })
+    }
+
+    /// Moves the result of a query into a temporary file, so that the query holds no memory while a quota paces the writes.
+    async fn spooled(&self, mut batches: Batches) -> Result<Batches, Error> {
+        let Some(first) = batches.try_next().await? else { return Ok(stream::empty().boxed()) };
+        let mut file = self.query.spool(first.schema())?;
+        file.write(&first)?;
+        while let Some(batch) = batches.try_next().await? {
+            file.write(&batch)?;
+        }
+        let rows = file.finish()?;
+        let batches = stream::iter(rows.read()?).map(move |batch| {
+            // The file counts against the limit for as long as the file is read.
+            let _file = &rows;
+            batch.map_err(granary_query::Error::from)
+        });
+        Ok(batches.boxed())
     }
 
     /// Makes the shards refuse the delayed pieces of loads that have ended, by an erasure of no records.

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 use crate::job::RunningJob;
 use crate::metrics::Metrics;
 use crate::operation::{Operation, Work};
+use crate::permissions::Permissions;
 use crate::retry::with_retries;
 use crate::runs::Runs;
 use crate::store::{JobStore, may_stop_late};
@@ -45,13 +46,14 @@ pub(crate) struct Runner {
     /// Notified when a load or a revert has ended or a retention was set, which views must follow.
     pub(crate) history_changed: Arc<Notify>,
     pub(crate) runs: Arc<Runs>,
+    /// Jobs ignore preemption, because a job may have begun a change that it must complete.
     permits: Permits,
     own_jobs: Mutex<HashMap<String, Arc<RunningJob>>>,
 }
 
 impl Runner {
     pub(crate) fn new(context: Context, settings: Settings, metrics: Metrics) -> Self {
-        let permits = Permits::new("too many jobs are running", settings.jobs_max).without_preemption();
+        let permits = Permits::new("too many jobs are running", settings.jobs_max);
         let context = Arc::new(context);
         Self {
             runs: Arc::new(Runs::new(Arc::clone(&context))),
@@ -73,18 +75,37 @@ impl Runner {
         self.own_jobs.lock().get(id).cloned()
     }
 
-    /// The permission to run one more job.
-    pub(crate) fn permit(&self, caller: &Caller) -> Result<Permit, Error> {
-        self.permits.try_acquire(caller).inspect_err(|_| self.metrics.refused.inc())
+    /// The permission to run one more job. Takeovers have no `caller`.
+    pub(crate) fn permit(&self, caller: Option<&Caller>) -> Result<Permit, Error> {
+        let permit = match caller {
+            Some(caller) => self.permits.try_acquire(caller),
+            None => self.permits.try_acquire_for_background_job(),
+        };
+        permit.inspect_err(|_| self.metrics.refused.inc())
+    }
+
+    /// A scheduled run counts for the creator of its view: in the shares of the jobs, and as a query in the creator's quota.
+    fn permit_for_run(&self, view: &str) -> Result<Permit, Error> {
+        let view = self.context.catalog.borrow().group(view).cloned();
+        let creator = view.as_ref().and_then(|view| view.schedule.as_ref()).map(|it| it.created_by.as_str());
+        let Some(creator) = creator.filter(|name| !name.is_empty()) else { return self.permit(None) };
+        let mut permit = self.permits.try_acquire_for_run(creator).inspect_err(|_| self.metrics.refused.inc())?;
+        permit.attach(self.context.access.meters().of_principal(creator).start(Task::Query)?);
+        Ok(permit)
     }
 
     /// Stores a new job, and starts it.
     pub(crate) async fn start(self: Arc<Self>, caller: Caller, operation: Operation) -> Result<Arc<RunningJob>, Error> {
-        let (mut permit, store, runtime) = (self.permit(&caller)?, self.store()?, &self.context.runtime);
+        let (kind, feature_group) = kind_and_group(&operation.request);
+        let mut permit = match &operation.request {
+            Request::Run(view) => self.permit_for_run(view)?,
+            _ => self.permit(Some(&caller))?,
+        };
+        let (store, runtime) = (self.store()?, &self.context.runtime);
         for meter in meters_of(&caller, &operation) {
             permit.attach(meter.start(Task::Job)?);
         }
-        let (now_ms, (kind, feature_group)) = (runtime.now_millis(), kind_and_group(&operation.request));
+        let now_ms = runtime.now_millis();
         let job = Job {
             id: format!("{now_ms:012x}{:08x}", runtime.random_id() as u32),
             kind: kind.into(),
@@ -110,13 +131,14 @@ impl Runner {
     pub(crate) fn run(self: &Arc<Self>, attempt: Attempt, operation: Operation) -> Arc<RunningJob> {
         let (Attempt { job, decision, caller, store, audit, permit, leased_at }, runner) = (attempt, Arc::clone(self));
         let may_stop_late = may_stop_late(&operation.request);
-        let Operation { action, groups, work, .. } = operation;
+        let Operation { request, action, groups, work, .. } = operation;
+        let permissions = Permissions::of(&request, action, &groups, &caller, self.context.catalog.clone());
         let (id, state, decision) = (job.id.clone(), watch::Sender::new(job), watch::Sender::new(decision));
         let job = Arc::new(RunningJob {
             id,
             caller,
             store,
-            action,
+            permissions,
             groups,
             state,
             may_stop_late,

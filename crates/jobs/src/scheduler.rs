@@ -3,7 +3,7 @@
 //! Every query service does this for every view, and none has to be elected: a view's table says what is left to do, and
 //! only one commit of a run succeeds. A view waits for the runs of the views that it reads, which gives them their order.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::runner::Runner;
 use crate::takeover::ATTEMPTS_MAX;
 
-/// How many views a process runs at a time. A job that takes longer than a turn no longer keeps other views waiting, up to
+/// How many views of one creator a process runs at a time. A job that takes longer than a turn no longer keeps other views waiting, up to
 /// the limit of all jobs.
 const CONCURRENT_JOBS: usize = 4;
 const TURN: Duration = Duration::from_mins(2);
@@ -39,13 +39,17 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// Keeps one loop running for each version of a scheduled view, until this process stops.
 pub(crate) fn schedule_views(runner: Arc<Runner>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (permits, mut catalog) = (Semaphore::new(CONCURRENT_JOBS), runner.context.catalog.clone());
+        let (mut turns, mut catalog) = (HashMap::<String, Arc<Semaphore>>::new(), runner.context.catalog.clone());
         let (mut loops, mut known) = (FuturesUnordered::new(), HashSet::new());
         loop {
             let present = Arc::clone(&catalog.borrow_and_update());
-            for view in present.groups_with_versions().filter(|it| it.schedule.is_some() && known.insert(it.id)) {
-                loops.push(schedule_view(&runner, Arc::clone(view), &permits));
+            for view in present.groups_with_versions() {
+                let Some(schedule) = view.schedule.as_ref().filter(|_| known.insert(view.id)) else { continue };
+                let permits = turns.entry(schedule.created_by.clone());
+                let permits = permits.or_insert_with(|| Arc::new(Semaphore::new(CONCURRENT_JOBS)));
+                loops.push(schedule_view(&runner, Arc::clone(view), Arc::clone(permits)));
             }
+            turns.retain(|_, permits| Arc::strong_count(permits) > 1);
             tokio::select! {
                 Some(deleted) = loops.next() => drop(known.remove(&deleted)),
                 changed = catalog.changed() => if changed.is_err() { return },
@@ -55,7 +59,7 @@ pub(crate) fn schedule_views(runner: Arc<Runner>) -> BoxFuture<'static, ()> {
 }
 
 /// Returns the view's id when it is deleted.
-async fn schedule_view(runner: &Arc<Runner>, view: Arc<FeatureGroup>, permits: &Semaphore) -> FeatureGroupId {
+async fn schedule_view(runner: &Arc<Runner>, view: Arc<FeatureGroup>, permits: Arc<Semaphore>) -> FeatureGroupId {
     let (runtime, label) = (&runner.context.runtime, [view.reference()]);
     let [overdue, period, failing] = runner.metrics.scheduled_views.each_ref().map(|it| it.with_label_values(&label));
     period.set(view.schedule.as_ref().map_or(0, |it| it.period()));
@@ -71,7 +75,7 @@ async fn schedule_view(runner: &Arc<Runner>, view: Arc<FeatureGroup>, permits: &
     let scheduler = ViewScheduler {
         runner,
         view: &view,
-        permits,
+        permits: &permits,
         due_at: &due_at,
         failing,
         polls: Backoff::new(Duration::from_millis(200), POLL_PAUSE_MAX),

@@ -3,7 +3,7 @@
 /// The settings of a [`JobService`](crate::JobService).
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The most jobs that one process runs at a time. Further jobs are refused as overloaded.
+    /// The limit of the jobs that one process runs at a time. Guaranteed [permits](granary_query::Permits) can double it.
     pub jobs_max: usize,
 }
 

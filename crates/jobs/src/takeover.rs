@@ -66,8 +66,7 @@ async fn take_over(runner: &Arc<Runner>, id: &str, objects: &JobObjects) -> Resu
     runner.context.query.sync_catalog().await?;
     runner.context.catalog.borrow().check_no_restore()?;
     // The job was admitted once, and may have begun a change that it must complete. So it gets any free permit.
-    let (mut permit, attempts, leased_at) =
-        (runner.permit(&Caller::trusted())?, objects.attempts() + 1, runtime.instant());
+    let (mut permit, attempts, leased_at) = (runner.permit(None)?, objects.attempts() + 1, runtime.instant());
     if !store.claim(id, attempts, runtime.random_id() as u64).await? {
         return Ok(());
     }

@@ -156,13 +156,15 @@ impl Context {
     ) -> BoxFuture<'a, Result<RepairOutcome, Error>> {
         Box::pin(async move {
             self.check_exists(view)?;
-            let (memory, share) = (self.query.reserve_memory("view repair"), self.query.memory_bytes_max() / 8);
-            if !(0..4).any(|halvings| memory.try_resize(share >> halvings).is_ok()) {
+            let share = self.query.memory_bytes_max() / 8;
+            let reserve =
+                |divisor: usize| self.query.try_reserve_for_job(&Caller::trusted(), &(share / 8..=share / divisor));
+            let Some(memory) = [1, 2, 4, 8].into_iter().find_map(reserve) else {
                 return Err(Error::new(
                     ErrorKind::Overloaded,
                     "queries have the memory that the repair of a view needs",
                 ));
-            }
+            };
             let outcome = Repair::new(self.view_client(), view.id, view.as_view()?, source, memory.size())
                 .round_with_lease(rebuild)
                 .await?;

@@ -112,7 +112,7 @@ fn unrestored_text(response: &RevertResponse) -> String {
         let reason = if *dependent_updates > 0 && !with_updates {
             "have such updates"
         } else if response.online_only_records > 0 {
-            "have a later write to the online store alone, which may have copied the bad values"
+            "have a later write to the online store alone, which may have copied the bad values or hide good ones"
         } else {
             "are being written to"
         };

@@ -17,9 +17,8 @@ use granary_placement::SLOT_COUNT;
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{LoadPiece, LoadReply, LoadedRow, ShardLoadRequest, shard_load_response};
-use granary_proto::v1::{JobState, LoadOptions, Quota};
+use granary_proto::v1::{JobState, LoadOptions};
 use granary_query::MemoryReservation;
-use granary_quotas::{Meter, Rate};
 use granary_router::{is_read_only, read_only_error};
 use granary_row::RowView;
 use granary_runtime::Backoff;
@@ -41,8 +40,6 @@ const PIECE_BYTES: usize = 256 << 10;
 const THROTTLED_PIECES: usize = 25;
 /// How much of the time that it has lost a throttled load makes up for.
 const CATCH_UP: Duration = Duration::from_millis(100);
-/// A load that waits for a quota notices a change of the quota after this time.
-const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A stage has at least this many bytes, or the rows of a second of a throttled load.
 const STAGE_BYTES: usize = 16 << 20;
 const STAGES_MAX: usize = 64;
@@ -326,39 +323,25 @@ impl<'a> BulkWriter<'a> {
 
     /// Waits until the quotas of the caller and of the group admit a piece, and charges its rows as a batch of puts.
     async fn charge_quotas(&self, rows: &[LoadedRow]) -> Result<(), Error> {
-        let Some(principal) = self.job.caller.meter().filter(|_| !rows.is_empty()) else { return Ok(()) };
-        let (runtime, bytes) = (&self.context.runtime, rows.iter().map(|row| row.row.len()).sum::<usize>());
-        while !self.has_failed.load(Ordering::Relaxed) {
-            let (now, group, payer) = (runtime.instant(), self.group_meter(), principal.name());
-            let admitted = principal
-                .admit(Rate::Writes, 0, now)
-                .and_then(|()| group.iter().try_for_each(|group| group.admit_for(payer, Rate::Writes, 0, now)));
-            let Err(refusal) = admitted else {
-                principal.charge(Rate::Writes, rows.len(), bytes, now);
-                group.iter().for_each(|group| group.charge_for(payer, Rate::Writes, rows.len(), bytes, now));
+        let runtime = &self.context.runtime;
+        while !rows.is_empty() && !self.has_failed.load(Ordering::Relaxed) {
+            let now = runtime.instant();
+            let Some(pause) = self.job.quota_pause(now) else {
+                self.job.charge_writes(rows.len(), rows.iter().map(|row| row.row.len()).sum(), now);
                 break;
             };
-            runtime.sleep(refusal.retry_after().map_or(QUOTA_PAUSE_MAX, |wait| wait.min(QUOTA_PAUSE_MAX))).await;
+            runtime.sleep(pause).await;
         }
         Ok(())
     }
 
-    fn group_meter(&self) -> Option<Arc<Meter>> {
-        self.job.caller.group_meter(self.job.groups[0].id)
-    }
-
     /// The most records in a second that the options and the quotas allow.
     fn record_rate(&self) -> usize {
-        self.lowest_limit(|quota| quota.writes_per_second).min(self.records_per_second.unwrap_or(usize::MAX))
+        self.job.lowest_limit(|quota| quota.writes_per_second).min(self.records_per_second.unwrap_or(usize::MAX))
     }
 
     fn byte_rate(&self) -> usize {
-        self.lowest_limit(|quota| quota.bytes_per_second)
-    }
-
-    fn lowest_limit(&self, select: fn(&Quota) -> Option<u64>) -> usize {
-        let meters = self.job.caller.meter().cloned().into_iter().chain(self.group_meter());
-        meters.filter_map(|meter| meter.limit(select)).min().map_or(usize::MAX, |limit| limit as usize)
+        self.job.lowest_limit(|quota| quota.bytes_per_second)
     }
 
     async fn attempt(&self, shard: ShardId, piece: &LoadPiece, deadline: Deadline) -> Result<LoadReply, ApiError> {

@@ -5,6 +5,7 @@
 //! joined rows are complete, and are loaded as any others. Their stamps are earlier than the reading of the history. So
 //! a write that the join has not seen counts as made after the merge, in both stores.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,15 +14,19 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Int32Type, Int64Type, Schema, SchemaRef, TimestampMicrosecondType};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use granary_auth::Caller;
+use granary_ingest::columns::identifier_at;
 use granary_offline_store::{
     EVENT_NANOS, EXPIRES_AT, LoadRows, MergedFrom, NO_ROW_STOOD, WRITE_STAMP, arrow_schema, ttl_of,
 };
 use granary_query::QueryHandle;
 use granary_query::spool::Spool;
-use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroupId, FeatureType, WriteStamp};
+use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroupId, FeatureType, NumberText, WriteStamp};
 
 use super::check::RowChecker;
+use super::online_merge::READ_RECORDS;
 use crate::job::RunningJob;
+use crate::retry::with_retries;
 use crate::{Context, Error};
 
 /// The column with each row's event time, as a text with nanoseconds.
@@ -81,6 +86,38 @@ impl<'a> PartialRows<'a> {
 }
 
 impl Context {
+    /// Refuses merged rows that keep protected features, and are newer than their online records.
+    ///
+    /// An update keeps the event time of the online record. So the copies in a newer row would outrank the updates that the features'
+    /// owner makes until that row is served, which is never without `online`. A put copies and replaces in one step.
+    pub(super) async fn check_not_ahead_of_online(&self, checker: &RowChecker, rows: &LoadRows) -> Result<(), Error> {
+        let group = &checker.group;
+        if checker.kept.is_empty() || group.online.is_none() || group.uses_write_time {
+            return Ok(());
+        }
+        let (column, mut newest) = (&rows.features[group.schema.index_of(group.record_identifier)], BTreeMap::new());
+        for (row, time) in rows.event_times.iter().enumerate() {
+            if let Some(identifier) = identifier_at(column, row, &mut NumberText::default()) {
+                newest.entry(identifier.to_owned()).and_modify(|known| *known = (*time).max(*known)).or_insert(*time);
+            }
+        }
+        // A loader need not be allowed to read.
+        let (reader, identifiers) = (self.router.for_caller(Caller::trusted()), Vec::from_iter(newest.keys().cloned()));
+        for identifiers in identifiers.chunks(READ_RECORDS) {
+            let states = with_retries(&self.runtime, || reader.online_states(group, identifiers)).await?;
+            for (identifier, state) in identifiers.iter().zip(states) {
+                if state.is_served && state.version.is_some_and(|online| online.event_time < newest[identifier]) {
+                    let message = format!(
+                        "nothing was loaded, because the merge must keep features that its caller may not read or write, so its rows \
+                         must not be newer than their online records: write newer events by puts or updates: record={identifier:?}"
+                    );
+                    return Err(ApiError::new(ErrorKind::Conflict, message).into());
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the table of a group has every write with an earlier stamp.
     async fn wait_for_writes_until(&self, group: FeatureGroupId, stamp: WriteStamp) -> Result<(), Error> {
         let ahead = Duration::from_micros(u64::try_from(stamp.micros() - self.runtime.now_micros()).unwrap_or(0));

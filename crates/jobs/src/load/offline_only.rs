@@ -4,8 +4,8 @@
 use granary_auth::Caller;
 use granary_offline_store::{Load, LoadOutcome, LoadRecord};
 use granary_proto::internal::{OfflineOnlyRows, SetWarehouse};
+use granary_types::FeatureGroup;
 
-use super::check::RowChecker;
 use crate::retry::with_retries;
 use crate::{Context, Error};
 
@@ -14,17 +14,16 @@ impl Context {
     pub(super) async fn commit_load(
         &self,
         load: Load,
-        checker: &RowChecker,
+        group: &FeatureGroup,
         record: LoadRecord,
     ) -> Result<LoadOutcome, Error> {
-        let (Some(newest_event_us), Some(_)) = (load.newest_event_us(), &checker.group.online) else {
+        let (Some(newest_event_us), Some(_)) = (load.newest_event_us(), &group.online) else {
             return Ok(load.commit(record).await?);
         };
         let call = load.call();
         let rows = OfflineOnlyRows {
-            feature_group: checker.group.id.0,
+            feature_group: group.id.0,
             load: Some(call),
-            features: checker.merged.iter().flatten().map(|feature| u32::from(feature.0)).collect(),
             newest_event_us,
             written_at_us: self.runtime.now_micros(),
         };

@@ -22,7 +22,7 @@ use crate::retry::with_retries;
 use crate::{Context, Error};
 
 /// The records of one read of the online store.
-const READ_RECORDS: usize = 1_000;
+pub(super) const READ_RECORDS: usize = 1_000;
 /// The memory for a record in addition to its identifier.
 const RECORD_BYTES: usize = 96;
 
@@ -76,14 +76,14 @@ impl<'a> MergeCheck<'a> {
             {
                 let message = format!(
                     "nothing was loaded, because the history differs from the online record, so the merge could change \
-                     features that its caller may not read or write: merge without `online`, and update the record: \
+                     features that its caller may not read or write: ask an owner of the group to put the record again: \
                      record={identifier:?}"
                 );
                 return Err(ApiError::new(ErrorKind::Conflict, message).into());
             }
             let has_copied = source.0.cast_signed() != NO_ROW_STOOD;
-            let delete = state.hard_delete.filter(|delete| has_copied && delete.stamp > source);
-            for online in state.version.into_iter().chain(delete).filter(|it| *it < row && it.stamp < row.stamp) {
+            let deletes = state.hard_deletes().filter(|delete| has_copied && delete.stamp > source);
+            for online in state.version.into_iter().chain(deletes).filter(|it| *it < row && it.stamp < row.stamp) {
                 bytes += identifier.len() + RECORD_BYTES;
                 self.unknown.insert((identifier.clone(), online.stamp));
             }

@@ -26,7 +26,8 @@ pub(super) struct Event {
     /// Whether the request selects it.
     pub(super) is_selected: bool,
     pub(super) ttl_seconds: Option<u64>,
-    /// For an update or a row of a merge, the stamp of the event from which it has its other values, or [`NO_ROW_STOOD`].
+    /// For an update, a row of a merge or a put that keeps features, the stamp of the event from which it has its other
+    /// values, or [`NO_ROW_STOOD`].
     pub(super) merged_stamp: Option<WriteStamp>,
     /// By ordinal, without the identifier and the event time.
     pub(super) values: Vec<Option<RawValue>>,
@@ -120,8 +121,8 @@ fn was_reverted(events: &[Event], event: &Event, before: WriteStamp) -> bool {
     same_time.any(|it| it.version.stamp < before && it.operation.reverted_stamp() == Some(event.version.stamp))
 }
 
-/// The stamp of the delete, or the expired put, because of which the row of a merge with this index has found no record.
-/// `None` if the merge would have found no record without the events that are taken back either.
+/// The stamp of the delete, or the expired put, because of which the merged row or put with this index has found no record.
+/// `None` if it would have found no record without the events that are taken back either.
 fn ended_before(events: &[Event], index: usize, taken_back: &HashSet<WriteStamp>) -> Option<WriteStamp> {
     let Version { event_time, stamp: merge } = events[index].version;
     let was_seen =
@@ -233,6 +234,16 @@ impl History {
         self.newest(|event| self.stays(event))
     }
 
+    /// The newest hard delete that stays and was meant for the online store.
+    pub(super) fn online_hard_delete(&self) -> Option<Version> {
+        let counts = |event: &&Event| event.operation == Operation::Reset && event.is_online && self.stays(event);
+        self.events.iter().rfind(counts).map(|event| event.version)
+    }
+
+    pub(super) fn index_of(&self, version: Version) -> Option<usize> {
+        self.events.iter().rposition(|event| event.version == version)
+    }
+
     /// The index of the newest event that stays, which may be a hard delete.
     pub(super) fn newest_that_stays(&self) -> Option<usize> {
         self.events.iter().rposition(|event| self.stays(event))
@@ -261,7 +272,7 @@ impl History {
     }
 
     /// Whether the online record is from a write to the online store alone, which may have values that are taken back.
-    pub(super) fn may_serve_copy(&self, online: OnlineState) -> bool {
+    pub(super) fn may_serve_copy(&self, online: &OnlineState) -> bool {
         let unknown = online.version.filter(|version| self.events.iter().all(|event| event.version != *version));
         let mut copied =
             unknown.into_iter().flat_map(|version| served_before(&self.events, &self.restores, version.stamp));
@@ -270,39 +281,63 @@ impl History {
 
     /// Whether the online record must get [`Self::online_version`]. A record whose last change is not in the history is
     /// left alone: that change went to the online store alone, or came after the history was read.
-    pub(super) fn must_replace(&self, online: OnlineState) -> bool {
+    pub(super) fn must_replace(&self, online: &OnlineState) -> bool {
         let source = self.events.iter().find(|event| Some(event.version) == online.version.or(online.hard_delete));
-        let is_known = source.is_some() || online.version.is_none() && online.reverted_at.is_some();
+        let is_known =
+            source.is_some() || online.version.or(online.hard_delete).is_none() && online.reverted_at.is_some();
         let is_affected = source.is_some_and(|event| self.is_taken_back(event)) || self.lacks_newer_write(online);
         is_known && is_affected && online.version != self.online_version().map(|index| self.events[index].version)
     }
 
+    /// Whether the newest event of the online record is a hard delete that is taken back. That delete would still outrank the
+    /// rows of merges, even if the record's version is right.
+    pub(super) fn must_drop_hard_delete(&self, online: &OnlineState) -> bool {
+        let delete = self.events.iter().find(|event| Some(event.version.stamp) == online.newest_delete_stamp);
+        delete.is_some_and(|delete| self.is_taken_back(delete) && Some(delete.version) > online.version)
+    }
+
+    /// Whether the history has the version and all hard deletes of the online record.
+    pub(super) fn has_events_of(&self, online: &OnlineState) -> bool {
+        online.version.into_iter().chain(online.hard_deletes()).all(|version| self.index_of(version).is_some())
+    }
+
+    /// Whether a write to the online store alone keeps a newer write from being restored.
+    pub(super) fn is_restore_blocked(&self, online: &OnlineState) -> bool {
+        let last = online.version.or(online.hard_delete);
+        last.is_some_and(|version| self.index_of(version).is_none()) && self.lacks_newer_write(online)
+    }
+
     /// Whether a record must get [`Self::online_version`] because an event that is taken back has ended it, and the online store
     /// has forgotten that (`docs/internals/adr/0050-dead-cells.md`). It then has no cell, or that of an older event.
-    pub(super) fn must_bring_back(&self, online: OnlineState, now_us: i64) -> bool {
+    pub(super) fn must_bring_back(&self, online: &OnlineState, now_us: i64) -> bool {
         let has_ended = |event: &Event| event.is_online && !event.is_live(now_us) || !self.restores.is_empty();
         online.reverted_at.is_none()
             && self.online_version().is_some_and(|index| {
                 let mut newer = self.events[index + 1..].iter();
                 self.events[index].is_live(now_us)
                     && online.version.max(online.hard_delete) < Some(self.events[index].version)
+                    && !self.stays_deleted(online, self.events[index].version)
                     && newer.any(|event| self.is_taken_back(event) && has_ended(event))
             })
     }
 
     /// Whether the online record would have a newer write without the events that are taken back: a write that a hard delete
     /// has removed, or a put that a bad event has superseded during an earlier round.
-    fn lacks_newer_write(&self, online: OnlineState) -> bool {
+    fn lacks_newer_write(&self, online: &OnlineState) -> bool {
         let is_reverted_delete =
             |event: &Event| event.operation == Operation::Reset && event.is_online && self.is_taken_back(event);
         if online.reverted_at.is_none() && !self.events.iter().any(is_reverted_delete) {
             return false;
         }
-        // It may have gone to the online store alone.
-        let delete = online.hard_delete.filter(|delete| !self.taken_back.contains(&delete.stamp));
-        let is_deleted = |version: Version| delete.is_some_and(|it| version < it && version.stamp < it.stamp);
-        let newest = self.newest(|event| event.is_online && self.stays(event) && !is_deleted(event.version));
+        let newest =
+            self.newest(|event| event.is_online && self.stays(event) && !self.stays_deleted(online, event.version));
         newest.map(|index| self.events[index].version) > online.version
+    }
+
+    /// Whether a hard delete that stays removes a version from the online record. The history may lack that delete.
+    fn stays_deleted(&self, online: &OnlineState, version: Version) -> bool {
+        let mut staying = online.hard_deletes().filter(|delete| !self.taken_back.contains(&delete.stamp));
+        staying.any(|delete| version < delete && version.stamp < delete.stamp)
     }
 }
 
@@ -396,7 +431,7 @@ mod tests {
         let mut events = written(&[(1, Operation::Put), (2, Operation::Put), (2, Operation::Put)]);
         let plan = revert(&mut events, &[2]);
         assert_eq!((plan.selected_events, plan.corrected_events, plan.markers.len()), (1, 1, 1));
-        assert!(!select(&events, &[2]).must_replace(online(&events[2])));
+        assert!(!select(&events, &[2]).must_replace(&online(&events[2])));
         assert_eq!(select(&events, &[3]).online_version(), Some(0));
     }
 
@@ -423,21 +458,33 @@ mod tests {
     }
 
     #[test]
+    fn a_put_that_has_found_no_record_stays_as_long_as_one_of_the_deletes_stays() {
+        let mut events =
+            written(&[(1, Operation::Put), (2, Operation::Delete), (3, Operation::Reset), (4, Operation::Put)]);
+        events[3].merged_stamp = Some(WriteStamp(NO_ROW_STOOD.cast_unsigned()));
+        assert_eq!([2, 3].map(|bad| select(&events, &[bad]).dependent_updates), [0, 0]);
+        assert_eq!(select(&events, &[2, 3]).dependent_updates, 1);
+        assert_eq!(select(&events, &[1, 2, 3]).dependent_updates, 0);
+        revert(&mut events, &[3]);
+        assert_eq!(select(&events, &[2]).dependent_updates, 1);
+    }
+
+    #[test]
     fn a_write_to_the_online_store_alone_may_pass_on_the_values_of_a_selected_event() {
         let mut events = written(&[(1, Operation::Put), (2, Operation::Put)]);
         let online_only = event(3, 10, Operation::Put);
-        assert!(select(&events, &[2]).may_serve_copy(online(&online_only)));
-        assert!(!select(&events, &[1]).may_serve_copy(online(&online_only)));
+        assert!(select(&events, &[2]).may_serve_copy(&online(&online_only)));
+        assert!(!select(&events, &[1]).may_serve_copy(&online(&online_only)));
         let offline_only = Event { is_online: false, ..event(3, 3, Operation::Put) };
-        assert!(select(&[&events[..], &[offline_only]].concat(), &[2]).may_serve_copy(online(&online_only)));
+        assert!(select(&[&events[..], &[offline_only]].concat(), &[2]).may_serve_copy(&online(&online_only)));
         let backdated = Event { effective_stamp: Some(WriteStamp(11)), ..events[1].clone() };
-        assert!(!select(&[events[0].clone(), backdated], &[2]).may_serve_copy(online(&online_only)));
+        assert!(!select(&[events[0].clone(), backdated], &[2]).may_serve_copy(&online(&online_only)));
         let update = Event { merged_stamp: Some(online_only.version.stamp), ..event(4, 11, Operation::Put) };
         assert_eq!(select(&[&events[..], std::slice::from_ref(&update)].concat(), &[2]).dependent_updates, 1);
 
         events.push(Event { effective_stamp: Some(WriteStamp(3)), ..event(1, 1, Operation::RestorePut) });
-        assert!(!select(&events, &[2]).may_serve_copy(online(&online_only)), "it came after the revert");
-        assert!(select(&events, &[1]).may_serve_copy(online(&online_only)));
+        assert!(!select(&events, &[2]).may_serve_copy(&online(&online_only)), "it came after the revert");
+        assert!(select(&events, &[1]).may_serve_copy(&online(&online_only)));
         assert_eq!(select(&[events, vec![update]].concat(), &[2]).dependent_updates, 0);
     }
 
@@ -446,7 +493,7 @@ mod tests {
         let mut events = written(&[(1, Operation::Put), (2, Operation::Put)]);
         (events[1].is_logged, events[1].effective_stamp) = (false, Some(WriteStamp(20)));
         let copied = |events: &[Event], stamp| {
-            [1, 2].map(|bad| select(events, &[bad]).may_serve_copy(online(&event(3, stamp, Operation::Put))))
+            [1, 2].map(|bad| select(events, &[bad]).may_serve_copy(&online(&event(3, stamp, Operation::Put))))
         };
         assert_eq!([10, 30].map(|stamp| copied(&events, stamp)), [[true, true], [false, true]]);
         revert(&mut events, &[2]);
@@ -503,12 +550,12 @@ mod tests {
 
     #[test]
     fn a_record_comes_back_if_a_reverted_event_explains_why_it_has_no_cell() {
-        let comes_back = |events: &[Event]| select(events, &[2]).must_bring_back(OnlineState::default(), 10_000_000);
+        let comes_back = |events: &[Event]| select(events, &[2]).must_bring_back(&OnlineState::default(), 10_000_000);
         for delete in [Operation::Delete, Operation::Reset] {
             let mut events = written(&[(1, Operation::Put), (2, delete)]);
             assert!(comes_back(&events));
             let after_late_delete =
-                |time| select(&events, &[2]).must_bring_back(online(&event(time, 3, Operation::Delete)), 10_000_000);
+                |time| select(&events, &[2]).must_bring_back(&online(&event(time, 3, Operation::Delete)), 10_000_000);
             assert_eq!([0, 1].map(after_late_delete), [true, false]);
             events[1].is_online = false;
             assert!(!comes_back(&events));
@@ -528,9 +575,9 @@ mod tests {
             hard_delete: Some(event(3, stamp, Operation::Reset).version),
             ..OnlineState::default()
         };
-        assert!(history.must_replace(deleted(3)));
-        assert!(!history.must_replace(deleted(4)) && !history.must_replace(online(&event(2, 4, Operation::Put))));
-        assert!(!history.must_replace(OnlineState::default()), "the online store has never had the record");
+        assert!(history.must_replace(&deleted(3)));
+        assert!(!history.must_replace(&deleted(4)) && !history.must_replace(&online(&event(2, 4, Operation::Put))));
+        assert!(!history.must_replace(&OnlineState::default()), "the online store has never had the record");
     }
 
     #[test]
@@ -541,13 +588,13 @@ mod tests {
         let served = OnlineState { hard_delete: Some(events[1].version), ..online(&events[2]) };
         for is_online in [true, false] {
             events[0].is_online = is_online;
-            assert!(!select(&events, &[1]).must_replace(served) && !select(&events, &[2]).must_replace(served));
+            assert!(!select(&events, &[1]).must_replace(&served) && !select(&events, &[2]).must_replace(&served));
         }
         assert!(
             !select(&events, &[1])
-                .must_replace(OnlineState { reverted_at: Some(WriteStamp(20)), ..online(&events[2]) })
+                .must_replace(&OnlineState { reverted_at: Some(WriteStamp(20)), ..online(&events[2]) })
         );
-        assert!(select(&events, &[3]).must_replace(served));
+        assert!(select(&events, &[3]).must_replace(&served));
     }
 
     #[test]
@@ -556,18 +603,65 @@ mod tests {
         events.push(event(1, 4, Operation::Put));
         let after =
             |stamp| OnlineState { hard_delete: Some(event(6, stamp, Operation::Reset).version), ..online(&events[2]) };
-        assert!(select(&events, &[2]).must_replace(after(2)));
-        assert!(!select(&events, &[2]).must_replace(after(3)), "that delete went to the online store alone");
+        assert!(select(&events, &[2]).must_replace(&after(2)));
+        assert!(!select(&events, &[2]).must_replace(&after(3)), "that delete went to the online store alone");
         let older = OnlineState { hard_delete: Some(event(0, 3, Operation::Reset).version), ..after(3) };
-        assert!(select(&events, &[2]).must_replace(older));
+        assert!(select(&events, &[2]).must_replace(&older));
+    }
+
+    #[test]
+    fn an_online_only_hard_delete_counts_although_an_older_one_has_followed() {
+        let mut events = written(&[(5, Operation::Put), (9, Operation::Reset)]);
+        events.push(event(2, 4, Operation::Reset));
+        let history = select(&events, &[2]);
+        for (time, is_restored) in [(3, true), (7, false)] {
+            let state = OnlineState {
+                earlier_deletes: vec![events[1].version, event(time, 3, Operation::Reset).version],
+                hard_delete: Some(events[2].version),
+                ..OnlineState::default()
+            };
+            assert_eq!([history.must_replace(&state), history.must_bring_back(&state, 0)], [is_restored; 2]);
+            assert!(!history.has_events_of(&state));
+        }
+    }
+
+    #[test]
+    fn the_online_record_keeps_only_a_hard_delete_that_stays() {
+        let events = written(&[(5, Operation::Reset), (2, Operation::Reset), (1, Operation::Put), (6, Operation::Put)]);
+        let history = select(&events, &[1]);
+        assert_eq!(history.online_hard_delete(), Some(events[1].version));
+        let state = |put: &Event| OnlineState { newest_delete_stamp: Some(WriteStamp(1)), ..online(put) };
+        assert!(history.must_drop_hard_delete(&state(&events[2])));
+        assert!(!history.must_drop_hard_delete(&state(&events[3])), "the put is newer");
+        assert!(!select(&events, &[2]).must_drop_hard_delete(&state(&events[2])));
+        assert!(history.has_events_of(&state(&events[2])));
+        let hard_delete = Some(event(2, 9, Operation::Reset).version);
+        for online_only in [state(&event(1, 9, Operation::Put)), OnlineState { hard_delete, ..state(&events[2]) }] {
+            assert!(history.must_drop_hard_delete(&online_only) && !history.has_events_of(&online_only));
+        }
+    }
+
+    #[test]
+    fn an_online_only_write_after_a_dropped_hard_delete_stays_and_is_reported_if_it_hides_a_newer_put() {
+        let history = select(&written(&[(3, Operation::Put), (9, Operation::Reset)]), &[2]);
+        let reverted = OnlineState { reverted_at: Some(WriteStamp(20)), ..OnlineState::default() };
+        for time in [2, 4] {
+            let version = Some(event(time, 5, Operation::Put).version);
+            for state in
+                [OnlineState { version, ..reverted.clone() }, OnlineState { hard_delete: version, ..reverted.clone() }]
+            {
+                assert!(!history.must_replace(&state) && !history.must_bring_back(&state, 0));
+                assert_eq!(history.is_restore_blocked(&state), time < 3);
+            }
+        }
     }
 
     #[test]
     fn a_put_that_a_bad_event_has_superseded_during_the_revert_becomes_the_online_value() {
         let mut events = written(&[(1, Operation::Put), (9, Operation::Put)]);
         let restored = OnlineState { reverted_at: Some(WriteStamp(20)), ..online(&events[0]) };
-        assert!(!select(&events, &[2]).must_replace(restored));
+        assert!(!select(&events, &[2]).must_replace(&restored));
         events.push(event(5, 3, Operation::Put));
-        assert!(select(&events, &[2]).must_replace(restored));
+        assert!(select(&events, &[2]).must_replace(&restored));
     }
 }

@@ -17,6 +17,9 @@ use crate::retry::with_retries;
 /// The most records, and the most values of their histories, that are collected before they are planned and written.
 const RECORDS_BUFFERED: usize = 1_000;
 const VALUES_BUFFERED: usize = 1 << 20;
+/// With a quota, batches are so small that about this many fit into a second, if a value has the assumed size.
+const PACED_BATCHES: usize = 10;
+const ASSUMED_VALUE_BYTES: usize = 8;
 /// The number of records that are written at a time.
 const RECORDS_IN_FLIGHT: usize = 256;
 const EXAMPLES_MAX: usize = 20;
@@ -83,7 +86,7 @@ impl<'a> Round<'a> {
             return Err(crate::Error::from(granary_offline_store::Error::RowsTied { identifier, event_time }).into());
         }
         self.pending.push(Record { identifier, history, times });
-        if self.pending.len() >= RECORDS_BUFFERED || self.pending_values >= VALUES_BUFFERED {
+        if self.pending.len() >= RECORDS_BUFFERED || self.pending_values >= self.batch_values() {
             self.flush().await?;
         }
         Ok(())
@@ -95,12 +98,35 @@ impl<'a> Round<'a> {
         Ok(self.response)
     }
 
+    /// The number of values that ends a batch. Each event may need a write.
+    fn batch_values(&self) -> usize {
+        if !self.writes {
+            return VALUES_BUFFERED;
+        }
+        let events = self.job.lowest_limit(|quota| quota.writes_per_second);
+        let bytes = self.job.lowest_limit(|quota| quota.bytes_per_second);
+        let per_second = events.saturating_mul(self.group.schema.features().len()).min(bytes / ASSUMED_VALUE_BYTES);
+        VALUES_BUFFERED.min(per_second / PACED_BATCHES)
+    }
+
+    /// Waits until the earlier writes, which the router has charged, are paid for.
+    async fn wait_for_quotas(&self) {
+        let runtime = self.router.runtime();
+        while let Some(pause) = self.job.quota_pause(runtime.instant()) {
+            runtime.sleep(pause).await;
+        }
+    }
+
     async fn flush(&mut self) -> Result<(), ApiError> {
         let records = std::mem::take(&mut self.pending);
         self.pending_values = 0;
+        // Before the read, because a record that changes between the read and its write is left to the next round.
+        if self.writes && !records.is_empty() {
+            self.wait_for_quotas().await;
+        }
         let states = self.online_states(&records).await?;
         let (online_writes, markers): (Vec<_>, Vec<_>) =
-            records.iter().zip(states).map(|(record, online)| self.plan(record, online)).unzip();
+            records.iter().zip(&states).map(|(record, online)| self.plan(record, online)).unzip();
         if online_writes.iter().any(Option::is_some) || markers.iter().any(|markers| !markers.is_empty()) {
             self.job.begin_writes(Default::default()).await?;
         }
@@ -126,9 +152,10 @@ impl<'a> Round<'a> {
     }
 
     /// Counts what a record needs, and returns the online write and the markers to write.
-    fn plan(&mut self, record: &Record, online: OnlineState) -> (Option<RevertWrite>, Vec<Marker>) {
+    fn plan(&mut self, record: &Record, online: &OnlineState) -> (Option<RevertWrite>, Vec<Marker>) {
         let (plan, now_us) = (record.history.plan(), self.router.runtime().now_micros());
-        let replaces_online = record.history.must_replace(online) || record.history.must_bring_back(online, now_us);
+        let changes_version = record.history.must_replace(online) || record.history.must_bring_back(online, now_us);
+        let replaces_online = changes_version || record.history.must_drop_hard_delete(online);
         let response = &mut self.response;
         response.events += plan.selected_events;
         response.records += u64::from(plan.selected_events > 0);
@@ -136,9 +163,10 @@ impl<'a> Round<'a> {
         response.reverted_events += plan.reverted_events;
         response.dependent_updates += record.history.dependent_updates;
         let is_blocked = record.history.dependent_updates > 0 && !self.with_updates;
-        let may_serve_copy = record.history.may_serve_copy(online);
-        response.online_only_records += u64::from(may_serve_copy);
-        if is_blocked || may_serve_copy || self.is_last && (replaces_online || plan.takes_back_more) {
+        let is_online_only =
+            record.history.may_serve_copy(online) || !changes_version && record.history.is_restore_blocked(online);
+        response.online_only_records += u64::from(is_online_only);
+        if is_blocked || is_online_only || self.is_last && (replaces_online || plan.takes_back_more) {
             response.unrestored_records += 1;
             let has_room = response.unrestored_examples.len() < EXAMPLES_MAX;
             response.unrestored_examples.extend(has_room.then(|| record.identifier.clone()));
@@ -163,15 +191,25 @@ impl<'a> Round<'a> {
         if !self.writes {
             return (None, Vec::new());
         }
-        (replaces_online.then(|| self.online_write(record, online)), plan.markers)
+        (replaces_online.then(|| self.online_write(record, online, changes_version)), plan.markers)
     }
 
-    fn online_write(&self, record: &Record, online: OnlineState) -> RevertWrite {
-        let version = record.history.online_version();
+    fn online_write(&self, record: &Record, online: &OnlineState, changes_version: bool) -> RevertWrite {
+        let hard_delete = record.history.online_hard_delete();
+        if let Some(dropped) = online.newest_delete_stamp
+            && !changes_version
+            && !record.history.has_events_of(online)
+        {
+            let target = RevertTarget::DropDelete { changed_at: online.changed_at, dropped, hard_delete };
+            // The shard ignores the event time of this write.
+            return self.write(record, 0, None, None, target);
+        }
+        let kept = online.version.filter(|_| !changes_version).and_then(|version| record.history.index_of(version));
+        let version = kept.or_else(|| record.history.online_version());
         // Without a version, the marker is a deleted row. It must be at a time at which the record does not exist.
         let index = version.or_else(|| record.history.newest_that_stays()).unwrap_or(0);
         let event = &record.history.events[index];
-        let target = RevertTarget::Online { changed_at: online.changed_at, origin: event.version.stamp };
+        let target = RevertTarget::Online { changed_at: online.changed_at, origin: event.version.stamp, hard_delete };
         let source = version.filter(|_| event.operation == Operation::Put);
         let write = self.write(record, index, source, source.and(event.ttl_seconds), target);
         RevertWrite { kind: if version.is_some() { write.kind } else { WriteKind::HardDelete }, ..write }

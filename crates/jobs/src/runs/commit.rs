@@ -51,8 +51,9 @@ impl Runs {
         replaces: bool,
     ) -> Result<Vec<PastRun>, Error> {
         let (context, signals) = (&self.context, self.signals(view.id));
-        let _turn = signals.committing.lock().await;
         let memory = context.reserve_memory(job, MEMORY_BYTES_MAX.min(context.query.memory_bytes_max() / 8)).await?;
+        // A job that waits for memory must not keep other jobs from their turn.
+        let _turn = signals.committing.lock().await;
         for _ in 0..ATTEMPTS_MAX {
             context.check_exists(view)?;
             let id = format!("run-{}-{:08x}", job.id, context.runtime.random_id() as u32);

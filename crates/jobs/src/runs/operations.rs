@@ -52,7 +52,16 @@ impl Runs {
             let mut attempt = Attempt { runs: &self, job: &job, outcome: RunsResponse::default() };
             // This only saves work, if two processes have started a job at the same time.
             if job.store.run_jobs(&view).await?.first().is_none_or(|(oldest, _)| *oldest == job.id) {
-                attempt.make_due(&view).await?;
+                let mut catalog = self.context.catalog.clone();
+                // Otherwise the query of a deleted view would run until its timeout.
+                let deleted = async {
+                    while self.context.check_exists(&view).is_ok() && catalog.changed().await.is_ok() {}
+                    self.context.check_exists(&view)
+                };
+                tokio::select! {
+                    made = attempt.make_due(&view) => made?,
+                    Err(error) = deleted => return Err(error.into()),
+                }
             }
             Ok(Outcome::Runs(attempt.outcome))
         });
