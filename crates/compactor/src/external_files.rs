@@ -132,12 +132,15 @@ impl FileImporter {
         &self,
         group: &FeatureGroup,
         newest_event_us: i64,
+        written_at_us: i64,
         channels: &ChannelPool,
     ) -> Result<(), ApiError> {
         let catalog = self.catalog.borrow().clone();
         let (Some(recorded), Some(_)) = (&catalog.warehouse, &group.online) else { return Ok(()) };
-        let (feature_group, written_at_us) = (group.id.0, self.runtime.now_micros());
-        let rows = OfflineOnlyRows { feature_group, newest_event_us, written_at_us, ..OfflineOnlyRows::default() };
+        let rows = OfflineOnlyRows { feature_group: group.id.0, load: None, newest_event_us, written_at_us };
+        if recorded.covers(&rows) {
+            return Ok(());
+        }
         let nodes: Vec<_> = catalog.nodes().iter().filter_map(|node| channels.get(&node.address).ok()).collect();
         set_warehouse(&self.runtime, &nodes, SetWarehouse { offline_only_rows: Some(rows), ..recorded.change() }).await
     }
@@ -210,9 +213,15 @@ impl FileImporter {
             None => return Ok(None),
         };
         table.evolve_schema(group).await.map_err(failed)?;
-        let import =
-            table.announce_and_import(rejected, |newest_us| Box::pin(self.announce(group, newest_us, channels)));
+        let import = table.announce_and_import(rejected, |newest_us| {
+            Box::pin(self.announce(group, newest_us, self.runtime.now_micros(), channels))
+        });
         let summary = import.await.map_err(failed)?;
+        // The rows of another Delta writer are not read, so they count as rows up to the time at which their commit was seen.
+        if let Some(seen_us) = table.other_writer_seen_at_us().await.map_err(failed)? {
+            let announced = Box::pin(self.announce(group, seen_us, seen_us, channels)).await;
+            announced.map_err(|error| failed(granary_offline_store::Error::NotAnnounced(error)))?;
+        }
         let witness = table.witness().await.map_err(failed)?;
         Ok(Some((table, summary, witness)))
     }

@@ -366,6 +366,7 @@ impl Error {
 
     /// The kind of error, which says what a caller should do.
     pub fn kind(&self) -> ErrorKind {
+        let is_of_store = |text: &str| outage::find(text).is_some() || outage::refusal(text).is_some();
         match self {
             Self::Location { .. } | Self::NoConditionalPut { .. } | Self::NoOfflineStore { .. } => ErrorKind::Invalid,
             Self::CorruptRow { .. } | Self::OffsetRetreated { .. } | Self::FileMissing { .. } => ErrorKind::Corrupt,
@@ -397,7 +398,7 @@ impl Error {
             | Self::RowsUnordered
             | Self::RowsTied { .. } => ErrorKind::Corrupt,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,
-            Self::Arrow(_) | Self::Parquet(_) if outage::find(&with_causes(self)).is_some() => ErrorKind::Unavailable,
+            Self::Arrow(_) | Self::Parquet(_) if is_of_store(&with_causes(self)) => ErrorKind::Unavailable,
             Self::TableMismatch { .. } | Self::Arrow(_) | Self::Parquet(_) | Self::TaskDied => ErrorKind::Internal,
         }
     }

@@ -32,7 +32,7 @@ use deltalake_core::kernel::{Action, Add, LogicalFileView, Remove};
 use deltalake_core::protocol::DeltaOperation;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use granary_types::{EventTime, FeatureGroup, WriteStamp};
+use granary_types::{FeatureGroup, WriteStamp};
 use object_store::ObjectMeta;
 
 use self::check_file::{ExternalFile, check_file};
@@ -111,7 +111,7 @@ impl OfflineTable {
     }
 
     /// As [`Self::import_external_files`]. Before it commits new rows, it calls `announce` with their newest event time, in
-    /// microseconds since the Unix epoch. A commit of another Delta writer counts as rows up to the present.
+    /// microseconds since the Unix epoch.
     ///
     /// # Errors
     /// Also [`Error::NotAnnounced`].
@@ -140,8 +140,8 @@ impl OfflineTable {
             let (files, refused) = self.check_candidates(&mut scan).await?;
             self.remember_refusals(&refused).await?;
             self.delete_fenced_orphans(&scan.orphans).await?;
-            if let Some(newest_event_us) = self.newest_external_event_us(&files).await? {
-                announce(newest_event_us).await.map_err(Error::NotAnnounced)?;
+            if let Some(newest_event) = files.iter().filter_map(|file| file.newest_event).max() {
+                announce(newest_event.micros()).await.map_err(Error::NotAnnounced)?;
             }
             self.commit_imports(&files, rejected.scanned_version).await?;
             self.commit_removals(&scan.outdated).await?;
@@ -171,11 +171,6 @@ impl OfflineTable {
             rejected.update(scan, self.version());
             Ok(summary)
         })
-    }
-
-    async fn newest_external_event_us(&self, files: &[ExternalFile]) -> Result<Option<i64>, Error> {
-        let of_other_writers = self.has_unwitnessed_commit().await?.then(|| self.warehouse.runtime().now_micros());
-        Ok(files.iter().filter_map(|file| file.newest_event).max().map(EventTime::micros).max(of_other_writers))
     }
 
     /// The number of external files that the next scans will import. Reads them, and changes nothing. Counts at most 1,000.

@@ -24,7 +24,7 @@ const FOOTER_GUESS: u64 = 64 << 10;
 /// The largest footer that is read.
 const FOOTER_MAX: u64 = 64 << 20;
 /// The number of rows in a batch.
-const BATCH_ROWS: usize = 8_192;
+pub(crate) const BATCH_ROWS: usize = 8_192;
 
 /// Why a file cannot be read.
 #[derive(Debug)]

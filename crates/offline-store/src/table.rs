@@ -352,7 +352,7 @@ impl OfflineTable {
         }
         self.warehouse.store_current_catalog().await?;
         let accepts_loss = matches!(&operation, DeltaOperation::SetTableProperties { properties } if properties.contains_key(checksum::LOSS_PROPERTY));
-        actions.extend(self.unwitnessed_action(&actions).await?);
+        actions.extend(self.other_writer_actions(&actions).await?);
         actions.extend(self.update_actions().await?);
         actions.extend(self.checksum_actions(accepts_loss).await?);
         match self.commit_on_loaded(commit_properties(), actions, operation).await {

@@ -57,6 +57,8 @@ pub struct Warehouse {
     kms: Option<Arc<KmsClients>>,
     /// The groups of which the log has said that their KMS key has no effect. At most those of the catalog.
     warned: Arc<Mutex<BTreeSet<FeatureGroupId>>>,
+    /// The error of the last read that the store has refused.
+    refused_read: Arc<Mutex<Option<String>>>,
     /// [`Options::store`], with which the bucket of the backup is opened too.
     store_options: Arc<BTreeMap<String, String>>,
     is_read_only: bool,
@@ -139,6 +141,7 @@ impl Warehouse {
             ownership: None,
             kms: None,
             warned: Arc::default(),
+            refused_read: Arc::default(),
             store_options: Arc::new(options.store),
             is_read_only: false,
             runtime: options.runtime,
@@ -149,6 +152,11 @@ impl Warehouse {
     /// The same warehouse, with stores that refuse every write.
     pub(crate) fn read_only(&self) -> Self {
         Self { store: Arc::new(ReadOnlyStore(Arc::clone(&self.store))), is_read_only: true, ..self.clone() }
+    }
+
+    /// The error of the last read since the last call that the store has refused, except because of the KMS key of one group.
+    pub fn take_refused_read(&self) -> Option<String> {
+        self.refused_read.lock().take()
     }
 
     /// Whether the KMS keys of groups have an effect, which they only have on S3.
@@ -197,7 +205,7 @@ impl Warehouse {
     fn while_owned(&self, store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
         let store: Arc<dyn ObjectStore> = if self.is_read_only { Arc::new(ReadOnlyStore(store)) } else { store };
         match self.ownership.clone() {
-            Some(ownership) => Arc::new(OwnedStore { store, ownership }),
+            Some(ownership) => Arc::new(OwnedStore { store, ownership, refused_read: Arc::clone(&self.refused_read) }),
             None => store,
         }
     }
@@ -261,6 +269,15 @@ impl Warehouse {
             reason: error.to_string(),
         };
         Ok(Path::from_url_path(self.root.path()).map_err(wrong)?.join(PRIVATE_DIRECTORY))
+    }
+
+    /// The directory in [`Self::group_store`] for the statistics of a group.
+    ///
+    /// # Errors
+    /// Those of [`Self::private_directory`].
+    pub fn statistics_directory(&self, group: &FeatureGroup) -> Result<Path, Error> {
+        // Another cluster that is given this warehouse uses the same ids again.
+        Ok(self.private_directory()?.join("statistics").join(format!("{}-{}", group.id, group.created_at_ms)))
     }
 
     /// The store of the log of a group's table.

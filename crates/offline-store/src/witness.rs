@@ -25,6 +25,8 @@ const TRANSACTION: &str = "granary.changedAt";
 const ROWS_TRANSACTION: &str = "granary.log.rowsChangedAt";
 /// The application transaction that is 1 if another program has made a commit since that time.
 const UNWITNESSED: &str = "granary.log.unwitnessed";
+/// The application transaction with the last time at which Granary has made a commit directly after another program's commit.
+const OTHER_WRITER_SEEN: &str = "granary.log.otherWriterSeenAt";
 
 /// A [`TableWitness`] as an object in the warehouse.
 #[derive(Debug, Serialize, Deserialize)]
@@ -94,13 +96,32 @@ impl OfflineTable {
 
     /// What the next commit, which has these actions, must record about the commits of other programs. A flush cannot set the time
     /// itself, because it has not checked the witness, and a new time would hide a loss.
-    pub(crate) async fn unwitnessed_action(&self, actions: &[Action]) -> Result<Option<Action>, Error> {
+    pub(crate) async fn other_writer_actions(&self, actions: &[Action]) -> Result<Vec<Action>, Error> {
+        if !self.has_unwitnessed_commit().await? {
+            return Ok(Vec::new());
+        }
         let is_witnessed = actions.iter().any(|action| matches!(action, Action::Txn(it) if it.app_id == TRANSACTION));
-        let action = Action::Txn(Transaction::new(UNWITNESSED, i64::from(!is_witnessed)));
-        Ok(self.has_unwitnessed_commit().await?.then_some(action))
+        let unwitnessed = Transaction::new(UNWITNESSED, i64::from(!is_witnessed));
+        let seen = self.other_writer_seen_at_us().await?.map(|seen_us| Transaction::new(OTHER_WRITER_SEEN, seen_us));
+        Ok([unwitnessed].into_iter().chain(seen).map(Action::Txn).collect())
     }
 
-    pub(crate) async fn has_unwitnessed_commit(&self) -> Result<bool, Error> {
+    /// When Granary has first seen the last commit of another program, in microseconds since the Unix epoch. The time rises with each
+    /// such commit. `None` if all commits up to the loaded version are Granary's.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn other_writer_seen_at_us(&self) -> BoxFuture<'_, Result<Option<i64>, Error>> {
+        Box::pin(async move {
+            let recorded = self.transaction_version(OTHER_WRITER_SEEN).await?;
+            if self.is_own_commit().await? {
+                return Ok(recorded);
+            }
+            Ok(Some(self.warehouse.runtime().now_micros().max(recorded.unwrap_or(0) + 1)))
+        })
+    }
+
+    async fn has_unwitnessed_commit(&self) -> Result<bool, Error> {
         Ok(self.transaction_version(UNWITNESSED).await? == Some(1) || !self.is_own_commit().await?)
     }
 

@@ -24,7 +24,7 @@ use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use super::rejection::Rejection;
 use crate::blocking::run_blocking;
 use crate::data_skipping::Statistics;
-use crate::parquet_reader::read_columns;
+use crate::parquet_reader::{BATCH_ROWS, read_columns, reader_of};
 use crate::table::file_tags::stamp_of_micros;
 use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, feature_type, timestamp};
 
@@ -32,6 +32,48 @@ use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, feature_ty
 const TIMESTAMP_COLUMNS: [&str; 2] = [WRITE_TIME, API_INVOCATION_TIME];
 /// How far ahead of the clock a `write_time` may be, because clocks differ. The file then waits.
 const WRITE_TIME_AHEAD_US: i64 = 60 * 1_000_000;
+/// The rows that are decoded at a time. They take 88 MiB if all records have the largest size.
+const CHECKED_ROWS: usize = 256;
+/// A batch of the other readers may decode to this many bytes, or to [`EXPANSION_MAX`] times the size of its file.
+const DECODED_BYTES_MAX: u64 = 128 << 20;
+const EXPANSION_MAX: u64 = 16;
+
+/// Refuses a small file that repeats large values. Statistics, queries and rewrites read [`BATCH_ROWS`] rows at a time, and would
+/// run out of memory at each attempt.
+struct DecodedSize {
+    bytes_max: u64,
+    rows: usize,
+    bytes: u64,
+}
+
+impl DecodedSize {
+    fn new(file_bytes: u64) -> Self {
+        Self { bytes_max: DECODED_BYTES_MAX.max(file_bytes.saturating_mul(EXPANSION_MAX)), rows: 0, bytes: 0 }
+    }
+
+    fn add(&mut self, rows: usize, bytes: usize) -> Result<(), Rejection> {
+        if self.rows >= BATCH_ROWS {
+            (self.rows, self.bytes) = (0, 0);
+        }
+        (self.rows, self.bytes) = (self.rows + rows, self.bytes + bytes as u64);
+        if self.bytes <= self.bytes_max {
+            return Ok(());
+        }
+        Err(Rejection::Refused(format!(
+            "{} of its rows take more than {} MiB in memory, far more than the file: use `granary load`",
+            self.rows,
+            self.bytes_max >> 20
+        )))
+    }
+}
+
+/// The bytes of a column, with a copy for each use of a dictionary's value.
+fn decoded_len(column: &ArrayRef) -> usize {
+    match column.data_type() {
+        DataType::Dictionary(_, values) => cast(column, values).map_or(0, |plain| plain.get_array_memory_size()),
+        _ => column.get_array_memory_size(),
+    }
+}
 
 /// The latest times that a file may hold.
 #[derive(Debug, Clone, Copy)]
@@ -84,12 +126,14 @@ pub(super) async fn check_rows(
 ) -> Result<RowChecker, Rejection> {
     let is_wanted =
         |name: &str| group.schema.by_name(name).is_some() || TIMESTAMP_COLUMNS.contains(&name) || is_reserved(name);
-    let mut batches = read_columns(store, meta, metadata, is_wanted)?;
+    let mut batches = reader_of(store, meta, metadata, is_wanted).with_batch_size(CHECKED_ROWS).build()?;
+    let mut size = DecodedSize::new(meta.size);
     let statistics = Statistics::new(group);
     let mut checker =
         RowChecker { group: group.clone(), times, rows: 0, write_times: None, newest_event: None, statistics };
     while let Some(batch) = batches.next().await {
         let batch = batch?;
+        size.add(batch.num_rows(), batch.columns().iter().map(decoded_len).sum())?;
         let check = move || Ok(checker.add(&batch).map(|()| checker));
         checker = run_blocking(check).await.map_err(Rejection::Unreadable)??;
     }
@@ -304,4 +348,18 @@ pub(super) async fn example_event_time(
 /// Whether a column name is reserved for Granary.
 fn is_reserved(name: &str) -> bool {
     name.get(..RESERVED_FEATURE_PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(RESERVED_FEATURE_PREFIX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_batch_that_is_far_larger_than_its_file_is_refused() {
+        let fits = |file_mib: u64, row_kib: usize| {
+            let mut size = DecodedSize::new(file_mib << 20);
+            (0..100).all(|_| size.add(CHECKED_ROWS, (CHECKED_ROWS * row_kib) << 10).is_ok())
+        };
+        assert_eq!([fits(1, 16), fits(1, 17), fits(32, 64), fits(31, 64)], [true, false, true, false]);
+    }
 }

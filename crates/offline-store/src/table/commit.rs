@@ -117,7 +117,7 @@ impl OfflineTable {
         let properties =
             commit_properties().with_application_transactions(transactions.collect()).with_metadata(metadata);
         let mut actions: Vec<Action> = files.iter().map(|file| Action::Add(file.to_add())).collect();
-        actions.extend(self.unwitnessed_action(&actions).await?);
+        actions.extend(self.other_writer_actions(&actions).await?);
         actions.extend(self.update_actions().await?);
         actions.extend(self.checksum_actions(false).await?);
         if self.lists_unavailable_statistics()? {

@@ -38,7 +38,8 @@ pub const EXPIRES_AT: &str = "granary_expires_at";
 pub const REVERTED_STAMP: &str = "granary_reverted_stamp";
 /// In the row of an update or a merge: the write stamp of the version from which it has its other values.
 pub const MERGED_STAMP: &str = "granary_merged_stamp";
-/// The [`MERGED_STAMP`] of a row of a merge whose record did not exist at its event time, was deleted or had expired.
+/// The [`MERGED_STAMP`] of a merged row, or of a put that keeps features, whose record did not exist at its event time,
+/// was deleted or had expired.
 pub const NO_ROW_STOOD: i64 = 0;
 /// Whether the write was meant for the online store too.
 pub const IS_ONLINE: &str = "granary_is_online";

@@ -1,5 +1,6 @@
 //! An object store that refuses every request while the process's cluster does not own the warehouse. So no reader or
-//! writer can forget the check, and none that is under way continues.
+//! writer can forget the check, and none that is under way continues. All reads pass here, so this store also notes the reads that
+//! the bucket refuses.
 
 use std::fmt;
 use std::ops::Range;
@@ -9,11 +10,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use granary_types::{outage, with_causes};
 use object_store::path::Path;
 use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
 };
+use parking_lot::Mutex;
 
 use super::owner::Ownership;
 
@@ -22,12 +25,20 @@ use super::owner::Ownership;
 pub(super) struct OwnedStore {
     pub(super) store: Arc<dyn ObjectStore>,
     pub(super) ownership: Arc<Ownership>,
+    pub(super) refused_read: Arc<Mutex<Option<String>>>,
 }
 
 impl OwnedStore {
     fn checked(&self) -> Result<&dyn ObjectStore> {
         let refused = |error: crate::Error| Error::Generic { store: "warehouse", source: error.into() };
         self.ownership.check().map(|_| self.store.as_ref()).map_err(refused)
+    }
+
+    fn note_failed_read(&self, error: &Error) {
+        let text = with_causes(error);
+        if outage::refusal(&text).is_some() && outage::kms_error_code(&text).is_none() {
+            *self.refused_read.lock() = Some(text);
+        }
     }
 
     fn checked_stream<T: Send + 'static>(
@@ -55,11 +66,11 @@ impl ObjectStore for OwnedStore {
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        self.checked()?.get_opts(location, options).await
+        self.checked()?.get_opts(location, options).await.inspect_err(|error| self.note_failed_read(error))
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        self.checked()?.get_ranges(location, ranges).await
+        self.checked()?.get_ranges(location, ranges).await.inspect_err(|error| self.note_failed_read(error))
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
