@@ -102,6 +102,8 @@ def test_lint():
     ({"restore.confirm": 1}, "needs restore.name"),
     ({**RESTORE, "restore.confirm": 2}, "a later revision"),
     ({**RESTORE, "restore.clone.at": "2027-01-01T00:00:00Z"}, "need restore.clone.source"),
+    ({**RESTORE, "restore.clone.withoutTables": ["a"]}, "need restore.clone.source"),
+    ({**CLONE, "restore.clone.withoutTables": ["a"], "restore.clone.tables": False}, "leaves out all tables"),
     ({**CLONE, "objectStore.url": "s3://lake/granary/"}, "of its own"),
 ])
 def test_mistakes_are_refused_with_the_right_word(values, message):
@@ -180,6 +182,7 @@ def test_a_restore_salvages_and_replaces_all_pods(production, restoring):
     ({"restore.lostShards": True, "restore.confirm": 1}, "--lost-shards"),
     ({**CLONE, "restore.clone.at": "2027-01-01T00:00:00Z", "restore.clone.tables": False},
      "--shard-count=12 --clone=s3://lake/granary --at=2027-01-01T00:00:00Z --no-tables"),
+    ({**CLONE, "restore.clone.withoutTables": ["a", "b"]}, "--shard-count=12 --clone=s3://lake/granary --without-table=a --without-table=b"),
     ({**CLONE, "restore.clone.acceptUnfinishedJobs": True}, "--shard-count=12 --clone=s3://lake/granary --accept-unfinished-jobs"),
 ])
 def test_values_reach_the_restore(values, flags):

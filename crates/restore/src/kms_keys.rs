@@ -10,10 +10,10 @@ use granary_types::{Error, ErrorKind, FeatureGroup, TableWitness, with_causes};
 use object_store::path::Path;
 use object_store::{ObjectStoreExt, PutPayload};
 
-use crate::Request;
 use crate::plan::{Plan, source_warehouse};
 use crate::source::typed;
 use crate::tables::groups_with_tables;
+use crate::{CopiedTables, Mode, Request};
 
 /// Readers and imports ignore this name. The name is fixed, so that an attempt deletes the probe of a killed attempt.
 const PROBE_NAME: &str = "_granary_probe";
@@ -39,7 +39,7 @@ pub(crate) async fn check(request: &Request, plan: &Plan) -> Result<(), Error> {
             (true, true) => probe(target, &target.relocate_for_clone(source, group).map_err(typed)?).await,
         };
         let is_key_proven = target.has_kms() && probed.is_ok() && !exempt_groups.contains(&group.name);
-        let must_read = !is_key_proven && source.has_kms() && request.mode.has_tables();
+        let must_read = !is_key_proven && source.has_kms() && request.mode.keeps_table(&group.name);
         let read = if must_read { read_table(source, group).await } else { Ok(()) };
         // Damage is left to the checks of the tables.
         let read_error = read.err().filter(|error| error.kind() == ErrorKind::Unavailable);
@@ -48,7 +48,7 @@ pub(crate) async fn check(request: &Request, plan: &Plan) -> Result<(), Error> {
             refused.push(RefusedTable { group, key, is_unreadable, cause: with_causes(&error) });
         }
     }
-    if refused.is_empty() { Ok(()) } else { Err(refusal(&refused, exempt_groups, source.location())) }
+    if refused.is_empty() { Ok(()) } else { Err(refusal(request, &refused).unwrap_or_else(typed)) }
 }
 
 /// Writes and reads an object in the table's directory, because the policy of a key may depend on the path.
@@ -73,7 +73,8 @@ async fn read_table(warehouse: &Warehouse, group: &FeatureGroup) -> Result<(), T
     table.damaged_files().await.map(drop)
 }
 
-fn refusal(refused: &[RefusedTable<'_>], exempt_groups: &[String], source: &str) -> Error {
+fn refusal(request: &Request, refused: &[RefusedTable<'_>]) -> Result<Error, TableError> {
+    let exempt_groups = &request.warehouse.settings().kms_exempt_groups;
     let (mut tables, mut exempt) = (Vec::new(), BTreeSet::from_iter(exempt_groups.iter().map(String::as_str)));
     for table in refused {
         let access = if table.is_unreadable { "read" } else { "written" };
@@ -81,16 +82,48 @@ fn refusal(refused: &[RefusedTable<'_>], exempt_groups: &[String], source: &str)
         exempt.insert(table.group.name.as_str());
     }
     let setting = format!("--set object_store.kms_exempt_groups={}", Vec::from_iter(exempt).join(","));
-    let unreadable = refused.iter().find(|table| table.is_unreadable);
-    let way_out = if unreadable.is_some() {
-        format!(
-            "restore only the online stores, into an unused warehouse, with `--clone {source} --no-tables {setting}`"
-        )
-    } else {
+    let unreadable: Vec<_> = refused.iter().filter(|table| table.is_unreadable).collect();
+    let way_out = if unreadable.is_empty() {
         format!("let the restore write with the bucket's default encryption, with `{setting}`")
+    } else if request.mode.is_clone() {
+        clone_advice(request, &unreadable, &setting)
+    } else {
+        let deletion = deletion_advice(&request.warehouse, &unreadable, &setting)?;
+        format!("{}; {deletion}", clone_advice(request, &unreadable, &setting))
     };
-    let (tables, cause) = (tables.join(", "), &unreadable.unwrap_or(&refused[0]).cause);
+    let (tables, cause) = (tables.join(", "), &unreadable.first().copied().unwrap_or(&refused[0]).cause);
     let message =
         format!("{tables}, so this attempt has changed nothing: repair the access, or {way_out}: cause={cause}");
-    Error::new(ErrorKind::Unavailable, message)
+    Ok(Error::new(ErrorKind::Unavailable, message))
+}
+
+fn clone_advice(request: &Request, unreadable: &[&RefusedTable<'_>], setting: &str) -> String {
+    let mut names: BTreeSet<&str> = unreadable.iter().map(|table| table.group.name.as_str()).collect();
+    if let Mode::Clone { tables: CopiedTables::AllExcept(left_out), .. } = &request.mode {
+        names.extend(left_out.iter().map(String::as_str));
+    }
+    format!(
+        "restore all but the unreadable tables into an unused warehouse, with `--clone {} --without-table {} {setting}`",
+        source_warehouse(request).location(),
+        Vec::from_iter(names).join(" --without-table ")
+    )
+}
+
+/// The statistics have the same key as the table, and a purge must read the statistics.
+fn deletion_advice(
+    warehouse: &Warehouse,
+    unreadable: &[&RefusedTable<'_>],
+    setting: &str,
+) -> Result<String, TableError> {
+    let (bucket, mut urls) = (warehouse.root().host_str().unwrap_or_default(), Vec::new());
+    for table in unreadable {
+        for directory in [warehouse.group_directory(table.group)?, warehouse.statistics_directory(table.group)?] {
+            urls.push(format!("s3://{bucket}/{directory}/"));
+        }
+    }
+    Ok(format!(
+        "only if the key is gone for good, give up that history: delete {}, and repeat this restore with \
+         `--accept-table-loss {setting}`",
+        urls.join(" and ")
+    ))
 }

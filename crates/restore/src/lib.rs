@@ -26,7 +26,7 @@ mod write_ids;
 
 pub use plan::Summary;
 pub use proof::{Cells, Proof, TableProof};
-pub use request::{Mode, Request};
+pub use request::{CopiedTables, Mode, Request};
 pub use restore::Restore;
 pub use salvage::{LostWrite, Salvage, SalvagedShard, salvage_directories};
 pub use source::Source;

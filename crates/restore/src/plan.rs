@@ -8,7 +8,7 @@ use granary_offline_store::Warehouse;
 use granary_proto::internal::Catalog;
 use granary_types::{ClusterId, Error, ErrorKind, StreamId};
 
-use crate::definitions::restored_catalog;
+use crate::definitions::{restored_catalog, untrusted_groups, untrusted_note};
 use crate::{Mode, Request, Source, unfinished_jobs};
 
 /// What the shards are filled from.
@@ -18,6 +18,8 @@ pub(crate) struct Plan {
     pub(crate) catalog: Arc<CatalogView>,
     /// The catalog that the restored cluster begins with.
     pub(crate) restored_catalog: Catalog,
+    /// The names of the groups that lose the tag by which their online store is trusted.
+    pub(crate) untrusted_groups: Vec<String>,
     pub(crate) inventory: Inventory,
     pub(crate) replay: Arc<ReplayPlan>,
     pub(crate) erasures: Arc<Erasures>,
@@ -75,8 +77,12 @@ impl Plan {
         let replay = Arc::new(ReplayPlan::new(&mut inventory, at, &is_selected, &request.backup.temp_dir).await?);
         let erasures = Arc::new(source.repository.erasures(replay.erasures() + 1..=catalog.erasures().count).await?);
         let points = || replay.points.values();
-        let (restored_catalog, notes) =
-            restored_catalog(request, &catalog, catalog_at_end(&inventory).await?.as_ref())?;
+        let was_frozen = at.is_none() && points().all(|point| point.is_read_only);
+        let at_end = catalog_at_end(&inventory).await?.map(Box::new);
+        let (restored_catalog, mut notes) = restored_catalog(request, &catalog, at_end.as_deref())?;
+        let untrusted_groups =
+            untrusted_groups(&CatalogView::from_wire(&restored_catalog)?, at_end.as_deref().filter(|_| was_frozen));
+        notes.extend(untrusted_groups.iter().map(String::as_str).map(untrusted_note));
         let mut summary = Summary {
             source: inventory.archive.cluster,
             complete_at_ms: points()
@@ -84,7 +90,7 @@ impl Plan {
                 .chain(at.map(|at| at.0 / 1_000_000))
                 .min()
                 .unwrap_or(0),
-            was_frozen: at.is_none() && points().all(|point| point.is_read_only),
+            was_frozen,
             source_shards: points().len(),
             salvaged_shards: points().filter(|point| at.is_none() && point.digest.is_none()).count(),
             bytes: replay.bytes(),
@@ -95,7 +101,7 @@ impl Plan {
         let last_ms = points().map(|point| point.complete_at_ms).max().filter(|_| at.is_none());
         let first_ms = summary.complete_at_ms;
         summary.notes.extend(unfinished_jobs::check(request, first_ms, last_ms.unwrap_or(first_ms)).await?);
-        Ok(Self { catalog, restored_catalog, inventory, replay, erasures, summary })
+        Ok(Self { catalog, restored_catalog, untrusted_groups, inventory, replay, erasures, summary })
     }
 }
 

@@ -53,6 +53,8 @@ pub struct TableProof {
     pub complete: usize,
     /// The groups whose tables have lost history, which this restore or an operator before it has accepted.
     pub incomplete: BTreeSet<String>,
+    /// The groups whose tables a clone has not copied.
+    pub left_out: BTreeSet<String>,
     /// The events that the restore has added to the tables.
     pub committed_events: usize,
 }

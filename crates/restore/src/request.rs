@@ -1,5 +1,7 @@
 //! What an operator asks a restore to do.
 
+use std::collections::BTreeSet;
+
 use granary_offline_store::Warehouse;
 use granary_types::{NodeId, ShardId, WriteStamp};
 
@@ -32,8 +34,8 @@ pub enum Mode {
         source: Box<Warehouse>,
         /// The moment; by default the end of the backup.
         at: Option<WriteStamp>,
-        /// Whether the tables are copied.
-        has_tables: bool,
+        /// The tables that are copied.
+        tables: CopiedTables,
         /// Whether the moment may be within an online load, a revert or a purge.
         accepts_unfinished_jobs: bool,
     },
@@ -46,6 +48,15 @@ pub enum Mode {
     },
 }
 
+/// The tables that a clone copies.
+#[derive(Debug)]
+pub enum CopiedTables {
+    /// No table is copied.
+    None,
+    /// All tables but those of these names, if any. A name stands for all its versions and deleted groups.
+    AllExcept(BTreeSet<String>),
+}
+
 impl Mode {
     pub(crate) fn at(&self) -> Option<WriteStamp> {
         if let Self::Clone { at, .. } = self { *at } else { None }
@@ -55,8 +66,13 @@ impl Mode {
         matches!(self, Self::LostShards { shards, .. } if shards.contains(&shard))
     }
 
-    pub(crate) fn has_tables(&self) -> bool {
-        !matches!(self, Self::Clone { has_tables: false, .. })
+    /// Whether the groups of this name keep their history.
+    pub(crate) fn keeps_table(&self, name: &str) -> bool {
+        match self {
+            Self::Clone { tables: CopiedTables::None, .. } => false,
+            Self::Clone { tables: CopiedTables::AllExcept(left_out), .. } => !left_out.contains(name),
+            Self::InPlace | Self::LostShards { .. } => true,
+        }
     }
 
     pub(crate) fn is_clone(&self) -> bool {

@@ -50,6 +50,7 @@ impl Restore {
                     check_target(&request, &catalog, owner)?;
                     unfinished_jobs::wait_for_ended(&request, client.runtime()).await?;
                     let plan = Plan::new(&request, &catalog, None).await?;
+                    tables::check_left_out_names(&request.mode, &plan.catalog)?;
                     Box::pin(kms_keys::check(&request, &plan)).await?;
                     if !request.mode.is_clone() {
                         tables::check_before_fence(&request, &plan).await?;

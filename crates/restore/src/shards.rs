@@ -19,6 +19,7 @@ use granary_types::{Error, ErrorKind, EventTime, FeatureGroupId, FeatureGroupSta
 use prost::Message;
 use tokio::sync::{Mutex, mpsc};
 
+use crate::Mode;
 use crate::proof::{Cells, Proof};
 use crate::write_ids::WriteIds;
 
@@ -77,7 +78,7 @@ pub(crate) struct NewShards {
     catalog: Arc<CatalogView>,
     erasures: Arc<Erasures>,
     /// Without its table, a scheduled view could never remove the keys that leave its result.
-    has_tables: bool,
+    views_without_tables: BTreeSet<FeatureGroupId>,
     /// What each leader has last reported. Locked during a call, because each piece names the cells before it.
     shards: BTreeMap<ShardId, (StreamId, Mutex<Cells>)>,
 }
@@ -87,15 +88,16 @@ impl NewShards {
         client: &ClusterClient,
         catalog: &Arc<CatalogView>,
         erasures: &Arc<Erasures>,
-        has_tables: bool,
+        mode: &Mode,
     ) -> Arc<Self> {
         let restored = catalog.shards().iter().filter(|shard| catalog.is_restoring(shard.id));
         let shards = restored.map(|shard| (shard.id, (shard.stream, Mutex::default()))).collect();
+        let views = catalog.groups_with_versions().filter(|group| group.schedule.is_some());
         Arc::new(Self {
             client: client.clone(),
             catalog: Arc::clone(catalog),
             erasures: Arc::clone(erasures),
-            has_tables,
+            views_without_tables: views.filter(|view| !mode.keeps_table(&view.name)).map(|view| view.id).collect(),
             shards,
         })
     }
@@ -183,7 +185,7 @@ impl NewShards {
         self.catalog.group_by_id(group).is_some_and(|group| {
             group.status == FeatureGroupStatus::Created
                 && group.view.is_none()
-                && (self.has_tables || group.schedule.is_none())
+                && !self.views_without_tables.contains(&group.id)
         })
     }
 

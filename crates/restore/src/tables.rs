@@ -8,9 +8,11 @@ use std::sync::Arc;
 use granary_backup::{ClusterClient, Manifest, time_text};
 use granary_catalog::{CatalogView, WarehouseEntry};
 use granary_offline_store::{
-    CommitOutcome, OfflineRow, OfflineTable, OffsetMove, RecordedWitnesses, Warehouse, lost_events,
+    CommitOutcome, LoadState, OfflineRow, OfflineTable, OffsetMove, RecordedWitnesses, Warehouse, WrittenFile,
+    lost_events,
 };
-use granary_proto::internal::ShardControlState;
+use granary_proto::internal::meta_command::Command;
+use granary_proto::internal::{OfflineOnlyRows, SetWarehouse, ShardControlState};
 use granary_types::{
     Error, ErrorKind, EventTime, FeatureGroup, FeatureGroupId, FeatureGroupStatus, StreamId, TableWitness, WriteStamp,
     with_causes,
@@ -22,7 +24,7 @@ use crate::proof::TableProof;
 use crate::request::Progress;
 use crate::shards::CopiedShard;
 use crate::source::typed;
-use crate::{Mode, Request};
+use crate::{CopiedTables, Mode, Request};
 
 /// The tables of the restored cluster.
 pub(crate) struct Tables<'a> {
@@ -31,9 +33,19 @@ pub(crate) struct Tables<'a> {
     catalog: &'a CatalogView,
     complete_at_ms: u64,
     open: BTreeMap<FeatureGroupId, OfflineTable>,
+    /// The open tables that may have been deleted, with the events that wait for them. Such a table gets no rows before
+    /// its missing history is noted, so the attempt after a killed attempt still finds the table empty.
+    found_empty: BTreeMap<FeatureGroupId, Vec<Flush>>,
     last_sequences: BTreeMap<StreamId, u64>,
     newest_events: BTreeMap<FeatureGroupId, Option<EventTime>>,
     proof: TableProof,
+}
+
+/// Events of an old stream that are written, but not committed.
+struct Flush {
+    files: Vec<WrittenFile>,
+    offset: OffsetMove,
+    events: usize,
 }
 
 impl<'a> Tables<'a> {
@@ -53,37 +65,54 @@ impl<'a> Tables<'a> {
             catalog,
             complete_at_ms,
             open,
+            found_empty: BTreeMap::new(),
             last_sequences,
             newest_events: BTreeMap::new(),
             proof: TableProof::default(),
         };
         warehouse.require_witnesses(Box::new(Witnesses(catalog.warehouse.clone().unwrap_or_default())));
-        if let Mode::Clone { source, has_tables, .. } = &request.mode {
-            warehouse.copy_permissions(source).await.map_err(typed)?;
-            if !has_tables {
-                return check_no_tables(warehouse, catalog).await.map(|()| tables);
-            }
-            granary_jobs::copy_running_jobs(source, warehouse, complete_at_ms).await?;
+        let (kept, left_out): (Vec<_>, Vec<_>) =
+            groups_with_tables(catalog).into_iter().partition(|group| request.mode.keeps_table(&group.name));
+        for group in left_out {
+            check_not_copied(warehouse, group).await?;
+            tables.proof.left_out.insert(group.reference());
         }
-        for group in groups_with_tables(catalog) {
+        if let Mode::Clone { source, tables: copied, .. } = &request.mode {
+            warehouse.copy_permissions(source).await.map_err(typed)?;
+            if let CopiedTables::AllExcept(names) = copied {
+                granary_jobs::copy_running_jobs(source, warehouse, complete_at_ms, names).await?;
+            }
+        }
+        for group in kept {
             // A later attempt may be copying the same tables.
             if client.catalog().recovery().attempt != catalog.recovery().attempt {
                 return Err(Error::new(ErrorKind::InUse, "a later restore has taken over"));
             }
+            let mut may_be_deleted = request.accepts_table_loss && group.schedule.is_none();
             if let (Mode::Clone { source, .. }, Some(original)) = (&request.mode, plan.catalog.group_by_id(group.id)) {
                 progress(&format!("copying the table of {}", group.reference()));
                 warehouse.copy_table(source, original, group, request.accepts_table_loss).await.map_err(typed)?;
+                may_be_deleted = may_be_deleted && !source.has_objects(original).await.map_err(typed)?;
             }
-            tables.take_over(group).await?;
+            tables.take_over(group, may_be_deleted).await?;
         }
         Ok(tables)
     }
 
-    async fn take_over(&mut self, group: &FeatureGroup) -> Result<(), Error> {
+    async fn take_over(&mut self, group: &FeatureGroup, may_be_deleted: bool) -> Result<(), Error> {
         let Some(mut table) = self.warehouse.take_over_table(group).await.map_err(typed)? else { return Ok(()) };
         match self.warehouse.check_witness(group, Some(&table)).await {
             Err(error) if error.is_loss_of_commits() => accept_loss(self.request, self.warehouse, group).await?,
             checked => checked.map_err(typed)?,
+        }
+        if may_be_deleted && table.data_files().map_err(typed)?.is_empty() {
+            self.found_empty.insert(group.id, Vec::new());
+            // Perhaps only the surviving shards know of the loss, and the cluster reads the table meanwhile.
+            if self.request.mode.is_partial() && self.warehouse.settings().kms_exempt_groups.contains(&group.name) {
+                accept_loss(self.request, self.warehouse, group).await?;
+                let now_us = self.warehouse.runtime().now_micros();
+                note_missing_history(&mut table, None, now_us).await?;
+            }
         }
         let is_checked_before_fence = !self.request.mode.is_clone() && !self.request.accepts_table_loss;
         if !is_checked_before_fence {
@@ -114,11 +143,33 @@ impl<'a> Tables<'a> {
             let group = self.catalog.group_by_id(id).expect("the rows are of known groups");
             // A group may have been deleted before its first flush.
             let is_new = control.trimmed_groups.iter().all(|trimmed| trimmed.feature_group != id.0);
-            if is_new && !self.open.contains_key(&id) && self.request.mode.has_tables() {
+            if is_new && !self.open.contains_key(&id) && self.request.mode.keeps_table(&group.name) {
                 self.open.insert(id, self.warehouse.table(group).await.map_err(typed)?);
             }
-            if let Some(table) = self.open.get_mut(&id) {
-                self.proof.committed_events += commit(table, group, stream, rows).await?;
+            let Some(table) = self.open.get_mut(&id) else { continue };
+            let Some(flush) = write_new_events(table, group, stream, rows).await? else { continue };
+            self.proof.committed_events += flush.events;
+            match self.found_empty.get_mut(&id) {
+                Some(waiting) => waiting.push(flush),
+                None => commit(table, &flush).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes the missing history of the tables that have lost all their rows, and commits the events that have waited.
+    async fn fill_empty_tables(&mut self, moment: WriteStamp) -> Result<(), Error> {
+        // Surviving shards have gone on after the moment.
+        let until_us =
+            if self.request.mode.is_partial() { self.warehouse.runtime().now_micros() } else { moment.micros() };
+        for (id, waiting) in std::mem::take(&mut self.found_empty) {
+            let table = self.open.get_mut(&id).expect("the table was taken over");
+            table.refresh().await.map_err(typed)?;
+            if table.loss_accepted_at_ms().map_err(typed)?.is_some() {
+                note_missing_history(table, self.newest_events.get(&id).copied().flatten(), until_us).await?;
+            }
+            for flush in waiting {
+                commit(table, &flush).await?;
             }
         }
         Ok(())
@@ -128,22 +179,26 @@ impl<'a> Tables<'a> {
     /// Returns the witnesses for the catalog.
     pub(crate) async fn finish(
         mut self,
+        client: &ClusterClient,
         moment: WriteStamp,
     ) -> Result<(BTreeMap<FeatureGroupId, TableWitness>, TableProof), Error> {
+        self.fill_empty_tables(moment).await?;
         let (streams, mut witnesses) = (Vec::from_iter(self.last_sequences.keys().copied()), BTreeMap::new());
         let lacks_history = |it: &&Arc<FeatureGroup>| {
-            !self.request.mode.has_tables() && it.schedule.is_none() && it.status == FeatureGroupStatus::Created
+            !self.request.mode.keeps_table(&it.name)
+                && it.schedule.is_none()
+                && it.status == FeatureGroupStatus::Created
         };
         for group in groups_with_tables(self.catalog).into_iter().filter(lacks_history).collect::<Vec<_>>() {
-            // Otherwise window views would serve 0, and training sets would have nulls for the values that are served.
             let mut table = self.warehouse.table(group).await.map_err(typed)?;
-            let newest_us = self.newest_events.get(&group.id).copied().flatten().map_or(i64::MIN, EventTime::micros);
-            table.note_missing_history(newest_us.max(moment.micros()), moment.micros()).await.map_err(typed)?;
+            let newest_event = self.newest_events.get(&group.id).copied().flatten();
+            note_missing_history(&mut table, newest_event, moment.micros()).await?;
             witnesses.insert(group.id, table.witness_restore().await.map_err(typed)?);
         }
         for (id, table) in &mut self.open {
             if self.request.mode.is_clone() {
                 table.rewind(&self.last_sequences, moment).await.map_err(typed)?;
+                Box::pin(record_unfinished_loads(client, self.catalog, table)).await?;
             }
             let offsets = table.offsets(&streams).await.map_err(typed)?;
             if self.last_sequences.iter().any(|(stream, last)| offsets[stream] > *last) {
@@ -160,6 +215,31 @@ impl<'a> Tables<'a> {
     }
 }
 
+/// Lists the online loads that were unfinished at a clone's moment as offline-only rows. The source's catalog lacks those
+/// loads that have ended since.
+async fn record_unfinished_loads(
+    client: &ClusterClient,
+    catalog: &CatalogView,
+    table: &mut OfflineTable,
+) -> Result<(), Error> {
+    // Views take no puts.
+    let (Some(recorded), None) = (&catalog.warehouse, &table.group().schedule) else { return Ok(()) };
+    let history = table.load_history().await.map_err(typed)?;
+    for load in history.older_loads.iter().chain(&history.loads) {
+        let (LoadState::OnlinePending, Some(newest_event_us)) = (load.state, load.newest_event_us) else { continue };
+        let rows = OfflineOnlyRows {
+            feature_group: table.group().id.0,
+            load: Some(load.call),
+            newest_event_us,
+            written_at_us: load.loaded_at_ms.cast_signed() * 1_000,
+        };
+        client
+            .propose(Command::SetWarehouse(SetWarehouse { offline_only_rows: Some(rows), ..recorded.change() }))
+            .await?;
+    }
+    Ok(())
+}
+
 /// An event of a group that the catalog lacks is left out, as its cell is.
 fn untrimmed_rows(
     stream: StreamId,
@@ -170,24 +250,40 @@ fn untrimmed_rows(
     decoded.map_err(|error| Error::new(ErrorKind::Corrupt, with_causes(&error)))
 }
 
-/// Returns how many of the rows were new.
-async fn commit(
+/// Otherwise window views would serve 0, and training sets would have nulls for the values that are served.
+async fn note_missing_history(
+    table: &mut OfflineTable,
+    newest_event: Option<EventTime>,
+    until_us: i64,
+) -> Result<(), Error> {
+    let last_event_us = newest_event.map_or(i64::MIN, EventTime::micros).max(until_us);
+    table.refresh().await.map_err(typed)?;
+    table.note_missing_history(last_event_us, until_us).await.map_err(typed)
+}
+
+/// `None` if the table has all these rows.
+async fn write_new_events(
     table: &mut OfflineTable,
     group: &Arc<FeatureGroup>,
     stream: StreamId,
     mut rows: Vec<OfflineRow>,
-) -> Result<usize, Error> {
+) -> Result<Option<Flush>, Error> {
     table.evolve_schema(group).await.map_err(typed)?;
     let expected = table.offsets(&[stream]).await.map_err(typed)?[&stream];
     rows.retain(|row| row.sequence > expected);
-    let (count, Some(new)) = (rows.len(), rows.last().map(|row| row.sequence)) else { return Ok(0) };
+    let (events, Some(new)) = (rows.len(), rows.last().map(|row| row.sequence)) else { return Ok(None) };
     let files = table.write_files(rows).await.map_err(typed)?;
-    let outcome = table.append(&files, &[OffsetMove { stream, expected, new }]).await.map_err(typed)?;
+    Ok(Some(Flush { files, offset: OffsetMove { stream, expected, new }, events }))
+}
+
+async fn commit(table: &mut OfflineTable, flush: &Flush) -> Result<(), Error> {
+    let OffsetMove { stream, new, .. } = flush.offset;
+    let outcome = table.append(&flush.files, std::slice::from_ref(&flush.offset)).await.map_err(typed)?;
     if outcome == CommitOutcome::Conflict || table.durable_offsets(&[stream]).await.map_err(typed)?[&stream] < new {
-        let message = format!("another process has written to the table of {}: repeat the restore", group.name);
+        let message = format!("another process has written to the table of {}: repeat the restore", table.group().name);
         return Err(Error::new(ErrorKind::Unavailable, message));
     }
-    Ok(count)
+    Ok(())
 }
 
 async fn accept_loss(request: &Request, warehouse: &Warehouse, group: &FeatureGroup) -> Result<(), Error> {
@@ -219,11 +315,14 @@ pub(crate) async fn intact_tables<'a>(
     plan: &'a Plan,
 ) -> Result<Vec<(&'a FeatureGroup, Option<OfflineTable>)>, Error> {
     let (recorded, mut tables) = (plan.catalog.warehouse.clone().unwrap_or_default(), Vec::new());
-    if request.accepts_table_loss || !request.mode.has_tables() {
+    if request.accepts_table_loss {
         return Ok(tables);
     }
     let source = source_warehouse(request);
     for group in groups_with_tables(&plan.catalog) {
+        if !request.mode.keeps_table(&group.name) {
+            continue;
+        }
         // A deleted group may do without its table.
         if group.status != FeatureGroupStatus::Created && !source.has_objects(group).await.map_err(typed)? {
             continue;
@@ -286,25 +385,31 @@ fn ahead(group: &FeatureGroup, complete_at_ms: u64) -> Error {
     Error::new(ErrorKind::NotFound, message)
 }
 
-async fn check_no_tables(warehouse: &Warehouse, catalog: &CatalogView) -> Result<(), Error> {
-    for group in groups_with_tables(catalog) {
-        if !warehouse.has_objects(group).await.map_err(typed)? {
-            continue;
-        }
-        let is_empty = match warehouse.existing_table(group).await {
-            Ok(Some(table)) => table.data_files().map_err(typed)?.is_empty(),
-            Err(error) if !matches!(error, granary_offline_store::Error::TableOfOtherOwner { .. }) => {
-                return Err(typed(error));
-            }
-            _ => false,
-        };
-        if !is_empty {
-            return Err(Error::invalid(
-                "an earlier attempt has copied tables: leave out --no-tables, or use an empty warehouse",
-            ));
+/// Refuses to leave out a table that the source does not have.
+pub(crate) fn check_left_out_names(mode: &Mode, source: &CatalogView) -> Result<(), Error> {
+    let Mode::Clone { tables: CopiedTables::AllExcept(left_out), .. } = mode else { return Ok(()) };
+    let groups = groups_with_tables(source);
+    for name in left_out {
+        if !groups.iter().any(|group| group.name == *name) {
+            let message = "--without-table needs the name of a group that has a table, without a version";
+            return Err(Error::invalid(format!("{message}: name={name}")));
         }
     }
     Ok(())
+}
+
+async fn check_not_copied(warehouse: &Warehouse, group: &FeatureGroup) -> Result<(), Error> {
+    if !warehouse.has_objects(group).await.map_err(typed)? {
+        return Ok(());
+    }
+    match warehouse.existing_table(group).await {
+        Ok(Some(table)) if table.data_files().map_err(typed)?.is_empty() => Ok(()),
+        Ok(_) | Err(granary_offline_store::Error::TableOfOtherOwner { .. }) => Err(Error::invalid(format!(
+            "an earlier attempt has copied the table of {}: do not leave that table out, or use an empty warehouse",
+            group.reference()
+        ))),
+        Err(error) => Err(typed(error)),
+    }
 }
 
 pub(crate) fn groups_with_tables(catalog: &CatalogView) -> Vec<&Arc<FeatureGroup>> {

@@ -142,7 +142,8 @@ restore:
   acceptTableLoss: false
   # Copies the store whose objectStore.url is `source`, optionally as of a time such as "2027-01-01T12:00:00Z".
   # A moment within an online load, a revert or a purge needs `acceptUnfinishedJobs`.
-  clone: {source: "", at: "", tables: true, acceptUnfinishedJobs: false}
+  # `tables: false` leaves out the history of all feature groups, and `withoutTables` that of the listed groups.
+  clone: {source: "", at: "", tables: true, withoutTables: [], acceptUnfinishedJobs: false}
   resources:
     requests: {cpu: 250m, memory: 2Gi}
     limits: {memory: 2Gi}

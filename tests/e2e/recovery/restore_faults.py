@@ -19,12 +19,15 @@ import pytest
 from file_search import files_with
 from kms_faults import new_site, proxy, store, with_groups  # noqa: F401 (fixtures)
 from object_stores import BUCKET
-from restores import (CACHE, CONFLICT, CORRUPT, IN_USE, NOT_FOUND, PATIENCE, PEOPLE, UNAVAILABLE, Ledger, Sites, flip_bit, kill, seconds_of,
-                      start, time_text, trips_of)
+from restores import (CACHE, CONFLICT, CORRUPT, IN_USE, INVALID, NOT_FOUND, PATIENCE, PEOPLE, UNAVAILABLE, Ledger, Sites, flip_bit, kill,
+                      seconds_of, start, time_text, trips_of)
 from secured import definition, person
 from servers import paused, wait_until
 
 LOST_SECONDS_MAX = 10
+TRUST = "granary_trust_online_as_of"
+HIDDEN_TRIPS = """permit (principal, action, resource);
+forbid (principal == User::"bob", action, resource is Feature) when { resource.name == "trips" };"""
 LATE_CLOCK = """
 #include <sys/syscall.h>
 #include <time.h>
@@ -397,6 +400,49 @@ def test_a_clone_completes_a_running_load_and_says_so(sites):
     wait_until(lambda: clone.values(PEOPLE, keys) == dict.fromkeys(keys, 7), PATIENCE, "the load is taken over", pause=2)
 
 
+def is_in_doubt(site, key):
+    """Puts a record as bob, and returns whether that is refused because the two stores may differ in `trips`."""
+    request = person(PEOPLE, id=key, at=Ledger.event_time(30))
+    request["record"] = [it for it in request["record"] if it["name"] != "trips"]
+    status, message = site.router.client(site.bob).outcome("PutRecord", **request)
+    assert status == "OK" or TRUST in message, message
+    return status != "OK"
+
+
+def test_a_clone_does_not_trust_a_later_repair(sites):
+    """The tag is set after the clone's moment, but its value is before that moment."""
+    old, clone = sites("old").create(), sites("clone", lake="staging").await_restore()
+    old.call("PutPolicy", name="test", text=HIDDEN_TRIPS)
+    old.call("PutRecord", **person(PEOPLE, trips=1))
+    newer = person(PEOPLE, trips=2, at=Ledger.event_time(10))
+    old.call("PutRecord", **newer, target_stores=["TARGET_STORE_OFFLINE"])
+    as_of = time_text(time.time())
+    old.wait_for_backup()
+    moment = time_text(time.time())
+    old.call("PutRecord", **newer)
+    old.call("UpdateTags", feature_group=PEOPLE, set={TRUST: as_of})
+    assert not is_in_doubt(old, 1)
+    old.wait_for_backup()
+    kill(*old.processes)
+    [note] = clone.restore("--yes", f"--clone={old.lake.as_uri()}", f"--at={moment}")["plan"]["notes"]
+    assert TRUST in note and clone.serve().values(PEOPLE, [1]) == {1: 1}
+    assert is_in_doubt(clone, 1) and sorted(clone.events(PEOPLE)) == [(1, 1), (1, 2)]
+
+
+def test_a_clone_counts_a_load_that_has_ended_later_as_unfinished(sites):
+    old, clone, keys = sites("old").create(), sites("clone", lake="staging").await_restore(), range(200)
+    old.call("PutPolicy", name="test", text=HIDDEN_TRIPS)
+    old.wait_for_backup()
+    start_slow_load(old, PEOPLE, keys, 40)
+    moment = time_text(time.time())
+    wait_until(lambda: not is_in_doubt(old, -1), PATIENCE, "the load has ended", pause=0.2)
+    old.wait_for_backup()
+    kill(*old.processes)
+    clone.restore("--yes", f"--clone={old.lake.as_uri()}", f"--at={moment}", "--accept-unfinished-jobs")
+    missing = set(keys) - clone.serve().values(PEOPLE, keys).keys()
+    assert is_in_doubt(clone, min(missing)) and sorted(clone.events(PEOPLE)) == [(key, 7) for key in keys]
+
+
 def test_a_clone_right_after_a_load_has_that_load(sites, ledger):
     old, clone = sites("old").create(), sites("clone", lake="staging").await_restore()
     ledger.bulk_load(old, range(50))
@@ -538,6 +584,18 @@ def test_silent_seeds_do_not_delay_a_restore(sites, lost):
         assert time.time() - began < 20
 
 
+def assert_only_people_lack_history(site, ledger):
+    """Also writes each record again."""
+    def join(group):
+        spine = f"SELECT 0 AS id, '{ledger.event_time(2 * len(ledger.keys))}' AS cut"
+        return site.offline.outcome("PointInTimeJoin", spine_sql=spine, cut_off_column="cut", joins=[{"feature_group": group}])
+
+    ledger.write_all(site)
+    assert sorted(site.events(CACHE)) == sorted((key, number) for group, key, number in ledger.writes if group == CACHE)
+    assert site.events(PEOPLE) == []
+    assert join(CACHE)[0] == "OK" and "has removed the events" in join(PEOPLE)[1]
+
+
 @pytest.mark.parametrize("access", ["written", "read"])
 def test_a_refused_kms_key_is_found_before_the_fence_and_the_advice_works(new_site, proxy, store, name, access):
     def objects():
@@ -565,14 +623,19 @@ def test_a_refused_kms_key_is_found_before_the_fence_and_the_advice_works(new_si
     restored = new
     if access == "read":
         restored = new_site("clone", 1, {"object_store.url": f"s3://{BUCKET}/{name}-clone"}).await_restore()
-    restored.restore("--yes", *advice)
+        assert "name=nobody" in restored.restore("--yes", *advice, "--without-table=nobody", code=INVALID)
+        assert "NO HISTORY of people" in restored.restore(*advice, code=INVALID)
+        restored.restore("--dry-run", *advice)
+        restored.settings["object_store.kms_exempt_groups"] = PEOPLE
+    proof = restored.restore("--yes", *advice)["proof"]
+    assert (proof["tables"], proof["left_out_tables"]) == ((2, []) if restored is new else (1, [PEOPLE]))
     restored.serve()
     assert {group: restored.values(group, ledger.keys) for group in values} == values
     if restored is new:
         ledger.write_all(new)
         assert len(new.events(CACHE)) == 3 * len(ledger.keys)
     else:
-        ledger.copy().write_all(restored)
+        assert_only_people_lack_history(restored, ledger.copy())
 
     proxy.refused = proxy.unreadable = "nothing"
     if restored is not new:
@@ -581,3 +644,45 @@ def test_a_refused_kms_key_is_found_before_the_fence_and_the_advice_works(new_si
         new.serve()
     assert_works(new, ledger)
     assert not any("_granary_probe" in path for path in objects())
+
+
+@pytest.mark.parametrize("lost_part", ["cluster", "shards"])
+def test_a_kms_key_that_is_gone_costs_only_the_history_of_its_group(new_site, proxy, store, lost_part):
+    nodes = 5 if lost_part == "shards" else 1
+    site, ledger = with_groups(new_site("old", nodes, {"cluster.shards": nodes})), Ledger(keys=12)
+    ledger.write_all(site)
+    flushed = set(site.events(PEOPLE))
+    is_trimmed = lambda: not any(it.get("change_log_bytes") for node in site.status()["nodes"] for it in node["replicas"])
+    wait_until(is_trimmed, PATIENCE, "the shards have trimmed all events")
+    proxy.refused = "alias/people"
+    ledger.write_all(site)
+    site.wait_for_backup()
+    values = site.values(PEOPLE, ledger.keys)
+    if lost_part == "shards":
+        kill(*two_nodes_to_lose(site)[0], *site.services)
+        site.wait_for_advice("has no majority", "granary restore --lost-shards")
+        flags = ["--yes", "--lost-shards"]
+    else:
+        kill(*site.processes)
+        site, flags = new_site("new", 1).await_restore(), ["--yes"]
+    proxy.unreadable = "alias/people"
+
+    deletion, advice = site.restore(*flags, code=UNAVAILABLE).split("`")[2:4]
+    for directory in re.findall(rf"s3://{BUCKET}/(\S+/)", deletion):
+        for found in store.s3.list_objects_v2(Bucket=BUCKET, Prefix=directory).get("Contents", []):
+            store.s3.delete_object(Bucket=BUCKET, Key=found["Key"])
+    if lost_part == "cluster":
+        killed = site.spawn_restore(*advice.split())
+        assert any("replayed 1 of 1" in line for line in killed.stderr)
+        killed.kill()
+    proof = site.restore(*flags, *advice.split())["proof"]
+    assert (proof["tables"], proof["incomplete_tables"]) == (1, [PEOPLE])
+    site.settings["object_store.kms_exempt_groups"] = PEOPLE
+    assert site.serve().values(PEOPLE, ledger.keys) == values
+    if lost_part == "shards":
+        site.offline.granary("offline", "accept-data-loss", PEOPLE, "--yes")
+    assert_only_people_lack_history(site, ledger)
+
+    site.offline.granary("offline", "retention", PEOPLE, "forever", "--history-reloaded")
+    held_and_later = {(key, number) for group, key, number in ledger.writes if group == PEOPLE} - flushed
+    assert sorted(site.events(PEOPLE)) == sorted(held_and_later)

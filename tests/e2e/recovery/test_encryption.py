@@ -185,7 +185,11 @@ def test_a_process_without_a_key_stores_no_records(story):
     wait_until(lambda: "a new node needs encryption.key_file" in stranger.log.read_text(), PATIENCE, "a refusal")
     site.wait_for_advice("the backup needs encryption.key_file", "")
     site.wait_for_advice("its purges and drops fail", "encryption.key_file")
-    kill(stranger)
+    kill(stranger, site.query)
+    outdated = story.sites.directory / "outdated-keys"
+    outdated.write_text(OLD_KEY)
+    site.query.start(f"--set=encryption.key_file={outdated}")
+    site.wait_for_advice("lacks the wrapping key file:", "encryption.key_file")
 
 
 def test_salvage_restore_and_clone_need_only_the_new_key(story):

@@ -1,4 +1,4 @@
-"""Fixtures for clusters whose S3 can refuse a KMS key."""
+"""Fixtures for clusters whose S3 can refuse a KMS key, or all writes."""
 
 import http.client
 import http.server
@@ -17,7 +17,10 @@ class RefusingHandler(http.server.BaseHTTPRequestHandler):
     def respond(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         status, headers, content = 400, [], b'{"__type": "KMS.DisabledException"}'
-        if self.server.refused not in (body.decode() if "X-Amz-Target" in self.headers else str(self.headers)):
+        is_write = self.command not in ("GET", "HEAD")
+        if self.server.is_read_only if is_write else self.path.endswith(self.server.denied_suffix):
+            status, content = 403, b"<Error><Code>AccessDenied</Code></Error>"
+        elif self.server.refused not in (body.decode() if "X-Amz-Target" in self.headers else str(self.headers)):
             moto = http.client.HTTPConnection("127.0.0.1", self.server.moto_port)
             moto.request(self.command, self.path, body, dict(self.headers))
             response = moto.getresponse()
@@ -37,7 +40,7 @@ def proxy(store):
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), RefusingHandler) as server:
         server.socket.listen(128)
         server.moto_port, server.refused, server.url = store.port, "nothing", f"http://127.0.0.1:{server.server_port}"
-        server.unreadable = "nothing"
+        server.unreadable, server.denied_suffix, server.is_read_only = "nothing", "nothing", False
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
         server.shutdown()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use granary_backup::ClusterClient;
-use granary_restore::{Cells, Mode, Proof, Request, Restore, Summary};
+use granary_restore::{Cells, CopiedTables, Mode, Proof, Request, Restore, Summary};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, NodeId, ShardId, WriteStamp};
 use indicatif::BinaryBytes;
@@ -48,6 +48,9 @@ pub(crate) struct RestoreArgs {
     /// Clone only the online store and the definitions. Views and training sets that need the history are refused
     #[arg(long, requires = "clone")]
     no_tables: bool,
+    /// Like --no-tables, but only for this feature group or scheduled view. Can be repeated
+    #[arg(long, requires = "clone", conflicts_with = "no_tables", value_name = "GROUP")]
+    without_table: Vec<String>,
     /// Clone although the moment is within an online load, a revert or a purge
     #[arg(long, requires = "clone")]
     accept_unfinished_jobs: bool,
@@ -137,7 +140,11 @@ async fn request(
         Some(url) => Mode::Clone {
             source: Box::new(parts.read_only_warehouse(url).await?),
             at,
-            has_tables: !args.no_tables,
+            tables: if args.no_tables {
+                CopiedTables::None
+            } else {
+                CopiedTables::AllExcept(args.without_table.iter().cloned().collect())
+            },
             accepts_unfinished_jobs: args.accept_unfinished_jobs,
         },
         None => Mode::InPlace,
@@ -161,10 +168,16 @@ fn effect(request: &Request, client: &ClusterClient) -> String {
         Mode::InPlace => format!(
             "{target}, and takes over {location}.\nThe old cluster can never write there again, and refuses reads after 15 minutes."
         ),
-        Mode::Clone { has_tables: true, .. } => {
+        Mode::Clone { tables: CopiedTables::AllExcept(left_out), .. } if !left_out.is_empty() => format!(
+            "{target}, and copies of the tables in {location}, but NO HISTORY of {}.\nWindows, runs of scheduled views \
+             and training sets that need this history are refused until `granary offline retention \
+             --history-reloaded`.\nLater purges in the source do not reach the clone.",
+            Vec::from_iter(left_out.iter().map(String::as_str)).join(", ")
+        ),
+        Mode::Clone { tables: CopiedTables::AllExcept(_), .. } => {
             format!("{target}, and copies of the tables in {location}.\nLater purges in the source do not reach it.")
         }
-        Mode::Clone { .. } => format!(
+        Mode::Clone { tables: CopiedTables::None, .. } => format!(
             "{target}, and no history, as if a retention had removed it. Views and training sets that need the history are \
              refused until `granary offline retention --history-reloaded`.\nLater purges in the source do not reach it."
         ),
@@ -245,6 +258,7 @@ fn proof_text(proof: &Proof) -> String {
     text.extend(
         proof.tables.incomplete.iter().map(|group| format!("NOT PROVEN: the table of {group} has lost history\n")),
     );
+    text.extend(proof.tables.left_out.iter().map(|group| format!("LEFT OUT: the table of {group}\n")));
     text
 }
 
@@ -259,6 +273,7 @@ fn proof_json(proof: &Proof) -> Value {
         "restored": cells(proof.restored),
         "tables": proof.tables.complete,
         "incomplete_tables": proof.tables.incomplete,
+        "left_out_tables": proof.tables.left_out,
         "committed_events": proof.tables.committed_events,
     })
 }

@@ -21,6 +21,7 @@ Not empty if this revision restores. A confirmation names its revision, so value
 {{- with $restore.clone.source }}{{ $args = append $args (print "--clone=" .) }}{{ end -}}
 {{- with $restore.clone.at }}{{ $args = append $args (print "--at=" .) }}{{ end -}}
 {{- if not $restore.clone.tables }}{{ $args = append $args "--no-tables" }}{{ end -}}
+{{- range $restore.clone.withoutTables }}{{ $args = append $args (print "--without-table=" .) }}{{ end -}}
 {{- if $restore.clone.acceptUnfinishedJobs }}{{ $args = append $args "--accept-unfinished-jobs" }}{{ end -}}
 {{- if $restore.acceptTableLoss }}{{ $args = append $args "--accept-table-loss" }}{{ end -}}
 {{ toJson $args }}
@@ -56,8 +57,10 @@ Not empty if this revision restores. A confirmation names its revision, so value
 {{- fail "restore.lostShards keeps the nodes: leave restore.name as it is, and empty restore.clone.source and restore.salvageClaims" -}}
 {{- else if not (or $restore.lostShards $restore.name) -}}
 {{- fail "restore.confirm needs restore.name or restore.lostShards" -}}
-{{- else if and (not $clone.source) (or $clone.at (not $clone.tables)) -}}
-{{- fail "restore.clone.at and restore.clone.tables need restore.clone.source" -}}
+{{- else if and (not $clone.source) (or $clone.at $clone.withoutTables (not $clone.tables)) -}}
+{{- fail "restore.clone.at, restore.clone.tables and restore.clone.withoutTables need restore.clone.source" -}}
+{{- else if and $clone.withoutTables (not $clone.tables) -}}
+{{- fail "restore.clone.tables=false leaves out all tables, so empty restore.clone.withoutTables" -}}
 {{- else if and $clone.source (has (trimSuffix "/" .Values.objectStore.url) (list "" (trimSuffix "/" $clone.source))) -}}
 {{- fail "a clone needs an objectStore.url of its own, in the object store of its source" -}}
 {{- else if and $clone.source $restore.salvageClaims -}}
