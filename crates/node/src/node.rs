@@ -69,6 +69,9 @@ const TRANSFER_INTERVAL: Duration = Duration::from_millis(40);
 const TRANSFER_SPREAD_MAX: Duration = Duration::from_secs(2);
 
 const PROCESSORS_PER_CHECKPOINTER: usize = 4;
+/// How long a stopping node waits for the connections of its peer port to end. A graceful close alone has no bound: it
+/// waits for a client that never completes its handshake, or that has stopped reading a stream.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a node could not start.
 #[derive(Debug, thiserror::Error)]
@@ -398,11 +401,19 @@ fn serve(runtime: &Runtime, port: Port, routes: Routes) -> JoinHandle<()> {
         let served = tonic::transport::Server::builder()
             .max_frame_size(granary_transport::FRAME_BYTES_MAX)
             .http2_keepalive_interval(Some(Duration::from_secs(10)))
-            .serve_with_incoming_shutdown(Authorized { access, service: routes.prepare() }, incoming, async move {
+            .serve_with_incoming_shutdown(Authorized { access, service: routes.prepare() }, incoming, async {
                 shutdown.shutdown_begun().await;
             });
-        if let Err(error) = served.await {
-            tracing::error!(?address, %error, "the server of the peer port failed");
+        let overdue = async {
+            shutdown.shutdown_begun().await;
+            shutdown.sleep(FINISH_TIMEOUT).await;
+        };
+        tokio::select! {
+            biased;
+            served = served => if let Err(error) = served {
+                tracing::error!(?address, %error, "the server of the peer port failed");
+            },
+            () = overdue => tracing::warn!(?address, "closing connections that peers still keep open"),
         }
     })
 }
