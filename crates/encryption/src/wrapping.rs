@@ -85,6 +85,11 @@ impl WrappingKeys {
         cipher.ok_or_else(|| Error::Unwrap(name.clone()))
     }
 
+    /// Whether `name` is the name of a key in a file, and the process cannot read that key from its own file.
+    pub fn lacks_file_key(&self, name: &str) -> bool {
+        name.starts_with(FILE_PREFIX) && !self.file_keys().is_ok_and(|keys| keys.iter().any(|key| name_of(key) == name))
+    }
+
     fn file_keys(&self) -> Result<Vec<Cipher>, Error> {
         let Some(path) = &self.key_file else { return Ok(Vec::new()) };
         let text = fs::read_to_string(path).map_err(|error| Error::KeyFile(path.clone(), error))?;

@@ -1,9 +1,9 @@
-//! The gauges that say whether a process has met another cluster (ID-1), or cannot use its warehouse.
+//! The gauges that say whether a process has met another cluster (ID-1), cannot use its warehouse, or is flooded.
 
 use std::sync::Arc;
 
 use granary_offline_store::Warehouse;
-use prometheus::{PullingGauge, Registry, Result};
+use prometheus::{IntGauge, PullingGauge, Registry, Result};
 
 /// Adds the gauge whose value `is_replaced` gives. Fails only if its name is taken.
 pub(crate) fn register_cluster_mismatch(
@@ -28,4 +28,32 @@ pub(crate) fn register_flag(
     is_set: impl Fn() -> bool + Send + Sync + 'static,
 ) -> Result<()> {
     registry.register(Box::new(PullingGauge::new(name, help, Box::new(move || u8::from(is_set()).into()))?))
+}
+
+/// The gauge of the flooding connections of all ports.
+#[derive(Clone)]
+pub(crate) struct FloodingConnections(IntGauge);
+
+impl FloodingConnections {
+    /// Fails only if the gauge's name is taken.
+    pub(crate) fn register(registry: &Registry) -> Result<Self> {
+        let help = "Connections that are served at a low priority, because their clients ignore throttling";
+        let gauge = IntGauge::new("granary_flooding_connections", help)?;
+        registry.register(Box::new(gauge.clone()))?;
+        Ok(Self(gauge))
+    }
+
+    pub(crate) fn count_one(&self) -> ConnectionGuard<'_> {
+        self.0.inc();
+        ConnectionGuard(&self.0)
+    }
+}
+
+/// Counts a connection until the guard is dropped.
+pub(crate) struct ConnectionGuard<'a>(&'a IntGauge);
+
+impl Drop for ConnectionGuard<'_> {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
 }

@@ -14,6 +14,7 @@ mod console;
 mod controller;
 mod corked;
 pub(crate) mod dev;
+mod flood_threads;
 mod http;
 mod key_uses;
 mod kms;
@@ -150,8 +151,11 @@ pub(crate) async fn router(config: Config, runtime: Runtime) -> anyhow::Result<(
     let catalog = follow_catalog("router", &runtime, &config.cluster.seeds, &security, &registry)?;
     let router = granary_router::Router::new(runtime.clone(), catalog, parts.router(), &registry);
     security.reporter.add_router(&router);
-    let (ready, access) = (router.clone(), security.access.clone());
-    let readiness = signals.readiness(move || ready.ready().and(access.ready()).map_err(|error| error.to_string()));
+    let (ready, access, reporter) = (router.clone(), security.access.clone(), security.reporter.clone());
+    let readiness = signals.readiness(move || {
+        ready.ready().and(access.ready()).map_err(|error| error.to_string())?;
+        if reporter.is_cut_off() { Err("the router reaches no node".to_owned()) } else { Ok(()) }
+    });
     let api = granary_api::Api::new(router, parts.api(), registry, readiness).with_policies(security.access);
     let health = api.health();
     let service = ClosesConnections::new(api.into_service().await?, &signals);
@@ -224,9 +228,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let tokio_runtime = service_settings::query_runtime()?;
     let settings = parts.query(Some(tokio_runtime.handle().clone()));
     security.reporter.add_memory(settings.memory.clone());
-    if !settings.encrypts_spills {
-        security.reporter.add_missing_key(catalog.clone());
-    }
+    security.reporter.add_missing_key(parts.wrapping_keys(), catalog.clone());
     let (service, handle) =
         GuardedQueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;
     let aws_compat = parts.aws_compat(&warehouse, false);

@@ -95,6 +95,12 @@ impl Tls {
         self.0.reload_error.borrow().clone()
     }
 
+    /// Whether a certificate of the process's own chain has expired.
+    pub fn has_expired(&self) -> bool {
+        let [(_, of_chain), _] = self.0.certificates.borrow().expiry;
+        of_chain.is_some_and(|end| end < self.now().as_secs().cast_signed())
+    }
+
     /// Opens a connection for HTTP/2. The caller sets the timeout.
     ///
     /// # Errors

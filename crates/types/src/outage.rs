@@ -7,11 +7,14 @@ const BEGINNING: &str = "the object store is unavailable: ";
 const STATUS: &str = "Server returned non-2xx status code: ";
 /// Parts of the addresses from which the client of a store gets its credentials. Their failures are no outage of the store.
 const CREDENTIAL_HOSTS: [&str; 5] = ["//169.254.", "//sts.", "//metadata.", "//oauth2.", "//login."];
+/// The codes with which S3 refuses every request of a process, although their status is neither 401 nor 403.
+const REFUSAL_CODES: [&str; 5] =
+    ["ExpiredToken", "InvalidToken", "TokenRefreshRequired", "AuthorizationHeaderMalformed", "NoSuchBucket"];
 
 /// The sentence for an outage, with its cause and address. `None` if the text of an error does not describe a request to an
 /// object store that got no response, or a server error.
 pub fn shorten(error: &str) -> Option<String> {
-    let (endpoint, failure) = failed_request(error)?;
+    let FailedRequest { endpoint, failure, .. } = FailedRequest::of(error)?;
     let cause = match failure.strip_prefix(STATUS) {
         Some(status) => status.split(':').next().filter(|status| status.starts_with('5'))?,
         None => {
@@ -21,28 +24,56 @@ pub fn shorten(error: &str) -> Option<String> {
             innermost.map_or("no response", |(_, cause)| cause)
         }
     };
-    Some(sentence(cause, &endpoint))
+    Some(sentence(cause, endpoint))
 }
 
-/// The sentence for a request whose credentials the store has refused, with the store's error code. `None` for other errors.
+/// The sentence for a request that the store has refused because of its credentials, its bucket or its KMS key, with the store's
+/// error code. `None` for other errors.
 pub fn refusal(error: &str) -> Option<String> {
-    let (endpoint, failure) = failed_request(error)?;
-    let status =
-        failure.strip_prefix(STATUS)?.split(':').next().filter(|it| it.starts_with("401") || it.starts_with("403"))?;
-    let code = error.split_once("<Code>").and_then(|(_, rest)| rest.split_once('<'));
-    let code = code.map_or_else(String::new, |(code, _)| format!(" code={code}"));
-    Some(format!("the object store refuses access: {status}: address={endpoint}{code}"))
+    let FailedRequest { endpoint, failure, .. } = FailedRequest::of(error)?;
+    let status = failure.strip_prefix(STATUS)?.split(':').next()?;
+    let of_store = error.split_once("<Code>").and_then(|(_, rest)| Some(rest.split_once('<')?.0));
+    let of_kms = kms_error_code(error);
+    let is_refused = status.starts_with("401")
+        || status.starts_with("403")
+        || of_kms.is_some()
+        || of_store.is_some_and(|code| REFUSAL_CODES.contains(&code));
+    let code = of_kms.or(of_store).map_or_else(String::new, |code| format!(" code={code}"));
+    is_refused.then(|| format!("the object store refuses access: {status}: address={endpoint}{code}"))
 }
 
-/// The endpoint of a request to an object store, and the first line of its failure.
-fn failed_request(error: &str) -> Option<(String, &str)> {
-    // The error of a listing has these words twice.
-    let request = error.rsplit_once("Error performing ")?.1;
-    let endpoint = request.split(' ').nth(1)?.split(['/', '?']).take(3).collect::<Vec<_>>().join("/");
-    if !endpoint.starts_with("http") || CREDENTIAL_HOSTS.iter().any(|host| endpoint.contains(host)) {
-        return None;
+/// As [`refusal`], with the path of the request's URL.
+pub fn refusal_with_path(error: &str) -> Option<String> {
+    Some(format!("{} path={}", refusal(error)?, FailedRequest::of(error)?.path))
+}
+
+/// The error code of KMS, or the denied action of KMS, in the response that an error of S3 quotes.
+pub fn kms_error_code(error: &str) -> Option<&str> {
+    let response = error.split_once("status code: 4")?.1;
+    let mut words = response.split(|it: char| !it.is_ascii_alphanumeric() && !".:/-_".contains(it));
+    words.find(|word| word.starts_with("KMS.") || word.starts_with("kms:"))
+}
+
+/// A request to an object store, as the text of its error describes it.
+struct FailedRequest<'a> {
+    endpoint: &'a str,
+    /// Without the query.
+    path: &'a str,
+    /// The first line of the failure.
+    failure: &'a str,
+}
+
+impl<'a> FailedRequest<'a> {
+    fn of(error: &'a str) -> Option<Self> {
+        // The error of a listing has these words twice.
+        let request = error.rsplit_once("Error performing ")?.1;
+        let url = request.split(' ').nth(1)?.split('?').next()?;
+        let (endpoint, path) = url.split_at(url.match_indices('/').nth(2).map_or(url.len(), |(start, _)| start));
+        if !endpoint.starts_with("http") || CREDENTIAL_HOSTS.iter().any(|host| endpoint.contains(host)) {
+            return None;
+        }
+        Some(Self { endpoint, path, failure: request.split_once(" - ")?.1.lines().next()? })
     }
-    Some((endpoint, request.split_once(" - ")?.1.lines().next()?))
 }
 
 /// The sentence for an outage with a known cause.
@@ -74,5 +105,23 @@ mod tests {
         assert_eq!(of("s3", "Server returned non-2xx status code: 403 Forbidden: <xml>"), None);
         assert_eq!(of("s3", "HTTP error: builder error"), None);
         assert_eq!(of("169.254.169.254", refused), None);
+    }
+
+    #[test]
+    fn a_refusal_names_its_code() {
+        for (status, body, code) in [
+            ("403 Forbidden", "AccessDenied</Code>", Some("AccessDenied")),
+            ("403 Forbidden", "AccessDenied</Code><Message>may not perform: kms:Decrypt", Some("kms:Decrypt")),
+            ("400 Bad Request", "KMS.DisabledException</Code>", Some("KMS.DisabledException")),
+            ("400 Bad Request", "ExpiredToken</Code>", Some("ExpiredToken")),
+            ("404 Not Found", "NoSuchBucket</Code>", Some("NoSuchBucket")),
+            ("404 Not Found", "NoSuchKey</Code>", None),
+        ] {
+            let error =
+                format!("Error performing GET http://s3/lake/a?b=c in 2s - {STATUS}{status}: <xml>\n<Code>{body}");
+            let sentence =
+                |code| format!("the object store refuses access: {status}: address=http://s3 code={code} path=/lake/a");
+            assert_eq!(refusal_with_path(&error), code.map(sentence));
+        }
     }
 }

@@ -153,6 +153,20 @@ def test_every_process_reports_the_days_until_expiry(cluster):
         assert 364 < process.metric(EXPIRY.replace('"certificate"', '"ca"')) <= 365
 
 
+def test_the_status_names_a_process_whose_certificate_has_expired(cluster):
+    router = cluster.add("router")
+    own = cluster.authority.issue(PEER_NAME, seconds=15)
+    router.settings |= {"tls.certificate": own.file, "tls.key": own.key_file}
+    router.start()
+    status = lambda: cluster.router.client(cluster.admin).granary("status", "--seeds", cluster.nodes[0].address, code=None)
+    wait_until(lambda: "its TLS certificate has expired" in status(), 60, "the problem", pause=2)
+    renewed = cluster.authority.issue(PEER_NAME)
+    renewed.file.replace(own.file)
+    renewed.key_file.replace(own.key_file)
+    wait_until(lambda: "PROBLEM" not in status(), 60, "the end of the problem", pause=1)
+    router.kill()
+
+
 def test_no_port_serves_plain_text(cluster):
     for client in [cluster.client(port, cluster.admin) for port in cluster.ports]:
         assert client.http("GET", "/livez") == (400, "this port needs TLS: use https://\n")

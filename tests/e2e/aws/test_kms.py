@@ -120,6 +120,34 @@ def test_a_refused_key_stops_only_its_own_group_and_loses_no_event(store, proxy,
         assert is_accepted("refused", 60)
 
 
+def test_a_bucket_that_refuses_only_writes_or_only_data_files_is_one_problem(store, proxy, tmp_path):
+    settings = store.settings() | {
+        "object_store.url": f"s3://{BUCKET}/read-only", "object_store.s3_endpoint": proxy.url, "cluster.shards": 1}
+    # The response to a HEAD request has no body, and therefore no error code.
+    without_code = f"the object store refuses access: 403 Forbidden: address={proxy.url}"
+    sentence = f"{without_code} code=AccessDenied"
+    with Server(tmp_path, settings, KEYS) as server:
+        create(server, "unwritten", None)
+        put(server, "unwritten", ["a"])
+        assert server.rows("sql", "--wait", "SELECT user_id FROM unwritten") == [{"user_id": "a"}]
+        proxy.is_read_only = True
+        put(server, "unwritten", ["b"])
+        wait_until(lambda: [it["problem"] for it in server.status()["problems"]] == [sentence], 60, sentence)
+        assert server.metric("granary_object_store_failing") == 1
+        proxy.is_read_only = False
+        wait_until(lambda: server.metric("granary_object_store_failing") == 0, 60, "a probe that succeeds")
+
+        def is_reported():
+            failed = server.run("sql", "SELECT user_id FROM unwritten")
+            assert failed.returncode == 4, failed.stderr
+            assert f"{without_code} path=/{BUCKET}/unwritten/" in failed.stderr.replace(sentence, without_code)
+            return server.metric("granary_object_store_failing") == 1 and server.status()["problems"]
+
+        wait_until(lambda: not server.status()["problems"], 60, "the end of the problem")
+        proxy.denied_suffix = ".parquet"
+        assert [it["problem"] for it in wait_until(is_reported, 60, "the refused reads")] in ([sentence], [without_code])
+
+
 def test_held_events_arrive_once_despite_two_compactors_a_killed_node_and_a_restore(new_site, proxy):
     def check_other_group(site):
         written = {(key, number) for group, key, number in ledger.writes if group == CACHE}

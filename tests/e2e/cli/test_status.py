@@ -5,10 +5,11 @@ import itertools
 import os
 import re
 import shutil
+import socket
 
 import secured
 from botocore.exceptions import ClientError
-from servers import Cluster, Server, wait_until
+from servers import Cluster, Server, paused, wait_until
 from users import create_users, record
 
 
@@ -47,6 +48,15 @@ def test_lost_disks_are_reported(tmp_path):
         got = runtime.get_record(FeatureGroupName="users", RecordIdentifierValueAsString="a")
         assert got["Record"] == values
         assert server.stop() == 0
+
+
+def test_a_silent_peer_is_logged_and_does_not_keep_a_node_from_stopping(tmp_path):
+    with Server(tmp_path) as server:
+        address = server.status()["nodes"][0]["address"]
+        with socket.create_connection(address.split(":"), 30) as silent:
+            assert silent.recv(1), "the node has begun its handshake"
+            assert server.stop() == 0
+        assert "closing connections that peers still keep open" in server.log.read_text()
 
 
 def wait_for_problem(cluster, pattern, meanwhile=lambda: None):
@@ -141,6 +151,14 @@ def test_a_role_without_a_process_is_a_problem_and_a_lost_spare_is_not(tmp_path)
         wait_until(lambda: not cluster.router.status()["problems"], 60, "no problems")
 
 
+def test_a_router_that_reaches_no_node_is_not_ready(tmp_path):
+    with Cluster(tmp_path, ["node", "router"]) as cluster:
+        cluster.start({"cluster.shards": 1, "cluster.replicas": 1})
+        with paused(*cluster.nodes):
+            wait_until(lambda: not cluster.router.ready(), 60, "the router leaves its load balancer", pause=0.5)
+        cluster.router.wait()
+
+
 def test_a_refused_key_is_forbidden_and_no_timeout(tmp_path):
     with secured.Cluster(tmp_path, ["node", "router"]) as cluster:
         cluster.start(cluster.authentication | {"cluster.replicas": 1})
@@ -151,3 +169,4 @@ def test_a_refused_key_is_forbidden_and_no_timeout(tmp_path):
         stranger = Server(tmp_path / "stranger", role="router").spawn(seeds)
         cluster.callback(stranger.kill)
         wait_until(lambda: "the nodes refuse to send the catalog" in stranger.log.read_text(), 60, "the cause in the log")
+        assert "the nodes refuse this process" in stranger.run("get", "users", "1").stderr

@@ -21,8 +21,11 @@ const LOST_SHARDS: &str = "start the missing nodes with their data directories; 
                            `granary restore --lost-shards`: see docs/operations/lost-cluster.md";
 const STORE_UNAVAILABLE: &str = "repair the object store or the network; until then queries fail, the backup and the tables \
                                  fall behind, and the change logs grow";
-const STORE_REFUSES: &str = "check the credentials of the compactors and query services, and the bucket's policy";
+const STORE_REFUSES: &str =
+    "check the credentials of the compactors and query services, and the bucket with its policy";
 const KMS_KEY_REFUSED: &str = "repair the key or its policy: see docs/operations/security.md#if-s3-refuses-a-kms-key";
+/// Part of the error of each request that the object store has refused. The response to a `HEAD` has no code that would say why.
+const CLIENT_ERROR: &str = "status code: 4";
 const BACKUP_IS_OLD: &str = "it may lack the writes of the last";
 /// The backup is usually 5 s old.
 const BACKUP_AGE_MS_MAX: u64 = 30_000;
@@ -98,7 +101,9 @@ impl ClusterState {
         let replicas: Vec<_> = groups.iter().filter(is_led).filter_map(|group| self.replica(group, node)).collect();
         (!replicas.is_empty() && replicas.iter().all(|replica| replica.leader_node == 0)).then(|| {
             let what = format!("node {node} runs, but has no contact with the leaders of its shards");
-            Problem::new(what, "wait if the node has just started; otherwise check the network between the nodes")
+            let action = "wait if the node has just started; otherwise look for refused keys or certificates in its log, \
+                          and check the network between the nodes";
+            Problem::new(what, action)
         })
     }
 
@@ -137,8 +142,7 @@ impl ClusterState {
             problems.insert(0, Problem::new(what, STORE_UNAVAILABLE));
         }
         if let Some(what) = refusal {
-            problems
-                .retain(|problem| outage::refusal(&problem.what).is_none() && !problem.what.contains(BACKUP_IS_OLD));
+            problems.retain(|problem| !problem.what.contains(CLIENT_ERROR) && !problem.what.contains(BACKUP_IS_OLD));
             problems.insert(0, Problem::new(what, STORE_REFUSES));
         }
         problems
@@ -407,7 +411,7 @@ fn node_problem(node: &NodeStatus) -> Option<Problem> {
 
 /// The problem for a line of the compactor, which has the name of a group and an error.
 fn table_problem(line: &str) -> Problem {
-    if let Some(((group, _), code)) = line.split_once(": ").zip(kms_error_code(line)) {
+    if let Some(((group, _), code)) = line.split_once(": ").zip(outage::kms_error_code(line)) {
         return Problem::new(format!("offline table: {group}: S3 refuses the KMS key: code={code}"), KMS_KEY_REFUSED);
     }
     let action = match outage::refusal(line) {
@@ -415,13 +419,6 @@ fn table_problem(line: &str) -> Problem {
         None => "the compactor tries again; see docs/operations/offline-store.md if the table lost history",
     };
     Problem::new(format!("offline table: {line}"), action)
-}
-
-/// The error code of KMS, or the denied action of KMS, in the response that an error of S3 quotes.
-fn kms_error_code(error: &str) -> Option<&str> {
-    let response = error.split_once("status code: 4")?.1;
-    let mut words = response.split(|it: char| !it.is_ascii_alphanumeric() && !".:/-_".contains(it));
-    words.find(|word| word.starts_with("KMS.") || word.starts_with("kms:"))
 }
 
 #[cfg(test)]

@@ -229,7 +229,7 @@ keys! {
         stall_timeout: Duration = granary_query::Settings::default().stall_timeout =>
             "A query is ended if its client reads no message of the result for this long.",
         max_jobs: u32 = granary_jobs::Settings::default().jobs_max as u32 =>
-            "Limit of the jobs, such as loads and purges, that run at a time. Further jobs are refused as overloaded.",
+            "Limit of the jobs, such as loads and purges, that run at a time. Fair sharing can at most double it.",
         workers: Vec<String> = Vec::new() =>
             "Addresses (host:port) of the query services that share large point-in-time joins, including this one. A \
              name stands for all its IP addresses. Without any, each service joins alone.",

@@ -21,7 +21,7 @@ use granary_types::{FeatureGroupId, TableWitness, outage, with_causes};
 use prometheus::Registry;
 use prost::Message;
 use tokio::sync::watch;
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::store_health::StoreHealth;
 use crate::metrics::register_warehouse_refused;
@@ -34,6 +34,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A check that takes longer is reported, because the requests to a store that hangs fail much later.
 const SLOW_CHECK: Duration = Duration::from_secs(10);
+/// A read that the store has refused is reported for so long, even if the store allows the checks.
+const REFUSED_READ_REPORTED_FOR: Duration = Duration::from_secs(15);
 /// For so long after the end of a restore the old cluster still serves reads, so that its clients can be moved.
 const READ_GRACE_MS: i64 = 15 * 60 * 1_000;
 
@@ -51,6 +53,8 @@ pub(super) struct OwnerMonitor {
     is_fenced: bool,
     /// Whether the warehouse is suspended for a restore of this cluster.
     is_restoring: bool,
+    /// Until when the last refused read is reported.
+    refused_until: Option<Instant>,
 }
 
 impl OwnerMonitor {
@@ -78,6 +82,7 @@ impl OwnerMonitor {
             may_have_moved: false,
             is_fenced: false,
             is_restoring: false,
+            refused_until: None,
         })
     }
 
@@ -176,8 +181,22 @@ impl OwnerMonitor {
                 return tracing::warn!(error, "read the owner of the warehouse, retrying");
             }
         }
-        health.record_success();
+        self.report_refused_reads();
         self.is_restoring = catalog.is_restoring_all() && catalog.check_cluster().is_ok();
+    }
+
+    /// For a store that allows the checks. Its policy may still deny other objects, such as the files of the tables.
+    fn report_refused_reads(&mut self) {
+        let now = self.runtime.instant();
+        if let Some(error) = self.warehouse.take_refused_read() {
+            self.health.record_failure(&error);
+            if self.refused_until.replace(now + REFUSED_READ_REPORTED_FOR).is_none() {
+                tracing::warn!(error, "the object store has refused a read");
+            }
+        } else if self.refused_until.is_none_or(|end| end <= now) {
+            self.refused_until = None;
+            self.health.record_success();
+        }
     }
 
     /// Verifies the owner, unless the catalog is a reason to refuse the warehouse. Records a warehouse that the catalog lacks.

@@ -33,6 +33,7 @@ use tonic::transport::server::Connected;
 use tonic_health::server::HealthReporter;
 
 use super::corked::Corked;
+use super::flood_threads::FloodThreads;
 use super::security::Port;
 use crate::client::Options;
 use crate::cluster::ClusterState;
@@ -56,15 +57,17 @@ where
     S: tower::Service<Request, Response = Response, Error = Infallible> + Clone + Send + Sync + 'static,
     S::Future: Send,
 {
-    let Port { mut listener, access, .. } = port;
+    let Port { mut listener, access, flooding, .. } = port;
     let (own, service) = (runtime.clone(), Authenticated::new(access, service));
     runtime.spawn(TaskKind::Service, "port", async move {
-        let mut connections = JoinSet::new();
+        let (mut connections, flood_threads) = (JoinSet::new(), FloodThreads::new(own.clone(), flooding));
         loop {
             tokio::select! {
                 stream = listener.accept() => {
                     let service = service.for_connection(stream.connect_info());
-                    connections.spawn(serve_connection(own.clone(), stream, Box::new(move |it| service.clone().handle(it))));
+                    let flood = service.flood_detector();
+                    let connection = serve_connection(own.clone(), stream, Box::new(move |it| service.clone().handle(it)));
+                    connections.spawn(Arc::clone(&flood_threads).run(flood, Box::pin(connection)));
                 }
                 Some(_) = connections.join_next() => {}
                 () = own.shutdown_begun() => break,

@@ -3,11 +3,13 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::future::join_all;
 use granary_catalog::CatalogView;
 use granary_catalog::watch::own_cluster;
+use granary_encryption::WrappingKeys;
 use granary_proto::internal::node_health_client::NodeHealthClient;
 use granary_proto::internal::{ProcessProblem, ProcessReport, RequestCounts};
 use granary_runtime::{MemoryPressure, MemoryUse, Runtime};
@@ -16,11 +18,15 @@ use granary_transport::{Channel, ChannelPool};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
+use tonic::Code;
 
 use crate::host::hostname;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// A process is cut off when no node has received so many reports in a row. It then reports more often, to notice the end.
+const CUT_OFF_AFTER_REPORTS: u32 = 3;
+const CUT_OFF_INTERVAL: Duration = Duration::from_secs(1);
 /// A report has the requests of so many intervals.
 const COUNTED_INTERVALS: usize = 3;
 /// A router is overloaded if it has shed requests in half of so many seconds. One slow moment causes three seconds of shedding.
@@ -36,6 +42,8 @@ pub(crate) struct Reporter {
     sources: Arc<Mutex<Vec<Source>>>,
     /// Ends the pause before the next report.
     report_now: Arc<Notify>,
+    /// How many of the last reports no node has received.
+    lost_reports: Arc<AtomicU32>,
 }
 
 impl Reporter {
@@ -101,11 +109,18 @@ impl Reporter {
         });
     }
 
-    /// Reports a problem while the cluster has a wrapping key, for a query service that has none.
-    pub(super) fn add_missing_key(&self, catalog: watch::Receiver<Arc<CatalogView>>) {
+    /// Reports a problem while a query service lacks a wrapping key that the cluster uses.
+    pub(super) fn add_missing_key(&self, keys: WrappingKeys, catalog: watch::Receiver<Arc<CatalogView>>) {
         self.add(move |report| {
-            report.problems.extend(catalog.borrow().has_wrapping_key().then(|| ProcessProblem {
-                what: "has no wrapping key, so its purges and drops fail".to_owned(),
+            let catalog = Arc::clone(&catalog.borrow());
+            let what = if keys.is_configured() {
+                let mut of_backup = catalog.backup().into_iter().flat_map(|backup| &backup.wrapping_keys);
+                of_backup.find(|name| keys.lacks_file_key(name)).map(|name| format!("lacks the wrapping key {name}"))
+            } else {
+                catalog.has_wrapping_key().then(|| "has no wrapping key".to_owned())
+            };
+            report.problems.extend(what.map(|what| ProcessProblem {
+                what: format!("{what}, so its purges and drops fail"),
                 action: "set encryption.key_file or encryption.kms_key_id as for the nodes".to_owned(),
             }));
         });
@@ -123,6 +138,11 @@ impl Reporter {
                 }
             }));
         });
+    }
+
+    /// Whether the last reports have reached no node. A router then serves nothing, and must leave its load balancer.
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.lost_reports.load(Relaxed) >= CUT_OFF_AFTER_REPORTS
     }
 
     /// Reports to the nodes of `catalog` until the process stops.
@@ -145,7 +165,13 @@ impl Reporter {
             for node in view.nodes() {
                 calls.extend(channels.get(&node.address).ok().map(|channel| send(channel, report.clone())));
             }
-            let _ = tokio::join!(join_all(calls), timeout(INTERVAL, self.report_now.notified()));
+            let sent = async {
+                let is_received = join_all(calls).await.contains(&true);
+                let lost = if is_received { 0 } else { self.lost_reports.load(Relaxed).saturating_add(1) };
+                self.lost_reports.store(lost, Relaxed);
+            };
+            let pause = if self.is_cut_off() { CUT_OFF_INTERVAL } else { INTERVAL };
+            let _ = tokio::join!(sent, timeout(pause, self.report_now.notified()));
         }
     }
 }
@@ -168,9 +194,14 @@ impl SheddingHistory {
     }
 }
 
-async fn send(node: Channel, report: ProcessReport) {
-    // The next report replaces a report that is lost.
-    let _ = timeout(TIMEOUT, NodeHealthClient::new(node).report_process(report)).await;
+/// Returns whether the node has responded. The next report replaces a report that is lost.
+async fn send(node: Channel, report: ProcessReport) -> bool {
+    match timeout(TIMEOUT, NodeHealthClient::new(node).report_process(report)).await {
+        Ok(Ok(_)) => true,
+        // An older node lacks the call, and a node may have no room for the report.
+        Ok(Err(status)) => matches!(status.code(), Code::Unimplemented | Code::ResourceExhausted),
+        Err(_) => false,
+    }
 }
 
 #[cfg(test)]

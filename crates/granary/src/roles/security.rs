@@ -17,6 +17,7 @@ use super::reporter::Reporter;
 use crate::config::{Config, SecretRef};
 use crate::host::hostname;
 use crate::key_file;
+use crate::metrics::FloodingConnections;
 
 /// How a process identifies its callers, and itself to the other processes.
 pub(crate) struct Security {
@@ -24,6 +25,7 @@ pub(crate) struct Security {
     pub(crate) credentials: Credentials,
     /// Tells the nodes about the problems of the process.
     pub(crate) reporter: Reporter,
+    flooding: FloodingConnections,
     is_insecure: bool,
 }
 
@@ -32,6 +34,7 @@ pub(crate) struct Port {
     pub(crate) listener: Listener,
     pub(crate) access: AccessControl,
     pub(crate) address: SocketAddr,
+    pub(super) flooding: FloodingConnections,
 }
 
 impl From<Port> for granary_node::Port {
@@ -66,6 +69,7 @@ impl Security {
             access,
             credentials: Credentials { tls, authorization },
             reporter,
+            flooding: FloodingConnections::register(registry)?,
             is_insecure: config.auth.insecure,
         })
     }
@@ -119,11 +123,12 @@ impl Security {
             }
             (true, false, _) | (false, false, Some(_)) => {}
         }
-        Ok(Port { listener: Listener::new(tcp, self.credentials.tls.clone()), access: self.access.clone(), address })
+        let listener = Listener::new(tcp, self.credentials.tls.clone());
+        Ok(Port { listener, access: self.access.clone(), address, flooding: self.flooding.clone() })
     }
 }
 
-/// Reports a problem while the process cannot reload its access keys or its certificates.
+/// Reports a problem while the process cannot reload its access keys or its certificates, or its certificate has expired.
 fn report_refused_files(reporter: &Reporter, access: AccessControl, tls: Option<Tls>) {
     reporter.add(move |report| {
         let errors = [("key file", access.reload_error()), ("TLS files", tls.as_ref().and_then(Tls::reload_error))];
@@ -133,6 +138,10 @@ fn report_refused_files(reporter: &Reporter, access: AccessControl, tls: Option<
                 action: format!("repair the {files} before any restart; until then the previous contents stay in use"),
             }));
         }
+        report.problems.extend(tls.as_ref().is_some_and(Tls::has_expired).then(|| ProcessProblem {
+            what: "its TLS certificate has expired, so new connections fail".to_owned(),
+            action: "renew the files of tls.certificate and tls.key, which needs no restart".to_owned(),
+        }));
     });
 }
 
