@@ -383,6 +383,7 @@ impl Inner {
         let (result_sender, result) = oneshot::channel();
         let (preemption, is_query) = (Arc::clone(&permit.preemption), permit.is_of(&self.query_permits));
         let call = ActiveCall::new(&self.metrics.running, permit);
+        let query = cancellation.scope(query);
         let query = async move {
             let result = query.await;
             drop(call);

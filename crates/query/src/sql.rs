@@ -17,6 +17,7 @@
 //! * `cancellation` makes running queries stop when they are cancelled, and yield to others.
 //! * `error_messages` and `type_names` translate DataFusion's errors and types to words that SQL users know.
 
+mod cancellable_planning;
 pub(crate) mod cancellation;
 mod engine;
 pub(crate) mod error_messages;

@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import itertools
+import os
 import pathlib
 import re
 import threading
@@ -305,13 +306,14 @@ def test_an_aggregate_without_groups_leaves_memory_for_its_result(cluster):
 
 def test_memory_is_left_for_other_principals(cluster):
     wait_for_calls(cluster, 0)
-    rows = "(SELECT repeat(chr(97 + value % 2), 1000) AS s, value AS k FROM range(122000))"
+    # The join holds 122 to 124 MiB. With more rows it would fail, and free the pool.
+    rows = "(SELECT repeat(chr(97 + value % 2), 1000) AS s, value AS k FROM range(103000))"
     endless = by_grpc(cluster.alice, f"SELECT max(s), max(value) FROM {rows} JOIN range(1000000000000) ON k = -value")
     try:
         # A sort needs 10 MiB.
         wait_until(lambda: cluster.query.metric("granary_query_memory_bytes") > 119 << 20, 50, "the pool is full")
         sort = "SELECT value FROM range(100) ORDER BY value % 7"
-        refusal(cluster.alice, sql=sort)
+        assert "memory pool" in refusal(cluster.alice, sql=sort)
         assert [client.status("Sql", sql=sort) for client in (cluster.bob, cluster.root)] == ["OK", "OK"]
     finally:
         endless.cancel()
@@ -344,6 +346,11 @@ def largest_open_file(process):
         with contextlib.suppress(FileNotFoundError):
             sizes.append(path.stat().st_size)
     return max(sizes)
+
+
+def processor_seconds(process):
+    fields = pathlib.Path(f"/proc/{process.process.pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def peak_mib(process):
@@ -384,6 +391,15 @@ def test_a_call_with_too_many_steps_is_refused(cluster, call):
     for sql in f"SELECT {call} FROM range(1)", f"SELECT {call.replace(' + value', '')}":
         status, message = cluster.root.outcome("Sql", sql=sql)
         assert status == "INVALID_ARGUMENT" and "too long to compare" in message, message
+
+
+def test_a_cancelled_query_stops_planning(cluster):
+    wait_for_calls(cluster, 0)
+    before = processor_seconds(cluster.query)
+    slow = by_grpc(cluster.alice, f"SELECT value{' + value' * 600} FROM range(1)")
+    wait_until(lambda: processor_seconds(cluster.query) > before + 2, 60, "a long step of the planning", pause=0.2)
+    slow.cancel()
+    wait_for_calls(cluster, 0)
 
 
 def test_steps_are_limited_while_a_query_is_planned(cluster):

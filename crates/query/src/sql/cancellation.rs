@@ -57,7 +57,14 @@ impl Cancellation {
         self.0.store(true, Ordering::Relaxed);
     }
 
-    fn check(&self) -> Result<()> {
+    /// Lets [`check_cancelled`](super::value_limits::long_calls::check_cancelled) see this cancellation in `query`.
+    pub(crate) fn scope<F: Future>(&self, query: F) -> impl Future<Output = F::Output> + use<F> {
+        IS_CANCELLED.scope(Arc::clone(&self.0), query)
+    }
+
+    /// # Errors
+    /// Once the query is cancelled.
+    pub(super) fn check(&self) -> Result<()> {
         if self.0.load(Ordering::Relaxed) {
             return Err(DataFusionError::Execution("the query was cancelled".to_owned()));
         }

@@ -19,6 +19,7 @@ use granary_runtime::SpillDirectory;
 use prometheus::IntGauge;
 use tokio::sync::watch;
 
+use super::cancellable_planning;
 use super::cancellation::{Cancellation, CancellationRule};
 use super::footer_cache::FooterCache;
 use super::functions::arithmetic::ArithmeticPlanner;
@@ -158,9 +159,9 @@ impl Engine {
         environment.disk_manager = Arc::new(disk.expect("a disk manager with a factory creates no directory"));
         let mut rules = template.analyzer().rules.clone();
         rules.insert(0, Arc::new(OrderEventTimes::new(access.visible())));
-        let mut state = SessionStateBuilder::new_from_existing(template.clone())
+        let builder = SessionStateBuilder::new_from_existing(template.clone());
+        let mut state = cancellable_planning::with_rules(builder, template, rules, &cancellation)
             .with_catalog_list(Arc::new(datafusion::catalog::MemoryCatalogProviderList::new()))
-            .with_analyzer_rules(rules)
             .with_physical_optimizer_rule(Arc::new(CancellationRule::new(
                 cancellation,
                 self.runtime.clone(),

@@ -30,6 +30,7 @@ use super::intervals::{Scale, is_interval, scaled};
 use crate::sql::Dialect;
 use crate::sql::rewrite::ast::{call, null};
 use crate::sql::type_names::type_name;
+use crate::sql::value_limits::long_calls::check_cancelled;
 use crate::trino::is_nan;
 
 /// Plans operators.
@@ -340,6 +341,7 @@ impl ScalarUDFImpl for Arithmetic {
     }
 
     fn return_type(&self, arguments: &[DataType]) -> Result<DataType> {
+        check_cancelled()?;
         let [left, right] = arguments else {
             return Err(DataFusionError::Plan("an operator has two sides".to_owned()));
         };

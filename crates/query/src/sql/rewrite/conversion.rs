@@ -10,6 +10,8 @@ use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
+use crate::sql::value_limits::long_calls::check_cancelled;
+
 /// Converts values to a type.
 pub(crate) type Run = fn(&ArrayRef, &DataType) -> Result<ArrayRef>;
 
@@ -71,7 +73,7 @@ impl ScalarUDFImpl for Conversion {
     }
 
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(self.to.clone())
+        check_cancelled().map(|()| self.to.clone())
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {

@@ -1,7 +1,7 @@
 //! Refuses a statement whose plan would be far larger than its text.
 //!
 //! DataFusion copies parts of a statement while it plans: a query of `WITH` for each use, some operands for each of their comparisons,
-//! and the definition of a column into each filter on that column. Planning takes no memory from the pool and cannot be cancelled, so
+//! and the definition of a column into each filter on that column. Planning takes no memory from the pool and stops only between steps, so
 //! the size is estimated first, in parts: expressions and tables.
 
 use std::collections::HashMap;
@@ -27,6 +27,8 @@ const QUERY_PARTS: usize = 10;
 const OPERAND_COPIES_MAX: usize = 4;
 /// As in PostgreSQL.
 const GROUPING_SETS_MAX: usize = 4_096;
+/// The time of one step of the optimizer grows with the third power of the tables in one `FROM`.
+const JOINED_TABLES_MAX: usize = 128;
 /// DataFusion turns an `IN` with at most so many values into comparisons.
 const SHORT_LIST_MAX: usize = 3;
 /// The functions that become a `CASE`, which has each argument but the last twice.
@@ -35,9 +37,12 @@ const COALESCING_FUNCTIONS: [&str; 3] = ["coalesce", "nvl", "ifnull"];
 /// Checks a statement before it is planned.
 ///
 /// # Errors
-/// For a statement that would become too large, or has too many grouping sets.
+/// For a statement that would become too large, or has too many grouping sets or joins.
 pub(super) fn check_statement(statement: &mut Statement) -> Result<()> {
-    let StatementSize { written, largest, grouping_sets, .. } = StatementSize::of(statement);
+    let StatementSize { written, largest, grouping_sets, joined_tables, .. } = StatementSize::of(statement);
+    if joined_tables > JOINED_TABLES_MAX {
+        return plan_err!("a FROM joins at most {JOINED_TABLES_MAX} tables, got {joined_tables}");
+    }
     if grouping_sets > GROUPING_SETS_MAX {
         return plan_err!("a GROUP BY has at most {GROUPING_SETS_MAX} grouping sets, got {grouping_sets}");
     }
@@ -77,6 +82,10 @@ struct StatementSize {
     written: usize,
     largest: usize,
     grouping_sets: usize,
+    /// The most tables in one `FROM`.
+    joined_tables: usize,
+    /// For each `SELECT` that is being visited, the number of its visited tables.
+    open_selects: Vec<usize>,
     /// For each expression and query that is being visited, the sizes of its visited children.
     open: Vec<Vec<usize>>,
     /// For each query that is being visited, the names of its `WITH` that were not visited yet, the next name last.
@@ -116,7 +125,12 @@ impl Rewriter for StatementSize {
         raise(&mut self.tables, name, size);
     }
 
+    fn enter_select(&mut self, _: &mut Select) {
+        self.open_selects.push(0);
+    }
+
     fn leave_select(&mut self, select: &mut Select) {
+        self.joined_tables = self.joined_tables.max(self.open_selects.pop().unwrap_or_default());
         self.grouping_sets = self.grouping_sets.max(count_grouping_sets(&select.group_by));
     }
 
@@ -130,6 +144,9 @@ impl Rewriter for StatementSize {
     }
 
     fn leave_table(&mut self, table: &mut TableFactor) {
+        if let Some(tables) = self.open_selects.last_mut() {
+            *tables += usize::from(!matches!(table, TableFactor::NestedJoin { .. }));
+        }
         if let TableFactor::Table { name, .. } = table
             && let [ObjectNamePart::Identifier(name)] = name.0.as_slice()
         {
@@ -196,7 +213,12 @@ impl Copying {
     }
 
     fn of_function(name: &str) -> Self {
-        if COALESCING_FUNCTIONS.contains(&name) { Self::AllButLast } else { Self::None }
+        match name {
+            // The type of a lambda is worked out twice.
+            "try" | "granary_try" => Self::All,
+            _ if COALESCING_FUNCTIONS.contains(&name) => Self::AllButLast,
+            _ => Self::None,
+        }
     }
 
     /// The size of the expression, from the sizes of its children.
@@ -351,6 +373,15 @@ mod tests {
             [110, 120].map(|uses| check_statement(&mut parse(&sql(uses)).expect("valid")).is_ok()),
             [true, false]
         );
+    }
+
+    #[test]
+    fn the_tables_of_each_from_are_limited() {
+        let select = |tables: usize| format!("SELECT 1 FROM t{}", " JOIN t ON true".repeat(tables - 1));
+        let is_allowed = |sql: String| check_statement(&mut parse(&sql).expect("valid")).is_ok();
+        assert!(is_allowed(format!("{} UNION {}", select(128), select(128))));
+        assert!(is_allowed(format!("{}, ({})", select(127), select(128))));
+        assert!(!is_allowed(select(129)));
     }
 
     #[tokio::test]

@@ -111,6 +111,7 @@ impl ScalarUDFImpl for Limited {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
+        long_calls::check_cancelled()?;
         self.function.return_field_from_args(args)
     }
 
@@ -243,6 +244,7 @@ impl ScalarUDFImpl for Concat {
     }
 
     fn return_field_from_args(&self, args: ReturnFieldArgs) -> Result<FieldRef> {
+        long_calls::check_cancelled()?;
         Ok(Arc::new(Field::new(self.name(), DataType::Utf8, args.arg_fields.iter().any(|field| field.is_nullable()))))
     }
 

@@ -17,7 +17,7 @@ use super::costs::STEPS_MAX;
 const LONG_LAMBDA: &str = "the arguments would take too long to compare for all elements of a list";
 
 tokio::task_local! {
-    /// Whether the query that is being polled was cancelled.
+    /// Whether the query that is being planned or polled was cancelled.
     pub(crate) static IS_CANCELLED: Arc<AtomicBool>;
 }
 
@@ -34,17 +34,24 @@ pub(crate) fn block<T>(work: impl FnOnce() -> T) -> T {
     if has_threads { tokio::task::block_in_place(work) } else { work() }
 }
 
-/// Awaits the planning of a statement, whose steps neither yield nor can be cancelled. Another thread takes over the other tasks of this
+/// Awaits the planning of a statement, whose steps do not yield. Another thread takes over the other tasks of this
 /// thread during each step, so a slow plan holds only its own permit.
 pub(crate) async fn plan<T>(mut planning: BoxFuture<'_, T>) -> T {
     poll_fn(|context| block(|| planning.as_mut().poll(context))).await
 }
 
-/// Invokes a function for each half of the rows, unless the query is cancelled.
-pub(super) fn in_halves(call: &ScalarFunctionArgs, invoke: Invoke<'_>) -> Result<ColumnarValue> {
+/// Fails if the present query was cancelled. Operators that become functions also call this for their types: the planner asks
+/// for these types so often that one of its steps can take hours for a long chain of operators.
+pub(crate) fn check_cancelled() -> Result<()> {
     if IS_CANCELLED.try_with(|it| it.load(Ordering::Relaxed)).unwrap_or(false) {
         return Err(DataFusionError::Execution("the query was cancelled".to_owned()));
     }
+    Ok(())
+}
+
+/// Invokes a function for each half of the rows, unless the query is cancelled.
+pub(super) fn in_halves(call: &ScalarFunctionArgs, invoke: Invoke<'_>) -> Result<ColumnarValue> {
+    check_cancelled()?;
     let half = |rows: Range<usize>| -> Result<ArrayRef> {
         let number_rows = rows.len();
         // Copies, because some functions of lists also look at the elements outside of a slice.
