@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use datafusion::error::Result;
+use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::{DiskManager, SpillFile, SpillWriter, TempFileFactory, async_try_stream};
 use futures::stream::BoxStream;
 use granary_auth::Caller;
@@ -157,7 +157,7 @@ struct CountingWriter {
 impl Write for CountingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.space.grow(bytes.len() as u64)?;
-        self.out.write_all(bytes).map(|()| bytes.len())
+        self.out.write_all(bytes).map(|()| bytes.len()).map_err(explain_full_disk)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -169,6 +169,20 @@ impl SpillWriter for CountingWriter {
     fn finish(&mut self) -> Result<()> {
         self.out.finish()
     }
+}
+
+/// DataFusion wraps the error of a write, which hides its kind.
+fn explain_full_disk(error: io::Error) -> io::Error {
+    let cause = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(DataFusionError::IoError(cause)) => cause,
+        _ => &error,
+    };
+    if !matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
+        return error;
+    }
+    io::Error::other(
+        "the disk with the query service's temporary files is full: enlarge the volume of TMPDIR, or lower query.spill_limit",
+    )
 }
 
 struct EncryptingWriter(TempFile);
@@ -232,5 +246,18 @@ impl Seek for TempFileReader {
 impl std::fmt::Debug for TempFileReader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("TempFileReader").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_full_disk_is_explained() {
+        let explained =
+            |kind: io::ErrorKind| explain_full_disk(DataFusionError::IoError(kind.into()).into()).to_string();
+        assert!(explained(io::ErrorKind::StorageFull).contains("TMPDIR"));
+        assert!(explained(io::ErrorKind::PermissionDenied).contains("permission denied"));
     }
 }
