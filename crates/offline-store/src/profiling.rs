@@ -11,7 +11,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_types::{FeatureGroup, WriteStamp};
 use object_store::path::Path;
-use parquet::arrow::arrow_reader::{RowSelection, RowSelector};
+use parquet::arrow::arrow_reader::{RowSelection, RowSelectionPolicy, RowSelector};
 use serde_json::Value;
 
 use crate::blocking::run_blocking;
@@ -134,7 +134,9 @@ impl OfflineTable {
             let is_wanted = |names: &[String], name: &str| names.binary_search_by(|one| one.as_str().cmp(name)).is_ok();
             let mut reader = reader_of(&store, &meta, footer, |name| is_wanted(&names, name));
             if let Some(rows) = rows {
-                reader = reader.with_row_selection(selection(rows));
+                // By default the reader decodes the rows between the selected rows too, all in one batch, if the gaps are short.
+                reader =
+                    reader.with_row_selection(selection(rows)).with_row_selection_policy(RowSelectionPolicy::Selectors);
             }
             let (group, imported_at) = (Arc::clone(&self.group), file.imported_at);
             let completed = reader.build()?.err_into().and_then(move |batch| {
