@@ -14,6 +14,7 @@
 
 mod changed_events;
 mod check_file;
+pub(crate) mod check_pages;
 mod check_rows;
 mod fingerprint;
 mod past_imports;
@@ -51,7 +52,7 @@ use crate::table::file_tags::FileTags;
 use crate::table::layout::{is_granary_file_name, name_of};
 use crate::{Error, OfflineTable, Warehouse};
 
-/// The number of files that are read at the same time: two columns of a row group of each.
+/// The most files that are read at the same time: a row group of each.
 const FILES_IN_FLIGHT: usize = 4;
 /// The most rejected files that are remembered. They include the files that rewrites have replaced, of which a flush
 /// every five seconds leaves 120,000 in a week.
@@ -298,7 +299,7 @@ impl OfflineTable {
         };
         let checks = std::mem::take(&mut scan.candidates).into_iter().map(|meta| {
             let (store, group) = (store.clone(), group.clone());
-            async move { (check_file(&store, &meta, &group, times).await, meta) }
+            async move { (check_file(&store, &meta, &group, times, &self.warehouse.import_memory).await, meta) }
         });
         let mut checks = stream::iter(checks).buffered(FILES_IN_FLIGHT);
         let (mut checked_files, mut refused) = (Vec::new(), self.refuse_old_files(scan).await?);

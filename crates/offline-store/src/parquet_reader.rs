@@ -109,7 +109,7 @@ pub(crate) async fn read_footer(store: &ObjectStoreRef, meta: &ObjectMeta) -> Re
 }
 
 /// Reads bytes of a file, if it has not changed since it was listed.
-async fn read(store: &ObjectStoreRef, meta: &ObjectMeta, range: Range<u64>) -> Result<Bytes, ReadError> {
+pub(crate) async fn read(store: &ObjectStoreRef, meta: &ObjectMeta, range: Range<u64>) -> Result<Bytes, ReadError> {
     let options = GetOptions { range: Some(GetRange::Bounded(range)), ..GetOptions::default() };
     let found = store.get_opts(&meta.location, options).await?;
     // Some stores list times in milliseconds, and return them in seconds.

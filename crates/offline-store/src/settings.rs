@@ -17,6 +17,8 @@ pub struct Settings {
     /// An optimization reads no further file into a new one when the rows take this much memory, and leaves out a file whose
     /// rows take more than half of it.
     pub optimize_memory_bytes: usize,
+    /// The memory in which external files are checked. A file is refused if one of its row groups needs more.
+    pub import_memory_bytes: usize,
     /// The zstd level of the Parquet pages, 1 to 22. Higher levels hardly make files of numbers smaller.
     pub compression_level: i32,
     /// The number of attempts to commit when other commits come first.
@@ -39,6 +41,7 @@ impl Default for Settings {
             files_in_flight: 4,
             file_rows_max: 1 << 20,
             optimize_memory_bytes: 1 << 30,
+            import_memory_bytes: 1 << 30,
             compression_level: 1,
             commit_attempts_max: 16,
             checkpoint_interval: 50,

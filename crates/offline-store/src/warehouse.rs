@@ -28,6 +28,7 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use parking_lot::Mutex;
 use url::Url;
 
+use crate::import::check_pages::ImportMemory;
 use crate::table::layout::{bucket_url, table_url};
 use crate::warehouse::durable_local::DurableLocal;
 use crate::warehouse::kms::KmsClients;
@@ -65,6 +66,7 @@ pub struct Warehouse {
     local: bool,
     runtime: Runtime,
     settings: Settings,
+    pub(crate) import_memory: Arc<ImportMemory>,
 }
 
 impl fmt::Debug for Warehouse {
@@ -145,6 +147,7 @@ impl Warehouse {
             store_options: Arc::new(options.store),
             is_read_only: false,
             runtime: options.runtime,
+            import_memory: Arc::new(ImportMemory::new(options.settings.import_memory_bytes)),
             settings: options.settings,
         }
     }

@@ -217,6 +217,7 @@ impl<'a> ServiceSettings<'a> {
             event_time_ahead_max: self.config.router.event_time_ahead_max,
             // An optimization needs about two and a half times as much.
             optimize_memory_bytes: size(self.memory.data(15)).min(OPTIMIZE_BYTES_MAX),
+            import_memory_bytes: size(self.memory.data(50)),
             kms_exempt_groups: self.config.object_store.kms_exempt_groups.clone(),
             ..granary_offline_store::Settings::default()
         };

@@ -15,6 +15,7 @@ use object_store::ObjectMeta;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::file::metadata::ParquetMetaData;
 
+use super::check_pages::ImportMemory;
 use super::check_rows::{TimeLimits, check_int96_years, check_rows, example_event_time};
 use super::fingerprint::content_crc32;
 use super::rejection::Rejection;
@@ -51,6 +52,7 @@ pub(super) async fn check_file(
     meta: &ObjectMeta,
     group: &Arc<FeatureGroup>,
     times: TimeLimits,
+    memory: &ImportMemory,
 ) -> Result<ExternalFile, Rejection> {
     let path = meta.location.as_ref();
     // Delta's paths are percent-encoded, and readers disagree on how often.
@@ -73,6 +75,7 @@ pub(super) async fn check_file(
     if is_copy(&footer) {
         return Err(Rejection::copy());
     }
+    let _memory = memory.reserve(store, meta, &footer).await?;
     let metadata = ArrowReaderMetadata::try_new(footer, ArrowReaderOptions::new())?;
     if let Err(reason) = check_columns(metadata.schema(), group) {
         let example = example_event_time(store, meta, metadata, group).await;

@@ -12,13 +12,16 @@ use deltalake_core::datafusion::prelude::{col, lit};
 use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
 use granary_offline_store::{
-    Error, ImportSummary, OfflineTable, OptimizeScope, Options, RejectedFiles, RemainingFile, TableState, Warehouse,
+    Error, ImportSummary, OfflineTable, OptimizeScope, Options, RejectedFiles, RemainingFile, Settings, TableState,
+    Warehouse,
 };
 use granary_test_object_store::{Fault, FaultyStore, is_commit};
 use granary_types::{FeatureGroup, FeatureType, WriteStamp};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 use parquet::arrow::ArrowWriter;
+use parquet::basic::Compression;
+use parquet::file::properties::{WriterProperties, WriterPropertiesBuilder};
 
 use crate::support::{append, group, group_of, memory_warehouse, query, simple, stream, warehouse};
 
@@ -61,6 +64,48 @@ pub(crate) async fn import_files(table: &mut OfflineTable, rejected: &mut Reject
 async fn ages(table: &mut OfflineTable) -> Vec<i64> {
     let batches = query(table, "SELECT age FROM t WHERE age IS NOT NULL ORDER BY age").await;
     batches.iter().flat_map(|batch| batch.column(0).as_primitive::<Int64Type>().values().to_vec()).collect()
+}
+
+#[tokio::test]
+async fn a_file_is_refused_if_a_row_group_with_its_largest_pages_does_not_fit_into_memory() {
+    let settings = Settings { import_memory_bytes: 4 << 20, ..Settings::default() };
+    let directory = tempfile::tempdir().expect("a directory");
+    let url = format!("file://{}", directory.path().display());
+    let warehouse = Warehouse::open(&url, Options { settings, ..Options::default() }).await;
+    let mut table = warehouse.expect("a warehouse").table(&group()).await.expect("a table");
+    let file = |rows: usize, value_len: usize, properties: WriterPropertiesBuilder| {
+        let (at, value) = ("2024-01-31T08:00:00Z", "x".repeat(value_len));
+        let columns = [("id", "a"), ("at", at), ("_text", &value)].map(|(name, it)| (name, text(&vec![it; rows])));
+        let batch = RecordBatch::try_from_iter(columns).expect("a batch");
+        let properties = properties.set_write_batch_size(10).build();
+        let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).expect("a writer");
+        writer.write(&batch).expect("written");
+        Bytes::from(writer.into_inner().expect("a file"))
+    };
+    let plain = || WriterProperties::builder().set_dictionary_enabled(false);
+    let compressed = || plain().set_compression(Compression::ZSTD(Default::default()));
+    let list = ListArray::from_iter_primitive::<Int32Type, _, _>([Some(vec![Some(0); 400_000])]);
+    for (path, bytes) in [
+        ("long-list", parquet(vec![("_list", Arc::new(list))])),
+        ("small-pages", file(6_000, 1_000, compressed())),
+        ("small-row-groups", file(6_000, 1_000, plain().set_max_row_group_row_count(Some(1_000)))),
+        ("large-page", file(6_000, 1_000, compressed().set_data_page_size_limit(3 << 20))),
+        ("large-row-group", file(6_000, 1_000, plain())),
+        ("long-value", file(20, 400_000, WriterProperties::builder())),
+    ] {
+        put(&table, &format!("{path}.parquet"), bytes).await;
+    }
+    let mut summary = import_files(&mut table, &mut RejectedFiles::default()).await;
+    summary.files.sort();
+    summary.refused.sort();
+    assert_eq!(summary.files, ["small-pages.parquet", "small-row-groups.parquet"]);
+    let reasons: Vec<_> = summary.refused.iter().filter_map(|(_, reason)| reason.split(": write").next()).collect();
+    let too_large = "a row group of 6000 rows takes more than 4 MiB in memory";
+    let long_list = "column \"_list.list.item\" has lists of 400000 elements, which no record can hold";
+    assert_eq!(
+        reasons,
+        [too_large, too_large, long_list, "column \"_text\": a record has at most 358400 bytes, got 400000"]
+    );
 }
 
 #[tokio::test]
