@@ -33,8 +33,9 @@ use crate::aws::{self, Call, Service};
 use crate::flood::FloodDetector;
 use crate::grpc::parse_timeout;
 use crate::request_id::{REQUEST_ID, request_id};
+use crate::request_memory::{Format, RequestMemory, Reservation};
 use crate::routes::is_grpc;
-use crate::sagemaker::is_record_operation;
+use crate::sagemaker::{ErrorModel, is_record_operation};
 use crate::throttling;
 
 /// The path of the console. No bucket can have such a name.
@@ -52,13 +53,21 @@ pub struct Authenticated<S> {
     access: AccessControl,
     connection: ConnectionInfo,
     flood: Arc<FloodDetector>,
+    memory: Arc<RequestMemory>,
     service: S,
 }
 
 impl<S: Clone> Authenticated<S> {
     /// Puts `service` behind authentication.
     pub fn new(access: AccessControl, service: S) -> Self {
-        Self { access, connection: ConnectionInfo::default(), flood: Arc::default(), service }
+        let memory = Arc::new(RequestMemory::new(0));
+        Self { access, connection: ConnectionInfo::default(), flood: Arc::default(), memory, service }
+    }
+
+    /// Limits the memory of requests to a part of the memory limit of the process, in bytes.
+    #[must_use]
+    pub fn with_memory_limit(self, limit_bytes: u64) -> Self {
+        Self { memory: Arc::new(RequestMemory::new(limit_bytes)), ..self }
     }
 
     /// The same service for the requests of one connection.
@@ -98,11 +107,12 @@ where
 {
     /// Begins the trace of a request, authenticates the request, and passes it on.
     pub fn handle(self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        let Self { access, connection, flood, service } = self;
+        let Self { access, connection, flood, memory, service } = self;
         let parent = request.headers().get(TRACE_PARENT).and_then(|header| TraceParent::parse(header.as_bytes()));
         let trace = access.runtime().trace(Origin::new(parent));
         Box::pin(trace.context().scope(async move {
-            let (mut parts, mut body) = request.into_parts();
+            let (mut parts, body) = request.into_parts();
+            let mut body = RequestBody { body, memory, reservation: None };
             let is_grpc = is_grpc(&parts.headers);
             let mut response = match authenticate(&access, &connection, &mut parts, &mut body).await {
                 Ok(()) => {
@@ -111,7 +121,12 @@ where
                         flood.note_request(caller.principal().map_or("", |principal| principal.name()));
                     }
                     let timeout = parts.headers.get(GRPC_TIMEOUT).and_then(|it| parse_timeout(it.to_str().ok()?));
-                    let mut response = service.oneshot(Request::from_parts(parts, body)).await?;
+                    let request = Request::from_parts(parts, std::mem::take(&mut body.body));
+                    let mut response = service.oneshot(request).await?;
+                    if let Some(refusal) = body.refusal().filter(|_| !is_grpc) {
+                        response = *refusal;
+                    }
+                    drop(body);
                     // A refusal has no body, or a short one, and must not hold the memory during its delay.
                     let memory = caller.as_ref().and_then(Caller::take_response_memory);
                     if let Some(memory) = memory.filter(|_| !throttling::is_refusal(response.headers())) {
@@ -137,6 +152,25 @@ where
             }
             Ok(response)
         }))
+    }
+}
+
+/// The body of a request, with the memory that is reserved for the request.
+struct RequestBody {
+    body: Body,
+    memory: Arc<RequestMemory>,
+    reservation: Option<Arc<Reservation>>,
+}
+
+impl RequestBody {
+    fn limit(&mut self, owner: Arc<str>, format: Format) {
+        self.reservation = self.memory.limit(owner, &mut self.body, format);
+    }
+
+    /// The response if there was no memory for the body. gRPC needs none, because its handlers pass the body's error on.
+    fn refusal(&self) -> Option<ErrorResponse> {
+        let error = self.reservation.as_ref()?.take_refusal()?;
+        Some(Box::new(AwsError::from_error(ErrorModel::Runtime, error).into_response()))
     }
 }
 
@@ -176,7 +210,7 @@ async fn authenticate(
     access: &AccessControl,
     connection: &ConnectionInfo,
     parts: &mut Parts,
-    body: &mut Body,
+    body: &mut RequestBody,
 ) -> Result<(), ErrorResponse> {
     access.check_origin(parts, connection).map_err(|error| forbidden(parts, &error))?;
     let caller = if access.is_enabled() && signature::is_signed(&parts.headers, &parts.uri) {
@@ -192,6 +226,11 @@ async fn authenticate(
     };
     if let Some(principal) = caller.principal() {
         trace::set_principal(principal.name());
+    }
+    // The processes of the cluster have no meter.
+    if body.reservation.is_none() && caller.meter().is_some() {
+        let owner = caller.principal().map_or_else(Arc::default, |principal| Arc::clone(principal.name()));
+        body.limit(owner, Format::of(parts));
     }
     parts.extensions.insert(caller);
     Ok(())
@@ -216,7 +255,7 @@ async fn verify_signature(
     access: &AccessControl,
     connection: &ConnectionInfo,
     parts: &Parts,
-    body: &mut Body,
+    body: &mut RequestBody,
 ) -> Result<Caller, ErrorResponse> {
     let mut call = Call {
         method: parts.method.clone(),
@@ -226,14 +265,17 @@ async fn verify_signature(
     };
     let (service, now) = (Service::of(&call), access.runtime().now_micros() / 1_000_000);
     // Whoever does not even know the id of a key gets no memory for a body.
-    if signature::key_id(&call).is_some_and(|id| access.keys().get(id).is_some()) {
-        call.body = aws::read_body(std::mem::take(body), aws::BODY_BYTES_MAX).await?;
-        *body = Body::from(call.body.clone());
+    if let Some(id) = signature::key_id(&call).filter(|id| access.keys().get(id).is_some()) {
+        // The principal is not proven yet, so the key has a share of its own.
+        body.limit(format!("key {id}").into(), Format::of(parts));
+        let read = aws::read_body(std::mem::take(&mut body.body), aws::BODY_BYTES_MAX).await;
+        call.body = read.map_err(|unreadable| body.refusal().unwrap_or(unreadable))?;
+        body.body = Body::from(call.body.clone());
     } else if let Some(headers) = other_credentials(access, &call) {
         return access.authenticate(&headers, connection).await.map_err(|error| unauthenticated(parts, &error));
     } else {
         // The key may be added before it is looked up again, and then a signature over no body must not carry one.
-        *body = Body::empty();
+        body.body = Body::empty();
     }
     let verified = access.authenticate_signed(
         connection,

@@ -25,6 +25,7 @@ mod json;
 mod metrics;
 mod oversized;
 mod request_id;
+mod request_memory;
 mod routes;
 mod sagemaker;
 mod server;

@@ -57,8 +57,8 @@ where
     S: tower::Service<Request, Response = Response, Error = Infallible> + Clone + Send + Sync + 'static,
     S::Future: Send,
 {
-    let Port { mut listener, access, flooding, .. } = port;
-    let (own, service) = (runtime.clone(), Authenticated::new(access, service));
+    let Port { mut listener, access, flooding, memory_limit_bytes, .. } = port;
+    let (own, service) = (runtime.clone(), Authenticated::new(access, service).with_memory_limit(memory_limit_bytes));
     runtime.spawn(TaskKind::Service, "port", async move {
         let (mut connections, flood_threads) = (JoinSet::new(), FloodThreads::new(own.clone(), flooding));
         loop {

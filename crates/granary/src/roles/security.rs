@@ -17,6 +17,7 @@ use super::reporter::Reporter;
 use crate::config::{Config, SecretRef};
 use crate::host::hostname;
 use crate::key_file;
+use crate::memory::MemoryBudget;
 use crate::metrics::FloodingConnections;
 
 /// How a process identifies its callers, and itself to the other processes.
@@ -27,6 +28,7 @@ pub(crate) struct Security {
     pub(crate) reporter: Reporter,
     flooding: FloodingConnections,
     is_insecure: bool,
+    memory_limit_bytes: u64,
 }
 
 /// A bound port, with the access control that its requests must pass.
@@ -35,6 +37,8 @@ pub(crate) struct Port {
     pub(crate) access: AccessControl,
     pub(crate) address: SocketAddr,
     pub(super) flooding: FloodingConnections,
+    /// Of the process.
+    pub(super) memory_limit_bytes: u64,
 }
 
 impl From<Port> for granary_node::Port {
@@ -71,6 +75,7 @@ impl Security {
             reporter,
             flooding: FloodingConnections::register(registry)?,
             is_insecure: config.auth.insecure,
+            memory_limit_bytes: MemoryBudget::of_process(config).1.limit_bytes(),
         })
     }
 
@@ -123,8 +128,9 @@ impl Security {
             }
             (true, false, _) | (false, false, Some(_)) => {}
         }
+        let (flooding, memory_limit_bytes) = (self.flooding.clone(), self.memory_limit_bytes);
         let listener = Listener::new(tcp, self.credentials.tls.clone());
-        Ok(Port { listener, access: self.access.clone(), address, flooding: self.flooding.clone() })
+        Ok(Port { listener, access: self.access.clone(), address, flooding, memory_limit_bytes })
     }
 }
 

@@ -1,0 +1,364 @@
+//! Limits the memory of requests, before they are decoded.
+//!
+//! A request takes memory before any permission is checked, and a short request with millions of empty elements takes far more than its
+//! length. So the body of each request is read through an estimate of its decoded size. As with responses, a principal may hold at
+//! most as much as stays free, which leaves half of the budget to the other principals.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream, HttpBody};
+use bytes::{Buf, Bytes, BytesMut};
+use futures::{StreamExt, stream};
+use granary_proto::convert::status_of;
+use granary_types::{Error, MESSAGE_LEN_MAX};
+use http::request::Parts;
+use parking_lot::Mutex;
+
+use crate::routes::is_grpc;
+
+/// All requests together may take the memory limit divided by this number.
+const MEMORY_PER_BUDGET: u64 = 5;
+/// Requests with a smaller estimate are not counted.
+const COUNTED_BYTES_MIN: usize = 64 << 10;
+/// Shorter bodies and messages are not looked at.
+const SCANNED_LEN_MIN: usize = 4 << 10;
+/// A request is in memory as it was sent, and decoded. The messages of a stream count once, because their handlers have own limits.
+const COPIES: usize = 2;
+/// What a text, a list or a nested message of protobuf takes besides its content, and what a value of JSON takes, in bytes.
+const FIELD_BYTES: usize = 64;
+const JSON_VALUE_BYTES: usize = 32;
+/// No request has lists of messages that are nested deeper.
+const NESTING_MAX: usize = 8;
+/// A gRPC message follows one byte of flags and four bytes with its length.
+const PREFIX_LEN: usize = 5;
+/// The gRPC methods whose requests are streams.
+const STREAMING_METHODS: [&str; 4] = ["/Ingest", "/Load", "/TrainingSet", "/DoPut"];
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+/// The memory that the requests on one port share.
+#[derive(Debug)]
+pub(crate) struct RequestMemory {
+    budget: usize,
+    /// Has no entries with 0.
+    held: Mutex<HashMap<Arc<str>, usize>>,
+}
+
+/// What a body contains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    Grpc {
+        is_stream: bool,
+    },
+    /// JSON, or bytes that are not decoded, such as an object of S3.
+    Http,
+}
+
+impl Format {
+    pub(crate) fn of(request: &Parts) -> Self {
+        if is_grpc(&request.headers) { Self::of_grpc(request.uri.path()) } else { Self::Http }
+    }
+
+    fn of_grpc(path: &str) -> Self {
+        Self::Grpc { is_stream: STREAMING_METHODS.iter().any(|method| path.ends_with(method)) }
+    }
+}
+
+impl RequestMemory {
+    /// For a process that may use so many bytes, or any amount if that is 0.
+    pub(crate) fn new(limit_bytes: u64) -> Self {
+        let budget = usize::try_from(limit_bytes / MEMORY_PER_BUDGET).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
+        Self { budget, held: Mutex::default() }
+    }
+
+    /// Makes `body` count for `owner` while it is read, and until the reservation is dropped. The body fails if there is no memory for
+    /// it. `None` for a body that is known to be short.
+    pub(crate) fn limit(
+        self: &Arc<Self>,
+        owner: Arc<str>,
+        body: &mut Body,
+        format: Format,
+    ) -> Option<Arc<Reservation>> {
+        if body.size_hint().upper().is_some_and(|len| len < SCANNED_LEN_MIN as u64) {
+            return None;
+        }
+        let reservation = Arc::new(Reservation { memory: Arc::clone(self), owner, state: Mutex::default() });
+        let (declared_len, chunks) = (body.size_hint().lower() as usize, std::mem::take(body).into_data_stream());
+        let reader = Reader {
+            chunks,
+            format,
+            declared_len,
+            reservation: Arc::clone(&reservation),
+            buffer: BytesMut::new(),
+            json: JsonSize::default(),
+        };
+        *body = Body::from_stream(stream::try_unfold(reader, Reader::next).fuse());
+        Some(reservation)
+    }
+}
+
+/// The memory of one request, or of the present message of a stream.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    memory: Arc<RequestMemory>,
+    owner: Arc<str>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    bytes: usize,
+    refusal: Option<Error>,
+}
+
+impl Reservation {
+    /// Why the body has failed, if there was no memory for it.
+    pub(crate) fn take_refusal(&self) -> Option<Error> {
+        self.state.lock().refusal.take()
+    }
+
+    fn grow_to(&self, bytes: usize) -> Result<(), axum::Error> {
+        let reserved = self.state.lock().bytes;
+        self.resize(bytes.max(reserved))
+    }
+
+    /// A refusal releases what was reserved.
+    fn resize(&self, bytes: usize) -> Result<(), axum::Error> {
+        let (mut state, bytes) = (self.state.lock(), if bytes < COUNTED_BYTES_MIN { 0 } else { bytes });
+        if bytes == state.bytes {
+            return Ok(());
+        }
+        let (mut held, budget) = (self.memory.held.lock(), self.memory.budget);
+        let others = held.remove(&self.owner).unwrap_or(0) - state.bytes;
+        let own = others.saturating_add(bytes);
+        let fits = bytes <= state.bytes || own.saturating_mul(2).saturating_add(held.values().sum()) <= budget;
+        state.bytes = if fits { bytes } else { 0 };
+        if others + state.bytes > 0 {
+            held.insert(Arc::clone(&self.owner), others + state.bytes);
+        }
+        if fits {
+            return Ok(());
+        }
+        let error = state.refusal.insert(refusal(bytes, budget / 2));
+        Err(axum::Error::new(status_of(error)))
+    }
+}
+
+fn refusal(bytes: usize, bytes_max: usize) -> Error {
+    if bytes <= bytes_max {
+        return Error::throttled("too many large requests are being received or served", RETRY_AFTER);
+    }
+    let message = "the request is too large for the server's memory.limit: send fewer records or values at once";
+    Error::invalid(format!("{message}, bytes={bytes} bytes_max={bytes_max}"))
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.resize(0).expect("a reservation can always shrink");
+    }
+}
+
+/// Reads a body, and returns its chunks after their memory is reserved.
+struct Reader {
+    chunks: BodyDataStream,
+    format: Format,
+    /// The length in the header, or 0.
+    declared_len: usize,
+    reservation: Arc<Reservation>,
+    /// The gRPC messages that were not returned yet.
+    buffer: BytesMut,
+    json: JsonSize,
+}
+
+impl Reader {
+    async fn next(mut self) -> Result<Option<(Bytes, Self)>, axum::Error> {
+        let chunk = match self.format {
+            Format::Grpc { is_stream } => self.next_message(is_stream).await?,
+            Format::Http => self.next_chunk().await?,
+        };
+        Ok(chunk.map(|chunk| (chunk, self)))
+    }
+
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, axum::Error> {
+        let Some(chunk) = self.chunks.next().await.transpose()? else { return Ok(None) };
+        self.json.add(&chunk);
+        // The handler refuses a longer body with its own limit.
+        let len = self.json.len.max(self.declared_len.min(crate::aws::BODY_BYTES_MAX));
+        if let Err(refusal) = self.reservation.grow_to(COPIES * len + JSON_VALUE_BYTES * self.json.values) {
+            // A client of HTTP/1 reads no response before it has sent the whole body.
+            while self.json.len < MESSAGE_LEN_MAX
+                && let Some(Ok(chunk)) = self.chunks.next().await
+            {
+                self.json.len += chunk.len();
+            }
+            return Err(refusal);
+        }
+        Ok(Some(chunk))
+    }
+
+    /// Returns one whole message. An incomplete or overlong message is left to the handler, which refuses it.
+    async fn next_message(&mut self, is_stream: bool) -> Result<Option<Bytes>, axum::Error> {
+        let copies = if is_stream { 1 } else { COPIES };
+        if is_stream {
+            self.reservation.resize(0)?;
+        }
+        loop {
+            match framed_len(&self.buffer) {
+                Some(len) if len > PREFIX_LEN + MESSAGE_LEN_MAX => return Ok(Some(self.buffer.split().freeze())),
+                Some(len) if len <= self.buffer.len() => {
+                    let message = self.buffer.split_to(len).freeze();
+                    // The rest would keep the memory of this message.
+                    if len >= COUNTED_BYTES_MIN {
+                        self.buffer = BytesMut::from(&self.buffer[..]);
+                    }
+                    let fields = if len < SCANNED_LEN_MIN { 0 } else { count_fields(&message[PREFIX_LEN..], 0) };
+                    self.reservation.grow_to(copies * len + FIELD_BYTES * fields)?;
+                    return Ok(Some(message));
+                }
+                Some(len) => {
+                    self.reservation.grow_to(copies * len)?;
+                    self.buffer.reserve(len - self.buffer.len());
+                }
+                None => {}
+            }
+            let Some(chunk) = self.chunks.next().await.transpose()? else {
+                return Ok(Some(self.buffer.split().freeze()).filter(|rest| !rest.is_empty()));
+            };
+            if self.buffer.is_empty() && chunk.len() < SCANNED_LEN_MIN && framed_len(&chunk) == Some(chunk.len()) {
+                return Ok(Some(chunk));
+            }
+            self.buffer.extend_from_slice(&chunk);
+        }
+    }
+}
+
+/// The length of the first gRPC message, with its prefix.
+fn framed_len(bytes: &[u8]) -> Option<usize> {
+    bytes.get(1..PREFIX_LEN).map(|mut len| PREFIX_LEN + len.get_u32() as usize)
+}
+
+/// The number of length-delimited fields in a protobuf message, with those of nested messages. Without the schema, a text counts as a
+/// message as far as it can be read as a message.
+fn count_fields(mut message: &[u8], depth: usize) -> usize {
+    let mut fields = 0;
+    while let Some(tag) = varint(&mut message).filter(|tag| tag >> 3 > 0) {
+        let len = match tag & 7 {
+            0 => varint(&mut message).map(|_| 0),
+            1 => Some(8),
+            2 => varint(&mut message),
+            // A decoder skips a group, and goes on after it.
+            3 | 4 => Some(0),
+            5 => Some(4),
+            _ => None,
+        };
+        let Some((value, rest)) = len.and_then(|len| message.split_at_checked(usize::try_from(len).ok()?)) else {
+            break;
+        };
+        if tag & 7 == 2 {
+            fields += 1 + if depth < NESTING_MAX { count_fields(value, depth + 1) } else { 0 };
+        }
+        message = rest;
+    }
+    fields
+}
+
+fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    prost::encoding::decode_varint(bytes).ok()
+}
+
+/// The length of a body, and an upper bound of the number of its values if it begins like a JSON object or array.
+#[derive(Default)]
+struct JsonSize {
+    len: usize,
+    values: usize,
+    first_byte: Option<u8>,
+    is_in_string: bool,
+    is_escaped: bool,
+}
+
+impl JsonSize {
+    fn add(&mut self, chunk: &[u8]) {
+        self.len += chunk.len();
+        self.first_byte = self.first_byte.or(chunk.trim_ascii_start().first().copied());
+        if !matches!(self.first_byte, Some(b'{' | b'[')) {
+            return;
+        }
+        for byte in chunk {
+            match byte {
+                _ if std::mem::take(&mut self.is_escaped) => {}
+                b'\\' => self.is_escaped = true,
+                b'"' => self.is_in_string = !self.is_in_string,
+                b',' | b'[' | b'{' if !self.is_in_string => self.values += 1,
+                _ => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use granary_proto::v1::BatchGetRecordRequest;
+    use granary_types::ErrorKind;
+    use prost::Message;
+
+    use super::*;
+
+    fn framed(message: &[u8]) -> Vec<u8> {
+        [&[0][..], &u32::try_from(message.len()).expect("short").to_be_bytes(), message].concat()
+    }
+
+    /// Reads a body that arrives in chunks of 1,000 bytes.
+    async fn read(
+        memory: &Arc<RequestMemory>,
+        owner: &str,
+        bytes: &[u8],
+        format: Format,
+    ) -> Result<Arc<Reservation>, ErrorKind> {
+        let chunks: Vec<_> = bytes.chunks(1_000).map(|it| Ok::<_, axum::Error>(it.to_vec())).collect();
+        let mut body = Body::from_stream(stream::iter(chunks));
+        let reservation = memory.limit(owner.into(), &mut body, format).expect("the length is not known");
+        match axum::body::to_bytes(body, usize::MAX).await {
+            Ok(read) => assert!(read == bytes),
+            Err(_) => return Err(reservation.take_refusal().expect("a reason").kind),
+        }
+        Ok(reservation)
+    }
+
+    #[tokio::test]
+    async fn a_principal_leaves_as_much_as_it_holds() {
+        let memory = Arc::new(RequestMemory::new(5_000_000));
+        let read = async |owner, len| read(&memory, owner, &vec![0; len], Format::Http).await;
+        assert_eq!(read("a", 250_001).await.err(), Some(ErrorKind::Invalid));
+        let held = read("a", 250_000).await.expect("half of the budget");
+        assert_eq!(read("a", 40_000).await.err(), Some(ErrorKind::Overloaded));
+        assert_eq!(read("b", 125_001).await.err(), Some(ErrorKind::Overloaded));
+        assert!(read("a", 30_000).await.is_ok() && read("b", 125_000).await.is_ok());
+        drop(held);
+        assert!(memory.held.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn empty_elements_count_and_the_signs_in_a_text_do_not() {
+        let (memory, unary) = (Arc::new(RequestMemory::new(5_000_000)), Format::of_grpc("/Service/Get"));
+        let fits = async |bytes: &[u8], format| read(&memory, "a", bytes, format).await.is_ok();
+        let keys = |count| BatchGetRecordRequest { keys: vec![Default::default(); count], ..Default::default() };
+        assert!(fits(&framed(&keys(7_000).encode_to_vec()), unary).await);
+        assert!(!fits(&framed(&keys(8_000).encode_to_vec()), unary).await);
+        let list = "0,".repeat(15_000);
+        assert!(fits(format!(r#"["\"{list}"]"#).as_bytes(), Format::Http).await);
+        assert!(!fits(format!(r#"["\\",{list}0]"#).as_bytes(), Format::Http).await);
+    }
+
+    #[tokio::test]
+    async fn a_stream_holds_one_message_at_a_time() {
+        let memory = Arc::new(RequestMemory::new(5_000_000));
+        let messages = [400_000, 3, 0, 400_000, 995].map(|len| framed(&vec![0; len])).concat();
+        let _ended = read(&memory, "a", &messages, Format::of_grpc("/Service/Load")).await.expect("each message fits");
+        assert!(memory.held.lock().is_empty());
+        let unary =
+            read(&memory, "a", &[framed(&[0; 50_000]), framed(&[])].concat(), Format::of_grpc("/Service/Get")).await;
+        assert_eq!(unary.expect("it fits").state.lock().bytes, 100_010, "a further message releases nothing");
+        assert!(read(&memory, "a", &messages[..9], Format::of_grpc("/Service/Load")).await.is_ok());
+    }
+}
