@@ -39,17 +39,17 @@ pub trait Program: Debug + Send + Sync {
     /// `Internal` if the inputs do not fit the variables. An error in a row only makes its result null.
     fn evaluate(&self, inputs: Vec<Column>, rows: usize) -> Result<Evaluated, Error>;
 
-    /// As [`Self::evaluate`]. A slow program asks `is_late` between parts of the rows, and gives up with `None`.
+    /// As [`Self::evaluate`]. A slow program calls `check` between parts of the rows, with the bytes of the results so far.
     ///
     /// # Errors
-    /// As [`Self::evaluate`].
-    fn evaluate_until(
+    /// As [`Self::evaluate`], and those of `check`.
+    fn evaluate_checked(
         &self,
         inputs: Vec<Column>,
         rows: usize,
-        _is_late: &dyn Fn() -> bool,
-    ) -> Result<Option<Evaluated>, Error> {
-        self.evaluate(inputs, rows).map(Some)
+        _check: &dyn Fn(usize) -> Result<(), Error>,
+    ) -> Result<Evaluated, Error> {
+        self.evaluate(inputs, rows)
     }
 }
 

@@ -19,6 +19,8 @@ pub struct Store<'a> {
     pub offline: OfflineDefaults,
     /// The most feature groups and views; 0 for no limit.
     pub feature_groups_max: u32,
+    /// The memory limit of the process, in bytes; 0 for no limit. It limits the length of the definitions of one call.
+    pub memory_limit_bytes: u64,
     /// The time of the changes, in milliseconds since the Unix epoch.
     pub now_ms: u64,
 }

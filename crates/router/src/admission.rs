@@ -26,6 +26,12 @@ const STREAM_WRITES_PER_SHARD_MIN: usize = 128;
 /// A read is slow after the first time, and stuck after the second time more.
 const SLOW_AFTER: Duration = Duration::from_millis(10);
 const STUCK_AFTER: Duration = Duration::from_millis(500);
+/// Planning takes several hundred times the memory of the text. So longer definitions are planned one call at a time, and shorter
+/// definitions so many calls at a time.
+const SHORT_DEFINITIONS_BYTES_MAX: usize = 16 << 10;
+const SHORT_DEFINITIONS_IN_FLIGHT: usize = 4;
+/// So many calls with long definitions may wait. Each holds its text.
+const LONG_DEFINITIONS_QUEUED: usize = 8;
 
 /// The permits of a router.
 pub(crate) struct Admission {
@@ -40,6 +46,9 @@ pub(crate) struct Admission {
     shard_writes: Box<[AtomicUsize]>,
     /// The same for large batches, which must not use up the share of other writes while nodes hold them back.
     bulk_writes: Box<[AtomicUsize]>,
+    short_definitions: Arc<Semaphore>,
+    long_definitions: Arc<Semaphore>,
+    long_definitions_queue: Semaphore,
 }
 
 /// Counts permits towards a share until it is dropped.
@@ -63,6 +72,9 @@ impl Admission {
             stuck_reads: AtomicUsize::new(0),
             shard_writes: (0..WRITE_SHARES).map(|_| AtomicUsize::new(0)).collect(),
             bulk_writes: (0..WRITE_SHARES).map(|_| AtomicUsize::new(0)).collect(),
+            short_definitions: Arc::new(Semaphore::new(SHORT_DEFINITIONS_IN_FLIGHT)),
+            long_definitions: Arc::new(Semaphore::new(1)),
+            long_definitions_queue: Semaphore::new(LONG_DEFINITIONS_QUEUED),
         }
     }
 
@@ -111,6 +123,19 @@ impl Context {
         Arc::clone(&self.admission.requests)
             .try_acquire_many_owned(permits)
             .map_err(|_| Error::new(ErrorKind::Overloaded, "too many requests are in flight in the router"))
+    }
+
+    /// Admits a call that plans definitions of so many bytes, and waits for its turn.
+    ///
+    /// # Errors
+    /// As [`Self::admit`]; throttled if too many calls with long definitions wait.
+    pub(crate) async fn admit_definitions(&self, bytes: usize) -> Result<[OwnedSemaphorePermit; 2], Error> {
+        let Admission { short_definitions, long_definitions, long_definitions_queue, .. } = &self.admission;
+        let (request, is_long) = (self.admit(1)?, bytes > SHORT_DEFINITIONS_BYTES_MAX);
+        let full = |_| Error::throttled("too many long definitions wait to be planned", Duration::from_secs(1));
+        let _queued = is_long.then(|| long_definitions_queue.try_acquire()).transpose().map_err(full)?;
+        let turn = Arc::clone(if is_long { long_definitions } else { short_definitions }).acquire_owned();
+        Ok([request, turn.await.expect("the semaphore is never closed")])
     }
 
     /// Admits one put of a batch. Large batches leave a sixteenth of the capacity to other requests.

@@ -17,7 +17,7 @@ from botocore.exceptions import ClientError
 
 import athena_queries
 from running_jobs import open_load, rows as csv_rows
-from secured import TIME, Cluster, create_people, person
+from secured import TIME, Cluster, create_people, encode, person
 from servers import wait_until
 from users import record
 
@@ -355,6 +355,56 @@ def test_large_records_are_read_in_rounds_and_no_read_outgrows_the_router(small_
     for method, request in reads:
         status, message = client.outcome(method, **request)
         assert status == "INVALID_ARGUMENT" and "too large for the router" in message, (method, message[:200])
+
+
+def test_no_definition_outgrows_the_router(small_router, team):
+    client = small_router.client(team.identity)
+    service = lambda values: f"CREATE FEATURE SERVICE s AS SELECT t.id IN ({'1,' * values}1) AS x FROM {team.name} AS t KEY (id)"
+    for values, reason in (300_000, "too long for the router's memory.limit"), (30_000, "an expression has at most"):
+        status, message = client.outcome("Define", sql=service(values))
+        assert status == "INVALID_ARGUMENT" and reason in message, message[:200]
+
+
+def test_computed_features_count_for_the_size_of_a_response(small_router, team):
+    team.admin.call("PutRecord", **person(team.name, city="x" * 300_000))
+    copies = ", ".join(f"concat(t.city, '{n}') AS c{n}" for n in range(12))
+    team.admin.call("Define", sql=f"CREATE FEATURE SERVICE {team.name} AS SELECT {copies} FROM {team.name} AS t KEY (id)")
+    read = lambda count: small_router.client(team.identity).outcome(
+        "GetFeatures", feature_service=team.name, keys=[{"name": "id", "record_identifiers": ["1"] * count}])
+    assert read(1)[0] == "OK" and "too large for the router" in read(20)[1]
+
+
+def test_a_request_is_refused_before_it_is_decoded(small_router, team):
+    client = small_router.client(team.identity)
+    empty_entries = client.channel.unary_unary("/granary.v1.FeatureStore/BatchGetRecord")
+    with pytest.raises(grpc.RpcError, match="too large for the server's memory.limit") as refused:
+        empty_entries(encode("BatchGetRecord", {"keys": [{}]}) * 1_000_000, timeout=60, metadata=list(team.identity.headers().items()))
+    assert refused.value.code() == grpc.StatusCode.INVALID_ARGUMENT
+    status, body = client.http("POST", "/get-online-features", {"features": [], "entities": {"id": [1] * 1_500_000}})[:2]
+    assert status == 400 and "too large for the server's memory.limit" in str(body)
+
+
+def test_a_request_that_is_not_sent_to_its_end_throttles_only_its_principal(cluster, small_router, team):
+    client, admin = map(small_router.client, (team.identity, cluster.admin))
+    long_put = person(team.name, city="x" * 300_000)
+    # Two requests of this length reserve the principal's whole share, unless a put holds a part of it at that moment.
+    headers = team.identity.headers() | {"Content-Length": (512 << 20) // 10 // 4 - 1_000}
+    with contextlib.ExitStack() as connections:
+        def is_throttled_beside_another_request():
+            connections.enter_context(contextlib.closing(client.connect())).request("POST", "/get-online-features", "{", headers)
+            return "too many large requests" in client.outcome("PutRecord", **long_put)[1]
+
+        wait_until(is_throttled_beside_another_request, 30, "a throttled put")
+        assert admin.status("PutRecord", **long_put) == client.status("PutRecord", **person(team.name)) == "OK"
+    wait_until(lambda: client.status("PutRecord", **long_put) == "OK", 30, "the memory of the requests is free")
+
+
+def test_a_description_cannot_fill_the_catalog(team):
+    options = f"WITH (description = '{'x' * 4_097}')"
+    for sql in (f"CREATE FEATURE GROUP described (id Integral KEY) {options}",
+                f"CREATE FEATURE VIEW described {options} AS SELECT id, count(*) OVER last ('1h') AS n FROM {team.name} GROUP BY id",
+                f"CREATE FEATURE VIEW described EVERY '1d' KEY (id) {options} AS SELECT id, trips FROM {team.name}"):
+        assert "at most 4096 characters" in team.admin.outcome("Define", sql=sql)[1], sql[:40]
 
 
 def test_unread_responses_throttle_only_their_principal(cluster, small_router, team):

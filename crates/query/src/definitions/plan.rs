@@ -24,9 +24,12 @@ use super::scheduled_view::input_names;
 use super::statement::{Kind, Statement};
 use super::text::Text;
 use crate::expressions::Planner;
+use crate::sql::limits::count_tokens;
 
 const TEXT_BYTES_MAX: usize = 8 << 20;
 const STATEMENTS_MAX: usize = 5_000;
+/// A call may have one token for so many bytes of the memory limit. Planning takes up to half as many bytes for a token.
+const MEMORY_BYTES_PER_TOKEN: u64 = 1 << 10;
 
 pub(super) fn plan(
     planner: &Planner,
@@ -34,10 +37,7 @@ pub(super) fn plan(
     files: &[DefinitionFile],
     scope: Scope,
 ) -> Result<Plan, Error> {
-    let bytes: usize = files.iter().map(|file| file.path.len() + file.sql.len() + 1).sum();
-    if bytes > TEXT_BYTES_MAX {
-        return Err(Error::invalid(format!("definitions have at most {TEXT_BYTES_MAX} bytes: bytes={bytes}")));
-    }
+    check_length(files, store.memory_limit_bytes)?;
     let texts = files.iter().map(|file| Text::new(&file.path, &file.sql)).collect::<Result<Vec<_>, _>>()?;
     let (statements, mut rehearsal) = (parse_all(&texts)?, Rehearsal::new(planner, store, scope)?);
     if scope == Scope::Statements {
@@ -59,6 +59,21 @@ pub(super) fn plan(
     plan.summary.differs = plan.summary.changes.iter().any(|change| change.action != KEEP || change.version == 0);
     plan.summary.id = id_of(store, &statements, scope, &plan);
     Ok(plan)
+}
+
+fn check_length(files: &[DefinitionFile], memory_limit_bytes: u64) -> Result<(), Error> {
+    let bytes: usize = files.iter().map(|file| file.path.len() + file.sql.len() + 1).sum();
+    if bytes > TEXT_BYTES_MAX {
+        return Err(Error::invalid(format!("definitions have at most {TEXT_BYTES_MAX} bytes: bytes={bytes}")));
+    }
+    let tokens: usize = files.iter().map(|file| count_tokens(&file.sql)).sum();
+    let tokens_max = memory_limit_bytes / MEMORY_BYTES_PER_TOKEN;
+    if tokens_max > 0 && tokens as u64 > tokens_max {
+        return Err(Error::invalid(format!(
+            "the definitions are too long for the router's memory.limit: tokens={tokens} tokens_max={tokens_max}"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns a test of whether the statement of a feature service means the service's newest version in the store.

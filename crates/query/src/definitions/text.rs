@@ -13,6 +13,8 @@ use crate::sql::parser_dialect::ParserDialect;
 
 /// Routers and nodes plan and evaluate on threads with a stack of the usual size.
 const OPERATORS_MAX: usize = 64;
+/// The tokens of an expression, which is copied several times while it is planned.
+const TOKENS_MAX: usize = 50_000;
 
 /// How much of a line an error shows, before and after the place.
 const CONTEXT_CHARS: usize = 60;
@@ -230,6 +232,9 @@ impl<'a> Phrase<'a> {
 
     /// The phrase as an expression.
     pub(super) fn expression(self) -> Result<Expr, Error> {
+        if self.tokens().len() > TOKENS_MAX {
+            return Err(self.error(format!("an expression has at most {TOKENS_MAX} words, values and signs")));
+        }
         let tokens: Vec<_> = self.tokens().iter().map(|(token, _)| token.clone()).collect();
         if nested_operators(&tokens.iter().map(|it| it.token.clone()).collect::<Vec<_>>()) > OPERATORS_MAX {
             return Err(self.error(format!(

@@ -84,20 +84,21 @@ impl Program for SqlProgram {
         Ok(self.evaluate_arrays(&arrays, rows)?)
     }
 
-    fn evaluate_until(
+    fn evaluate_checked(
         &self,
         inputs: Vec<Column>,
         rows: usize,
-        is_late: &dyn Fn() -> bool,
-    ) -> Result<Option<Evaluated>, ApiError> {
+        check: &dyn Fn(usize) -> Result<(), ApiError>,
+    ) -> Result<Evaluated, ApiError> {
         let arrays = inputs.into_iter().map(to_array).collect::<Result<Vec<_>, _>>().map_err(Error::from)?;
-        let mut evaluated = Evaluated::default();
+        let (mut evaluated, mut bytes) = (Evaluated::default(), 0);
         for step in &self.steps {
             let batch = step.input(&arrays, rows)?;
-            let Some(column) = step.evaluate_in_parts(&batch, is_late, &mut evaluated.errors) else { return Ok(None) };
+            let column = step.evaluate_in_parts(&batch, &|more| check(bytes + more), &mut evaluated.errors)?;
+            bytes += column.values.byte_len();
             evaluated.columns.push(column);
         }
-        Ok(Some(evaluated))
+        Ok(evaluated)
     }
 }
 
@@ -114,22 +115,25 @@ impl Step {
         Ok(RecordBatch::try_new_with_options(schema.clone(), columns.collect::<Result<_, _>>()?, &options)?)
     }
 
-    /// `None` if it is too late for a part.
-    fn evaluate_in_parts(&self, rows: &RecordBatch, is_late: &dyn Fn() -> bool, errors: &mut u64) -> Option<Column> {
+    /// Calls `check` before each part, with the bytes of the column so far.
+    fn evaluate_in_parts(
+        &self,
+        rows: &RecordBatch,
+        check: &dyn Fn(usize) -> Result<(), ApiError>,
+        errors: &mut u64,
+    ) -> Result<Column, ApiError> {
         let count = rows.num_rows();
         let part_rows = (count * PART_BYTES / rows.get_array_memory_size().max(1)).clamp(PART_ROWS_MIN, PART_ROWS_MAX);
         if count <= part_rows || self.is_quick {
-            return (!is_late()).then(|| self.to_column(rows, self.evaluate(rows), errors));
+            return check(0).map(|()| self.to_column(rows, self.evaluate(rows), errors));
         }
         let mut column = Column::new(&self.result, count);
         for start in (0..count).step_by(part_rows) {
-            if is_late() {
-                return None;
-            }
+            check(column.values.byte_len())?;
             let part = copy_rows(rows, start..count.min(start + part_rows));
             *errors += self.append(&part, self.evaluate(&part), &mut column);
         }
-        Some(column)
+        Ok(column)
     }
 
     /// Converts what [`Self::evaluate`] has returned.

@@ -17,9 +17,9 @@ use granary_proto::v1;
 use granary_runtime::Backoff;
 use granary_types::{Error, ErrorKind, FeatureGroup};
 
+use super::command_checks;
 use super::definition_access::CallerAccess;
 use super::feature_services::done;
-use super::reserved_tags;
 use crate::Router;
 use crate::catalog::find_group;
 
@@ -91,7 +91,7 @@ impl Router {
     pub async fn export_definitions(&self) -> Result<v1::ExportDefinitionsResponse, Error> {
         self.caller.authorize(Action::ListFeatureGroups, Resource::Cluster)?;
         self.caller.authorize(Action::ListFeatureServices, Resource::Cluster)?;
-        Ok(self.with_engine(|engine, store| engine.export(store)).await?.1)
+        Ok(self.with_engine(usize::MAX, |engine, store| engine.export(store)).await?.1)
     }
 
     /// Sets the [declared retention](FeatureGroup::declared_retention_seconds). For jobs: it checks no permission.
@@ -105,27 +105,33 @@ impl Router {
     }
 
     async fn plan(&self, files: Vec<v1::DefinitionFile>, scope: Scope) -> Result<(Arc<CatalogView>, Plan), Error> {
-        let (catalog, plan) = self.with_engine(move |engine, store| engine.plan(store, &files, scope)).await?;
-        reserved_tags::check_all(&plan.commands, self.context.runtime.now_micros())?;
+        let bytes = files.iter().map(|file| file.sql.len()).sum();
+        let (catalog, plan) = self.with_engine(bytes, move |engine, store| engine.plan(store, &files, scope)).await?;
+        command_checks::check_all(&plan.commands, self.context.runtime.now_micros())?;
         Ok((catalog, plan))
     }
 
-    /// Calls the engine on a blocking thread, with a catalog that is up to date. Also returns that catalog.
+    /// Calls the engine on a blocking thread, with a catalog that is up to date. Also returns that catalog. `text_bytes` is the
+    /// length of the definitions that the engine will read.
     async fn with_engine<T: Send + 'static>(
         &self,
+        text_bytes: usize,
         call: impl FnOnce(&dyn Engine, &Store<'_>) -> Result<T, Error> + Send + 'static,
     ) -> Result<(Arc<CatalogView>, T), Error> {
-        let (context, permit) = (&self.context, self.context.admit(1)?);
+        let context = &self.context;
+        let permits = context.admit_definitions(text_bytes).await?;
         self.sync_catalog(None).await?;
         self.check_cluster_version(COMPUTED_FEATURES_VERSION, "definitions").await?;
         let (catalog, caller, engine) =
             (context.view(), self.caller.clone(), Arc::clone(&context.settings.expressions));
         let (offline, feature_groups_max, now_ms) =
             (self.offline_defaults(), context.settings.feature_groups_max, context.runtime.now_millis());
+        let memory_limit_bytes = context.settings.memory.limit_bytes();
         let called = context.runtime.blocking(move || {
-            let (_permit, access) = (permit, CallerAccess { caller: &caller, catalog: &catalog });
-            let result =
-                call(&*engine, &Store { catalog: &catalog, access: &access, offline, feature_groups_max, now_ms })?;
+            let (_permits, access) = (permits, CallerAccess { caller: &caller, catalog: &catalog });
+            let store =
+                Store { catalog: &catalog, access: &access, offline, feature_groups_max, memory_limit_bytes, now_ms };
+            let result = call(&*engine, &store)?;
             Ok((catalog, result))
         });
         called.await.map_err(|error| Error::new(ErrorKind::Internal, format!("plan definitions: {error}")))?

@@ -22,7 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 pub(crate) struct ResponseSize {
     /// The size of the columns or the tensor without any record. The values of the rows go into that space.
     pub(crate) empty_columns: usize,
-    /// Defaults, request inputs and error messages, which are copied for each entity.
+    /// Defaults, request inputs and error messages, which are copied for each entity, and computed features.
     pub(crate) copies: usize,
 }
 

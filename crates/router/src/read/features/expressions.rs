@@ -97,12 +97,17 @@ impl Router {
             }
         };
         let end = deadline.0.max(self.context.runtime.instant() + COMPUTE_TIME_MIN);
-        let is_late = || self.context.runtime.instant() >= end;
-        let evaluated = plan.program.evaluate_until(sources.iter().map(column).collect(), rows, &is_late)?;
-        let mut evaluated = evaluated.ok_or_else(|| {
+        let read_bytes = byte_len(read.iter().flat_map(|selection| &selection.columns)) + byte_len(inputs);
+        let reserve = |copies| self.reserve_response(ResponseSize { empty_columns: 0, copies }, read_bytes);
+        let check = |computed_bytes| {
+            if self.context.runtime.instant() < end {
+                return reserve(computed_bytes);
+            }
             let message = "the expressions of a feature service took longer than the deadline allows";
-            Error::new(ErrorKind::Unknown, format!("{message}: service={:?} entities={rows}", plan.group.name))
-        })?;
+            Err(Error::new(ErrorKind::Unknown, format!("{message}: service={:?} entities={rows}", plan.group.name)))
+        };
+        let mut evaluated = plan.program.evaluate_checked(sources.iter().map(column).collect(), rows, &check)?;
+        reserve(byte_len(&evaluated.columns))?;
         self.context.metrics.expression_errors.inc_by(evaluated.errors);
         let are_read = || (0..rows).map(|row| !failures.contains_key(&row));
         for column in evaluated.columns.iter_mut().filter(|_| !failures.is_empty()) {
@@ -119,6 +124,10 @@ impl Router {
             failures: failures.into_iter().collect(),
         })
     }
+}
+
+fn byte_len<'a>(columns: impl IntoIterator<Item = &'a Column>) -> usize {
+    columns.into_iter().map(|column| column.values.byte_len()).sum()
 }
 
 fn move_to_tensor(number_type: TensorType, selections: &mut [FeatureColumns]) -> Result<Tensor, Error> {
