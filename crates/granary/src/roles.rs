@@ -248,6 +248,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
         documents,
     };
     let jobs = JobService::start(jobs, parts.jobs(), &registry)?;
+    security.reporter.add_scheduled_views(jobs.clone());
     let service = Arc::new(service);
     let routes = http::routes(&service).merge(console::routes(
         &service,

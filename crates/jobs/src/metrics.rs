@@ -1,5 +1,6 @@
 //! The metrics of jobs, `granary_jobs_*`.
 
+use prometheus::core::Collector;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 #[derive(Debug)]
@@ -48,5 +49,16 @@ impl Metrics {
             of_views("granary_jobs_scheduled_view_failing", "Whether the last attempt at a due run has failed")?,
         ];
         Ok(Self { running, ended, takeovers, refused, view_repairs, scheduled_views })
+    }
+
+    /// The labels of the views that are failing, in ascending order.
+    pub(crate) fn failing_views(&self) -> Vec<String> {
+        let [.., failing] = &self.scheduled_views;
+        let families = failing.collect();
+        let gauges =
+            families.iter().flat_map(|family| family.get_metric()).filter(|it| it.get_gauge().get_value() > 0.0);
+        let mut views: Vec<_> = gauges.flat_map(|it| it.get_label()).map(|label| label.value().to_owned()).collect();
+        views.sort();
+        views
     }
 }

@@ -67,6 +67,11 @@ impl JobService {
         Ok(Self { runner, calls: Permits::new("too many calls about jobs", CALLS_MAX) })
     }
 
+    /// The versions of scheduled views whose last attempt at a due run has failed, as `NAME@VERSION`, in ascending order.
+    pub fn failing_views(&self) -> Vec<String> {
+        self.runner.metrics.failing_views()
+    }
+
     /// The gRPC server. It accepts requests of up to [`MESSAGE_LEN_MAX`] bytes.
     pub fn server(self) -> JobsServer<Self> {
         JobsServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX)

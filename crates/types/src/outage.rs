@@ -4,6 +4,8 @@
 //! text is examined. A test with a real object store notices if an upgrade changes that text.
 
 const BEGINNING: &str = "the object store is unavailable: ";
+/// Part of the error of each request that the object store has refused. The response to a `HEAD` has no code that would say why.
+pub const CLIENT_ERROR: &str = "status code: 4";
 const STATUS: &str = "Server returned non-2xx status code: ";
 /// Parts of the addresses from which the client of a store gets its credentials. Their failures are no outage of the store.
 const CREDENTIAL_HOSTS: [&str; 5] = ["//169.254.", "//sts.", "//metadata.", "//oauth2.", "//login."];
@@ -49,7 +51,7 @@ pub fn refusal_with_path(error: &str) -> Option<String> {
 
 /// The error code of KMS, or the denied action of KMS, in the response that an error of S3 quotes.
 pub fn kms_error_code(error: &str) -> Option<&str> {
-    let response = error.split_once("status code: 4")?.1;
+    let response = error.split_once(CLIENT_ERROR)?.1;
     let mut words = response.split(|it: char| !it.is_ascii_alphanumeric() && !".:/-_".contains(it));
     words.find(|word| word.starts_with("KMS.") || word.starts_with("kms:"))
 }

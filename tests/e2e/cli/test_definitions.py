@@ -10,7 +10,7 @@ import shlex
 import subprocess
 
 import pytest
-from servers import running
+from servers import running, wait_until
 from terminal import Terminal
 
 INVALID, NOT_FOUND, IN_USE, CONFLICT, DIFFERS = 2, 3, 5, 8, 10
@@ -145,6 +145,7 @@ def test_wait_names_a_failing_view_and_returns_once_the_view_is_corrected(projec
     project.write("all.sql", USERS + views)
     failed = project.run("apply --wait", codes=range(1, 9)).stderr
     assert 'the files are applied: feature view "ratios"' in failed and "zero" in failed
+    wait_until(lambda: "`granary feature-view runs ratios@1`" in str(project.server.status()["problems"]), 30, "the status names the view")
     project.write("all.sql", USERS + views.replace("/ age", "/ (age + 2)"))
     project.run("apply --wait")
     assert served(project, "--with copies id=u") == {"x": 3}

@@ -257,6 +257,10 @@ CREATE OR REPLACE FEATURE SERVICE offers WITH (owner = 'ads') AS SELECT baskets.
         page.get_by_label("Look up a record").fill("Bonn")
         follow(page, "Show the record")
         assert page.get_by_role("cell", name="1111", exact=True).count() >= 2, "online and in the history"
+        page.goto("cluster")
+        expect(page.get_by_text("first=baskets@3")).to_be_visible(timeout=60_000)
+    cluster.online.call("DeleteFeatureService", name="offers")
+    cluster.online.call("DeleteFeatureGroup", name="baskets")
 
 
 def test_sessions(browser, cluster):
@@ -285,6 +289,7 @@ def test_the_cluster_page_updates_itself(browser, cluster):
     """It stops a node, so it is the last test."""
     with visitor(browser, cluster, cluster.admin) as page:
         page.goto("cluster")
+        expect(page.get_by_text("No problems")).to_be_visible(timeout=60_000)
         assert "No problems" in look(page, "cluster")
         cluster.nodes[2].kill()
         expect(page.get_by_text("node 3 does not respond")).to_be_visible(timeout=60_000)

@@ -5,8 +5,10 @@ mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use granary_catalog::CATALOG_BYTES_MAX;
 use granary_proto::internal::{ReplicaStatus, RestorePhase};
 use granary_types::{Error, ErrorKind, NodeId, ShardId, outage};
+use prost::Message;
 
 use super::{ClusterState, NodeReport, NodeStatus};
 
@@ -24,8 +26,6 @@ const STORE_UNAVAILABLE: &str = "repair the object store or the network; until t
 const STORE_REFUSES: &str =
     "check the credentials of the compactors and query services, and the bucket with its policy";
 const KMS_KEY_REFUSED: &str = "repair the key or its policy: see docs/operations/security.md#if-s3-refuses-a-kms-key";
-/// Part of the error of each request that the object store has refused. The response to a `HEAD` has no code that would say why.
-const CLIENT_ERROR: &str = "status code: 4";
 const BACKUP_IS_OLD: &str = "it may lack the writes of the last";
 /// The backup is usually 5 s old.
 const BACKUP_AGE_MS_MAX: u64 = 30_000;
@@ -89,7 +89,21 @@ impl ClusterState {
         problems.extend(self.offline_problems());
         problems.extend(self.machine_problems());
         problems.extend(self.encryption_problem());
+        problems.extend(self.catalog_problem());
         problems
+    }
+
+    fn catalog_problem(&self) -> Option<Problem> {
+        let bytes: usize = self.catalog.feature_groups.iter().map(Message::encoded_len).sum();
+        (bytes > CATALOG_BYTES_MAX / 10 * 9).then(|| {
+            let what = format!(
+                "the catalog is almost full, so new groups are soon refused: used={bytes} limit={CATALOG_BYTES_MAX}"
+            );
+            Problem::new(
+                what,
+                "delete groups that nobody uses, and drop the deleted groups with `granary offline drop`",
+            )
+        })
     }
 
     /// A node that responds, but hears from no leader although its groups have leaders.
@@ -142,7 +156,9 @@ impl ClusterState {
             problems.insert(0, Problem::new(what, STORE_UNAVAILABLE));
         }
         if let Some(what) = refusal {
-            problems.retain(|problem| !problem.what.contains(CLIENT_ERROR) && !problem.what.contains(BACKUP_IS_OLD));
+            problems.retain(|problem| {
+                !problem.what.contains(outage::CLIENT_ERROR) && !problem.what.contains(BACKUP_IS_OLD)
+            });
             problems.insert(0, Problem::new(what, STORE_REFUSES));
         }
         problems

@@ -232,6 +232,7 @@ impl Cluster {
             documents,
         };
         let jobs = JobService::start(jobs, parts.jobs(), &registry)?;
+        security.reporter.add_scheduled_views(jobs.clone());
         let ready: Readiness = {
             let (router, nodes, access) = (router.clone(), nodes.clone(), security.access.clone());
             let query = Arc::clone(&query);

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use granary_catalog::CatalogView;
 use granary_catalog::watch::own_cluster;
 use granary_encryption::WrappingKeys;
+use granary_jobs::JobService;
 use granary_proto::internal::node_health_client::NodeHealthClient;
 use granary_proto::internal::{ProcessProblem, ProcessReport, RequestCounts};
 use granary_runtime::{MemoryPressure, MemoryUse, Runtime};
@@ -33,6 +34,7 @@ const COUNTED_INTERVALS: usize = 3;
 const SHEDDING_SECONDS: usize = 10;
 /// A disk is almost full if less than this, and less than a tenth, is free. The alert warns earlier.
 const DISK_FREE_BYTES_MIN: i64 = 1 << 30;
+const NAMED_VIEWS_MAX: usize = 3;
 
 type Source = Box<dyn FnMut(&mut ProcessReport) + Send>;
 
@@ -97,6 +99,21 @@ impl Reporter {
     pub(super) fn add_views(&self, node: &Arc<granary_node::Node>) {
         let node = Arc::downgrade(node);
         self.add(move |report| report.problems.extend(node.upgrade().and_then(|node| node.diagnose_views())));
+    }
+
+    /// Reports a problem while the runs of scheduled views fail. The reason may quote values, so the report does not have it.
+    pub(super) fn add_scheduled_views(&self, jobs: JobService) {
+        self.add(move |report| {
+            let views = jobs.failing_views();
+            let Some(first) = views.first() else { return };
+            let named = views[..views.len().min(NAMED_VIEWS_MAX)].join(",");
+            report.problems.push(ProcessProblem {
+                what: format!("the runs of scheduled views fail, so models get old values: views={} first={named}", views.len()),
+                action: format!(
+                    "read the reason with `granary feature-view runs {first}`: see docs/operations/runbooks/GranaryScheduledViewLate.md"
+                ),
+            });
+        });
     }
 
     /// Reports a problem while the process refuses work for lack of memory.
