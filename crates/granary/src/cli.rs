@@ -102,6 +102,7 @@ pub(crate) fn main() -> ExitCode {
     // On a usage error the process exits here with code 2, after help and version with 0.
     let matches = help::command().get_matches();
     let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    cli.global.set = all_settings(std::env::args_os().filter_map(|it| it.into_string().ok()));
     let is_flag = |name| matches.value_source(name) == Some(clap::parser::ValueSource::CommandLine);
     if is_flag("endpoint") && !is_flag("query_endpoint") {
         // The variable may belong to another cluster.
@@ -117,6 +118,17 @@ pub(crate) fn main() -> ExitCode {
             errors::exit(&error)
         }
     }
+}
+
+/// The values of all `--set` flags. Of a global flag, clap keeps only the values that follow the last subcommand that has any.
+fn all_settings(arguments: impl Iterator<Item = String>) -> Vec<String> {
+    let (mut arguments, mut settings) = (arguments.take_while(|it| it != "--"), Vec::new());
+    while let Some(argument) = arguments.next() {
+        let value =
+            if argument == "--set" { arguments.next() } else { argument.strip_prefix("--set=").map(str::to_owned) };
+        settings.extend(value);
+    }
+    settings
 }
 
 /// Writes a line to standard error. If that fails, there is no other place for it.

@@ -450,6 +450,12 @@ fn invalid_usage_exits_with_2_and_no_connection_with_4() {
 }
 
 #[test]
+fn settings_count_before_and_after_the_subcommand() {
+    let output = run(&["--set", "first.unknown=1", "router", "--set=second.unknown=1"]);
+    assert!(["first", "second"].iter().all(|key| text(&output.stderr).contains(key)), "{output:?}");
+}
+
+#[test]
 fn servers_without_the_service_are_reported() {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let endpoint = format!("http://{}", listener.local_addr().expect("it is bound"));
