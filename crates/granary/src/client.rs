@@ -73,6 +73,11 @@ impl Client {
         errors::of_status(&self.endpoint, status)
     }
 
+    /// As [`Self::error`], for a response that has begun.
+    pub(crate) fn stream_error(&self, status: &Status) -> Error {
+        errors::of_stream_status(&self.endpoint, status)
+    }
+
     /// Repeats a throttled call that the channel cannot repeat: an upload, or a call whose response has begun.
     ///
     /// # Errors
@@ -102,7 +107,7 @@ impl Client {
     ) -> anyhow::Result<Vec<RecordBatch>> {
         let mut stream = response.map_err(|status| self.error(&status))?.into_inner();
         let mut batches = Vec::new();
-        while let Some(message) = stream.message().await.map_err(|status| self.error(&status))? {
+        while let Some(message) = stream.message().await.map_err(|status| self.stream_error(&status))? {
             batches.extend(arrow_batches(&message.ipc)?);
         }
         Ok(batches)

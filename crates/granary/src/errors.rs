@@ -68,7 +68,9 @@ pub(crate) fn of_status(endpoint: &str, status: &Status) -> Error {
     if connect {
         return Error::new(
             ErrorKind::Unavailable,
-            format!("no connection to {endpoint}: start a cluster with `granary dev`, or set --endpoint"),
+            format!(
+                "no connection to {endpoint}: start a cluster with `granary dev`, or set --endpoint or --query-endpoint"
+            ),
         );
     }
     if causes(status).any(|cause| cause.is::<TimeoutExpired>()) {
@@ -97,6 +99,18 @@ pub(crate) fn of_status(endpoint: &str, status: &Status) -> Error {
         Some(wait) => Error::throttled(message, wait),
         None => Error::new(kind_of_status(status), message),
     }
+}
+
+/// Like [`of_status`], for a response that has begun, so that the endpoint and its scheme are right.
+pub(crate) fn of_stream_status(endpoint: &str, status: &Status) -> Error {
+    let error = of_status(endpoint, status);
+    if std::error::Error::source(status).is_none() || causes(status).any(|cause| cause.is::<TimeoutExpired>()) {
+        return error;
+    }
+    let message = format!(
+        "the connection to {endpoint} broke during the response: the server has stopped, or the network has failed"
+    );
+    Error::new(kind_of_status(status), message)
 }
 
 /// Like [`of_status`], for a call that only nodes serve.

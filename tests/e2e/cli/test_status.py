@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import socket
+import subprocess
 
 import secured
 from botocore.exceptions import ClientError
@@ -139,8 +140,16 @@ def test_a_role_without_a_process_is_a_problem_and_a_lost_spare_is_not(tmp_path)
         cluster.start({"cluster.shards": 1, "cluster.replicas": 1, "backup.enabled": "false"})
         count = lambda: len(cluster.router.status()["processes"])
         wait_until(lambda: count() == 5, 60, "all processes report")
-        for process in cluster.processes[2:]:
-            process.kill()
+        endless = [cluster.query.program, "sql", "SELECT * FROM range(1000000000000)", "--output=csv"]
+        endless += [f"--endpoint={cluster.router.endpoint}", f"--query-endpoint={cluster.query.endpoint}"]
+        slow = subprocess.run([*endless, "--timeout=1s"], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, timeout=60)
+        # The server has the same deadline, and may be the first to notice.
+        assert re.search(f"{cluster.query.endpoint} did not .* in time|its deadline", slow.stderr), slow.stderr
+        with subprocess.Popen(endless, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as query:
+            assert query.stdout.readline() == "value\n"
+            for process in cluster.processes[2:]:
+                process.kill()
+            assert "broke during the response" in query.communicate(timeout=60)[1]
         wait_until(lambda: count() == 2, 90, "three processes are gone", pause=1)
         cluster.router.granary("cluster", "forget-role", "compactor", "--dry-run")
         assert "`granary cluster forget-role compactor`" in str(cluster.router.status()["problems"])

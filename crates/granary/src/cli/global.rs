@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use granary_types::{Error, ErrorKind};
 
 use crate::client::Options;
 use crate::config::Config;
@@ -55,6 +56,17 @@ impl Global {
     pub(super) async fn within_timeout<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         let result = tokio::time::timeout(self.timeout, work).await;
         result.unwrap_or_else(|_| Err(errors::timed_out(&self.endpoint).into()))
+    }
+
+    /// As [`Self::within_timeout`], for the calls of a query service.
+    pub(super) async fn query_within_timeout<T>(
+        &self,
+        query: impl Future<Output = anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
+        let endpoint = self.query_endpoint.as_ref().filter(|it| !it.is_empty()).unwrap_or(&self.endpoint);
+        let message = format!("the query on {endpoint} did not end in time: set a longer --timeout");
+        let result = tokio::time::timeout(self.timeout, query).await;
+        result.unwrap_or_else(|_| Err(Error::new(ErrorKind::Unknown, message).into()))
     }
 }
 

@@ -167,7 +167,7 @@ async fn read_while(
     mut consume: impl FnMut(&RecordBatch) -> anyhow::Result<bool>,
 ) -> anyhow::Result<()> {
     let mut messages = stream.map_err(|status| client.error(&status))?.into_inner();
-    let mut next = messages.message().await.map_err(|status| client.error(&status))?;
+    let mut next = messages.message().await.map_err(|status| client.stream_error(&status))?;
     while let Some(message) = next {
         for batch in arrow_batches(&message.ipc)? {
             if !consume(&batch)? {
@@ -177,7 +177,8 @@ async fn read_while(
         // If the next message is always ready, Ctrl-C and the timeout would otherwise never be noticed.
         tokio::task::yield_now().await;
         // A retry would now write some rows twice.
-        next = messages.message().await.map_err(|status| Error { retry_after_ms: 0, ..client.error(&status) })?;
+        next =
+            messages.message().await.map_err(|status| Error { retry_after_ms: 0, ..client.stream_error(&status) })?;
     }
     Ok(())
 }

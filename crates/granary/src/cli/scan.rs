@@ -90,8 +90,9 @@ pub(super) async fn run(context: &Context, mut args: ScanArgs, global: &Global) 
         let (record, expires_at) = (record::to_json(record), (!expires_at.is_empty()).then_some(expires_at));
         format!("{}\n", json!({ "record_identifier": record_identifier, "record": record, "expires_at": expires_at }))
     };
-    let failed = |status| anyhow::Error::from(client.error(&status));
-    let mut pages = client.store.clone().scan_records(request).await.map_err(failed)?.into_inner();
+    let response = client.store.clone().scan_records(request).await;
+    let mut pages = response.map_err(|status| client.error(&status))?.into_inner();
+    let failed = |status| anyhow::Error::from(client.stream_error(&status));
     if let Some(columns) = &columns {
         output.line(&columns.header())?;
     }

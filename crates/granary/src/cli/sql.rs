@@ -84,7 +84,7 @@ impl Runner<'_> {
             Ok((context.client.query.clone().sql(SqlRequest { sql: sql.to_owned() }).await, None))
         };
         let result = ResultArgs { full: args.result.full || script::describes(sql), ..args.result.clone() };
-        global.within_timeout(Box::pin(rows::write(context, &result, config, Origin::Query(sql), start))).await
+        global.query_within_timeout(Box::pin(rows::write(context, &result, config, Origin::Query(sql), start))).await
     }
 }
 
