@@ -39,6 +39,7 @@ impl Caller {
                     let input = caller.authorizer.catalog.get()?.borrow().group_by_id(input).cloned()?;
                     Some(policies.forbidden_features(principal, Action::ReadFeature, &input, context))
                 };
+                // The catalog has every input of a live view. Nobody but an administrator reads a view whose input was dropped.
                 let inherited = HiddenFeatures::of_view(group, |input| hidden_in(input).unwrap_or_default());
                 hidden.extend(&inherited);
                 unwritable.extend(&inherited);
