@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use granary_auth::{AccessControl, Action, Caller, Resource};
 use granary_proto::convert::{authentication_status, status_of};
+use granary_quotas::MemoryKind;
 use granary_runtime::trace::{self, Origin, TraceParent};
 use granary_tls::ConnectionInfo;
 use granary_types::{Error, ErrorKind};
@@ -33,7 +34,7 @@ use crate::aws::{self, Call, Service};
 use crate::flood::FloodDetector;
 use crate::grpc::parse_timeout;
 use crate::request_id::{REQUEST_ID, request_id};
-use crate::request_memory::{Format, RequestMemory, Reservation};
+use crate::request_memory::{Format, Owner, RequestMemory};
 use crate::routes::is_grpc;
 use crate::sagemaker::{ErrorModel, is_record_operation};
 use crate::throttling;
@@ -44,6 +45,8 @@ pub const CONSOLE_PATH: &str = "/-/console";
 const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
 const TRACE_PARENT: HeaderName = HeaderName::from_static("traceparent");
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+/// The name under which requests are metered before their signature is verified.
+const UNVERIFIED: &str = "(unverified)";
 
 type ErrorResponse = Box<Response<Body>>;
 
@@ -53,21 +56,21 @@ pub struct Authenticated<S> {
     access: AccessControl,
     connection: ConnectionInfo,
     flood: Arc<FloodDetector>,
-    memory: Arc<RequestMemory>,
+    /// For the memory of requests.
+    budget_bytes: usize,
     service: S,
 }
 
 impl<S: Clone> Authenticated<S> {
     /// Puts `service` behind authentication.
     pub fn new(access: AccessControl, service: S) -> Self {
-        let memory = Arc::new(RequestMemory::new(0));
-        Self { access, connection: ConnectionInfo::default(), flood: Arc::default(), memory, service }
+        Self { access, connection: ConnectionInfo::default(), flood: Arc::default(), budget_bytes: usize::MAX, service }
     }
 
     /// Limits the memory of requests to a part of the memory limit of the process, in bytes.
     #[must_use]
     pub fn with_memory_limit(self, limit_bytes: u64) -> Self {
-        Self { memory: Arc::new(RequestMemory::new(limit_bytes)), ..self }
+        Self { budget_bytes: MemoryKind::budget_bytes(limit_bytes).unwrap_or(usize::MAX), ..self }
     }
 
     /// The same service for the requests of one connection.
@@ -107,12 +110,12 @@ where
 {
     /// Begins the trace of a request, authenticates the request, and passes it on.
     pub fn handle(self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        let Self { access, connection, flood, memory, service } = self;
+        let Self { access, connection, flood, budget_bytes, service } = self;
         let parent = request.headers().get(TRACE_PARENT).and_then(|header| TraceParent::parse(header.as_bytes()));
         let trace = access.runtime().trace(Origin::new(parent));
         Box::pin(trace.context().scope(async move {
             let (mut parts, body) = request.into_parts();
-            let mut body = RequestBody { body, memory, reservation: None };
+            let mut body = RequestBody { body, budget_bytes, memory: None };
             let is_grpc = is_grpc(&parts.headers);
             let mut response = match authenticate(&access, &connection, &mut parts, &mut body).await {
                 Ok(()) => {
@@ -158,18 +161,18 @@ where
 /// The body of a request, with the memory that is reserved for the request.
 struct RequestBody {
     body: Body,
-    memory: Arc<RequestMemory>,
-    reservation: Option<Arc<Reservation>>,
+    budget_bytes: usize,
+    memory: Option<Arc<RequestMemory>>,
 }
 
 impl RequestBody {
-    fn limit(&mut self, owner: Arc<str>, format: Format) {
-        self.reservation = self.memory.limit(owner, &mut self.body, format);
+    fn limit(&mut self, request: &Parts, owner: impl FnOnce() -> Owner) {
+        self.memory = RequestMemory::limit(&mut self.body, Format::of(request), self.budget_bytes, owner);
     }
 
     /// The response if there was no memory for the body. gRPC needs none, because its handlers pass the body's error on.
     fn refusal(&self) -> Option<ErrorResponse> {
-        let error = self.reservation.as_ref()?.take_refusal()?;
+        let error = self.memory.as_ref()?.take_refusal()?;
         Some(Box::new(AwsError::from_error(ErrorModel::Runtime, error).into_response()))
     }
 }
@@ -228,9 +231,9 @@ async fn authenticate(
         trace::set_principal(principal.name());
     }
     // The processes of the cluster have no meter.
-    if body.reservation.is_none() && caller.meter().is_some() {
-        let owner = caller.principal().map_or_else(Arc::default, |principal| Arc::clone(principal.name()));
-        body.limit(owner, Format::of(parts));
+    if let Some(meter) = caller.meter() {
+        let reservation = || access.meters().reservation(MemoryKind::Requests, Arc::clone(meter.name()));
+        body.limit(parts, || Owner { reservation: reservation(), meter: Arc::clone(meter) });
     }
     parts.extensions.insert(caller);
     Ok(())
@@ -266,8 +269,10 @@ async fn verify_signature(
     let (service, now) = (Service::of(&call), access.runtime().now_micros() / 1_000_000);
     // Whoever does not even know the id of a key gets no memory for a body.
     if let Some(id) = signature::key_id(&call).filter(|id| access.keys().get(id).is_some()) {
-        // The principal is not proven yet, so the key has a share of its own.
-        body.limit(format!("key {id}").into(), Format::of(parts));
+        // The id of a key is no secret, so a sender at another address must not use up the share of the key's owner.
+        let sender = || format!("{id} {}", connection.source_ip).into();
+        let reservation = || access.meters().reservation(MemoryKind::UnverifiedRequests, sender());
+        body.limit(parts, || Owner { reservation: reservation(), meter: access.meters().of_principal(UNVERIFIED) });
         let read = aws::read_body(std::mem::take(&mut body.body), aws::BODY_BYTES_MAX).await;
         call.body = read.map_err(|unreadable| body.refusal().unwrap_or(unreadable))?;
         body.body = Body::from(call.body.clone());

@@ -1,10 +1,8 @@
 //! Limits the memory of requests, before they are decoded.
 //!
 //! A request takes memory before any permission is checked, and a short request with millions of empty elements takes far more than its
-//! length. So the body of each request is read through an estimate of its decoded size. As with responses, a principal may hold at
-//! most as much as stays free, which leaves half of the budget to the other principals.
+//! length. So the body of each request is read through an estimate of its decoded size.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,14 +10,13 @@ use axum::body::{Body, BodyDataStream, HttpBody};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::{StreamExt, stream};
 use granary_proto::convert::status_of;
+use granary_quotas::{MemoryReservation, Meter};
 use granary_types::{Error, MESSAGE_LEN_MAX};
 use http::request::Parts;
 use parking_lot::Mutex;
 
 use crate::routes::is_grpc;
 
-/// All requests together may take the memory limit divided by this number.
-const MEMORY_PER_BUDGET: u64 = 5;
 /// Requests with a smaller estimate are not counted.
 const COUNTED_BYTES_MIN: usize = 64 << 10;
 /// Shorter bodies and messages are not looked at.
@@ -36,14 +33,6 @@ const PREFIX_LEN: usize = 5;
 /// The gRPC methods whose requests are streams.
 const STREAMING_METHODS: [&str; 4] = ["/Ingest", "/Load", "/TrainingSet", "/DoPut"];
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-
-/// The memory that the requests on one port share.
-#[derive(Debug)]
-pub(crate) struct RequestMemory {
-    budget: usize,
-    /// Has no entries with 0.
-    held: Mutex<HashMap<Arc<str>, usize>>,
-}
 
 /// What a body contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,98 +54,84 @@ impl Format {
     }
 }
 
-impl RequestMemory {
-    /// For a process that may use so many bytes, or any amount if that is 0.
-    pub(crate) fn new(limit_bytes: u64) -> Self {
-        let budget = usize::try_from(limit_bytes / MEMORY_PER_BUDGET).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
-        Self { budget, held: Mutex::default() }
-    }
+/// The memory of one request, or of the present message of a stream.
+#[derive(Debug)]
+pub(crate) struct RequestMemory {
+    budget_bytes: usize,
+    state: Mutex<State>,
+}
 
-    /// Makes `body` count for `owner` while it is read, and until the reservation is dropped. The body fails if there is no memory for
+#[derive(Debug)]
+struct State {
+    owner: Owner,
+    refusal: Option<Error>,
+}
+
+/// Whom a request counts for.
+#[derive(Debug)]
+pub(crate) struct Owner {
+    pub(crate) reservation: MemoryReservation,
+    /// Counts the request if the request is throttled.
+    pub(crate) meter: Arc<Meter>,
+}
+
+impl RequestMemory {
+    /// Makes `body` count for its owner while it is read, and until the result is dropped. The body fails if there is no memory for
     /// it. `None` for a body that is known to be short.
     pub(crate) fn limit(
-        self: &Arc<Self>,
-        owner: Arc<str>,
         body: &mut Body,
         format: Format,
-    ) -> Option<Arc<Reservation>> {
+        budget_bytes: usize,
+        owner: impl FnOnce() -> Owner,
+    ) -> Option<Arc<Self>> {
         if body.size_hint().upper().is_some_and(|len| len < SCANNED_LEN_MIN as u64) {
             return None;
         }
-        let reservation = Arc::new(Reservation { memory: Arc::clone(self), owner, state: Mutex::default() });
+        let memory = Arc::new(Self { budget_bytes, state: Mutex::new(State { owner: owner(), refusal: None }) });
         let (declared_len, chunks) = (body.size_hint().lower() as usize, std::mem::take(body).into_data_stream());
         let reader = Reader {
             chunks,
             format,
             declared_len,
-            reservation: Arc::clone(&reservation),
+            memory: Arc::clone(&memory),
             buffer: BytesMut::new(),
             json: JsonSize::default(),
         };
         *body = Body::from_stream(stream::try_unfold(reader, Reader::next).fuse());
-        Some(reservation)
+        Some(memory)
     }
-}
 
-/// The memory of one request, or of the present message of a stream.
-#[derive(Debug)]
-pub(crate) struct Reservation {
-    memory: Arc<RequestMemory>,
-    owner: Arc<str>,
-    state: Mutex<State>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    bytes: usize,
-    refusal: Option<Error>,
-}
-
-impl Reservation {
     /// Why the body has failed, if there was no memory for it.
     pub(crate) fn take_refusal(&self) -> Option<Error> {
         self.state.lock().refusal.take()
     }
 
+    fn bytes(&self) -> usize {
+        self.state.lock().owner.reservation.bytes()
+    }
+
     fn grow_to(&self, bytes: usize) -> Result<(), axum::Error> {
-        let reserved = self.state.lock().bytes;
-        self.resize(bytes.max(reserved))
+        self.resize(bytes.max(self.bytes()))
     }
 
     /// A refusal releases what was reserved.
     fn resize(&self, bytes: usize) -> Result<(), axum::Error> {
         let (mut state, bytes) = (self.state.lock(), if bytes < COUNTED_BYTES_MIN { 0 } else { bytes });
-        if bytes == state.bytes {
+        if state.owner.reservation.resize(bytes, self.budget_bytes) {
             return Ok(());
         }
-        let (mut held, budget) = (self.memory.held.lock(), self.memory.budget);
-        let others = held.remove(&self.owner).unwrap_or(0) - state.bytes;
-        let own = others.saturating_add(bytes);
-        let fits = bytes <= state.bytes || own.saturating_mul(2).saturating_add(held.values().sum()) <= budget;
-        state.bytes = if fits { bytes } else { 0 };
-        if others + state.bytes > 0 {
-            held.insert(Arc::clone(&self.owner), others + state.bytes);
-        }
-        if fits {
-            return Ok(());
-        }
-        let error = state.refusal.insert(refusal(bytes, budget / 2));
-        Err(axum::Error::new(status_of(error)))
+        let error = refusal(&state.owner.meter, bytes, self.budget_bytes / 2);
+        Err(axum::Error::new(status_of(state.refusal.insert(error))))
     }
 }
 
-fn refusal(bytes: usize, bytes_max: usize) -> Error {
+fn refusal(meter: &Meter, bytes: usize, bytes_max: usize) -> Error {
     if bytes <= bytes_max {
+        meter.count_throttled();
         return Error::throttled("too many large requests are being received or served", RETRY_AFTER);
     }
     let message = "the request is too large for the server's memory.limit: send fewer records or values at once";
     Error::invalid(format!("{message}, bytes={bytes} bytes_max={bytes_max}"))
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.resize(0).expect("a reservation can always shrink");
-    }
 }
 
 /// Reads a body, and returns its chunks after their memory is reserved.
@@ -165,7 +140,7 @@ struct Reader {
     format: Format,
     /// The length in the header, or 0.
     declared_len: usize,
-    reservation: Arc<Reservation>,
+    memory: Arc<RequestMemory>,
     /// The gRPC messages that were not returned yet.
     buffer: BytesMut,
     json: JsonSize,
@@ -185,7 +160,7 @@ impl Reader {
         self.json.add(&chunk);
         // The handler refuses a longer body with its own limit.
         let len = self.json.len.max(self.declared_len.min(crate::aws::BODY_BYTES_MAX));
-        if let Err(refusal) = self.reservation.grow_to(COPIES * len + JSON_VALUE_BYTES * self.json.values) {
+        if let Err(refusal) = self.memory.grow_to(COPIES * len + JSON_VALUE_BYTES * self.json.values) {
             // A client of HTTP/1 reads no response before it has sent the whole body.
             while self.json.len < MESSAGE_LEN_MAX
                 && let Some(Ok(chunk)) = self.chunks.next().await
@@ -201,7 +176,7 @@ impl Reader {
     async fn next_message(&mut self, is_stream: bool) -> Result<Option<Bytes>, axum::Error> {
         let copies = if is_stream { 1 } else { COPIES };
         if is_stream {
-            self.reservation.resize(0)?;
+            self.memory.resize(0)?;
         }
         loop {
             match framed_len(&self.buffer) {
@@ -213,11 +188,11 @@ impl Reader {
                         self.buffer = BytesMut::from(&self.buffer[..]);
                     }
                     let fields = if len < SCANNED_LEN_MIN { 0 } else { count_fields(&message[PREFIX_LEN..], 0) };
-                    self.reservation.grow_to(copies * len + FIELD_BYTES * fields)?;
+                    self.memory.grow_to(copies * len + FIELD_BYTES * fields)?;
                     return Ok(Some(message));
                 }
                 Some(len) => {
-                    self.reservation.grow_to(copies * len)?;
+                    self.memory.grow_to(copies * len)?;
                     self.buffer.reserve(len - self.buffer.len());
                 }
                 None => {}
@@ -299,6 +274,8 @@ impl JsonSize {
 #[cfg(test)]
 mod tests {
     use granary_proto::v1::BatchGetRecordRequest;
+    use granary_quotas::{MemoryKind, Meters};
+    use granary_runtime::Runtime;
     use granary_types::ErrorKind;
     use prost::Message;
 
@@ -309,39 +286,37 @@ mod tests {
     }
 
     /// Reads a body that arrives in chunks of 1,000 bytes.
-    async fn read(
-        memory: &Arc<RequestMemory>,
-        owner: &str,
-        bytes: &[u8],
-        format: Format,
-    ) -> Result<Arc<Reservation>, ErrorKind> {
+    async fn read(meters: &Meters, bytes: &[u8], format: Format) -> Result<Arc<RequestMemory>, ErrorKind> {
         let chunks: Vec<_> = bytes.chunks(1_000).map(|it| Ok::<_, axum::Error>(it.to_vec())).collect();
         let mut body = Body::from_stream(stream::iter(chunks));
-        let reservation = memory.limit(owner.into(), &mut body, format).expect("the length is not known");
+        let owner = || Owner {
+            reservation: meters.reservation(MemoryKind::Requests, "a".into()),
+            meter: meters.of_principal("a"),
+        };
+        let memory = RequestMemory::limit(&mut body, format, 1_000_000, owner).expect("the length is not known");
         match axum::body::to_bytes(body, usize::MAX).await {
             Ok(read) => assert!(read == bytes),
-            Err(_) => return Err(reservation.take_refusal().expect("a reason").kind),
+            Err(_) => return Err(memory.take_refusal().expect("a reason").kind),
         }
-        Ok(reservation)
+        Ok(memory)
     }
 
     #[tokio::test]
-    async fn a_principal_leaves_as_much_as_it_holds() {
-        let memory = Arc::new(RequestMemory::new(5_000_000));
-        let read = async |owner, len| read(&memory, owner, &vec![0; len], Format::Http).await;
-        assert_eq!(read("a", 250_001).await.err(), Some(ErrorKind::Invalid));
-        let held = read("a", 250_000).await.expect("half of the budget");
-        assert_eq!(read("a", 40_000).await.err(), Some(ErrorKind::Overloaded));
-        assert_eq!(read("b", 125_001).await.err(), Some(ErrorKind::Overloaded));
-        assert!(read("a", 30_000).await.is_ok() && read("b", 125_000).await.is_ok());
+    async fn only_a_request_that_could_fit_later_is_throttled() {
+        let meters = Meters::new(&Runtime::system());
+        let read = async |len| read(&meters, &vec![0; len], Format::Http).await;
+        assert_eq!(read(250_001).await.err(), Some(ErrorKind::Invalid));
+        let held = read(250_000).await.expect("half of the budget");
+        assert_eq!(read(40_000).await.err(), Some(ErrorKind::Overloaded));
+        assert!(read(30_000).await.is_ok(), "small requests are not counted");
         drop(held);
-        assert!(memory.held.lock().is_empty());
+        assert!(read(250_000).await.is_ok());
     }
 
     #[tokio::test]
     async fn empty_elements_count_and_the_signs_in_a_text_do_not() {
-        let (memory, unary) = (Arc::new(RequestMemory::new(5_000_000)), Format::of_grpc("/Service/Get"));
-        let fits = async |bytes: &[u8], format| read(&memory, "a", bytes, format).await.is_ok();
+        let (meters, unary) = (Meters::new(&Runtime::system()), Format::of_grpc("/Service/Get"));
+        let fits = async |bytes: &[u8], format| read(&meters, bytes, format).await.is_ok();
         let keys = |count| BatchGetRecordRequest { keys: vec![Default::default(); count], ..Default::default() };
         assert!(fits(&framed(&keys(7_000).encode_to_vec()), unary).await);
         assert!(!fits(&framed(&keys(8_000).encode_to_vec()), unary).await);
@@ -352,13 +327,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_holds_one_message_at_a_time() {
-        let memory = Arc::new(RequestMemory::new(5_000_000));
+        let meters = Meters::new(&Runtime::system());
         let messages = [400_000, 3, 0, 400_000, 995].map(|len| framed(&vec![0; len])).concat();
-        let _ended = read(&memory, "a", &messages, Format::of_grpc("/Service/Load")).await.expect("each message fits");
-        assert!(memory.held.lock().is_empty());
-        let unary =
-            read(&memory, "a", &[framed(&[0; 50_000]), framed(&[])].concat(), Format::of_grpc("/Service/Get")).await;
-        assert_eq!(unary.expect("it fits").state.lock().bytes, 100_010, "a further message releases nothing");
-        assert!(read(&memory, "a", &messages[..9], Format::of_grpc("/Service/Load")).await.is_ok());
+        let ended = read(&meters, &messages, Format::of_grpc("/Service/Load")).await.expect("each message fits");
+        assert_eq!(ended.bytes(), 0);
+        let unary = read(&meters, &[framed(&[0; 50_000]), framed(&[])].concat(), Format::of_grpc("/Service/Get")).await;
+        assert_eq!(unary.expect("it fits").bytes(), 100_010, "a further message releases nothing");
+        assert!(read(&meters, &messages[..9], Format::of_grpc("/Service/Load")).await.is_ok());
     }
 }

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use granary_quotas::{Meter, Meters, ResponseMemory, RunningGuard, Task};
+use granary_quotas::{MemoryKind, MemoryReservation, Meter, Meters, RunningGuard, Task};
 use granary_tls::ConnectionInfo;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureOrdinal, Subject};
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ struct Authenticated {
     meter: OnceLock<Option<Arc<Meter>>>,
     /// The guards of the query that this request has started, while the query runs.
     query: Mutex<Weak<Mutex<Vec<RunningGuard>>>>,
-    response: Mutex<Option<ResponseMemory>>,
+    response: Mutex<Option<MemoryReservation>>,
 }
 
 /// The caller of a job, as it is stored for another process. It has no secret, and proves nothing.
@@ -251,14 +251,12 @@ impl Caller {
     /// principal holds too much. Granary's own work needs no reservation.
     pub fn reserve_response(&self, bytes: usize, budget: usize) -> bool {
         let (Some(caller), Some(principal)) = (&self.0, self.meter()) else { return true };
-        let mut reserved = caller.response.lock();
-        *reserved = None;
-        *reserved = caller.authorizer.meters.reserve_response(principal, bytes, budget);
-        reserved.is_some()
+        let empty = || caller.authorizer.meters.reservation(MemoryKind::Responses, Arc::clone(principal.name()));
+        caller.response.lock().get_or_insert_with(empty).resize(bytes, budget)
     }
 
     /// Takes the reservation of [`Self::reserve_response`], which must be kept until the response is sent.
-    pub fn take_response_memory(&self) -> Option<ResponseMemory> {
+    pub fn take_response_memory(&self) -> Option<MemoryReservation> {
         self.0.as_ref()?.response.lock().take()
     }
 

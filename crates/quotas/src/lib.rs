@@ -7,13 +7,13 @@
 
 mod ledger;
 mod ledger_client;
+mod memory_budget;
 mod meter;
 mod meters;
 mod metrics;
-mod response_memory;
 mod token_bucket;
 
 pub use ledger::Ledger;
+pub use memory_budget::{MemoryKind, MemoryReservation};
 pub use meter::{Meter, Rate, RunningGuard, Task};
 pub use meters::Meters;
-pub use response_memory::ResponseMemory;

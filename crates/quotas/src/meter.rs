@@ -51,13 +51,11 @@ pub enum Task {
 #[derive(Debug)]
 pub struct Meter {
     pub(crate) scope: QuotaScope,
-    name: String,
+    name: Arc<str>,
     /// The beginning of the message of a refusal.
     refusal: String,
     /// The records of the requests in flight, which an overloaded router limits.
     pub records_in_flight: AtomicUsize,
-    /// The sum of the principal's [`crate::ResponseMemory`].
-    pub(crate) response_bytes: AtomicUsize,
     recent_demand: AtomicUsize,
     state: Mutex<State>,
 }
@@ -84,17 +82,16 @@ impl Meter {
         let refusal = format!("the quota of {} is used up", scope.describe(name));
         Arc::new(Self {
             scope,
-            name: name.to_owned(),
+            name: name.into(),
             refusal,
             records_in_flight: 0.into(),
-            response_bytes: 0.into(),
             recent_demand: 0.into(),
             state: Mutex::default(),
         })
     }
 
     /// The name of the principal or feature group.
-    pub fn name(&self) -> &str {
+    pub fn name(&self) -> &Arc<str> {
         &self.name
     }
 
@@ -238,7 +235,7 @@ impl Meter {
         state.idle_intervals = if is_idle { state.idle_intervals.saturating_add(1) } else { 0 };
         let usage = Usage {
             scope: self.scope.into(),
-            name: self.name.clone(),
+            name: self.name.to_string(),
             reads_per_second: state.mean(Rate::Reads as usize),
             writes_per_second: state.mean(Rate::Writes as usize),
             bytes_per_second: state.mean(BYTES),

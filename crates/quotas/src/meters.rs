@@ -1,7 +1,6 @@
 //! The meters of a process, and the tasks that give them their quotas and their shares.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,9 +15,9 @@ use prometheus::Registry;
 use tokio::sync::watch;
 
 use crate::ledger_client::LedgerClient;
+use crate::memory_budget::{MemoryBudget, MemoryKind, MemoryReservation};
 use crate::meter::Meter;
 use crate::metrics::Metrics;
-use crate::response_memory::ResponseMemory;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// A meter is removed after so many idle intervals.
@@ -33,7 +32,7 @@ pub struct Meters {
     runtime: Runtime,
     state: RwLock<State>,
     ledger: OnceLock<Arc<LedgerClient>>,
-    response_bytes: Arc<AtomicUsize>,
+    budgets: [Arc<MemoryBudget>; MemoryKind::LABELS.len()],
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +54,7 @@ impl Meters {
             runtime: runtime.clone(),
             state: RwLock::default(),
             ledger: OnceLock::new(),
-            response_bytes: Arc::default(),
+            budgets: Default::default(),
         })
     }
 
@@ -108,9 +107,9 @@ impl Meters {
         self.state.write().first_shares = shares;
     }
 
-    /// Reserves bytes for a response to a principal. `None` if the principal would then hold more than is left of `budget` bytes.
-    pub fn reserve_response(&self, principal: &Arc<Meter>, bytes: usize, budget: usize) -> Option<ResponseMemory> {
-        ResponseMemory::reserve(principal, &self.response_bytes, bytes, budget)
+    /// An empty reservation in a budget of this process.
+    pub fn reservation(&self, kind: MemoryKind, owner: Arc<str>) -> MemoryReservation {
+        self.budgets[kind as usize].reservation(owner)
     }
 
     /// The meter of a principal.
@@ -173,6 +172,7 @@ impl Meters {
             tokio::time::sleep_until(began + INTERVAL).await;
             let (meters, now) = (self.remove_idle(&metrics), self.runtime.instant());
             let seconds = (now - std::mem::replace(&mut began, now)).as_secs_f64();
+            metrics.record_memory(&self.budgets);
             if meters.is_empty() {
                 continue;
             }

@@ -2,9 +2,12 @@
 //!
 //! Unlike other labels, `name` has names that users choose. The number of meters bounds its values.
 
+use std::sync::Arc;
+
 use granary_proto::v1::Usage;
 use prometheus::{IntCounterVec, IntGaugeVec, Opts, Registry};
 
+use crate::memory_budget::{MemoryBudget, MemoryKind};
 use crate::meter::{Counts, Meter};
 
 const LABELS: [&str; 2] = ["scope", "name"];
@@ -13,6 +16,7 @@ const LABELS: [&str; 2] = ["scope", "name"];
 pub(crate) struct Metrics {
     counters: [IntCounterVec; 4],
     gauges: [IntGaugeVec; 2],
+    reserved_bytes: IntGaugeVec,
 }
 
 impl Metrics {
@@ -21,8 +25,8 @@ impl Metrics {
             let metric = IntCounterVec::new(Opts::new(name, help), &LABELS)?;
             registry.register(Box::new(metric.clone())).map(|()| metric)
         };
-        let gauge = |name: &str, help: &str| {
-            let metric = IntGaugeVec::new(Opts::new(name, help), &LABELS)?;
+        let gauge = |name: &str, help: &str, labels: &[&str]| {
+            let metric = IntGaugeVec::new(Opts::new(name, help), labels)?;
             registry.register(Box::new(metric.clone())).map(|()| metric)
         };
         let counters = [
@@ -32,10 +36,18 @@ impl Metrics {
             counter("granary_usage_throttled_total", "Requests that a quota or an overloaded router has refused")?,
         ];
         let gauges = [
-            gauge("granary_usage_running_queries", "Queries that are running")?,
-            gauge("granary_usage_running_jobs", "Jobs that are running")?,
+            gauge("granary_usage_running_queries", "Queries that are running", &LABELS)?,
+            gauge("granary_usage_running_jobs", "Jobs that are running", &LABELS)?,
         ];
-        Ok(Self { counters, gauges })
+        let reserved_bytes =
+            gauge("granary_usage_reserved_bytes", "Memory of large requests and responses", &["budget"])?;
+        Ok(Self { counters, gauges, reserved_bytes })
+    }
+
+    pub(crate) fn record_memory(&self, budgets: &[Arc<MemoryBudget>]) {
+        for (label, budget) in MemoryKind::LABELS.into_iter().zip(budgets) {
+            self.reserved_bytes.with_label_values(&[label]).set(budget.reserved_bytes() as i64);
+        }
     }
 
     pub(crate) fn record(&self, counts: Counts, usage: &Usage) {

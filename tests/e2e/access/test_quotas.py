@@ -384,19 +384,61 @@ def test_a_request_is_refused_before_it_is_decoded(small_router, team):
     assert status == 400 and "too large for the server's memory.limit" in str(body)
 
 
+@contextlib.contextmanager
+def unfinished_requests(client, headers, is_throttled, source_ip="127.0.0.1"):
+    """Begins large requests until `is_throttled`, and does not send them to their end."""
+    # Two requests of this length reserve their owner's whole share, unless another request holds a part of it at that moment.
+    headers = headers | {"Content-Length": (512 << 20) // 10 // 4 - 1_000}
+    with contextlib.ExitStack() as connections:
+        def is_throttled_beside_another_request():
+            connections.enter_context(contextlib.closing(client.connect(source_ip))).request("POST", "/get-online-features", "{", headers)
+            return is_throttled()
+
+        wait_until(is_throttled_beside_another_request, 30, "a throttled request")
+        yield
+
+
+def long_signed_put(client, group):
+    client.aws("sagemaker-featurestore-runtime").put_record(FeatureGroupName=group, Record=record(id="1", at=TIME, city="x" * 300_000))
+
+
 def test_a_request_that_is_not_sent_to_its_end_throttles_only_its_principal(cluster, small_router, team):
     client, admin = map(small_router.client, (team.identity, cluster.admin))
     long_put = person(team.name, city="x" * 300_000)
-    # Two requests of this length reserve the principal's whole share, unless a put holds a part of it at that moment.
-    headers = team.identity.headers() | {"Content-Length": (512 << 20) // 10 // 4 - 1_000}
-    with contextlib.ExitStack() as connections:
-        def is_throttled_beside_another_request():
-            connections.enter_context(contextlib.closing(client.connect())).request("POST", "/get-online-features", "{", headers)
-            return "too many large requests" in client.outcome("PutRecord", **long_put)[1]
-
-        wait_until(is_throttled_beside_another_request, 30, "a throttled put")
+    with unfinished_requests(client, team.identity.headers(), lambda: "too many large requests" in client.outcome("PutRecord", **long_put)[1]):
         assert admin.status("PutRecord", **long_put) == client.status("PutRecord", **person(team.name)) == "OK"
+        assert aws_refusal(long_signed_put, client=client, group=team.name) == "ThrottlingException"
+        wait_until(lambda: team.usage().get("throttled_per_second"), 30, "the refusals are in the usage")
+        wait_until(lambda: small_router.metric('granary_usage_reserved_bytes{budget="requests"}') > 50 << 20, 30, "the gauge")
     wait_until(lambda: client.status("PutRecord", **long_put) == "OK", 30, "the memory of the requests is free")
+
+
+def test_the_id_of_a_key_is_not_enough_to_throttle_its_owner(small_router, team):
+    client, credential = small_router.client(team.identity), f"{team.identity.for_aws()[0]}/20260101/us-east-1/sagemaker/aws4_request"
+    unproven = {"X-Amz-Date": "20260101T000000Z",
+                "Authorization": f"AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders=host;x-amz-date, Signature={'0' * 64}"}
+
+    def is_throttled():
+        with contextlib.closing(client.connect("127.0.0.2")) as connection:
+            return client.http("POST", "/get-online-features", " " * 300_000, unproven, connection)[0] == 429
+
+    with unfinished_requests(client, unproven, is_throttled, "127.0.0.2"):
+        long_signed_put(client, team.name)
+
+
+def test_an_ingest_goes_on_after_its_stream_was_throttled(cluster, small_router, team):
+    client, probes = small_router.client(team.identity), small_router.client(cluster.admin, small_router.probes)
+    refusals = lambda: sum(probes.samples(f'granary_usage_throttled_total{{name="{team.name}"'))
+    is_throttled = lambda: client.status("PutRecord", **person(team.name, city="x" * 300_000)) == "RESOURCE_EXHAUSTED"
+    lines = "".join(json.dumps({"id": id, "at": TIME, "city": "y" * 100_000}) + "\n" for id in range(2, 22))
+    with ThreadPoolExecutor(1) as pool, unfinished_requests(client, team.identity.headers(), is_throttled):
+        # The requests that were begun in vain count too, so the ingest must be seen to cause further refusals.
+        wait_until(refusals, 30, "the refusal of the put")
+        before, ingest = refusals(), pool.submit(client.granary, "ingest", "--group", team.name, "-", text=lines)
+        wait_until(lambda: ingest.done() or refusals() > before + 2, 60, "refusals of the ingest")
+        assert not ingest.done(), ingest.result()
+    ingest.result()
+    assert len(client.call("BatchGetRecord", keys=[{"feature_group": team.name, "record_identifiers": list(map(str, range(2, 22)))}])["records"]) == 20
 
 
 def test_a_description_cannot_fill_the_catalog(team):

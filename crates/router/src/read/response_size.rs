@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use granary_quotas::MemoryKind;
 use granary_types::{Error, MESSAGE_LEN_MAX};
 
 use crate::Router;
@@ -10,9 +11,6 @@ use crate::Router;
 const COUNTED_BYTES_MIN: usize = 16 << 10;
 /// The rows of a read may be larger than its message, because a tensor halves the size of doubles.
 const READ_BYTES_MAX: usize = 2 * MESSAGE_LEN_MAX;
-/// All responses together may take the memory limit divided by this number. While a response is encoded, its copies take several
-/// times its size.
-const MEMORY_PER_BUDGET: u64 = 5;
 /// The budget in a process without a memory limit.
 const DEFAULT_BUDGET: usize = 1 << 30;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -35,10 +33,7 @@ impl Router {
     pub(crate) fn reserve_response(&self, size: ResponseSize, row_bytes: usize) -> Result<(), Error> {
         let bytes = size.copies + size.empty_columns.max(row_bytes);
         let Some(principal) = self.caller.meter().filter(|_| bytes >= COUNTED_BYTES_MIN) else { return Ok(()) };
-        let budget = match self.context.settings.memory.limit_bytes() {
-            0 => DEFAULT_BUDGET,
-            limit => usize::try_from(limit / MEMORY_PER_BUDGET).unwrap_or(usize::MAX),
-        };
+        let budget = MemoryKind::budget_bytes(self.context.settings.memory.limit_bytes()).unwrap_or(DEFAULT_BUDGET);
         let bytes_max = READ_BYTES_MAX.min(budget / 2);
         if bytes > bytes_max {
             let message = "the response is too large for the router: read fewer records or features at once";
