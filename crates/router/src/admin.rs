@@ -3,7 +3,6 @@
 
 mod access_keys;
 pub(crate) mod catalog_changes;
-mod command_checks;
 mod definition_access;
 mod definitions;
 pub(crate) mod feature_groups;
@@ -12,3 +11,4 @@ mod feature_views;
 mod indirect_access;
 pub(crate) mod policies;
 mod quotas;
+mod reserved_tags;

@@ -20,6 +20,8 @@ pub const ADDITION_COUNT_MAX: usize = 100;
 pub const KEY_PART_COUNT_MAX: usize = 8;
 /// The name of the event time feature of a group that [uses the write time](FeatureGroup::uses_write_time).
 pub const WRITTEN_AT: &str = "written_at";
+/// The longest description of a group or view, and the longest text in its settings, in characters.
+const TEXT_LEN_MAX: usize = 4_096;
 /// The most tags of a group.
 pub const TAG_COUNT_MAX: usize = 50;
 /// The longest key of a tag, in characters.
@@ -118,7 +120,7 @@ pub struct OnlineConfig {
     pub ttl: Option<Ttl>,
     /// `Standard`, `Standard_V2` or `InMemory`. Only returned by `DescribeFeatureGroup`.
     pub storage_type: Option<String>,
-    /// Only returned by `DescribeFeatureGroup`, and has no effect: nodes do not encrypt their disks.
+    /// Asks for encrypted disks. The nodes use the key of their own configuration.
     pub kms_key_id: Option<String>,
 }
 
@@ -545,6 +547,36 @@ impl FeatureGroup {
             return Err(Error::invalid(message));
         }
         if self.key_parts.is_empty() { Ok(()) } else { self.check_key_parts() }
+    }
+
+    /// Checks the lengths of the texts that callers choose freely. All groups share the space in the catalog.
+    ///
+    /// # Errors
+    /// `Invalid`, with the field's name.
+    pub fn check_text_lengths(&self) -> Result<(), Error> {
+        let (online, offline) = (self.online.as_ref(), self.offline.as_ref());
+        let table = offline.and_then(|it| it.data_catalog.as_ref());
+        let settings = [
+            ("description", self.description.as_ref()),
+            ("role", self.role_arn.as_ref()),
+            ("storage type", online.and_then(|it| it.storage_type.as_ref())),
+            ("online KMS key", online.and_then(|it| it.kms_key_id.as_ref())),
+            ("offline KMS key", offline.and_then(|it| it.kms_key_id.as_ref())),
+            ("table format", offline.and_then(|it| it.table_format.as_ref())),
+            ("data catalog", table.map(|it| &it.catalog)),
+            ("database", table.map(|it| &it.database)),
+            ("table name", table.map(|it| &it.table)),
+            ("throughput mode", self.throughput.as_ref().map(|it| &it.mode)),
+        ];
+        let tags = self.tags.iter().flat_map(|(key, value)| [("tag", Some(key)), ("tag", Some(value))]);
+        for (field, text) in settings.into_iter().chain(tags) {
+            if text.is_some_and(|text| text.chars().count() > TEXT_LEN_MAX) {
+                return Err(Error::invalid(format!(
+                    "the {field} of a group or view has at most {TEXT_LEN_MAX} characters"
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn check_key_parts(&self) -> Result<(), Error> {

@@ -38,6 +38,7 @@ impl CatalogState {
         }
         check_no_other_case("feature group", &group.name, self.names.keys())?;
         check_one_case("tags", group.tags.keys().map(String::as_str))?;
+        group.check_text_lengths()?;
         self.check_location_is_free(&group, command)?;
         self.check_backup_keeps_key(&group)?;
         self.check_online_key(&group)?;
@@ -115,6 +116,7 @@ impl CatalogState {
 
     /// Replaces a group by its changed version, if the catalog has enough space.
     pub(super) fn change_group(&mut self, group: FeatureGroup) -> Result<Arc<FeatureGroup>, Error> {
+        group.check_text_lengths()?;
         let before = self.groups.get(&group.id).map_or(0, |before| message_len(before));
         self.check_capacity(message_len(&group).saturating_sub(before))?;
         let group = Arc::new(group);

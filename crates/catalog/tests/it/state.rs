@@ -318,10 +318,30 @@ fn a_table_name_belongs_to_one_live_group() {
 #[test]
 fn the_catalog_fits_in_one_message() {
     let mut meta = Meta::new();
-    let mut request = online("big");
-    request.description = "x".repeat(granary_catalog::CATALOG_BYTES_MAX);
-    let rejected = meta.create(create_at(request, NOW_MS)).map_err(|(kind, _)| kind);
-    assert_eq!(rejected, Err("limit_exceeded".to_owned()));
+    let parameters = (0..25).map(|key| (key.to_string(), "x".repeat(255))).collect();
+    let described = v1::Feature { parameters, ..feature("", v1::FeatureType::String) };
+    let outcomes = ["a", "b", "c"].map(|name| {
+        let mut request = online(name);
+        request.features.extend((0..2_000).map(|it| v1::Feature { name: format!("f{it}"), ..described.clone() }));
+        meta.create(create_at(request, NOW_MS)).err().map(|(kind, _)| kind)
+    });
+    assert_eq!(outcomes, [None, None, Some("limit_exceeded".to_owned())]);
+}
+
+#[test]
+fn no_single_text_can_fill_the_catalog() {
+    let fields: [fn(&mut v1::CreateFeatureGroupRequest) -> &mut String; 4] = [
+        |it| &mut it.description,
+        |it| &mut it.role_arn,
+        |it| it.tags.entry("team".to_owned()).or_default(),
+        |it| &mut it.offline.get_or_insert_default().kms_key_id,
+    ];
+    for field in fields {
+        let mut request = online("a");
+        *field(&mut request) = "x".repeat(4_097);
+        let (_, message) = Meta::new().create(create_at(request, NOW_MS)).expect_err("too long");
+        assert!(message.ends_with("at most 4096 characters"), "{message}");
+    }
 }
 
 #[test]

@@ -17,9 +17,9 @@ use granary_proto::v1;
 use granary_runtime::Backoff;
 use granary_types::{Error, ErrorKind, FeatureGroup};
 
-use super::command_checks;
 use super::definition_access::CallerAccess;
 use super::feature_services::done;
+use super::reserved_tags;
 use crate::Router;
 use crate::catalog::find_group;
 
@@ -107,7 +107,7 @@ impl Router {
     async fn plan(&self, files: Vec<v1::DefinitionFile>, scope: Scope) -> Result<(Arc<CatalogView>, Plan), Error> {
         let bytes = files.iter().map(|file| file.sql.len()).sum();
         let (catalog, plan) = self.with_engine(bytes, move |engine, store| engine.plan(store, &files, scope)).await?;
-        command_checks::check_all(&plan.commands, self.context.runtime.now_micros())?;
+        reserved_tags::check_all(&plan.commands, self.context.runtime.now_micros())?;
         Ok((catalog, plan))
     }
 

@@ -18,7 +18,7 @@ use granary_types::{Error, ErrorKind, FeatureGroup, Subject};
 use serde_json::{Value, json};
 
 use crate::Router;
-use crate::admin::{command_checks, indirect_access};
+use crate::admin::{indirect_access, reserved_tags};
 use crate::attempts::Attempts;
 use crate::catalog::catalog_missing;
 use crate::write::outcome::final_error;
@@ -200,7 +200,7 @@ impl Router {
 
     /// Sends a command to the meta group, by way of any node.
     pub(crate) async fn propose(&self, command: Command, deadline: Deadline) -> Result<MetaResponse, Error> {
-        command_checks::check(&command, self.context.runtime.now_micros())?;
+        reserved_tags::check(&command, self.context.runtime.now_micros())?;
         let request = ProposeRequest { command: Some(MetaCommand { command: Some(command) }) };
         let (runtime, settings) = (&self.context.runtime, &self.context.settings);
         let mut attempts = Attempts::new(settings);
