@@ -22,7 +22,7 @@ use granary_proto::internal::{
 };
 use granary_proto::{DESCRIPTORS, MESSAGE_LEN_MAX};
 use granary_quotas::Ledger;
-use granary_runtime::{Runtime, TaskKind};
+use granary_runtime::{FINISH_TIMEOUT, Runtime, TaskKind};
 use granary_tls::Listener;
 use granary_transport::{ClusterCheck, OwnCluster, SameCluster, Services};
 use granary_types::{ClusterId, NodeId, ShardId};
@@ -69,9 +69,6 @@ const TRANSFER_INTERVAL: Duration = Duration::from_millis(40);
 const TRANSFER_SPREAD_MAX: Duration = Duration::from_secs(2);
 
 const PROCESSORS_PER_CHECKPOINTER: usize = 4;
-/// How long a stopping node waits for the connections of its peer port to end. A graceful close alone has no bound: it
-/// waits for a client that never completes its handshake, or that has stopped reading a stream.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a node could not start.
 #[derive(Debug, thiserror::Error)]

@@ -78,6 +78,14 @@ impl Admission {
         }
     }
 
+    async fn wait_for_planner(&self, text_bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
+        let is_long = text_bytes > SHORT_DEFINITIONS_BYTES_MAX;
+        let full = |_| Error::throttled("too many long definitions wait to be planned", Duration::from_secs(1));
+        let _queued = is_long.then(|| self.long_definitions_queue.try_acquire()).transpose().map_err(full)?;
+        let turn = Arc::clone(if is_long { &self.long_definitions } else { &self.short_definitions }).acquire_owned();
+        Ok(turn.await.expect("the semaphore is never closed"))
+    }
+
     /// Adds the permits of an admitted request to a share. `None` if the share is larger than the free capacity.
     fn add_to_share<'a>(&self, share: &'a AtomicUsize, permits: usize) -> Option<ShareGuard<'a>> {
         let grow = |held| (held <= self.requests.available_permits()).then_some(held + permits);
@@ -130,12 +138,7 @@ impl Context {
     /// # Errors
     /// As [`Self::admit`]; throttled if too many calls with long definitions wait.
     pub(crate) async fn admit_definitions(&self, bytes: usize) -> Result<[OwnedSemaphorePermit; 2], Error> {
-        let Admission { short_definitions, long_definitions, long_definitions_queue, .. } = &self.admission;
-        let (request, is_long) = (self.admit(1)?, bytes > SHORT_DEFINITIONS_BYTES_MAX);
-        let full = |_| Error::throttled("too many long definitions wait to be planned", Duration::from_secs(1));
-        let _queued = is_long.then(|| long_definitions_queue.try_acquire()).transpose().map_err(full)?;
-        let turn = Arc::clone(if is_long { long_definitions } else { short_definitions }).acquire_owned();
-        Ok([request, turn.await.expect("the semaphore is never closed")])
+        Ok([self.admit(1)?, self.admission.wait_for_planner(bytes).await?])
     }
 
     /// Admits one put of a batch. Large batches leave a sixteenth of the capacity to other requests.
@@ -192,5 +195,26 @@ impl Context {
         let shares = if class == WriteClass::Bulk { &self.admission.bulk_writes } else { &self.admission.shard_writes };
         let share = &shares[shard as usize % WRITE_SHARES];
         self.admission.add_to_share(share, writes).ok_or_else(full)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn long_definitions_wait_in_a_bounded_queue_that_short_definitions_pass() {
+        let admission = Admission::new(1);
+        let long = || admission.wait_for_planner(SHORT_DEFINITIONS_BYTES_MAX + 1).boxed();
+        let running = long().now_or_never();
+        let mut queued: Vec<_> = (0..LONG_DEFINITIONS_QUEUED).map(|_| long()).collect();
+        assert!(queued.iter_mut().all(|call| call.now_or_never().is_none()));
+        assert!(matches!(long().now_or_never(), Some(Err(_))));
+        assert!(matches!(admission.wait_for_planner(SHORT_DEFINITIONS_BYTES_MAX).now_or_never(), Some(Ok(_))));
+        drop(running);
+        assert!(matches!(queued.remove(0).now_or_never(), Some(Ok(_))));
+        assert!(long().now_or_never().is_none(), "the queue has room again");
     }
 }

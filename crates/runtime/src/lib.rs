@@ -39,6 +39,10 @@ pub use rounds::Rounds;
 pub use spill_directory::SpillDirectory;
 use trace::{Origin, Trace, TraceSink};
 
+/// How long a port waits for its connections after shutdown has begun: as long as a request to a router. A graceful close alone has
+/// no bound, because it waits for a client that never completes its handshake, or that has stopped reading a stream.
+pub const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Wall-clock time.
 pub trait Clock: Send + Sync + fmt::Debug {
     /// Nanoseconds since the Unix epoch.

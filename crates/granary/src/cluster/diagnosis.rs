@@ -493,6 +493,16 @@ mod tests {
     }
 
     #[test]
+    fn an_almost_full_catalog_is_a_problem() {
+        let (mut state, description) = (healthy(), "x".repeat(CATALOG_BYTES_MAX / 100 * 46));
+        let group = granary_proto::v1::FeatureGroup { description, ..Default::default() };
+        state.catalog.feature_groups.push(group.clone());
+        assert!(problems(&state).is_empty());
+        state.catalog.feature_groups.push(group);
+        assert!(problems(&state)[0].starts_with("the catalog is almost full"));
+    }
+
+    #[test]
     fn a_node_may_be_stopped_only_if_every_group_keeps_a_majority() {
         let mut state = healthy();
         assert_eq!(problems(&state), Vec::<String>::new());

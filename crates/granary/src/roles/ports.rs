@@ -18,7 +18,7 @@ use granary_api::{
 use granary_auth::Action;
 use granary_node::Node;
 use granary_proto::DESCRIPTORS;
-use granary_runtime::{Runtime, TaskKind};
+use granary_runtime::{FINISH_TIMEOUT, Runtime, TaskKind};
 use granary_tls::{PeerIdentity, Stream};
 use granary_transport::{Credentials, FRAME_BYTES_MAX};
 use hyper::body::Incoming;
@@ -40,9 +40,6 @@ use crate::cluster::ClusterState;
 
 /// How long other nodes may take to report their status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long requests in progress may take after shutdown has begun: as long as a request to a router.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a connection may stay open without any request.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -40,7 +40,7 @@ use tokio::time::Instant;
 
 use super::value_limits::aggregates::ResultCheck;
 use super::value_limits::budget::ValueLimits;
-use super::value_limits::long_calls::IS_CANCELLED;
+use super::value_limits::long_calls::{IS_CANCELLED, fail_if_cancelled};
 use super::value_limits::operators::InputCheck;
 use super::workarounds::nested_loop_spills;
 
@@ -65,10 +65,7 @@ impl Cancellation {
     /// # Errors
     /// Once the query is cancelled.
     pub(super) fn check(&self) -> Result<()> {
-        if self.0.load(Ordering::Relaxed) {
-            return Err(DataFusionError::Execution("the query was cancelled".to_owned()));
-        }
-        Ok(())
+        fail_if_cancelled(&self.0)
     }
 }
 

@@ -17,6 +17,7 @@ use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, ObjectN
 
 use super::ast::folded;
 use super::visitor::{Rewriter, rewrite_statement};
+use crate::trino::functions::try_function::TRY;
 
 /// A plan may have this many parts, and [`COPIES_MAX`] more for each part of the statement.
 const PARTS_MIN: usize = 100_000;
@@ -215,7 +216,7 @@ impl Copying {
     fn of_function(name: &str) -> Self {
         match name {
             // The type of a lambda is worked out twice.
-            "try" | "granary_try" => Self::All,
+            "try" | TRY => Self::All,
             _ if COALESCING_FUNCTIONS.contains(&name) => Self::AllButLast,
             _ => Self::None,
         }
@@ -356,6 +357,8 @@ mod tests {
             ("SELECT a + 1 IN (1, 2, 3)", 8, 23, 1),
             ("SELECT (SELECT 1)", 4, 33, 1),
             ("SELECT Coalesce(a + 1, a + 2)", 8, 20, 1),
+            ("SELECT TRY(a + 1)", 5, 17, 1),
+            ("SELECT granary_try(a + 1)", 5, 17, 1),
             ("SELECT CASE WHEN a THEN 1 WHEN b THEN 2 ELSE 3 END", 7, 18, 1),
             ("WITH t AS (SELECT a + 1), u AS (SELECT 1 FROM t, T) SELECT 1 FROM u, u", 10, 85, 1),
             ("SELECT 1 GROUP BY a, CUBE (b, c, d), ROLLUP (e, f)", 10, 19, 24),

@@ -43,7 +43,11 @@ pub(crate) async fn plan<T>(mut planning: BoxFuture<'_, T>) -> T {
 /// Fails if the present query was cancelled. Operators that become functions also call this for their types: the planner asks
 /// for these types so often that one of its steps can take hours for a long chain of operators.
 pub(crate) fn check_cancelled() -> Result<()> {
-    if IS_CANCELLED.try_with(|it| it.load(Ordering::Relaxed)).unwrap_or(false) {
+    IS_CANCELLED.try_with(|it| fail_if_cancelled(it)).unwrap_or(Ok(()))
+}
+
+pub(crate) fn fail_if_cancelled(is_cancelled: &AtomicBool) -> Result<()> {
+    if is_cancelled.load(Ordering::Relaxed) {
         return Err(DataFusionError::Execution("the query was cancelled".to_owned()));
     }
     Ok(())
