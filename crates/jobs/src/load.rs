@@ -65,7 +65,20 @@ struct Call {
 /// The messages of a client. The channel is closed when they are dropped.
 struct Messages {
     stream: Streaming<LoadRequest>,
-    _in_use: oneshot::Sender<()>,
+    throttled: oneshot::Sender<ApiError>,
+}
+
+impl Messages {
+    /// Reads all messages. If the stream is throttled, the call gets that error too, so that its client repeats the load.
+    async fn read(mut self, receiver: Receiver<'_, '_>) -> Result<Received, Error> {
+        let received = Box::pin(receiver.run(&mut self.stream)).await;
+        if let Err(Error::Refused(error)) = &received
+            && error.retry_after().is_some()
+        {
+            self.throttled.send(error.clone()).ok();
+        }
+        received
+    }
 }
 
 impl Context {
@@ -78,16 +91,16 @@ impl Context {
         self: Arc<Self>,
         caller: &Caller,
         mut stream: Streaming<LoadRequest>,
-    ) -> Result<(Operation, oneshot::Receiver<()>), Error> {
+    ) -> Result<(Operation, oneshot::Receiver<ApiError>), Error> {
         let Part::Options(options) = next_part(&mut stream).await? else {
             return Err(ApiError::invalid("the first message of a load must have its options").into());
         };
         let call = Box::pin(self.begin_call(caller, options, false)).await?;
         let (options, group) =
             (LoadOptions { files: Vec::new(), ..call.options.clone() }, Arc::clone(&call.checker.group));
-        let (_in_use, released) = oneshot::channel();
+        let (throttled, released) = oneshot::channel();
         let work = work(move |job| async move {
-            self.run_load(&job, call, Messages { stream, _in_use }).await.map(Outcome::Load)
+            self.run_load(&job, call, Messages { stream, throttled }).await.map(Outcome::Load)
         });
         Ok((operation(options, group, work), released))
     }
@@ -116,17 +129,16 @@ impl Context {
         &self,
         job: &RunningJob,
         call: &Call,
-        mut messages: Messages,
+        messages: Messages,
         mut destination: Destination<'_, '_>,
     ) -> Result<Received, Error> {
         job.counted_step("receive rows", 0, "rows");
         let Some(merged_at_us) = call.merged_at_us else {
-            return Box::pin(Receiver::new(job, &self.query, call, destination).run(&mut messages.stream)).await;
+            return messages.read(Receiver::new(job, &self.query, call, destination)).await;
         };
         let mut rows = PartialRows::new(&call.checker, &self.query)?;
         let receiver = Receiver::new(job, &self.query, call, Destination::Partial(&mut rows));
-        let received = Box::pin(receiver.run(&mut messages.stream)).await?;
-        drop(messages);
+        let received = messages.read(receiver).await?;
         if received.response.invalid_rows == 0 {
             let merged = async {
                 let mut merged = rows.merge(self, job, merge_stamp(merged_at_us, &received.files)).await?;

@@ -120,7 +120,9 @@ impl Jobs for JobService {
             let (operation, received) = Arc::clone(&runner.context).load(&caller, messages).await?;
             let job = runner.start(caller, operation).await?;
             // The response ends the client's stream. The channel is closed when the load has dropped that stream.
-            let _ = received.await;
+            if let Ok(throttled) = received.await {
+                return Err(throttled);
+            }
             Ok(job.state.borrow().clone())
         })
         .await

@@ -26,7 +26,7 @@ use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
 use futures::TryStreamExt;
 use granary_ingest::columns::count_rows;
 use granary_proto::MESSAGE_LEN_MAX;
-use granary_proto::convert::kind_of_status;
+use granary_proto::convert::error_of_status;
 use granary_types::{ApiError, ErrorKind};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
@@ -233,7 +233,7 @@ pub async fn next_message<T>(messages: &mut Streaming<T>, what: &str) -> Result<
         let message = format!("no rows of {what} arrived for {} s", ROWS_TIMEOUT.as_secs());
         Err(tonic::Status::deadline_exceeded(message))
     });
-    message.map_err(|status| ApiError::new(kind_of_status(&status), status.message()))
+    message.map_err(|status| error_of_status(&status))
 }
 
 /// Decodes an Arrow stream from a client.

@@ -385,13 +385,13 @@ def test_a_request_is_refused_before_it_is_decoded(small_router, team):
 
 
 @contextlib.contextmanager
-def unfinished_requests(client, headers, is_throttled, source_ip="127.0.0.1"):
+def unfinished_requests(client, headers, is_throttled, source_ip="127.0.0.1", path="/get-online-features"):
     """Begins large requests until `is_throttled`, and does not send them to their end."""
     # Two requests of this length reserve their owner's whole share, unless another request holds a part of it at that moment.
     headers = headers | {"Content-Length": (512 << 20) // 10 // 4 - 1_000}
     with contextlib.ExitStack() as connections:
         def is_throttled_beside_another_request():
-            connections.enter_context(contextlib.closing(client.connect(source_ip))).request("POST", "/get-online-features", "{", headers)
+            connections.enter_context(contextlib.closing(client.connect(source_ip))).request("POST", path, "{", headers)
             return is_throttled()
 
         wait_until(is_throttled_beside_another_request, 30, "a throttled request")
@@ -439,6 +439,22 @@ def test_an_ingest_goes_on_after_its_stream_was_throttled(cluster, small_router,
         assert not ingest.done(), ingest.result()
     ingest.result()
     assert len(client.call("BatchGetRecord", keys=[{"feature_group": team.name, "record_identifiers": list(map(str, range(2, 22)))}])["records"]) == 20
+
+
+def test_a_load_that_is_throttled_midway_is_repeated(cluster, team, tmp_path):
+    query, file = cluster.add("query"), tmp_path / "people.csv"
+    query.settings["memory.limit"] = "512MiB"
+    client = query.start().client(team.identity)
+    file.write_text("id,at,city\n" + "".join(f"{id},{TIME},{'y' * 100_000}\n" for id in range(20)))
+    is_throttled = lambda: client.status("Sql", sql="SELECT 1" + " " * 50_000) == "RESOURCE_EXHAUSTED"
+    athena = team.identity.headers() | {"X-Amz-Target": "AmazonAthena.ListWorkGroups"}
+    run = lambda *arguments: team.client.granary(*arguments, "--query-endpoint", query.endpoint)
+    with ThreadPoolExecutor(1) as pool, unfinished_requests(client, athena, is_throttled, path="/"):
+        load = pool.submit(run, "load", team.name, str(file))
+        wait_until(lambda: "too many large requests" in str(client.call("ListJobs", feature_group=team.name)), 60, "a throttled load")
+    load.result()
+    assert run("sql", f"SELECT count(*) AS n FROM {team.name}", "--output=csv").split()[:2] == ["n", "20"]
+    query.stop()
 
 
 def test_a_description_cannot_fill_the_catalog(team):

@@ -1,7 +1,7 @@
 //! `Ingest`: converts messages to items of the router's stream of writes, and outcomes to messages.
 
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use granary_proto::convert::{kind_code, kind_of_status, status_of};
+use granary_proto::convert::{error_of_status, kind_code, status_of};
 use granary_proto::v1;
 use granary_proto::v1::ingest_item::Write;
 use granary_router::{IngestItem, IngestOutcome, IngestWrite, Router, Session};
@@ -18,7 +18,7 @@ pub(super) fn run(
 ) -> impl Stream<Item = Result<v1::IngestResponse, Status>> + Send + use<> {
     let items = messages
         .map_ok(|message| stream::iter(message.items.into_iter().map(item).map(Ok)))
-        .map_err(|status| Error::new(kind_of_status(&status), status.message()))
+        .map_err(|status| error_of_status(&status))
         .try_flatten();
     let ingested = Box::pin(router.ingest(items));
     let background = router.runtime().background();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogState, CatalogView};
 use granary_consensus::Group;
-use granary_proto::convert::{kind_of_status, status_of};
+use granary_proto::convert::{error_of_status, status_of};
 use granary_proto::internal::change_cluster_request::Change as Requested;
 use granary_proto::internal::membership_command::Change;
 use granary_proto::internal::{
@@ -46,7 +46,7 @@ impl Admin for MetaService {
         let audit =
             caller.authorize_change(Action::ChangeCluster, Resource::Cluster, details).map_err(|it| status_of(&it))?;
         let changed = self.change(change, forwards).await;
-        audit.finish(changed.map_err(|it| Error::new(kind_of_status(&it), it.message()))).map_err(|it| status_of(&it))
+        audit.finish(changed.map_err(|it| error_of_status(&it))).map_err(|it| status_of(&it))
     }
 
     async fn forget_role(&self, request: Request<ForgetRoleRequest>) -> Result<Response<ForgetRoleResponse>, Status> {

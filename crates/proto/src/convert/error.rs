@@ -46,6 +46,14 @@ pub fn retry_after_of(status: &Status) -> Option<Duration> {
     Some(Duration::from_millis(milliseconds.into()))
 }
 
+/// The error of a gRPC status, with its time to wait.
+pub fn error_of_status(status: &Status) -> Error {
+    match retry_after_of(status) {
+        Some(wait) => Error::throttled(status.message(), wait),
+        None => Error::new(kind_of_status(status), status.message()),
+    }
+}
+
 /// The outcome of a failed request in metrics: `throttled`, or the code of its kind.
 pub fn outcome_code(error: &Error) -> &'static str {
     if error.retry_after_ms > 0 { "throttled" } else { kind_code(error.kind) }
