@@ -23,6 +23,7 @@ mod load_shedding;
 mod metering;
 mod metrics;
 mod read;
+mod request_timer;
 mod settings;
 mod warm_up;
 mod write;

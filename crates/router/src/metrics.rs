@@ -117,27 +117,16 @@ impl Metrics {
 
     /// Records the outcome and the latency of a request.
     pub(crate) fn observe_request<T>(&self, operation: &str, seconds: f64, result: &Result<T, Error>) {
-        let outcome = result.as_ref().map_or_else(outcome_code, |_| "ok");
-        self.requests.with_label_values(&[operation, outcome]).inc();
-        self.seconds.with_label_values(&[operation]).observe(seconds);
-        if let Err(error) = result
-            && is_failure(outcome)
-        {
-            self.causes.record(operation, &error.message);
-        }
+        let (outcome, cause) =
+            result.as_ref().map_or_else(|error| (outcome_code(error), &*error.message), |_| ("ok", ""));
+        self.observe(operation, seconds, outcome, cause);
     }
 
-    /// Like [`Self::observe_request`], for a read whose keys have `errors`. The read has failed if a key has.
-    pub(crate) fn observe_keys<'a, T>(
-        &self,
-        operation: &str,
-        seconds: f64,
-        result: &Result<T, Error>,
-        mut errors: impl Iterator<Item = &'a Error>,
-    ) {
-        match errors.find(|error| is_failure(outcome_code(error))) {
-            Some(error) => self.observe_request::<()>(operation, seconds, &Err(error.clone())),
-            None => self.observe_request(operation, seconds, result),
+    pub(crate) fn observe(&self, operation: &str, seconds: f64, outcome: &str, cause: &str) {
+        self.requests.with_label_values(&[operation, outcome]).inc();
+        self.seconds.with_label_values(&[operation]).observe(seconds);
+        if is_failure(outcome) {
+            self.causes.record(operation, cause);
         }
     }
 

@@ -124,7 +124,7 @@ impl Router {
     /// `NotFound` for an unknown group; `Invalid` for an unknown feature or a group without online store;
     /// `Overloaded`; `Unavailable` if no replica answered in time.
     pub async fn get(&self, command: GetCommand) -> Result<Option<OnlineRecord>, Error> {
-        let began = self.context.runtime.instant();
+        let timer = self.time_request("get_record", command.timeout);
         let GetCommand { group, identifier, features, consistency, timeout } = command;
         let keys = vec![BatchKeys { group, identifiers: vec![identifier], features }];
         let response = self.read(Action::GetRecord, BatchGetCommand { keys, consistency, timeout }).await;
@@ -132,7 +132,7 @@ impl Router {
             Some(failure) => Err(failure.error),
             None => Ok(response.records.pop().map(|found| found.record)),
         });
-        self.context.metrics.observe_request("get_record", began.elapsed().as_secs_f64(), &result);
+        timer.observe(&result);
         result
     }
 
@@ -141,10 +141,10 @@ impl Router {
     /// # Errors
     /// `Invalid` for no keys or too many, and for a response that is too large; `Overloaded`.
     pub async fn batch_get(&self, command: BatchGetCommand) -> Result<BatchGetResponse, Error> {
-        let began = self.context.runtime.instant();
+        let timer = self.time_request("batch_get_record", command.timeout);
         let result = self.read(Action::BatchGetRecord, command).await;
         let errors = result.iter().flat_map(|response| &response.failures).map(|failure| &failure.error);
-        self.context.metrics.observe_keys("batch_get_record", began.elapsed().as_secs_f64(), &result, errors);
+        timer.observe_keys(&result, errors);
         result
     }
 

@@ -106,18 +106,18 @@ impl Router {
     /// `NotFound` for an unknown group; `Invalid` for a record that does not fit it; `Overloaded` and `Unavailable`
     /// if nothing was changed; `Unknown` if the write may have been applied.
     pub async fn put<T: AsRef<str>>(&self, command: PutCommand<T>) -> Result<WriteAck, Error> {
-        let began = self.context.runtime.instant();
+        let timer = self.time_request("put_record", command.timeout);
         let put = async {
-            let _admitted = (self.context.admit(1)?, self.admit_writer(began)?);
+            let _admitted = (self.context.admit(1)?, self.admit_writer(timer.began)?);
             let deadline = self.context.deadline(command.timeout);
             self.learn_names(std::slice::from_ref(&command)).await?;
             let write = self.validate_put(Action::PutRecord, command)?;
-            self.meter_write(&write, began)?;
+            self.meter_write(&write, timer.began)?;
             let class = if write.kept.is_some() { WriteClass::Updates } else { WriteClass::Plain };
             self.write(class, write.slot, write_to_wire(&write), deadline).await
         };
         let result = put.await;
-        self.context.metrics.observe_request("put_record", began.elapsed().as_secs_f64(), &result);
+        timer.observe(&result);
         result
     }
 
@@ -126,17 +126,17 @@ impl Router {
     /// # Errors
     /// As [`Router::put`]; `Invalid` also for a hard delete that is older than the record.
     pub async fn delete_record(&self, command: DeleteCommand) -> Result<WriteAck, Error> {
-        let began = self.context.runtime.instant();
+        let timer = self.time_request("delete_record", command.timeout);
         let delete = async {
-            let _admitted = (self.context.admit(1)?, self.admit_writer(began)?);
+            let _admitted = (self.context.admit(1)?, self.admit_writer(timer.began)?);
             let deadline = self.context.deadline(command.timeout);
             let group = self.authorized_group(Action::DeleteRecord, &command.group).await?;
             let write = self.validate_delete(&group, command)?;
-            self.meter_write(&write, began)?;
+            self.meter_write(&write, timer.began)?;
             self.write(WriteClass::Plain, write.slot, write_to_wire(&write), deadline).await
         };
         let result = delete.await;
-        self.context.metrics.observe_request("delete_record", began.elapsed().as_secs_f64(), &result);
+        timer.observe(&result);
         result
     }
 

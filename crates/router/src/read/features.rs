@@ -136,14 +136,9 @@ impl Router {
     /// store, and for a response that is too large; `NotFound` for an unknown group; `Overloaded`. For a tensor also `Invalid` for lists of keys with
     /// different lengths, for features that are no numbers, booleans or vectors, and for a value that the tensor's type cannot represent.
     pub async fn get_features(&self, command: FeaturesCommand) -> Result<Features, Error> {
-        let began = self.context.runtime.instant();
+        let timer = self.time_request("get_features", command.timeout);
         let result = self.read_features(command).await;
-        self.context.metrics.observe_keys(
-            "get_features",
-            began.elapsed().as_secs_f64(),
-            &result,
-            entity_errors(&result),
-        );
+        timer.observe_keys(&result, entity_errors(&result));
         result
     }
 
@@ -188,17 +183,12 @@ impl Router {
         selected: &[(&ResolvedSelection, usize)],
         computed: Option<ServiceRead>,
     ) -> Result<Features, Error> {
-        let began = self.context.runtime.instant();
+        let timer = self.time_request("get_features", None);
         let result = match self.admit_lists(keys, selected.iter().map(|(_, list)| *list)) {
             Ok(_permit) => self.read_and_compute(keys, selected, ReadOptions::default(), computed).await,
             Err(refused) => Err(refused),
         };
-        self.context.metrics.observe_keys(
-            "get_features",
-            began.elapsed().as_secs_f64(),
-            &result,
-            entity_errors(&result),
-        );
+        timer.observe_keys(&result, entity_errors(&result));
         result
     }
 

@@ -128,9 +128,9 @@ impl Router {
     /// `NotFound` for an unknown group; `Invalid` for an unknown feature, a group without online store, or a cursor of
     /// another group; `Overloaded`; `Unavailable` if a shard did not respond in time.
     pub async fn list_records(&self, command: ListCommand) -> Result<ListResponse, Error> {
-        let began = self.context.runtime.instant();
+        let timer = self.time_request("list_records", command.timeout);
         let result = self.list_unmeasured(command).await;
-        self.context.metrics.observe_request("list_records", began.elapsed().as_secs_f64(), &result);
+        timer.observe(&result);
         result
     }
 

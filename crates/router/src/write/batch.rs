@@ -106,6 +106,7 @@ impl Router {
         deadline: Deadline,
     ) -> Vec<Result<WriteAck, Error>> {
         let began = self.context.runtime.instant();
+        let timer = self.time_request("put_record", Some(deadline.0.saturating_duration_since(began)));
         let (mut by_shard, mut results) = (BatchByShard::default(), vec![None; puts.len()]);
         let (has_many, mut row_bytes) = (puts.len() >= BULK_PUTS_MIN, 0);
         let mut small_class = WriteClass::Plain;
@@ -113,7 +114,7 @@ impl Router {
             Ok(load) => load,
             Err(error) => {
                 let throttled = Err(error);
-                self.context.metrics.observe_request("put_record", 0.0, &throttled);
+                timer.observe(&throttled);
                 return vec![throttled; puts.len()];
             }
         };
@@ -144,9 +145,9 @@ impl Router {
         for (index, result) in sent.into_iter().flatten() {
             results[index] = Some(result);
         }
-        let seconds = began.elapsed().as_secs_f64();
+        let elapsed = began.elapsed();
         let results = results.into_iter().map(|result| result.expect("each put was refused or sent"));
-        results.inspect(|result| self.context.metrics.observe_request("put_record", seconds, result)).collect()
+        results.inspect(|result| timer.observe_after(elapsed, result.as_ref().err())).collect()
     }
 
     /// Sends a batch to its shard, and retries each put that was not acknowledged. Returns results with the indexes of

@@ -47,9 +47,9 @@ impl Router {
     /// online store out, or a record that would be too long; `Overloaded` and `Unavailable` if nothing was changed;
     /// `Unknown` if the update may have been applied.
     pub async fn update_record(&self, command: UpdateCommand) -> Result<WriteAck, Error> {
-        let began = self.context.runtime.instant();
+        let timer = self.time_request("update_record", command.timeout);
         let result = self.update_unmeasured(command).await;
-        self.context.metrics.observe_request("update_record", began.elapsed().as_secs_f64(), &result);
+        timer.observe(&result);
         result
     }
 
