@@ -197,3 +197,17 @@ tests:
       - expr: count(ALERTS{alertname="GranaryObjectStoreFailing", alertstate="firing"})
         eval_time: 4m
         exp_samples: []
+
+  - name: a restore replaces the routers that refused puts, and restarts the sequences
+    interval: 30s
+    input_series:
+      - series: granary_router_requests_total{job="granary", operation="put_record", outcome="unavailable"}
+        values: 0x18 50 100 stale
+      - series: granary_node_change_log_last_sequence{job="granary", shard="1"}
+        values: 5000+10x20 10+10x30
+      - series: granary_node_change_log_trimmed_sequence{job="granary", shard="1"}
+        values: 4995+10x20 5+10x30
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname=~"GranaryRequestsFailing|GranaryOfflineStalled", alertstate="firing"}[25m])
+        eval_time: 25m
+        exp_samples: []

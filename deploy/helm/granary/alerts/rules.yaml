@@ -66,7 +66,7 @@ groups:
   - name: granary-online
     rules:
       - alert: GranaryRequestsFailing
-        # It begins only if requests failed both a minute ago and between the last two scrapes.
+        # It begins only if requests failed both a minute ago and between the last two scrapes of a router that still runs.
         expr: |
           sum by (job, operation) (rate(granary_router_requests_total{
             job="granary", outcome=~"unavailable|unknown|overloaded|internal|corrupt"
@@ -76,6 +76,7 @@ groups:
             irate(granary_router_requests_total{
               job="granary", outcome=~"unavailable|unknown|overloaded|internal|corrupt"
             }[2m]) > 0
+            and granary_router_requests_total{job="granary"}
             and on (job, operation) rate(granary_router_requests_total{
               job="granary", outcome=~"unavailable|unknown|overloaded|internal|corrupt"
             }[2m] offset 1m) > 0
@@ -182,11 +183,12 @@ groups:
           summary: "The object store is unavailable, or refuses requests."
           runbook_url: docs/operations/runbooks/GranaryObjectStoreFailing.md
       - alert: GranaryOfflineStalled
-        # Only metrics of nodes, because a compactor that is dead or stuck reports no delay.
+        # Only metrics of nodes, because a compactor that is dead or stuck reports no delay. A restore restarts the sequences.
         expr: |
           count by (job) (
             max by (job, shard) (granary_node_change_log_last_sequence{job="granary"} offset 5m)
             > max by (job, shard) (granary_node_change_log_trimmed_sequence{job="granary"})
+            <= max by (job, shard) (granary_node_change_log_last_sequence{job="granary"})
           )
         for: 2m
         labels: {severity: critical}
