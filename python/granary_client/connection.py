@@ -36,23 +36,29 @@ _OPTIONS: list[tuple[str, Any]] = [
     ("grpc.max_reconnect_backoff_ms", 1_000),
     # Despite its name, this is the timeout of an attempt to connect. It grows with the pause, for slow networks.
     ("grpc.min_reconnect_backoff_ms", 300),
-    # A process may be busy for this long. The timeouts of keepalives below are for its machine (TCP_USER_TIMEOUT).
-    ("grpc.http2.ping_timeout_ms", 30_000),
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.max_receive_message_length", -1),
     ("grpc.max_send_message_length", -1),
 ]
-# Another router can take a call at once.
-_ROUTER_OPTIONS = [*_OPTIONS, ("grpc.keepalive_time_ms", 1_000), ("grpc.keepalive_timeout_ms", 1_000)]
+
+
+def _options(machine_ms: int, process_ms: int) -> list[tuple[str, Any]]:
+    """A connection is given up when the server's kernel, or its process, has been silent for so long."""
+    keepalive = [("grpc.keepalive_time_ms", machine_ms), ("grpc.keepalive_timeout_ms", machine_ms)]
+    return [*_OPTIONS, *keepalive, ("grpc.http2.ping_timeout_ms", process_ms)]
+
+
+# Another router can take a call at once, and should get the call before the default timeout.
+_ROUTER_OPTIONS = _options(machine_ms=1_000, process_ms=5_000)
 # A query or an upload would have to start again, so it should outlast a short fault of the network.
-_QUERY_OPTIONS = [*_OPTIONS, ("grpc.keepalive_time_ms", 10_000), ("grpc.keepalive_timeout_ms", 10_000)]
+_QUERY_OPTIONS = _options(machine_ms=10_000, process_ms=30_000)
 
 # gRPC's words for a call that was never sent, because the last attempt to connect got no answer.
 _UNANSWERED = re.compile(
     "failed to connect to all addresses.*(timed out|timeout|deadline|shutdown|no route to host)", re.IGNORECASE
 )
-# Its words for the calls of a connection that the kernel has given up.
-_MACHINE_LOST = re.compile(r"(recvmsg|sendmsg): ?Connection timed out")
+# Its words for the calls of a connection that was given up.
+_SERVER_LOST = re.compile(r"(recvmsg|sendmsg): ?Connection timed out|[Pp]ing timeout")
 _CONNECT_PAUSE = 0.05
 _ATTEMPT_TIME_MIN = 0.05
 
@@ -111,7 +117,7 @@ class Retries:
     def delay(self, method: Method, error: grpc.RpcError, attempt: int, deadline: float) -> float | None:
         """Returns the seconds to wait before the next attempt, or None if there should be none."""
         details = (error.details() or "") if error.code() is grpc.StatusCode.UNAVAILABLE else ""
-        if _UNANSWERED.match(details) or (method.is_repeatable and _MACHINE_LOST.search(details)):
+        if _UNANSWERED.match(details) or (method.is_repeatable and _SERVER_LOST.search(details)):
             # No live server has the call, so the retry adds no load, and needs no budget.
             return _CONNECT_PAUSE if time.monotonic() + 2 * _CONNECT_PAUSE < deadline else None
         if not method.is_repeatable or error.code() not in self._REPEATED:

@@ -46,6 +46,10 @@ class Balancer:
             attach(target, DROP)
         threading.Thread(target=self._recover_after, args=[attempts], daemon=True).start()
 
+    def freeze_process(self) -> None:
+        """The open connections get no more responses, but the kernel still acknowledges."""
+        self._silenced.update(self._sockets)
+
     def close(self) -> None:
         self._is_closed = True
         for target in [self._listener, *self._sockets]:

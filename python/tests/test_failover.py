@@ -31,6 +31,13 @@ def test_no_call_fails_although_more_threads_wait_than_the_budget_has_retries(ba
     assert len(balancer.hanging) >= 2
 
 
+def test_a_call_gets_past_a_frozen_router_within_the_default_timeout(balancer: Balancer) -> None:
+    access = granary.connect(balancer.endpoint).access
+    expected = access.whoami()
+    balancer.freeze_process()
+    assert access.whoami() == expected
+
+
 def test_a_call_that_cannot_be_repeated_waits_for_a_connection(
     balancer: Balancer, new_name: Callable[[str], str]
 ) -> None:
