@@ -172,7 +172,11 @@ pub(crate) fn kind_of(error: &anyhow::Error) -> ErrorKind {
 /// Formats an error as one line of text, or as one JSON object.
 pub(crate) fn render(error: &anyhow::Error, json: bool) -> String {
     let message = format!("{error:#}");
-    let message = if outage::shorten(&message).is_some() { with_causes(&**error) } else { message };
+    let message = if outage::shorten(&message).is_some() {
+        with_causes(&**error)
+    } else {
+        outage::refusal_with_path(&message).unwrap_or(message)
+    };
     if json {
         let code = if error.is::<CheckFailed>() { "check_failed" } else { kind_code(kind_of(error)) };
         serde_json::json!({ "error": { "kind": code, "message": message } }).to_string()

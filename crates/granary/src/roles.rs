@@ -145,7 +145,10 @@ pub(crate) async fn node(config: Config, runtime: Runtime) -> anyhow::Result<()>
 /// Runs a router until the process is asked to stop.
 pub(crate) async fn router(config: Config, runtime: Runtime) -> anyhow::Result<()> {
     let Process { runtime, signals, registry, security } = Process::start(&config, runtime).await?;
-    let listener = security.bind(&config.router.listen).await?;
+    let mut listener = security.bind(&config.router.listen).await?;
+    listener.reporter = security.reporter.clone();
+    let machine = config.node.machine.clone().unwrap_or_default();
+    security.reporter.add(move |report| report.machine.clone_from(&machine));
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
     let catalog = follow_catalog("router", &runtime, &config.cluster.seeds, &security, &registry)?;
@@ -163,7 +166,9 @@ pub(crate) async fn router(config: Config, runtime: Runtime) -> anyhow::Result<(
     let server = serve(&runtime, listener, service);
     let stopped = wait_for_stop(&runtime).await;
     if stopped.is_ok() {
-        signals.drain(&runtime, &health, feature_store_server::SERVICE_NAME, config.shutdown.initial_wait).await;
+        let drained =
+            signals.drain(&runtime, &health, feature_store_server::SERVICE_NAME, config.shutdown.initial_wait);
+        tokio::join!(drained, security.reporter.announce_stop());
     }
     runtime.begin_shutdown();
     server.await.context("serve the public API")?;

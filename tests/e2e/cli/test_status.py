@@ -1,6 +1,7 @@
 """`granary status`, errors and logs name the real cause of a fault."""
 
 import concurrent.futures
+import http.client
 import itertools
 import os
 import re
@@ -135,11 +136,14 @@ def test_a_shared_machine_is_a_problem_and_a_drained_node_is_not(tmp_path):
         assert status["nodes"][1] == {"node": int(number), "address": second.address, "drained": True}
 
 
-def test_a_role_without_a_process_is_a_problem_and_a_lost_spare_is_not(tmp_path):
-    with Cluster(tmp_path, ["node", "router", "router", "query", "compactor"]) as cluster:
+def test_a_role_without_a_process_and_a_lost_router_are_problems(tmp_path):
+    with Cluster(tmp_path, ["node", "router", "router", "query", "compactor", "router"]) as cluster:
         cluster.start({"cluster.shards": 1, "cluster.replicas": 1, "backup.enabled": "false"})
         count = lambda: len(cluster.router.status()["processes"])
-        wait_until(lambda: count() == 5, 60, "all processes report")
+        wait_until(lambda: count() == 6, 60, "all processes report")
+        uptimes_ms = lambda: [it["uptime_ms"] for it in cluster.router.status()["processes"]]
+        wait_until(lambda: min(uptimes_ms()) > 9_000, 60, "each router has reported since the last start", pause=1)
+        cluster.processes[-1].stop()
         endless = [cluster.query.program, "sql", "SELECT * FROM range(1000000000000)", "--output=csv"]
         endless += [f"--endpoint={cluster.router.endpoint}", f"--query-endpoint={cluster.query.endpoint}"]
         slow = subprocess.run([*endless, "--timeout=1s"], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, timeout=60)
@@ -147,10 +151,12 @@ def test_a_role_without_a_process_is_a_problem_and_a_lost_spare_is_not(tmp_path)
         assert re.search(f"{cluster.query.endpoint} did not .* in time|its deadline", slow.stderr), slow.stderr
         with subprocess.Popen(endless, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as query:
             assert query.stdout.readline() == "value\n"
-            for process in cluster.processes[2:]:
+            for process in cluster.processes[2:-1]:
                 process.kill()
             assert "broke during the response" in query.communicate(timeout=60)[1]
-        wait_until(lambda: count() == 2, 90, "three processes are gone", pause=1)
+        wait_until(lambda: count() == 2, 90, "four processes are gone", pause=1)
+        assert re.search(r"router [^ ,]+ has stopped reporting", str(cluster.router.status()["problems"]))
+        cluster.router.granary("cluster", "forget-role", "router")
         cluster.router.granary("cluster", "forget-role", "compactor", "--dry-run")
         assert "`granary cluster forget-role compactor`" in str(cluster.router.status()["problems"])
         cluster.router.granary("cluster", "forget-role", "compactor")
@@ -160,12 +166,34 @@ def test_a_role_without_a_process_is_a_problem_and_a_lost_spare_is_not(tmp_path)
         wait_until(lambda: not cluster.router.status()["problems"], 60, "no problems")
 
 
-def test_a_router_that_reaches_no_node_is_not_ready(tmp_path):
+def test_a_router_that_reaches_no_node_sends_its_clients_away(tmp_path):
     with Cluster(tmp_path, ["node", "router"]) as cluster:
         cluster.start({"cluster.shards": 1, "cluster.replicas": 1})
-        with paused(*cluster.nodes):
+        connection = http.client.HTTPConnection(cluster.router.endpoint.removeprefix("http://"), timeout=60)
+        connection.request("GET", "/livez")
+        connection.getresponse().read()
+        with paused(*cluster.nodes), connection.sock:
+            assert connection.sock.recv(1) == b"", "the router closes the connection"
             wait_until(lambda: not cluster.router.ready(), 60, "the router leaves its load balancer", pause=0.5)
         cluster.router.wait()
+
+
+def test_an_impatient_caller_is_no_failure_of_the_cluster(tmp_path):
+    with secured.Cluster(tmp_path, ["node", "router"]) as cluster:
+        client = cluster.start(cluster.authentication | {"cluster.replicas": 1}).router.client(cluster.admin)
+        secured.create_people(client, "people")
+        get = client.channel.unary_unary("/granary.v1.FeatureStore/GetRecord")
+        request = secured.encode("GetRecord", {"feature_group": "people", "record_identifier": "1"})
+
+        def count(outcome, timeout):
+            get.future(request, timeout, list(cluster.admin.headers().items())).exception()
+            return sum(client.samples(f'granary_router_requests_total{{operation="get_record",outcome="{outcome}"'))
+
+        with paused(*cluster.nodes):
+            wait_until(lambda: count("short_timeout", 0.008), 30, "a short timeout")
+            assert count("unavailable", 0.008) == 0
+            wait_until(lambda: count("unavailable", 0.05) >= 10, 30, "failures")
+        wait_until(lambda: re.search(r"timeout_ms=\d+ principal=admin", client.granary("status", "--seeds", cluster.nodes[0].address, code=None)), 30, "the caller is named")
 
 
 def test_a_refused_key_is_forbidden_and_no_timeout(tmp_path):

@@ -193,7 +193,9 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
             "nodes": shard.replicas.iter().map(|replica| replica.node).collect::<Vec<_>>(),
         })).collect::<Vec<_>>(),
         "nodes": nodes.iter().map(node).collect::<Vec<_>>(),
-        "processes": state.processes.iter().map(|it| json!({ "role": it.role, "name": it.name })).collect::<Vec<_>>(),
+        "processes": state.processes.iter().map(|it| {
+            json!({ "role": it.role, "name": it.name, "uptime_ms": it.uptime_ms })
+        }).collect::<Vec<_>>(),
         "warehouses": state.warehouses().into_iter().map(|(location, problem)| {
             json!({ "location": location, "is_owned": problem.is_empty() })
         }).collect::<Vec<_>>(),

@@ -2,6 +2,7 @@
 
 mod encryption;
 mod requests;
+mod routers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,8 +87,10 @@ impl ClusterState {
         }
         problems.extend(self.process_problems());
         problems.extend(self.missing_role_problems());
+        problems.extend(self.silent_router_problem());
         problems.extend(self.offline_problems());
         problems.extend(self.machine_problems());
+        problems.extend(self.router_machine_problem());
         problems.extend(self.encryption_problem());
         problems.extend(self.catalog_problem());
         problems
@@ -106,28 +109,31 @@ impl ClusterState {
         })
     }
 
-    /// A node that responds, but hears from no leader although its groups have leaders.
+    /// A node that responds, but does not hear from the leaders that some of its groups have.
     fn partition_problem(&self, groups: &[Group], node: u64) -> Option<Problem> {
-        let is_led = |group: &&Group| {
-            let others = group.members.iter().filter(|member| **member != node);
-            group.members.contains(&node) && others.filter_map(|other| self.replica(group, *other)).any(leads)
+        let unheard_leader = |group: &Group| {
+            self.replica(group, node).filter(|it| it.leader_node == 0 && group.members.contains(&node))?;
+            group.members.iter().copied().find(|other| self.replica(group, *other).is_some_and(leads))
         };
-        let replicas: Vec<_> = groups.iter().filter(is_led).filter_map(|group| self.replica(group, node)).collect();
-        (!replicas.is_empty() && replicas.iter().all(|replica| replica.leader_node == 0)).then(|| {
-            let what = format!("node {node} runs, but has no contact with the leaders of its shards");
+        let leaders: Vec<u64> = groups.iter().filter_map(unheard_leader).collect();
+        (!leaders.is_empty()).then(|| {
+            let names: Vec<_> = BTreeSet::from_iter(&leaders).iter().map(|it| format!("node {it}")).collect();
+            let what = format!("node {node} runs, but has no contact with the leaders on {}: replicas={}", names.join(" and "), leaders.len());
             let action = "wait if the node has just started; otherwise look for refused keys or certificates in its log, \
                           and check the network between the nodes";
             Problem::new(what, action)
         })
     }
 
-    /// The roles that the cluster had, and of which no process reports any more.
+    /// The roles that the cluster had or needs, and of which no process reports.
     fn missing_role_problems(&self) -> Vec<Problem> {
         // An old report on the backup shows too that the cluster had a compactor.
         let is_backup_overdue = self.backup().is_some_and(|report| report.age_ms > BACKUP_AGE_MS_MAX);
+        let has_pending_events =
+            self.nodes.iter().flat_map(NodeStatus::replicas).any(|it| it.change_log_last > it.change_log_trimmed);
         let mut problems = Vec::new();
         for (role, name, effect) in ROLES {
-            let is_needed = role == "compactor" && is_backup_overdue;
+            let is_needed = role == "compactor" && (is_backup_overdue || has_pending_events);
             let has_run = is_needed || self.silent_processes.iter().any(|it| it.role == role);
             let runs = self.processes.iter().any(|it| it.role == role || it.role == "dev");
             if has_run && !runs && !self.is_fenced() {
@@ -535,9 +541,52 @@ mod tests {
     fn a_node_that_is_cut_off_from_the_leaders_is_named() {
         let mut state = healthy();
         cut_off(&mut state, 2);
-        assert_eq!(problems(&state), ["node 2 runs, but has no contact with the leaders of its shards"]);
+        assert_eq!(problems(&state), ["node 2 runs, but has no contact with the leaders on node 1: replicas=2"]);
         cut_off(&mut state, 1);
         assert_eq!(problems(&state), ["the meta group has no leader", "shard 1 has no leader"]);
+    }
+
+    #[test]
+    fn a_broken_link_between_two_nodes_is_named() {
+        let mut state = healthy();
+        let NodeReport::Replicas(replicas) = &mut state.nodes[2].report else { unreachable!("it is healthy") };
+        replicas[1].leader_node = 0;
+        assert_eq!(problems(&state), ["node 3 runs, but has no contact with the leaders on node 1: replicas=1"]);
+    }
+
+    #[test]
+    fn events_need_a_compactor_even_if_none_has_ever_run() {
+        let mut state = healthy();
+        let NodeReport::Replicas(replicas) = &mut state.nodes[0].report else { unreachable!("it is healthy") };
+        replicas[1].change_log_last = 1;
+        assert_eq!(problems(&state), ["no compactor reports to the nodes, so the offline store falls behind"]);
+    }
+
+    fn router(name: &str, uptime_ms: u64) -> ProcessReport {
+        ProcessReport { role: "router".to_owned(), name: name.to_owned(), uptime_ms, ..ProcessReport::default() }
+    }
+
+    #[test]
+    fn a_silent_router_is_missed_unless_it_was_stopped_or_replaced() {
+        let mut state = healthy();
+        state.processes.push(router("a", 90_000));
+        state.silent_processes.push(ProcessReport { age_ms: 40_000, ..router("b", 50_000) });
+        state.silent_processes.push(ProcessReport { age_ms: 40_000, is_stopping: true, ..router("c", 50_000) });
+        assert_eq!(problems(&state), ["router b has stopped reporting: it is dead, hangs, or reaches no node"]);
+        state.processes.push(router("d", 30_000));
+        assert!(problems(&state).is_empty());
+    }
+
+    #[test]
+    fn routers_should_not_all_be_on_one_of_several_machines() {
+        let (mut state, on) =
+            (healthy(), |machine: &str| ProcessReport { machine: machine.to_owned(), ..router("r", 0) });
+        state.processes = vec![on("m1"), on("m1")];
+        assert!(problems(&state).is_empty());
+        "m2".clone_into(&mut state.nodes[0].machine);
+        assert_eq!(problems(&state), ["all 2 routers share the machine m1, whose failure would stop gets and puts"]);
+        state.processes.push(on("m2"));
+        assert!(problems(&state).is_empty());
     }
 
     #[test]

@@ -106,7 +106,7 @@ keys! {
             "Failure domain of this node, such as its availability zone or rack. The replicas of a shard are spread \
              over as many zones as possible.",
         machine: Option<String> = None =>
-            "Name of the machine that this node runs on. `granary status` and an alert report nodes with the same \
+            "Name of the machine of this node or router. `granary status` and an alert report nodes with the same \
              name. The Helm chart sets it, and `granary dev` ignores it.",
         snapshot_bytes_per_second: ByteCount = ByteCount(node().consensus.snapshot_bytes_per_second) =>
             "Highest rate at which a snapshot is sent to one new or lagging replica.",

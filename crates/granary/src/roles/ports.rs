@@ -34,6 +34,7 @@ use tonic_health::server::HealthReporter;
 
 use super::corked::Corked;
 use super::flood_threads::FloodThreads;
+use super::reporter::Reporter;
 use super::security::Port;
 use crate::client::Options;
 use crate::cluster::ClusterState;
@@ -54,7 +55,7 @@ where
     S: tower::Service<Request, Response = Response, Error = Infallible> + Clone + Send + Sync + 'static,
     S::Future: Send,
 {
-    let Port { mut listener, access, flooding, memory_limit_bytes, .. } = port;
+    let Port { mut listener, access, flooding, memory_limit_bytes, reporter, .. } = port;
     let (own, service) = (runtime.clone(), Authenticated::new(access, service).with_memory_limit(memory_limit_bytes));
     runtime.spawn(TaskKind::Service, "port", async move {
         let (mut connections, flood_threads) = (JoinSet::new(), FloodThreads::new(own.clone(), flooding));
@@ -63,7 +64,8 @@ where
                 stream = listener.accept() => {
                     let service = service.for_connection(stream.connect_info());
                     let flood = service.flood_detector();
-                    let connection = serve_connection(own.clone(), stream, Box::new(move |it| service.clone().handle(it)));
+                    let handler = Box::new(move |it| service.clone().handle(it));
+                    let connection = serve_connection(own.clone(), stream, handler, reporter.clone());
                     connections.spawn(Arc::clone(&flood_threads).run(flood, Box::pin(connection)));
                 }
                 Some(_) = connections.join_next() => {}
@@ -77,9 +79,10 @@ where
 
 type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, Result<Response, Infallible>> + Send + Sync>;
 
-/// Closes a connection gracefully at shutdown, when its client's certificate expires, or if it is never used. One that
+/// Closes a connection gracefully at shutdown, when its client's certificate expires, while a router reaches no node, or if
+/// the connection is never used. A connection that
 /// its client still keeps busy after [`FINISH_TIMEOUT`], such as by a watch of the health service, is cut.
-async fn serve_connection(runtime: Runtime, stream: Stream, handler: Handler) {
+async fn serve_connection(runtime: Runtime, stream: Stream, handler: Handler, reporter: Reporter) {
     let lifetime = match stream.connect_info().identity {
         Some(PeerIdentity::Spiffe { expires_at_ms, .. }) => {
             Duration::from_millis(expires_at_ms.saturating_sub(runtime.now_millis()))
@@ -106,6 +109,7 @@ async fn serve_connection(runtime: Runtime, stream: Stream, handler: Handler) {
     let has_ended = tokio::select! {
         () = socket.drive(connection.as_mut()) => true,
         () = end => false,
+        () = reporter.clients_should_leave() => false,
     };
     let finish = async {
         if has_ended {
@@ -257,7 +261,7 @@ mod tests {
         let runtime = Runtime::system();
         let handler: Handler = Box::new(|_| Box::pin(async { Ok(vec![7_u8; RESPONSE_BYTES].into_response()) }));
         let mut tasks = JoinSet::new();
-        tasks.spawn(serve_connection(runtime.clone(), listener.accept().await, handler));
+        tasks.spawn(serve_connection(runtime.clone(), listener.accept().await, handler, Reporter::default()));
         let mut builder = http2::Builder::new(TokioExecutor::new());
         let (mut client, connection) =
             builder.initial_stream_window_size(256 << 10).handshake(TokioIo::new(tcp)).await?;

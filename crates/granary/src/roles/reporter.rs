@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -25,9 +24,11 @@ use crate::host::hostname;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// A process is cut off when no node has received so many reports in a row. It then reports more often, to notice the end.
-const CUT_OFF_AFTER_REPORTS: u32 = 3;
-const CUT_OFF_INTERVAL: Duration = Duration::from_secs(1);
+/// When no node has received so many reports in a row, a router sends its clients away, and then counts as cut off.
+const DISCONNECT_AFTER_REPORTS: u32 = 2;
+const CUT_OFF_AFTER_REPORTS: u32 = 5;
+/// The interval after a report that no node has received.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A report has the requests of so many intervals.
 const COUNTED_INTERVALS: usize = 3;
 /// A router is overloaded if it has shed requests in half of so many seconds. One slow moment causes three seconds of shedding.
@@ -45,7 +46,9 @@ pub(crate) struct Reporter {
     /// Ends the pause before the next report.
     report_now: Arc<Notify>,
     /// How many of the last reports no node has received.
-    lost_reports: Arc<AtomicU32>,
+    lost_reports: watch::Sender<u32>,
+    /// Whether a report has said that the process is stopping.
+    has_announced_stop: watch::Sender<bool>,
 }
 
 impl Reporter {
@@ -159,7 +162,20 @@ impl Reporter {
 
     /// Whether the last reports have reached no node. A router then serves nothing, and must leave its load balancer.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.lost_reports.load(Relaxed) >= CUT_OFF_AFTER_REPORTS
+        *self.lost_reports.borrow() >= CUT_OFF_AFTER_REPORTS
+    }
+
+    /// Waits until a further report has reached no node, so that clients should try another router.
+    pub(super) async fn clients_should_leave(&self) {
+        let mut lost = self.lost_reports.subscribe();
+        while lost.changed().await.is_ok() && *lost.borrow() < DISCONNECT_AFTER_REPORTS {}
+    }
+
+    /// Tells the nodes that the process stops on purpose, so that `granary status` does not miss the process.
+    pub(super) async fn announce_stop(&self) {
+        self.add(|report| report.is_stopping = true);
+        self.report_now.notify_one();
+        timeout(TIMEOUT, self.has_announced_stop.subscribe().wait_for(|it| *it)).await.ok();
     }
 
     /// Reports to the nodes of `catalog` until the process stops.
@@ -175,20 +191,23 @@ impl Reporter {
 
     async fn run(self, empty: ProcessReport, runtime: Runtime, mut catalog: watch::Receiver<Arc<CatalogView>>) {
         let channels = ChannelPool::new(&runtime, granary_transport::Settings::default(), own_cluster(&catalog));
+        let began = runtime.instant();
         while catalog.wait_for(|view| !view.nodes().is_empty()).await.is_ok() {
             let (view, mut report) = (Arc::clone(&catalog.borrow()), empty.clone());
+            report.uptime_ms = (runtime.instant() - began).as_millis() as u64;
             self.sources.lock().iter_mut().for_each(|source| source(&mut report));
             let mut calls = Vec::new();
             for node in view.nodes() {
                 calls.extend(channels.get(&node.address).ok().map(|channel| send(channel, report.clone())));
             }
-            let sent = async {
-                let is_received = join_all(calls).await.contains(&true);
-                let lost = if is_received { 0 } else { self.lost_reports.load(Relaxed).saturating_add(1) };
-                self.lost_reports.store(lost, Relaxed);
-            };
-            let pause = if self.is_cut_off() { CUT_OFF_INTERVAL } else { INTERVAL };
-            let _ = tokio::join!(sent, timeout(pause, self.report_now.notified()));
+            let (sent_at, is_received) = (runtime.instant(), join_all(calls).await.contains(&true));
+            self.lost_reports.send_if_modified(|lost| {
+                *lost = if is_received { 0 } else { lost.saturating_add(1) };
+                !is_received
+            });
+            self.has_announced_stop.send_replace(report.is_stopping);
+            let next_at = sent_at + if is_received { INTERVAL } else { RETRY_INTERVAL };
+            tokio::time::timeout_at(next_at, self.report_now.notified()).await.ok();
         }
     }
 }

@@ -39,6 +39,8 @@ pub(crate) struct Port {
     pub(super) flooding: FloodingConnections,
     /// Of the process.
     pub(super) memory_limit_bytes: u64,
+    /// Says when clients should try another process. By default that is never.
+    pub(super) reporter: Reporter,
 }
 
 impl From<Port> for granary_node::Port {
@@ -130,7 +132,14 @@ impl Security {
         }
         let (flooding, memory_limit_bytes) = (self.flooding.clone(), self.memory_limit_bytes);
         let listener = Listener::new(tcp, self.credentials.tls.clone());
-        Ok(Port { listener, access: self.access.clone(), address, flooding, memory_limit_bytes })
+        Ok(Port {
+            listener,
+            access: self.access.clone(),
+            address,
+            flooding,
+            memory_limit_bytes,
+            reporter: Reporter::default(),
+        })
     }
 }
 

@@ -14,6 +14,8 @@ use tokio::time::Instant;
 pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 /// A role is no longer missed after this time, or after `granary cluster forget-role`.
 const ROLE_REMEMBERED_FOR: Duration = Duration::from_hours(24);
+/// So long a router is missed that has fallen silent.
+const ROUTER_REMEMBERED_FOR: Duration = Duration::from_hours(1);
 const REPORT_BYTES_MAX: usize = 256 << 10;
 const BYTES_MAX: usize = 3 << 20;
 const PROCESSES_MAX: usize = 4_096;
@@ -78,8 +80,11 @@ impl Reports {
             *last = (received.at, *id).max(*last);
         }
         let last_ids: Vec<u64> = last_of_role.into_values().map(|(_, id)| id).collect();
+        let has_room = self.bytes < BYTES_MAX / 2 && self.by_id.len() < PROCESSES_MAX / 2;
         self.retain(|it| {
-            now < it.at + if last_ids.contains(&it.report.id) { ROLE_REMEMBERED_FOR } else { REMEMBERED_FOR }
+            let of_process =
+                if it.report.role == "router" && has_room { ROUTER_REMEMBERED_FOR } else { REMEMBERED_FOR };
+            now < it.at + if last_ids.contains(&it.report.id) { ROLE_REMEMBERED_FOR } else { of_process }
         });
         self.scanned_at = Some(now);
     }

@@ -68,6 +68,7 @@ tls:
 {{- end }}
 {{- if eq $role "router" }}
 router: {listen: "0.0.0.0:7460"}
+node: {machine: "$(MACHINE)"}
 {{- else }}
 metrics: {listen: "0.0.0.0:7463"}
 {{- end }}
@@ -152,8 +153,18 @@ affinity:
     {{- else }}
     preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
     {{- end }}
-{{- if $root.Values.nodes.zones.enabled }}
+{{- if or $root.Values.nodes.zones.enabled (eq $role "router") }}
 topologySpreadConstraints:
+{{- end }}
+{{- if eq $role "router" }}
+  # The anti-affinity also counts the pods that a rollout replaces, and so may put all new pods on one machine.
+  - maxSkew: 1
+    topologyKey: kubernetes.io/hostname
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector: {{ toJson $selector }}
+    matchLabelKeys: [pod-template-hash]
+{{- end }}
+{{- if $root.Values.nodes.zones.enabled }}
   - maxSkew: 1
     topologyKey: {{ $root.Values.nodes.zones.label }}
     nodeTaintsPolicy: Honor
