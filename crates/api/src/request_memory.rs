@@ -238,8 +238,10 @@ fn count_fields(mut message: &[u8], depth: usize) -> usize {
     fields
 }
 
+/// Not by prost, which allocates an error at the end of each text.
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
-    prost::encoding::decode_varint(bytes).ok()
+    let last = bytes.iter().take(10).position(|byte| *byte < 0x80)?;
+    Some(bytes.split_off(..=last)?.iter().rfold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
 }
 
 /// The length of a body, and an upper bound of the number of its values if it begins like a JSON object or array.
