@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use granary_proto::internal::{EarlierDelete, RecordKey, RowResult, row_result::Status};
+use granary_proto::internal::{HardDelete, RecordKey, RowResult, row_result::Status};
 use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 
 use crate::inner::Inner;
@@ -133,14 +133,12 @@ fn complete_from(views: &[Option<Arc<OpenViews>>; 2], view: u32) -> Option<i64> 
 /// The result of reading a stored cell.
 fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Result<RowResult, Error> {
     let stored = StoredCell::decode(key, stored)?;
-    let newest_delete_stamp = stored.hard_deletes().next().map_or(0, |delete| delete.stamp.0);
-    let last_delete = stored.hard_deletes().last();
-    let earlier = stored.hard_deletes().filter(|delete| Some(*delete) != last_delete).map(|delete| EarlierDelete {
+    let hard_deletes = stored.hard_deletes().map(|delete| HardDelete {
         event_seconds: delete.event_time.seconds(),
         event_nanos: delete.event_time.subsec_nanos(),
         stamp: delete.stamp.0,
     });
-    let earlier_deletes = earlier.collect();
+    let hard_deletes = hard_deletes.collect();
     let StoredCell { cell, is_expired, is_reverted, origin, .. } = stored;
     let version = cell.latest.as_ref().map(|latest| latest.version);
     let without_row = RowResult {
@@ -151,11 +149,7 @@ fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Resu
         origin: origin.map(|origin| origin.0),
         reset: cell.reset.map_or(0, |reset| reset.0),
         reverted: is_reverted,
-        last_delete_seconds: last_delete.map_or(0, |delete| delete.event_time.seconds()),
-        last_delete_nanos: last_delete.map_or(0, |delete| delete.event_time.subsec_nanos()),
-        last_delete_stamp: last_delete.map_or(0, |delete| delete.stamp.0),
-        newest_delete_stamp,
-        earlier_deletes,
+        hard_deletes,
         ..status(Status::NotFound)
     };
     let Some(row) = cell.latest.and_then(|latest| latest.value) else { return Ok(without_row) };

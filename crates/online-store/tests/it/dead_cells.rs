@@ -181,12 +181,15 @@ fn a_revert_drops_a_hard_delete_and_keeps_the_online_only_write_after_it() {
             };
             run(&store, write(21, "a", WriteKind::HardDelete, 15, None));
             let old = online_only(Write { row: put_row(0, 5, &[(0, "x")], None).row, ..delete(1, "a", 5, kind) });
-            let dropped_delete_stamp = old.newest_delete_stamp;
+            let dropped_delete_stamp = old.hard_deletes.first().map_or(0, |delete| delete.stamp);
             let revert =
                 OnlineRevert { dropped_delete_stamp, delete_seconds: 8, delete_stamp, ..OnlineRevert::default() };
             let new = online_only(Write { revert: Some(revert), ..delete(2, "a", 15, WriteKind::HardDelete) });
             assert_eq!((&new.row, new.origin.unwrap_or_default()), (&old.row, old.stamp));
-            assert_eq!(new.last_delete_stamp, if kind == WriteKind::HardDelete { old.reset } else { delete_stamp });
+            assert_eq!(
+                new.hard_deletes.last().map_or(0, |delete| delete.stamp),
+                if kind == WriteKind::HardDelete { old.reset } else { delete_stamp }
+            );
             for time in [newest - 1, newest + 1] {
                 let merge = LoadPiece { is_merge: true, checked_until: 23 * SECOND, ..piece(24, "a", 23, time, None) };
                 assert_eq!(run(&store, Command::Load(merge)), Some(Status::Applied));

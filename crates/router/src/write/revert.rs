@@ -88,25 +88,19 @@ impl OnlineState {
         let event_time = EventTime::from_parts(read.event_seconds, read.event_nanos)?;
         let stamp = WriteStamp(read.origin.unwrap_or(read.stamp));
         let reset = WriteStamp(read.reset);
-        // A node from before cluster version 10 sends only the reset.
-        let delete_stamp = if read.reverted { read.last_delete_stamp } else { read.reset };
-        let delete = Version {
-            event_time: EventTime::from_parts(read.last_delete_seconds, read.last_delete_nanos)?,
-            stamp: WriteStamp(delete_stamp),
-        };
-        let mut earlier_deletes = Vec::new();
-        for earlier in &read.earlier_deletes {
-            let event_time = EventTime::from_parts(earlier.event_seconds, earlier.event_nanos)?;
-            earlier_deletes.push(Version { event_time, stamp: WriteStamp(earlier.stamp) });
+        let mut deletes = Vec::new();
+        for delete in &read.hard_deletes {
+            let event_time = EventTime::from_parts(delete.event_seconds, delete.event_nanos)?;
+            deletes.push(Version { event_time, stamp: WriteStamp(delete.stamp) });
         }
         let is_served = read.status() == row_result::Status::Found
             && expiry_of(&RowView::open(&read.row)?, event_time).is_none_or(|expiry| expiry.micros() >= now_us);
         Ok(Self {
             version: (read.stamp > 0).then_some(Version { event_time, stamp }),
             is_served,
-            hard_delete: (delete_stamp > 0).then_some(delete),
-            earlier_deletes,
-            newest_delete_stamp: (read.newest_delete_stamp > 0).then_some(WriteStamp(read.newest_delete_stamp)),
+            hard_delete: deletes.pop(),
+            earlier_deletes: deletes,
+            newest_delete_stamp: read.hard_deletes.first().map(|delete| WriteStamp(delete.stamp)),
             reverted_at: read.reverted.then_some(reset),
             changed_at: WriteStamp(read.stamp.max(read.reset)),
         })
