@@ -105,7 +105,8 @@ impl FeatureReader {
                 plan,
             });
         }
-        let read = router.get_selected(&identifiers, &plan.selected(), computed).await?.selections;
+        let read =
+            router.get_selected(&identifiers, &plan.selected(), plan.service.clone(), computed).await?.selections;
         // A value that could not be read must fail the call, because a null would mislead a model.
         let failures = read.iter().flat_map(|read| &read.failures);
         match failures.map(|(_, error)| error).find(|error| error.kind != ErrorKind::Invalid) {

@@ -249,10 +249,11 @@ impl Client {
         keys: Vec<v1::EntityKeys>,
         inputs: Vec<PutColumn>,
     ) -> Result<Features, Error> {
-        let (_, selections, computed) = self.router.prepare_service(name, version, inputs).await?;
+        let (service, selections, computed) = self.router.prepare_service(name, version, inputs).await?;
         let (consistency, timeout) = (self.consistency.clone(), self.timeout);
         let (command, _) = self.router.match_keys(keys, selections).await?;
-        self.router.get_features(FeaturesCommand { consistency, timeout, computed, ..command }).await
+        let service = Some(service);
+        self.router.get_features(FeaturesCommand { consistency, timeout, service, computed, ..command }).await
     }
 
     /// Waits until linearizable reads of all views count the puts of a session. Returns `false` if the timeout passes

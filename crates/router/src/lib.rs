@@ -55,6 +55,7 @@ pub use read::consistency::Consistency;
 pub use read::features::{EntityStatus, FeatureColumns, Features, FeaturesCommand, ResolvedSelection, Selection};
 pub use read::list::{ListCommand, ListCursor, ListResponse, ListedRecord};
 pub use read::record::OnlineRecord;
+pub use read::served_version::ServedVersion;
 pub use read::session::Session;
 pub use read::tensor::{Tensor, TensorType};
 pub use read::{BatchFailure, BatchGetCommand, BatchGetResponse, BatchKeys, BatchRecord, GetCommand};

@@ -8,6 +8,7 @@ mod key_names;
 pub(crate) mod list;
 pub(crate) mod record;
 mod response_size;
+pub(crate) mod served_version;
 pub(crate) mod session;
 pub(crate) mod tensor;
 mod views;

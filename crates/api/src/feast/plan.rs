@@ -8,13 +8,14 @@
 //! values, and is cached (`plan_cache.rs`).
 
 use std::borrow::Cow;
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use granary_expressions::ComputedService;
 use granary_proto::signature;
 use granary_proto::v1::{FeatureOutput, FeatureSelection, ServiceStatement};
-use granary_router::{CatalogView, ResolvedSelection};
+use granary_router::{CatalogView, ResolvedSelection, ServedVersion};
 use granary_types::composite_key::join_parts;
 use granary_types::{Error, FeatureGroup, FeatureOrdinal, FeatureType};
 
@@ -40,6 +41,8 @@ pub(super) struct FeatureReference<'a> {
     /// The role of the group in a feature service; empty for none.
     role: &'a str,
     output: Option<&'a FeatureOutput>,
+    /// The index of its selection in a feature service; 0 without a service.
+    selection: usize,
 }
 
 impl<'a> FeatureReference<'a> {
@@ -55,12 +58,12 @@ impl<'a> FeatureReference<'a> {
             Some((view, "latest")) => view,
             Some(_) => return Err(wrong("only the latest version of a feature view is served")),
         };
-        Ok(Self { view, feature, key: None, look_back_seconds: None, role: "", output: None })
+        Ok(Self { view, feature, key: None, look_back_seconds: None, role: "", output: None, selection: 0 })
     }
 
     /// The features of a feature service, in the order of their positions.
     pub(super) fn of(selections: &'a [FeatureSelection]) -> Vec<Self> {
-        let of_selection = |selection: &'a FeatureSelection| {
+        let of_selection = |(place, selection): (usize, &'a FeatureSelection)| {
             let FeatureSelection { feature_group: view, feature_names, keys, look_back_seconds, role, outputs } =
                 selection;
             let look_back_seconds = Some(*look_back_seconds).filter(|seconds| *seconds > 0);
@@ -71,9 +74,10 @@ impl<'a> FeatureReference<'a> {
                 look_back_seconds,
                 role,
                 output: outputs.get(index),
+                selection: place,
             })
         };
-        let mut features: Vec<_> = selections.iter().flat_map(of_selection).collect();
+        let mut features: Vec<_> = selections.iter().enumerate().flat_map(of_selection).collect();
         features.sort_by_key(|feature| feature.output.map_or(0, |output| output.position));
         features
     }
@@ -92,6 +96,8 @@ pub(super) struct Plan {
     pub(super) features: Vec<PlannedFeature>,
     /// The names in the response, in its order: first the keys, then the features.
     pub(super) names: Vec<String>,
+    /// The feature service that the request names. Its selections are [`Self::groups`].
+    pub(super) service: Option<ServedVersion>,
     /// The version and the statement of a feature service that has a statement.
     pub(super) statement: Option<(u32, Arc<ServiceStatement>)>,
 }
@@ -162,19 +168,17 @@ impl Plan {
         check_count(features.len(), 1)?;
         let (mut found, mut planned) = (Vec::new(), Vec::with_capacity(features.len()));
         let mut index_of = HashMap::new();
-        for &FeatureReference { view, feature, key, look_back_seconds, role, output } in features {
-            let group = match index_of.get(&(view, key, role)) {
-                Some(index) => *index,
-                None => {
-                    found.push(GroupBuilder {
-                        look_back_seconds,
-                        role: role.to_owned(),
-                        ..GroupBuilder::of(catalog, &request.entities, view, key)?
-                    });
-                    index_of.insert((view, key, role), found.len() - 1);
-                    found.len() - 1
-                }
-            };
+        let mut by_selection = features.to_vec();
+        by_selection.sort_by_key(|feature| feature.selection);
+        for FeatureReference { view, key, look_back_seconds, role, .. } in by_selection {
+            if let Entry::Vacant(entry) = index_of.entry((view, key, role)) {
+                entry.insert(found.len());
+                let group = GroupBuilder::of(catalog, &request.entities, view, key)?;
+                found.push(GroupBuilder { look_back_seconds, role: role.to_owned(), ..group });
+            }
+        }
+        for &FeatureReference { view, feature, key, role, output, .. } in features {
+            let group = index_of[&(view, key, role)];
             let last = planned.last().filter(|last: &&PlannedFeature| last.group == group).map(|last| last.feature);
             planned.push(found[group].add(group, last, feature)?);
             found[group].outputs.extend(output.cloned());
@@ -182,8 +186,15 @@ impl Plan {
         let lists = 0..request.entities.0.len();
         let keys: Vec<_> = lists.filter_map(|list| echoed_key(catalog, &found, &request.entities, list)).collect();
         let names = names(request, &keys, &found, &planned)?;
-        let mut plan =
-            Self { groups: Vec::new(), identifiers: Vec::new(), keys, features: planned, names, statement: None };
+        let mut plan = Self {
+            groups: Vec::new(),
+            identifiers: Vec::new(),
+            keys,
+            features: planned,
+            names,
+            service: None,
+            statement: None,
+        };
         found.into_iter().try_for_each(|found| plan.add_group(found))?;
         Ok(plan)
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ahash::RandomState;
-use granary_router::CatalogView;
+use granary_router::{CatalogView, ServedVersion};
 use parking_lot::RwLock;
 
 use super::error::FeastError;
@@ -76,7 +76,8 @@ fn plan(catalog: &CatalogView, request: &GetOnlineFeatures<'_>) -> Result<Plan, 
         return Plan::of(catalog, request, &features.collect::<Result<Vec<_>, _>>()?);
     };
     let (version, selections) = catalog.selections(name, 0).map_err(|_| FeastError::no_feature_service(name))?;
-    let plan = Plan::of(catalog, request, &FeatureReference::of(&selections))?;
+    let mut plan = Plan::of(catalog, request, &FeatureReference::of(&selections))?;
+    plan.service = Some(ServedVersion::find(catalog, name, version)?);
     match &catalog.service(name)?.version(version)?.statement {
         Some(statement) => plan.with_statement(version, statement),
         None => Ok(plan),

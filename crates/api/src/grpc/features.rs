@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use granary_proto::v1;
 use granary_router::{
-    Column, EntityStatus, FeatureColumns, Features, FeaturesCommand, Router, ServiceRead, Tensor, TensorType,
+    Column, EntityStatus, FeatureColumns, Features, FeaturesCommand, Router, ServedVersion, ServiceRead, Tensor,
+    TensorType,
 };
 use granary_types::{Error, EventTime};
 
@@ -26,10 +27,11 @@ pub(super) async fn read(
         Err(_) => return Err(Error::invalid(format!("unknown format {} of features", request.format))),
     };
     let at = request.at_us.map(EventTime::from_micros).transpose()?;
-    let (feature_service_version, computed) = select_by_service(router, &mut request).await?;
+    let (service, computed) = select_by_service(router, &mut request).await?;
+    let feature_service_version = service.as_ref().map_or(0, |service| service.version().version);
     let consistency = messages::parse_consistency(request.consistency.as_ref())?;
     let (command, names) = router.match_keys(request.keys, request.selections).await?;
-    let command = FeaturesCommand { consistency, timeout, tensor, computed, at, ..command };
+    let command = FeaturesCommand { consistency, timeout, tensor, service, computed, at, ..command };
     let Features { selections: read, session, tensor } = router.get_features(command).await?;
     check_some_read(&read)?;
     let to_message = |(read, keys): (FeatureColumns, String)| {
@@ -44,15 +46,15 @@ pub(super) async fn read(
     Ok(v1::GetFeaturesResponse { selections, feature_service_version, session: session.to_token(), tensor })
 }
 
-/// Replaces the request's feature service by the service's selections, and returns the service's version, or 0 without
-/// a service, and its expressions.
+/// Replaces the request's feature service by the service's selections, and returns the service's version and its
+/// expressions.
 async fn select_by_service(
     router: &Router,
     request: &mut v1::GetFeaturesRequest,
-) -> Result<(u32, Option<ServiceRead>), Error> {
+) -> Result<(Option<ServedVersion>, Option<ServiceRead>), Error> {
     if request.feature_service.is_empty() {
         return match request.feature_service_version {
-            0 if request.request_inputs.is_empty() => Ok((0, None)),
+            0 if request.request_inputs.is_empty() => Ok((None, None)),
             0 => Err(Error::invalid("only a feature service takes request inputs")),
             version => Err(Error::invalid(format!("version {version} of which feature service?"))),
         };
@@ -64,7 +66,7 @@ async fn select_by_service(
     let inputs = request.request_inputs.drain(..).map(parse_column).collect::<Result<_, _>>()?;
     let (version, selections, computed) = router.prepare_service(service, version, inputs).await?;
     request.selections = selections;
-    Ok((version, computed))
+    Ok((Some(version), computed))
 }
 
 /// Fails the whole call if nothing at all could be read because of temporary errors.

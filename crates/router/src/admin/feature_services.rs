@@ -13,10 +13,10 @@ use granary_row::columns::PutColumn;
 use granary_types::Error;
 use serde_json::json;
 
-use crate::Router;
 use crate::admin::feature_groups::unexpected_reply;
 use crate::catalog::catalog_missing;
 use crate::read::computed::{PlannedService, ServiceRead};
+use crate::{Router, ServedVersion};
 
 impl Router {
     /// Creates a feature service, with its list of features as version 1. When this returns, the router can serve it.
@@ -119,7 +119,7 @@ impl Router {
         self.caller.authorize_change(action, Resource::Service(name), json!({ "feature_groups": groups }))
     }
 
-    /// What a read of a version of a feature service needs, where 0 is the current version: its number, its
+    /// What a read of a version of a feature service needs, where 0 is the current version: the version, its
     /// selections, which name their lists of keys, and its expressions with the request `inputs`.
     ///
     /// # Errors
@@ -130,17 +130,17 @@ impl Router {
         name: &str,
         version: u32,
         inputs: Vec<PutColumn>,
-    ) -> Result<(u32, Vec<v1::FeatureSelection>, Option<ServiceRead>), Error> {
+    ) -> Result<(ServedVersion, Vec<v1::FeatureSelection>, Option<ServiceRead>), Error> {
         let find = |view: &CatalogView| {
-            Ok::<_, Error>((view.selections(name, version)?, view.service(name)?.version(version)?.statement.clone()))
+            Ok::<_, Error>((view.selections(name, version)?, ServedVersion::find(view, name, version)?))
         };
-        let ((version, selections), statement) = self.look_up(find).await?;
-        let computed = match statement {
+        let ((version, selections), served) = self.look_up(find).await?;
+        let computed = match served.version().statement.clone() {
             Some(statement) => Some(ServiceRead { plan: self.plan_service(name, version, statement).await?, inputs }),
             None if inputs.is_empty() => None,
             None => return Err(Error::invalid(format!("feature service {name:?} takes no request inputs"))),
         };
-        Ok((version, selections, computed))
+        Ok((served, selections, computed))
     }
 
     /// The planned expressions of a version of a feature service.

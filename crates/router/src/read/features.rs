@@ -15,7 +15,7 @@ use granary_proto::v1::FeatureOutput;
 use granary_row::RowView;
 use granary_row::columns::{Column, ColumnBuilder};
 use granary_types::ttl::is_fresh;
-use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal};
+use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, FeatureOrdinal};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::load_shedding::LoadGuard;
@@ -25,7 +25,7 @@ use crate::read::response_size::ResponseSize;
 use crate::read::tensor::{Tensor, TensorBuilder, TensorSelection, TensorType};
 use crate::read::views::{CutOff, ViewReader};
 use crate::read::{BatchRead, GroupProjection, KeyResult, RequestedKey, resolve_features};
-use crate::{Consistency, Router, Session};
+use crate::{Consistency, Router, ServedVersion, Session};
 
 /// Reads features as columns.
 #[derive(Debug, Clone, Default)]
@@ -40,6 +40,8 @@ pub struct FeaturesCommand {
     pub timeout: Option<Duration>,
     /// Returns the values as one tensor of this type, and no columns.
     pub tensor: Option<TensorType>,
+    /// The version of the feature service whose selections are read.
+    pub service: Option<ServedVersion>,
     /// The expressions of the feature service whose selections are read.
     pub computed: Option<ServiceRead>,
     /// The cut-off of views and the value of `request.time`, in place of the router's clock.
@@ -55,6 +57,7 @@ struct ReadOptions {
     at: Option<CutOff>,
     /// The size of the request inputs, when each entity has its copy.
     input_bytes: usize,
+    service: Option<ServedVersion>,
 }
 
 /// Selects features of one group.
@@ -143,7 +146,7 @@ impl Router {
     }
 
     async fn read_features(&self, command: FeaturesCommand) -> Result<Features, Error> {
-        let FeaturesCommand { keys, mut selections, consistency, timeout, tensor, computed, at } = command;
+        let FeaturesCommand { keys, mut selections, consistency, timeout, tensor, service, computed, at } = command;
         let _permit = self.admit_lists(&keys, selections.iter().map(|selection| selection.keys))?;
         if selections.len() > 1 {
             self.pin_versions(&mut selections, |it| (&mut it.group, it.features.as_slice())).await?;
@@ -168,7 +171,8 @@ impl Router {
         }
         let lists = selections.iter().map(|selection| selection.keys);
         let selected: Vec<_> = selected.iter().zip(lists).collect();
-        let options = ReadOptions { consistency, timeout, tensor, at: at.map(CutOff::at).transpose()?, input_bytes: 0 };
+        let at = at.map(CutOff::at).transpose()?;
+        let options = ReadOptions { consistency, timeout, tensor, at, input_bytes: 0, service };
         self.read_and_compute(&keys, &selected, options, computed).await
     }
 
@@ -181,11 +185,13 @@ impl Router {
         &self,
         keys: &[Vec<String>],
         selected: &[(&ResolvedSelection, usize)],
+        service: Option<ServedVersion>,
         computed: Option<ServiceRead>,
     ) -> Result<Features, Error> {
         let timer = self.time_request("get_features", None);
+        let options = ReadOptions { service, ..ReadOptions::default() };
         let result = match self.admit_lists(keys, selected.iter().map(|(_, list)| *list)) {
-            Ok(_permit) => self.read_and_compute(keys, selected, ReadOptions::default(), computed).await,
+            Ok(_permit) => self.read_and_compute(keys, selected, options, computed).await,
             Err(refused) => Err(refused),
         };
         timer.observe_keys(&result, entity_errors(&result));
@@ -206,8 +212,9 @@ impl Router {
         &self,
         keys: &[Vec<String>],
         selected: &[(&ResolvedSelection, usize)],
-        ReadOptions { consistency, timeout, tensor, at, input_bytes }: ReadOptions,
+        ReadOptions { consistency, timeout, tensor, at, input_bytes, service }: ReadOptions,
     ) -> Result<(Features, CutOff), Error> {
+        service.iter().try_for_each(|service| check_groups(service, selected))?;
         for (ResolvedSelection { projection, ordinals, .. }, _) in selected {
             // Reads of a view at several cut-offs reveal its single events.
             let history = (at.is_some() && projection.group.view.is_some()).then_some(Action::ReadHistory);
@@ -246,6 +253,16 @@ impl Router {
         let tensor = tensor.map(TensorBuilder::finish).transpose()?;
         Ok((Features { selections, session, tensor }, cut_off))
     }
+}
+
+/// The groups were looked up by name after the service, and so perhaps in a later catalog.
+fn check_groups(service: &ServedVersion, selected: &[(&ResolvedSelection, usize)]) -> Result<(), Error> {
+    let groups = selected.iter().map(|(selection, _)| selection.projection.group.id);
+    if groups.eq(service.version().selections.iter().map(|selection| selection.group)) {
+        return Ok(());
+    }
+    let name = &service.service().name;
+    Err(Error::new(ErrorKind::Conflict, format!("feature service {name:?} has changed meanwhile, try again")))
 }
 
 /// Counts eight bytes for each value of a column, and assumes that each entity needs all defaults.
