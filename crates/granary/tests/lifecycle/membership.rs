@@ -60,7 +60,8 @@ impl Cluster {
     }
 
     async fn wait_for(&self, command: &str, condition: impl Fn(&Value) -> bool) {
-        eventually(TIMEOUT, command, async || condition(&self.run(command))).await.expect("the result is as expected");
+        let waited = eventually(TIMEOUT, command, async || condition(&self.run(command))).await;
+        assert!(waited.is_ok(), "{command} still returns {}", self.run(command));
     }
 
     fn write(&self, group: &str) {
@@ -127,7 +128,10 @@ async fn nodes_that_all_come_back_under_other_addresses_are_the_same_nodes() {
     let dir = TempDir::new().expect("a directory");
     Cluster::start(&dir, 5).await.write("before");
     let cluster = Cluster::start(&dir, 5).await;
-    cluster.wait_for("status", |it| length(&it["problems"]) == 0).await;
+    // The cluster has events for the offline store, and no compactor.
+    let lacks_only_a_compactor =
+        |problems: &Value| length(problems) == 1 && problems.to_string().contains("no compactor");
+    cluster.wait_for("status", |it| lacks_only_a_compactor(&it["problems"])).await;
     cluster.read("before");
     cluster.write("after");
     let described = cluster.run("cluster shards");
